@@ -227,6 +227,12 @@ class Snapshots:
         else:
             self.sent += 1
             self._pauses.pop(peer, None)
+            if message.held_index < member.log.base_index:
+                _log.warning(
+                    "%s needs another snapshot, because the log was truncated during the last one. "
+                    "If that repeats, raise checkpoint.log_bytes_max, or write less for a while",
+                    peer,
+                )
         progress = member.replication.progress[peer]
         progress.restart()
         held_index = min(message.held_index, member.log.last_index)

@@ -11,6 +11,7 @@ from ritornello_cluster.checkpoints import CheckpointSettings, Copy, Done
 from ritornello_cluster.consensus.log import FIRST_INDEX, Recovered
 from ritornello_cluster.consensus.member import ConsensusSettings
 from ritornello_cluster.consensus.messages import (
+    Appended,
     Chunk,
     ChunkWritten,
     Conflict,
@@ -204,6 +205,20 @@ def test_the_leader_logs_that_a_follower_has_no_room_for_a_snapshot(
         (logging.WARNING, "b has no room for a snapshot of 250 bytes; the next try is in 1 s"),
         (logging.WARNING, "b has no room for a snapshot of 250 bytes; the next try is in 2 s"),
     ]
+
+
+@pytest.mark.parametrize("is_truncated", [False, True])
+def test_the_leader_logs_that_a_snapshot_was_overtaken(
+    caplog: pytest.LogCaptureFixture, *, is_truncated: bool
+) -> None:
+    leader = Leader()
+    offer, _ = leader.next_offer()
+    member = leader.member
+    if is_truncated:
+        leader.deliver("c", Appended(member.term, member.log.last_index))
+        member.rebase(member.log.last_index, member.term)
+    leader.deliver("b", Installed(member.term, offer.transfer, offer.snapshot_index))
+    assert ("b needs another snapshot" in caplog.text) is is_truncated
 
 
 def test_the_leader_suspects_its_own_disk_when_a_complete_snapshot_is_refused(

@@ -16,7 +16,9 @@ from random import Random
 from typing import NamedTuple
 
 from tests.crash.clients import Load
-from tests.crash.processes import Cluster, Server
+from tests.crash.processes import LONG_LOG_BYTES, Cluster, Server
+
+_SHORT_STEPS = 30
 
 # If SQLite's rollback journal is larger than its header, a checkpoint was being written.
 HOT_BYTES = 512
@@ -240,7 +242,8 @@ async def run_seed(seed: int, directory: Path, count: int) -> Outcome:
     begin_s = time.monotonic()
     steps = schedule(seed, count)
     try:
-        async with Cluster(directory) as cluster:
+        settings = {"log_bytes_max": LONG_LOG_BYTES} if count > _SHORT_STEPS else {}
+        async with Cluster(directory, **settings) as cluster:
             await cluster.start()
             nemesis = Nemesis(cluster, seed)
             async with Load(cluster, seed):

@@ -27,6 +27,9 @@ PORT = 7_101
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 60.0
 SETTLE_TIMEOUT_S = 90.0
+# For long runs, whose state grows large. A node catches up only if the log can hold what is
+# written while the node gets a snapshot.
+LONG_LOG_BYTES = 16 << 20
 OPERATION_TIMEOUT_MS = 4_000
 
 Answer = dict[str, Any]

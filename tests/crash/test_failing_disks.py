@@ -9,7 +9,7 @@ import pytest
 from tests.crash.clients import Load
 from tests.crash.disks import Faults
 from tests.crash.history import Fate
-from tests.crash.processes import NAMES, Cluster
+from tests.crash.processes import LONG_LOG_BYTES, NAMES, Cluster
 from tests.crash.server import Status
 
 SYNCS = 40  # enough syncs for a start and the first writes after it
@@ -86,10 +86,10 @@ async def test_a_node_refuses_to_start_on_a_failing_disk(directory: Path) -> Non
         await cluster.check()
 
 
-async def kill_at_each_sync(directory: Path, syncs: range) -> None:
+async def kill_at_each_sync(directory: Path, syncs: range, **settings: int) -> None:
     """Kill a node in its n-th sync, for each n of `syncs`, and check what it has on disk."""
     faults = Faults(directory)
-    async with Cluster(directory) as cluster:
+    async with Cluster(directory, **settings) as cluster:
         victim = cluster.servers[NAMES[0]]
         faults.preload(victim)
         await cluster.start()
@@ -120,4 +120,4 @@ async def test_a_node_killed_in_any_sync_recovers(directory: Path) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 async def test_a_node_killed_in_each_of_many_syncs_recovers(directory: Path) -> None:
-    await kill_at_each_sync(directory, range(1, LONG_SYNCS))
+    await kill_at_each_sync(directory, range(1, LONG_SYNCS), log_bytes_max=LONG_LOG_BYTES)
