@@ -60,6 +60,7 @@ async def test_a_cluster_refuses_new_data_while_its_disks_are_full(
     async with Cluster(directory, checkpoint_ms=250) as cluster:
         await cluster.start()
         await cluster.until(lambda: cluster.leader_name is not None, "a leader")
+        await cluster.wait_caught_up(cluster.leader)
         created = await submit(cluster.leader, New(7, b"early", repeat_after_ms=NEVER_MS))
         assert "result" in created
         ballast = [checkpoint.fill() for checkpoint, _ in disks.values()]

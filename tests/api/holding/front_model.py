@@ -405,6 +405,7 @@ class Worker:
             await asyncio.sleep(self.random.random() * 3)  # the worker is busy with the step
         sent: deque[asyncio.Future[Any]] = deque()
         next_step, is_ending, is_doubtful, has_failed = job.done, False, False, False
+        may_have_ended = False  # whether the outcome of the removal is unknown
         while True:
             while not (is_ending or has_failed) and len(sent) < AHEAD:
                 shown = {"id": job.id, "epoch": job.epoch, "heard": job.failures}
@@ -428,14 +429,16 @@ class Worker:
                 self.seen[answer.error["code"]] += 1
                 job.failures += 1
                 has_failed = True
-                is_doubtful |= answer.error["outcome"] == "unknown"
+                is_unknown = answer.error["outcome"] == "unknown"
+                is_doubtful |= is_unknown
+                may_have_ended = is_unknown and is_ending and not sent
             elif not has_failed:
                 job.done += next_step > job.done
                 job.revision = answer.revision
         if (job.id, job.epoch) in self.wire.lost:
             self.seen["lost"] += 1
             self.job = None
-        elif is_doubtful and is_ending and self.random.random() < 0.5:
+        elif may_have_ended and self.random.random() < 0.5:
             self.job = None  # the job may be done already, so the worker drops it
         elif is_doubtful:
             await self._resume(job)

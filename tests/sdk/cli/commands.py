@@ -3,6 +3,7 @@
 import contextlib
 import os
 import pty
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from ritornello.cli.main import ritornello
 
 LONG_S = 60.0
 
+_STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _COMMAND = (sys.executable, "-m", "ritornello.cli")
 
 
@@ -55,7 +57,14 @@ class Shell:
         given = self.url if url is None else url
         nodes = ("--url", given) if given else ()
         words = [*nodes, *map(str, arguments)]
-        found = CliRunner().invoke(ritornello, words, input=stdin, prog_name="ritornello")
+        # Workers set their handlers for the rest of their process.
+        handlers = {one: signal.getsignal(one) for one in _STOPPING}
+        try:
+            found = CliRunner().invoke(ritornello, words, input=stdin, prog_name="ritornello")
+        finally:
+            for one, handler in handlers.items():
+                if signal.getsignal(one) is not handler:
+                    signal.signal(one, handler)
         if found.exception is not None and not isinstance(found.exception, SystemExit):
             raise found.exception
         return Result(found.exit_code, found.stdout, found.stderr, found.stdout_bytes)
