@@ -114,7 +114,7 @@ api/node_modules/.installed: api/package.json
 	npm install --prefix api --no-package-lock --ignore-scripts --no-audit --no-fund
 	@touch $@
 
-# Number of simulated clusters. Each takes about half a second.
+# Number of simulated clusters. Each takes up to a second of CPU time.
 SEEDS ?= 1000
 .PHONY: simulate
 simulate: $(STAMP) ## Run SEEDS=1000 random simulations of clusters under faults

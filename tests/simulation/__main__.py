@@ -7,6 +7,7 @@ python -m tests.simulation --without pre_vote --seeds 2000 --first 0
 """
 
 import argparse
+import gc
 import logging
 import os
 import sys
@@ -56,6 +57,8 @@ def main() -> int:
         print(simulate(arguments.seed, guards=guards_without(arguments.without)))
         return 0
     logging.disable()  # the nodes would log too much
+    gc.freeze()
+    gc.set_threshold(50_000, 20, 100)  # fewer collections save a tenth of the time
     if arguments.first is None:
         draw = SystemRandom()
         seeds = [draw.randrange(SEED_MAX) for _ in range(arguments.seeds)]
