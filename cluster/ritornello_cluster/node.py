@@ -22,6 +22,7 @@ from types import TracebackType
 from typing import Any, Protocol, Self
 
 from ritornello_cluster import reports
+from ritornello_cluster.consensus import messages
 from ritornello_cluster.consensus.log import Log, Recovered
 from ritornello_cluster.consensus.messages import MalformedMessageError
 from ritornello_cluster.copies import CopyInUseError, StateCopy, copied
@@ -61,10 +62,12 @@ from ritornello_cluster.storage.records import Identity, Incarnation, Record
 from ritornello_cluster.storage.space import Space
 from ritornello_cluster.storage.state_file import StateFile
 from ritornello_state import Applied, Failure, Operation, Result, StateMachine, encode
-from ritornello_state.members import Members
+from ritornello_state.members import DEFAULTS_LEVEL, Members
 from ritornello_state.operations import Idempotent, Release, Txn
 
 _log = logging.getLogger(__name__)
+
+_RELAY_BUFFER_BYTES = 1 << 20  # with more unsent data, relays would delay replication
 
 # A young collection takes up to 5 ms, but is rare, because a busy node keeps few new objects (see
 # docs/design.md for measurements).
@@ -420,6 +423,20 @@ class Node(Greeter):
         if isinstance(result, Failure):
             raise OperationError(result)
         return result
+
+    def relay(self, data: bytes) -> None:
+        """Send data to `Replica.on_relayed` of the other nodes, without the log.
+
+        A node that is not connected, or reads too slowly, does not get the data.
+        """
+        transport = self._transport
+        if transport is None:
+            return
+        payload = messages.encode(messages.Relay(0, data))
+        for peer in transport.connected_peers:
+            knows_it = transport.introduction(peer).level >= DEFAULTS_LEVEL
+            if knows_it and transport.buffered_bytes(peer) <= _RELAY_BUFFER_BYTES:
+                transport.send(peer, payload)
 
     def submit_encoded(
         self,

@@ -38,6 +38,7 @@ from ritornello_cluster.consensus.messages import (
     Message,
     Offer,
     Reading,
+    Relay,
     Report,
 )
 from ritornello_cluster.failures import RemovedError
@@ -65,7 +66,7 @@ from ritornello_state.limits import (
     SECOND_MS,
     bounded,
 )
-from ritornello_state.members import FUNCTIONS_LEVEL, LEVEL, Members
+from ritornello_state.members import LEVEL, Members
 from ritornello_state.operations import ForgetProposer, SetLimits, Tick
 
 _log = logging.getLogger(__name__)
@@ -194,7 +195,7 @@ class Replica:
             agreement_s=settings.agreement_ms / 1000,
             level=settings.level,
             holds_level=settings.holds_level,
-            least_level=FUNCTIONS_LEVEL if machine.knows_functions else 0,
+            least_level=machine.least_level,
         )
         self.membership.hand_over = lambda: self.transfer(_HANDOVER_S, lambda _: None)
         self.queue = DoubleQueue(node_id, incarnation, host, self, settings.queue, guards)
@@ -244,6 +245,7 @@ class Replica:
         # If set, called with each batch of another node that is added to the log. The batch is not
         # committed yet.
         self.on_logged: Callable[[bytes], object] | None = None
+        self.on_relayed: Callable[[bytes], object] = lambda _: None  # must not raise
         self._logged_index = 0  # last entry that `on_logged` has seen
         self.describe: Callable[[], Condition] = lambda: UNKNOWN  # set by `Node`
         self.conditions: dict[str, Condition] = {}  # by peer, if the peer sends its condition
@@ -439,6 +441,8 @@ class Replica:
                 self.clock.add_reading(peer, message.wall_ms)
             case Report():
                 self.conditions[peer] = unpack(message.data)
+            case Relay():
+                self.on_relayed(message.data)
             case MemberChange():
                 self.membership.requested(peer, message)
             case MemberChangeAnswered():

@@ -39,7 +39,7 @@ from ritornello_state.limits import (
     THEME_MAX,
     TRACE_BYTES_MAX,
 )
-from ritornello_state.members import FUNCTIONS_LEVEL
+from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL
 from ritornello_state.operations import Cause, New, OnConflict
 from ritornello_state.records import ID_MASK, Consumer, HistoryEntry, Session, Theme
 from ritornello_state.results import Acquired, Created, Sent, Stored
@@ -338,8 +338,11 @@ class Executor:
 
     def store(self, operation: tuple[Any, ...]) -> Stored:
         _, target, epoch, repeat_after_ms, cause, reason, if_revision = operation
-        if cause not in _STORE_CAUSES:
+        pauses_group = cause == Cause.PAUSES_GROUP
+        if cause not in _STORE_CAUSES or (pauses_group and self._tables.level < DEFAULTS_LEVEL):
             raise Refused(Malformed("cause is out of range"))
+        if pauses_group and (epoch is None or repeat_after_ms is None):
+            raise Refused(Malformed("a Store that pauses a group needs an epoch and a time"))
         self._check_reason(reason)
         if repeat_after_ms is not None:
             self._check_repeat_ms(repeat_after_ms)
@@ -412,7 +415,7 @@ class Executor:
             repeat_after_ms = repeat_after_ms or 0
         elif cause is Cause.REQUESTED and repeat_after_ms is not None and knows_functions:
             cause = Cause.REPEATED
-        else:
+        elif cause is not Cause.PAUSES_GROUP or repeat_after_ms is None:
             failures = session.failures if knows_functions else attempts
             parks = 0 < policy.max_attempts <= failures
             if repeat_after_ms is None:

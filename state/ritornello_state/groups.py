@@ -1,9 +1,12 @@
-"""Limits the number of active sessions in each group of a theme.
+"""Limits the number of active sessions in each group of a theme, and pauses groups.
 
 Each group has its own queue of ready sessions. The theme's queue has only the first session of each
 group, and only while that group may have one more active session. So the first session in the
 theme's queue can always be handed out, and a changed limit costs one check for each group with
 active sessions.
+
+A group is paused while one of its stored sessions says so (`Session.pauses_group`). So the pause
+needs no timer: it ends when that session is due.
 
 Nothing here is stored. Groups are rebuilt from the sessions, their group names and the policy.
 """
@@ -16,16 +19,17 @@ from ritornello_state.ordered import OrderedInts
 class _Group:
     """The queue and the number of active sessions of one group."""
 
-    __slots__ = ("active", "queue", "queued")
+    __slots__ = ("active", "pauses", "queue", "queued")
 
     def __init__(self) -> None:
         self.active = 0
+        self.pauses = 0  # number of sessions that pause the group
         self.queue = OrderedInts()  # ready sessions, encoded as in `Theme.ready`
         self.queued: int | None = None  # the item of `queue` that is also in the theme's queue
 
 
 class Groups:
-    """The groups of a theme that have ready or active sessions."""
+    """The groups of a theme that are paused, or have ready or active sessions."""
 
     __slots__ = ("_active", "_bound", "_by_name", "_ready")
 
@@ -60,6 +64,12 @@ class Groups:
             del self._active[name]
         self._update_queue(name, group)
 
+    def pause(self, name: str, by: int) -> None:
+        """Add `by` to the number of sessions that pause a group."""
+        group = self._by_name.setdefault(name, _Group())
+        group.pauses += by
+        self._update_queue(name, group)
+
     def set_limit(self, bound: int) -> None:
         """Change the limit for the active sessions of each group."""
         self._bound = bound
@@ -71,6 +81,11 @@ class Groups:
         group = self._by_name.get(name)
         return 0 if group is None else group.active
 
+    def is_paused(self, name: str) -> bool:
+        """Whether a session pauses this group."""
+        group = self._by_name.get(name)
+        return group is not None and group.pauses > 0
+
     def queues(self) -> Iterable[OrderedInts]:
         """The queues of all groups."""
         return [group.queue for group in self._by_name.values()]
@@ -81,7 +96,7 @@ class Groups:
         Forgets the group if it is empty.
         """
         first = group.queue.first()
-        if self._bound and group.active >= self._bound:
+        if group.pauses or 0 < self._bound <= group.active:
             first = None
         if first != group.queued:
             if group.queued is not None:
@@ -89,5 +104,5 @@ class Groups:
             if first is not None:
                 self._ready.add(first)
             group.queued = first
-        if not group.active and not len(group.queue):
+        if not group.active and not group.pauses and not len(group.queue):
             del self._by_name[name]

@@ -8,7 +8,8 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from ritornello_state import codec
-from ritornello_state.policy import OLDER_RANGES, POLICY_RANGES, Policy
+from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL
+from ritornello_state.policy import OLDER_RANGES, POLICY_RANGES, Defaults, Policy
 from ritornello_state.records import (
     ANSWERS,
     CHECK,
@@ -39,6 +40,7 @@ from ritornello_state.transitions import READY, STORED
 
 LAYOUT_VERSION = 4
 FUNCTIONS_VERSION = 5  # from level 3 on; adds messages, names of themes, and two phases
+DEFAULTS_VERSION = 6  # from level 5 on; adds defaults of policies, and a cause
 
 DIGEST_MASK = 2**60 - 1  # such an int has two digits of 30 bits in CPython, and needs 32 bytes
 
@@ -104,6 +106,13 @@ class Item(NamedTuple):
     chunks: tuple[bytes, ...] = ()
 
 
+def version_at(level: int) -> int:
+    """The version of the layout for a state with the rules of this level."""
+    if level >= DEFAULTS_LEVEL:
+        return DEFAULTS_VERSION
+    return FUNCTIONS_VERSION if level >= FUNCTIONS_LEVEL else LAYOUT_VERSION
+
+
 def meta(values: tuple[Any, ...]) -> Item:
     """The item with the fields of the state that are not in a record."""
     return Item(META, 0, values)
@@ -144,7 +153,7 @@ def fields_of(record: Record) -> tuple[Any, ...]:
         case Session():
             return _session_fields(record)
         case Theme():
-            policy = policy_fields(record.policy, record.started_us)
+            policy = policy_fields(record.policy, record.started_us, record.defaults)
             return (record.theme_id, policy, record.paused, record.served)
         case Consumer():
             return (record.consumer_id, record.seen_ms)
@@ -167,9 +176,13 @@ def fields_of(record: Record) -> tuple[Any, ...]:
             raise TypeError(f"unknown type of record: {record!r}")
 
 
-def policy_fields(policy: Policy, started_us: int = 0) -> tuple[int, ...]:
-    """The stored form of a policy, without the settings of level 3 if none of them is set."""
+def policy_fields(
+    policy: Policy, started_us: int = 0, defaults: Defaults | None = None
+) -> tuple[Any, ...]:
+    """The stored form of a policy. Later additions are left out if they are not used."""
     values = tuple([getattr(policy, name) for name in POLICY_RANGES])
+    if defaults is not None:
+        return (*values, started_us, defaults.settings, defaults.manual)
     older = len(OLDER_RANGES)
     return (*values, started_us) if any(values[older:]) else values[:older]
 

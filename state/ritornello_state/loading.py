@@ -12,7 +12,13 @@ from typing import Any
 
 from ritornello_state import codec, layout
 from ritornello_state.errors import DamagedStateError, Failure
-from ritornello_state.layout import FIELDS, FUNCTIONS_VERSION, LAYOUT_VERSION, Item
+from ritornello_state.layout import (
+    DEFAULTS_VERSION,
+    FIELDS,
+    FUNCTIONS_VERSION,
+    LAYOUT_VERSION,
+    Item,
+)
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     COUNTER_MAX,
@@ -27,9 +33,9 @@ from ritornello_state.limits import (
     TRACE_BYTES_MAX,
 )
 from ritornello_state.machine import StateMachine
-from ritornello_state.members import FUNCTIONS_LEVEL, LIMITS_LEVEL, members_of
+from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, LIMITS_LEVEL, members_of
 from ritornello_state.operations import Cause
-from ritornello_state.policy import OLDER_RANGES, POLICY_RANGES, Policy
+from ritornello_state.policy import OLDER_RANGES, POLICY_RANGES, Defaults, Policy
 from ritornello_state.records import (
     ANSWERS,
     CHECK,
@@ -63,7 +69,7 @@ from ritornello_state.transitions import ACTIVE, DONE, PARKED, STORED, WAITING
 _number = attrgetter("number")
 _DUE_MAX_MS = 2 * TIME_MAX_MS
 _STORED_PHASES = {int(phase): phase for phase in (STORED, ACTIVE, PARKED, DONE, WAITING)}
-_POLICY_LENGTHS = (len(OLDER_RANGES), len(POLICY_RANGES) + 1)
+_POLICY_LENGTHS = (len(OLDER_RANGES), len(POLICY_RANGES) + 1, len(POLICY_RANGES) + 3)
 _STARTED_MAX_US = 2 * TIME_MAX_MS * 1000
 _LEASE_MAX_MS = POLICY_RANGES["lease_ms"].maximum
 _PROGRESS_MAX_MS = POLICY_RANGES["progress_ms"].maximum
@@ -158,6 +164,8 @@ class Loader:
             self._tables = found = _tables(fields)
             if fields[0] == FUNCTIONS_VERSION:
                 found.level = self._functions_level
+            elif fields[0] == DEFAULTS_VERSION:
+                found.level = DEFAULTS_LEVEL
             self._meta = item
             return
         tables = self._tables
@@ -182,7 +190,7 @@ class Loader:
 
 def _tables(fields: tuple[Any, ...]) -> Tables:
     version, applied_index, term, now_ms, horizon, *counters = fields[: len(FIELDS[META])]
-    if version not in (LAYOUT_VERSION, FUNCTIONS_VERSION):
+    if version not in (LAYOUT_VERSION, FUNCTIONS_VERSION, DEFAULTS_VERSION):
         raise ValueError(f"layout version {version} is not supported")
     last_session_id, key_epoch, turn, limits = counters
     settings = {}
@@ -210,18 +218,35 @@ def _theme(tables: Tables, fields: tuple[Any, ...]) -> Theme:
     theme = tables.themes[_int(theme_id, THEME_MAX)] = Theme(theme_id, 0)
     _require(len(policy) in _POLICY_LENGTHS, "the policy has an unknown number of settings")
     settings = dict(zip(POLICY_RANGES, policy, strict=False))
-    for name, value in settings.items():
-        one = POLICY_RANGES[name]
-        _require(one.minimum <= _int(value, one.maximum), f"{name} is out of range")
+    _check_settings(settings.items())
     tables.set_policy(theme, Policy(**settings))
     if len(policy) > len(POLICY_RANGES):
-        _require(any(policy[len(OLDER_RANGES) : -1]), "the policy has unnecessary settings")
-        theme.started_us = _int(policy[-1], _STARTED_MAX_US)
+        started_us, *defaults = policy[len(POLICY_RANGES) :]
+        if defaults:
+            theme.defaults = _defaults(*defaults)
+        else:
+            _require(any(policy[len(OLDER_RANGES) : -1]), "the policy has unnecessary settings")
+        theme.started_us = _int(started_us, _STARTED_MAX_US)
         tables.throttle(theme)
     _require(type(paused) in (bool, int) and paused in {0, 1}, "paused is not a bool")
     theme.paused = bool(paused)
     theme.served = _int(served, tables.turn)
     return theme
+
+
+def _check_settings(settings: Iterable[tuple[str, Any]]) -> None:
+    for name, value in settings:
+        one = POLICY_RANGES[name]
+        _require(one.minimum <= _int(value, one.maximum), f"{name} is out of range")
+
+
+def _defaults(settings: tuple[Any, ...], manual: tuple[Any, ...]) -> Defaults:
+    _check_settings(settings)
+    found = Defaults(
+        tuple(sorted(dict(settings).items())), tuple(sorted(POLICY_RANGES.keys() & manual))
+    )
+    _require(bool(settings) and found == (settings, manual), "the policy has invalid defaults")
+    return found
 
 
 def _consumer(tables: Tables, fields: tuple[Any, ...]) -> Consumer:

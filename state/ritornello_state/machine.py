@@ -26,10 +26,10 @@ from ritornello_state.errors import (
 )
 from ritornello_state.events import Event, RawEvent
 from ritornello_state.execution import Executor
-from ritornello_state.layout import FUNCTIONS_VERSION, LAYOUT_VERSION
 from ritornello_state.ledger import Capture
 from ritornello_state.limits import LIMIT_RANGES, LIMITS, RECEIPT_OVERHEAD_BYTES, Limits
 from ritornello_state.members import (
+    DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
     LIMITS_LEVEL,
     Members,
@@ -58,8 +58,10 @@ from ritornello_state.operations import (
     Release,
     Remove,
     Replace,
+    ResetPolicy,
     Resume,
     Send,
+    SetDefaults,
     SetLimits,
     SetPolicy,
     Store,
@@ -134,6 +136,8 @@ class StateMachine:
         repeatable: dict[type[Operation], Handler] = {
             **in_txn,
             SetPolicy: upkeep.set_policy,
+            SetDefaults: upkeep.set_defaults,
+            ResetPolicy: upkeep.reset_policy,
             Pause: upkeep.pause,
             Resume: upkeep.resume,
             Txn: self._txn,
@@ -245,7 +249,9 @@ class StateMachine:
             if tables.level == FUNCTIONS_LEVEL:
                 self._upkeep.use_exponential_backoff()
             tables.level = LIMITS_LEVEL
-            self._select_operations()
+        if members.level >= DEFAULTS_LEVEL:
+            tables.level = DEFAULTS_LEVEL
+        self._select_operations()
         return Applied(index, ())
 
     def _txn(self, operation: tuple[Any, ...]) -> Done:
@@ -382,6 +388,17 @@ class StateMachine:
         return self._tables.level >= FUNCTIONS_LEVEL
 
     @property
+    def least_level(self) -> int:
+        """The lowest level that a list of members can have for this state; 0: any."""
+        if self._tables.level >= DEFAULTS_LEVEL:
+            return DEFAULTS_LEVEL
+        return FUNCTIONS_LEVEL if self.knows_functions else 0
+
+    def manual_settings(self, theme: Theme) -> tuple[str, ...]:
+        """The names of the settings of a theme's policy that an operator has set."""
+        return self._tables.manual_settings(theme)
+
+    @property
     def size_bytes(self) -> int:
         """The size that `state_bytes` limits: data, keys, histories, receipts and overheads."""
         return self._tables.size_bytes
@@ -410,6 +427,11 @@ class StateMachine:
     def messages(self, session_id: int) -> Sequence[Message]:
         """The messages of a session, in order. Empty if the session is done."""
         return self._tables.messages.get(session_id, ())
+
+    @property
+    def with_messages(self) -> Iterable[int]:
+        """The ids of the sessions that have messages."""
+        return self._tables.messages.keys()
 
     def theme_name(self, theme_id: int) -> str:
         """The name of a theme, or empty."""
@@ -555,7 +577,7 @@ class StateMachine:
         members = tables.members
         return layout.meta(
             (
-                FUNCTIONS_VERSION if self.knows_functions else LAYOUT_VERSION,
+                layout.version_at(tables.level),
                 tables.applied_index,
                 tables.term,
                 tables.now_ms,

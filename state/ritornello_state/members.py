@@ -10,10 +10,11 @@ from typing import Any, NamedTuple
 from ritornello_state import codec
 from ritornello_state.errors import Malformed, Refused
 
-LEVEL = 4  # highest level that this release supports; clusters without a list have level 1
+LEVEL = 5  # highest level that this release supports; clusters without a list have level 1
 FUNCTIONS_LEVEL = 3  # adds messages, results and names of themes
 # Adds groups, paces and more to clusters that lack them: see `Tables.level`.
 LIMITS_LEVEL = 4
+DEFAULTS_LEVEL = 5  # adds defaults of policies and pauses of groups; its nodes relay output
 
 _NAME = "members"
 _PREFIX = b"\x95\xa7members"

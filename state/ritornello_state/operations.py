@@ -18,6 +18,7 @@ from types import NoneType, UnionType
 from typing import ClassVar, Union, get_args, get_origin, get_type_hints
 
 from ritornello_state.limits import PRIORITY_DEFAULT
+from ritornello_state.members import LEVEL
 
 Target = int | tuple[int, bytes]
 
@@ -40,6 +41,7 @@ class Cause(IntEnum):
     STALE = 4  # its lease expired; only for the reaper
     PARKED = 5  # parked by its consumer
     REPEATED = 6  # stored until a given time or message; not a failure; only in the history
+    PAUSES_GROUP = 7  # like REPEATED, and its group is paused until it is due; from level 5 on
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +117,7 @@ class Store(Operation):
 
     Without `repeat_after_ms`, the theme's policy determines the due time, but an active session
     with the cause `SHUTDOWN` is due at once. The reaper uses the cause `STALE`, with the epoch
-    whose lease has expired.
+    whose lease has expired. The cause `PAUSES_GROUP` needs an epoch and `repeat_after_ms`.
     """
 
     code: ClassVar[int] = 5
@@ -392,6 +394,29 @@ class NameTheme(Operation):
     name: str
 
 
+@dataclass(frozen=True, slots=True)
+class SetDefaults(Operation):
+    """Replace the defaults of a theme's policy. Returns None.
+
+    Settings that SetPolicy has changed keep their values.
+    """
+
+    code: ClassVar[int] = 28
+    since: ClassVar[int] = 5
+    theme: int
+    settings: tuple[tuple[str, int], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ResetPolicy(Operation):
+    """Let a setting of a theme's policy follow its default again. Returns None."""
+
+    code: ClassVar[int] = 29
+    since: ClassVar[int] = 5
+    theme: int
+    setting: str
+
+
 OPERATIONS: tuple[type[Operation], ...] = (
     New,
     Append,
@@ -420,6 +445,8 @@ OPERATIONS: tuple[type[Operation], ...] = (
     Send,
     Await,
     NameTheme,
+    SetDefaults,
+    ResetPolicy,
 )
 OPERATION_BY_CODE = {operation.code: operation for operation in OPERATIONS}
 # Operations whose last field was added later. This field is encoded only if it is not empty.
@@ -433,7 +460,7 @@ def field_names(operation: type[Operation]) -> tuple[str, ...]:
 
 
 @cache
-def shapes(operation: type[Operation], level: int = GROWN_SINCE) -> tuple[tuple[type, ...], ...]:
+def shapes(operation: type[Operation], level: int = LEVEL) -> tuple[tuple[type, ...], ...]:
     """All valid combinations of types for a decoded operation, including its code, at a level.
 
     These are only the outermost types. The handler checks the content of tuples.

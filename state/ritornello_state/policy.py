@@ -6,6 +6,7 @@ same delay, but sessions that failed together are not all due together.
 
 from dataclasses import dataclass
 from enum import IntEnum
+from typing import NamedTuple
 
 from ritornello_state.limits import DAY_MS, HOUR_MS, LIMIT_RANGES, SECOND_MS, bounded, ranges
 
@@ -79,6 +80,13 @@ class Policy:
     def burst_us(self) -> int:
         """How far a theme may be ahead of its pace. Needed because time moves in Ticks."""
         return max(_BURST_US - self.start_us, 0)
+
+
+class Defaults(NamedTuple):
+    """The settings that workers have brought for a theme. Both fields are sorted by name."""
+
+    settings: tuple[tuple[str, int], ...]  # not empty
+    manual: tuple[str, ...]  # settings that an operator has set; defaults do not change them
 
 
 POLICY_RANGES = ranges(Policy)

@@ -20,7 +20,7 @@ from ritornello_state.limits import (
 )
 from ritornello_state.operations import Cause
 from ritornello_state.ordered import OrderedInts
-from ritornello_state.policy import DEFAULT_POLICY, Policy
+from ritornello_state.policy import DEFAULT_POLICY, Defaults, Policy
 from ritornello_state.results import Result, weight
 from ritornello_state.roll import Roll
 from ritornello_state.transitions import NOTHING, Phase
@@ -79,6 +79,7 @@ class Theme(Record):
 
     __slots__ = (
         "counts",
+        "defaults",
         "grouped",
         "groups",
         "keys",
@@ -99,6 +100,7 @@ class Theme(Record):
         super().__init__()
         self.theme_id = theme_id
         self.policy = policy
+        self.defaults: Defaults | None = None  # already applied to `policy`
         self.paused = False
         # The value of `Tables.turn` when this theme last handed out a session. Acquire prefers the
         # theme with the lowest value. A new theme starts with the current turn. Otherwise, a theme
@@ -182,8 +184,8 @@ class Theme(Record):
 
     @property
     def is_idle(self) -> bool:
-        """Whether the theme has no sessions and is not paused. Its policy may still matter."""
-        return not self.paused and not self.population
+        """Whether the theme has no sessions, no pause and no defaults. Its policy may matter."""
+        return not self.paused and not self.population and self.defaults is None
 
 
 class Consumer(Record):
@@ -416,11 +418,16 @@ class Session(Record):
         """The number of consecutive failed attempts if the current attempt fails too."""
         failures = 1
         for entry in reversed(self.history):
-            if entry.cause == Cause.REPEATED:
+            if entry.cause in {Cause.REPEATED, Cause.PAUSES_GROUP}:
                 break
             if entry.cause != Cause.SHUTDOWN:
                 failures += entry.times
         return min(failures, self.attempts)  # unparking resets `attempts`, but not the history
+
+    @property
+    def pauses_group(self) -> bool:
+        """Whether the session pauses its group as long as it is not due."""
+        return bool(self.history) and self.history[-1].cause == Cause.PAUSES_GROUP
 
     @property
     def last_reason(self) -> str:

@@ -14,6 +14,7 @@ Call `Ledger.will_change` before methods that change a session or theme, such as
 """
 
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from itertools import chain
 
 from ritornello_state.errors import Failure, LimitExceeded, Malformed, Refused
@@ -23,7 +24,7 @@ from ritornello_state.ledger import Ledger, Undo
 from ritornello_state.limits import CHUNK_OVERHEAD_BYTES, THEME_MAX, Limits
 from ritornello_state.members import LIMITS_LEVEL, Members
 from ritornello_state.ordered import OrderedInts
-from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, Policy
+from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, POLICY_RANGES, Policy
 from ritornello_state.records import (
     ANSWERS,
     CHECK,
@@ -82,8 +83,8 @@ class Tables:
         self.key_epoch = 0
         self.turn = 0  # number of sessions that Acquire has handed out so far
         self.members: Members | None = None  # None below level 2
-        # The level whose rules apply: 2 (also for level 1), 3 or 4. The first release with level 3
-        # had no groups, paces, exponential backoff for themes with a name, or `Replace.taken`. Its
+        # The level whose rules apply: 2 for level 1 too. The first release with level 3 had no
+        # groups, paces, exponential backoff for themes with a name, or `Replace.taken`. Its
         # clusters stay at 3 here until they have level 4. All other clusters go from 2 to 4 when
         # they get level 3.
         self.level = 2
@@ -196,6 +197,8 @@ class Tables:
             theme.groups.count(group, 1)
         elif group and session.phase is READY:
             theme.groups.add(group, session.priority << PRIORITY_SHIFT | session.place)
+        elif group and session.phase is STORED and session.pauses_group:
+            theme.groups.pause(group, 1)
 
     def _leave_group(self, session: Session) -> None:
         """Remove a session from its group, if it has one."""
@@ -210,6 +213,9 @@ class Tables:
                 self.awake.add(theme)
         elif session.phase is READY:
             theme.groups.remove(group.name, session.priority << PRIORITY_SHIFT | session.place)
+        elif session.phase is STORED and session.pauses_group:
+            theme.groups.pause(group.name, -1)
+            self.awake.add(theme)
 
     def rebind(self, session: Session, consumer: Consumer | None) -> None:
         """Give an active session another consumer, or none."""
@@ -237,6 +243,8 @@ class Tables:
                 if source is WAITING and session.mark != self.ledger.mark:
                     self.ledger.will_change(session)  # its phase in checkpoints changes to STORED
                 session.theme.counts[source] -= 1
+                if session.theme.grouped:
+                    self._leave_group(session)
                 self.enter(session)
             _TICK.check(source, session.phase)
         return woken
@@ -312,6 +320,21 @@ class Tables:
         """The initial policy of a theme."""
         has_name = has_name or theme_id in self.names
         return NAMED_POLICY if self.level >= LIMITS_LEVEL and has_name else DEFAULT_POLICY
+
+    def base_policy(self, theme: Theme) -> Policy:
+        """The policy that a theme would have if no operator had changed it."""
+        policy = self.default_policy(theme.theme_id)
+        return replace(policy, **dict(theme.defaults.settings)) if theme.defaults else policy
+
+    def manual_settings(self, theme: Theme) -> tuple[str, ...]:
+        """The sorted names of the settings that an operator has set.
+
+        A theme without defaults does not remember these names, so its values are compared.
+        """
+        if theme.defaults is not None:
+            return theme.defaults.manual
+        policy, base = theme.policy, self.default_policy(theme.theme_id)
+        return tuple(sorted(n for n in POLICY_RANGES if getattr(policy, n) != getattr(base, n)))
 
     def set_policy(self, theme: Theme, policy: Policy) -> None:
         """Change the policy of a theme."""

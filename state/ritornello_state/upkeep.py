@@ -24,7 +24,13 @@ from ritornello_state.limits import (
     Range,
 )
 from ritornello_state.members import LIMITS_LEVEL
-from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, OLDER_RANGES, POLICY_RANGES
+from ritornello_state.policy import (
+    DEFAULT_POLICY,
+    NAMED_POLICY,
+    OLDER_RANGES,
+    POLICY_RANGES,
+    Defaults,
+)
 from ritornello_state.records import Theme, ThemeName
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import NOTHING
@@ -83,6 +89,32 @@ class Upkeep:
         changes = _checked(settings, ranges)
         theme = self._change(theme_id)
         self._tables.set_policy(theme, replace(theme.policy, **changes))
+        if theme.defaults is not None:
+            manual = tuple(sorted({*theme.defaults.manual, *changes}))
+            theme.defaults = Defaults(theme.defaults.settings, manual)
+
+    def set_defaults(self, operation: tuple[Any, ...]) -> None:
+        _, theme_id, settings = operation
+        found = tuple(sorted(_checked(settings, POLICY_RANGES).items()))
+        theme = self._change(theme_id)
+        manual = self._tables.manual_settings(theme)
+        theme.defaults = Defaults(found, manual) if found else None
+        self._follow_defaults(theme, manual)
+
+    def reset_policy(self, operation: tuple[Any, ...]) -> None:
+        _, theme_id, setting = operation
+        if setting not in POLICY_RANGES:
+            raise Refused(Malformed(f"there is no setting {setting[:64]!a}"))
+        theme = self._change(theme_id)
+        manual = tuple([one for one in self._tables.manual_settings(theme) if one != setting])
+        if theme.defaults is not None:
+            theme.defaults = Defaults(theme.defaults.settings, manual)
+        self._follow_defaults(theme, manual)
+
+    def _follow_defaults(self, theme: Theme, manual: tuple[str, ...]) -> None:
+        """Give all settings their defaults, except those in `manual`."""
+        kept = {name: getattr(theme.policy, name) for name in manual}
+        self._tables.set_policy(theme, replace(self._tables.base_policy(theme), **kept))
 
     def pause(self, operation: tuple[Any, ...]) -> None:
         theme = self._change(operation[1])
@@ -120,9 +152,11 @@ class Upkeep:
     def _use_exponential_backoff(self, theme_id: int) -> None:
         """Use exponential backoff for one theme, unless its retry delays were changed."""
         theme = self._tables.themes.get(theme_id)
-        if theme is not None and all(
-            getattr(theme.policy, one) == getattr(DEFAULT_POLICY, one) for one in _REPEATS
-        ):
+        if theme is None:
+            return
+        if theme.defaults is not None:
+            self._follow_defaults(self._change(theme_id), theme.defaults.manual)
+        elif all(getattr(theme.policy, one) == getattr(DEFAULT_POLICY, one) for one in _REPEATS):
             theme = self._change(theme_id)
             theme.policy = replace(theme.policy, backoff=NAMED_POLICY.backoff)
 

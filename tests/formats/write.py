@@ -19,7 +19,7 @@ import msgspec
 from ritornello_api.commands.disk import read_node
 from ritornello_api.words.answers import view_of
 from ritornello_cluster import Node
-from ritornello_state import Backoff, StateMachine
+from ritornello_state import Backoff, Cause, StateMachine
 from ritornello_state.operations import (
     Acquire,
     AcquireSession,
@@ -32,6 +32,7 @@ from ritornello_state.operations import (
     Park,
     Replace,
     Send,
+    SetDefaults,
     SetPolicy,
     Store,
 )
@@ -89,6 +90,9 @@ async def live(directory: Path) -> None:
         for number in range(3):
             await node.submit(New(9, b"%d" % number, group="customer", repeat_after_ms=0))
         await node.submit(Acquire((9,), 3))
+        await node.submit(SetDefaults(9, (("max_active", 5), ("max_active_per_group", 2))))
+        paused: Any = await node.submit(New(9, b"paused", group="provider"))
+        await node.submit(Store(paused.session_id, paused.epoch, HOUR_MS, Cause.PAUSES_GROUP))
         index = node.machine.applied_index
         while node.status().checkpoint_index < index:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.01)

@@ -5,13 +5,16 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from ritornello_state import Acquired, Created, Failure, OnConflict, Phase, Result, encode
+from ritornello_state.members import DEFAULTS_LEVEL
 from ritornello_state.operations import (
     Acquire,
     Append,
+    Cause,
     Heartbeat,
     New,
     Operation,
     Remove,
+    SetDefaults,
     SetPolicy,
     Store,
 )
@@ -234,6 +237,9 @@ class Worker(Client):
                 Acquire((WORK,), count, consumer),
                 lambda result: self.acquired(consumer, result),
             )
+        elif choice < 0.61:  # refused before level 5
+            defaults = (("jitter_permille", self.random.choice((0, 100))), ("repeat_ms", 1))
+            self.ask(self.home, SetDefaults(WORK, defaults), lambda _: None)
         elif self.held:
             session_id = self.random.choice(sorted(self.held))
             epoch = self.held[session_id]
@@ -241,7 +247,10 @@ class Worker(Client):
                 operation: Operation = Append(session_id, epoch, b"work")
             else:
                 del self.held[session_id]
-                if choice < 0.9:
+                members = self.home.replica and self.home.replica.machine.members
+                if choice < 0.83 and members and members.level >= DEFAULTS_LEVEL:
+                    operation = Store(session_id, epoch, 100, Cause.PAUSES_GROUP)
+                elif choice < 0.9:
                     operation = Store(session_id, epoch, repeat_after_ms=300)
                 else:
                     operation = Remove(session_id, epoch)

@@ -37,7 +37,9 @@ STALL_S = 5.0  # longer than a lease and its grace
 UNSURE = {"no_leader", "timed_out", "stopping", "overloaded"}
 LOST = {"lease_lost", "session_not_found"}
 NO_RUN = {"session_not_found", "wrong_phase"}  # the key has no run, or only a finished one
-CAUSES = {one: one.name.lower() for one in Cause} | {Cause.REPEATED: "requested"}
+CAUSES = {one: one.name.lower() for one in Cause} | dict.fromkeys(
+    (Cause.REPEATED, Cause.PAUSES_GROUP), "requested"
+)
 WORK_LIMITS = (("max_active_per_group", 2), ("max_starts_per_minute", 3000))
 
 

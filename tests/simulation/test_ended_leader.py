@@ -14,7 +14,7 @@ def test_a_killed_leader_is_replaced_before_the_election_timeout(seed: int) -> N
         cluster.run(0.4)
         assert leader_of(cluster) is not old
         before = cluster.acknowledged
-        cluster.run(0.5)
+        cluster.run(1.5)  # clients pause at random
         assert cluster.acknowledged > before
         old.start()
 

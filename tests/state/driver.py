@@ -17,7 +17,13 @@ from ritornello_state import (
     encode_batch,
 )
 from ritornello_state.layout import FIELDS
-from ritornello_state.members import FUNCTIONS_LEVEL, Listed, Members, encode_members
+from ritornello_state.members import (
+    DEFAULTS_LEVEL,
+    FUNCTIONS_LEVEL,
+    Listed,
+    Members,
+    encode_members,
+)
 from ritornello_state.operations import (
     Acquire,
     Append,
@@ -31,6 +37,7 @@ from ritornello_state.operations import (
     Pause,
     Remove,
     Send,
+    SetDefaults,
     SetPolicy,
     Store,
     Target,
@@ -40,6 +47,7 @@ from ritornello_state.operations import (
 from ritornello_state.records import ANSWERS, CHECK, META, WINDOW
 
 # After this log entry, a cluster accepts all operations.
+LEVEL_5 = encode_members(Members("c", DEFAULTS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 LEVEL_3 = encode_members(Members("c", FUNCTIONS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 
 
@@ -154,7 +162,7 @@ RICH_CONSUMER = b"consumer-1"
 def rich_batches() -> list[bytes]:
     """The batches that create a state with every kind of record and every phase."""
     driver = Driver(proposer="rich")
-    driver.apply_bytes(LEVEL_3)
+    driver.apply_bytes(LEVEL_5)
     driver.apply(
         Tick(RICH_NOW_MS),
         SetPolicy(RICH_THEME, (("max_attempts", 9), ("backoff", 1), ("progress_ms", 600_000))),
@@ -182,6 +190,7 @@ def rich_batches() -> list[bytes]:
         Send(CONSUMED_ID, "paid", b"999"),
         NameTheme(RICH_THEME, "ship"),
         SetPolicy(9, (("max_active_per_group", 2), ("max_starts_per_minute", 60))),
+        SetDefaults(9, (("max_active_per_group", 1), ("repeat_ms", 1000))),
         New(9, repeat_after_ms=0, group="ann"),
         Acquire((9,)),
     )

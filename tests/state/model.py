@@ -57,7 +57,7 @@ from ritornello_state.limits import (
     Limits,
     Range,
 )
-from ritornello_state.members import FUNCTIONS_LEVEL
+from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL
 from ritornello_state.operations import (
     Acquire,
     AcquireSession,
@@ -80,8 +80,10 @@ from ritornello_state.operations import (
     Release,
     Remove,
     Replace,
+    ResetPolicy,
     Resume,
     Send,
+    SetDefaults,
     SetLimits,
     SetPolicy,
     Store,
@@ -122,7 +124,7 @@ IN_TXN = (
     Send,
     Await,
 )
-IN_IDEMPOTENT = (*IN_TXN, SetPolicy, Pause, Resume, Txn)
+IN_IDEMPOTENT = (*IN_TXN, SetPolicy, SetDefaults, ResetPolicy, Pause, Resume, Txn)
 
 ModelEvent = tuple[EventKind, int, int, bytes | None, int]
 Move = tuple[Phase, Act, Phase]
@@ -204,6 +206,8 @@ class ModelTheme:
     paused: bool = False
     served: int = 0
     starts_ms: list[int] = field(default_factory=list)  # all starts since the theme got a pace
+    defaults: dict[str, int] = field(default_factory=dict)
+    manual: set[str] = field(default_factory=set)  # only while there are defaults
 
 
 @dataclass
@@ -265,6 +269,7 @@ class Model:
         # named themes. The machine checks at the next event of a theme whether to drop it.
         self.overlooked: set[int] = set()
         self.knows_functions = False
+        self.knows_defaults = False
         self.is_in_txn = False
         # Set for each batch:
         self.proposer = ""
@@ -319,8 +324,16 @@ class Model:
         theme = self.state.themes.get(theme_id)
         if theme is None or theme.paused or self.next_start_ms(theme) > self.now_ms:
             return None
+        paused = {
+            one.group
+            for one in self.of_theme(theme_id)
+            if one.group
+            and self.phase(one) is Phase.STORED
+            and [entry.cause for entry in one.history[-1:]] == [Cause.PAUSES_GROUP]
+        }
         for one in self.ready_ids(theme_id):
-            if self.limit_reached(theme_id, self.state.sessions[one].group) is None:
+            group = self.state.sessions[one].group
+            if group not in paused and self.limit_reached(theme_id, group) is None:
                 return one
         return None
 
@@ -460,6 +473,7 @@ class Model:
         self.overlooked -= {theme_id for _, _, theme_id, _, _ in state.events}
         for theme_id, theme in list(state.themes.items()):
             is_default = theme.policy == self.first_policy(theme_id) and not theme.paused
+            is_default = is_default and not theme.defaults
             if is_default and not self.of_theme(theme_id) and theme_id not in self.overlooked:
                 del state.themes[theme_id]
         holders = {one.consumer for one in state.sessions.values()}
@@ -477,6 +491,8 @@ class Model:
 
     def _is_known(self, operation: Operation) -> bool:
         """Whether the cluster's level has this operation."""
+        if operation.since >= DEFAULTS_LEVEL:
+            return self.knows_defaults
         return self.knows_functions or operation.since < FUNCTIONS_LEVEL
 
     def _do(self, operation: Operation) -> Result:
@@ -784,7 +800,10 @@ class Model:
             _check_limit("themes", len(self.names) + 1, self.limits.themes)
             known = self.state.themes.get(theme)
             repeats = None if known is None else _repeats(known.policy)
-            if known is not None and repeats == _repeats(Policy()):
+            if known is not None and known.defaults:
+                self.names[theme] = name
+                self._follow_defaults(theme, known.defaults, known.manual)
+            elif known is not None and repeats == _repeats(Policy()):
                 known.policy = replace(known.policy, backoff=int(Backoff.EXPONENTIAL))
                 self.state.events.append((EventKind.POLICY_CHANGED, 0, theme, None, 0))
             elif known is not None:
@@ -794,6 +813,9 @@ class Model:
 
     def do_Store(self, operation: Store) -> Result:  # noqa: N802
         if operation.cause not in list(Cause) or operation.cause == Cause.PARKED:
+            raise Fail(MALFORMED)
+        has_all = self.knows_defaults and None not in {operation.epoch, operation.repeat_after_ms}
+        if operation.cause == Cause.PAUSES_GROUP and not has_all:
             raise Fail(MALFORMED)
         stale = operation.cause == Cause.STALE
         _check_limit("reason_chars", len(operation.reason), self.limits.reason_chars)
@@ -843,7 +865,7 @@ class Model:
                     repeat_after_ms = 0
             elif cause == Cause.REQUESTED and repeat_after_ms is not None and self.knows_functions:
                 cause = Cause.REPEATED
-            elif policy.max_attempts and failures >= policy.max_attempts:
+            elif cause != Cause.PAUSES_GROUP and 0 < policy.max_attempts <= failures:
                 parks, repeat_after_ms = True, 0
         if repeat_after_ms is None:
             repeat_after_ms = policy.delay_ms(session.session_id, failures)
@@ -864,8 +886,9 @@ class Model:
         if not self.knows_functions:
             return session.attempts
         causes = [one.cause for one in session.history for _ in range(one.times)]
-        while Cause.REPEATED in causes:
-            causes = causes[causes.index(Cause.REPEATED) + 1 :]
+        for success in (Cause.REPEATED, Cause.PAUSES_GROUP):
+            while success in causes:
+                causes = causes[causes.index(success) + 1 :]
         failed = [one for one in causes if one != Cause.SHUTDOWN]
         return min(len(failed) + 1, session.attempts)
 
@@ -1008,12 +1031,45 @@ class Model:
         changes = _checked(operation.settings, known)
         self._check_theme(operation.theme)
         theme = self._open_theme(operation.theme)
-        pace = theme.policy.max_starts_per_minute
-        theme.policy = replace(theme.policy, **changes)
-        if theme.policy.max_starts_per_minute != pace:
-            theme.starts_ms = []
-        self.state.events.append((EventKind.POLICY_CHANGED, 0, operation.theme, None, 0))
+        theme.manual |= changes.keys()
+        self._set_policy(operation.theme, replace(theme.policy, **changes))
         return None
+
+    def do_SetDefaults(self, operation: SetDefaults) -> Result:  # noqa: N802
+        defaults = _checked(operation.settings, POLICY_RANGES)
+        self._check_theme(operation.theme)
+        self._open_theme(operation.theme)
+        self._follow_defaults(operation.theme, defaults, self.manual(operation.theme))
+        return None
+
+    def do_ResetPolicy(self, operation: ResetPolicy) -> Result:  # noqa: N802
+        if operation.setting not in POLICY_RANGES:
+            raise Fail(MALFORMED)
+        self._check_theme(operation.theme)
+        theme = self._open_theme(operation.theme)
+        manual = self.manual(operation.theme) - {operation.setting}
+        self._follow_defaults(operation.theme, theme.defaults, manual)
+        return None
+
+    def manual(self, theme_id: int) -> set[str]:
+        """The settings that an operator has set."""
+        theme, first = self.state.themes[theme_id], self.first_policy(theme_id)
+        if theme.defaults:
+            return theme.manual
+        return {one for one in POLICY_RANGES if getattr(theme.policy, one) != getattr(first, one)}
+
+    def _follow_defaults(self, theme_id: int, defaults: dict[str, int], manual: set[str]) -> None:
+        theme = self.state.themes[theme_id]
+        theme.defaults, theme.manual = defaults, manual
+        settings = defaults | {one: getattr(theme.policy, one) for one in manual}
+        self._set_policy(theme_id, replace(self.first_policy(theme_id), **settings))
+
+    def _set_policy(self, theme_id: int, policy: Policy) -> None:
+        theme = self.state.themes[theme_id]
+        if policy.max_starts_per_minute != theme.policy.max_starts_per_minute:
+            theme.starts_ms = []
+        theme.policy = policy
+        self.state.events.append((EventKind.POLICY_CHANGED, 0, theme_id, None, 0))
 
     def do_Pause(self, operation: Pause) -> Result:  # noqa: N802
         self._check_theme(operation.theme)

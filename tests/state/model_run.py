@@ -59,7 +59,7 @@ from ritornello_state.records import (
 )
 from ritornello_state.results import unpack_result
 from tests.state.disk import Disk
-from tests.state.driver import LEVEL_3
+from tests.state.driver import LEVEL_3, LEVEL_5
 from tests.state.model import (
     Asked,
     Expected,
@@ -109,7 +109,7 @@ class Junk:
 
 @dataclass(frozen=True)
 class RaiseLevel:
-    """Let the cluster accept all operations from now on."""
+    """Raise the cluster's level: first to 3, then to 5."""
 
 
 @dataclass(frozen=True)
@@ -404,7 +404,8 @@ class Run:
             case Junk():
                 return self._apply_junk(step)
             case RaiseLevel():
-                self._apply_everywhere(LEVEL_3)
+                self.model.knows_defaults = self.model.knows_functions
+                self._apply_everywhere(LEVEL_5 if self.model.knows_defaults else LEVEL_3)
                 self.model.knows_functions = True
                 self.compare_state()
             case Compare():
@@ -520,6 +521,8 @@ class Run:
             theme = machine.theme(theme_id)
             assert theme is not None
             assert theme.policy == expected.policy
+            assert dict(theme.defaults.settings if theme.defaults else ()) == expected.defaults
+            assert set(machine.manual_settings(theme)) == model.manual(theme_id)
             assert theme.paused == expected.paused
             assert theme.served == expected.served
             assert theme.can_serve == model.can_serve(theme_id)

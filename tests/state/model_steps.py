@@ -43,8 +43,10 @@ from ritornello_state.operations import (
     Release,
     Remove,
     Replace,
+    ResetPolicy,
     Resume,
     Send,
+    SetDefaults,
     SetLimits,
     SetPolicy,
     Store,
@@ -167,6 +169,8 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     Park: 4,
     Unpark: 4,
     SetPolicy: 4,
+    SetDefaults: 2,
+    ResetPolicy: 1,
     Pause: 1,
     Resume: 2,
     Txn: 8,
@@ -242,7 +246,7 @@ class Writer:
     # Steps
 
     def step(self) -> Step:
-        if not self.model.knows_functions and self.chance(5):
+        if not self.model.knows_defaults and self.chance(10 if self.model.knows_functions else 5):
             return RaiseLevel()
         kinds = (
             (self.batch, 70),
@@ -379,6 +383,12 @@ class Writer:
             case "SetPolicy":
                 names = (*_POLICIES, *_SHARING)
                 return SetPolicy(self._theme(), self._settings(names, _POLICIES, POLICY_RANGES))
+            case "SetDefaults":
+                settings = self._settings((*_POLICIES, *_SHARING), _POLICIES, POLICY_RANGES)
+                return SetDefaults(self._theme(), self.mostly(settings, 20, ()))
+            case "ResetPolicy":
+                name = random.choice((*_POLICIES, *_SHARING))
+                return ResetPolicy(self._theme(), self.mostly(name, 3, "colour"))
             case "Pause":
                 return Pause(self._theme())
             case "Resume":
@@ -607,6 +617,8 @@ class Writer:
         usual = self.random.choice(
             (Cause.REQUESTED, Cause.FAILED, Cause.DISCONNECTED, Cause.SHUTDOWN, Cause.STALE)
         )
+        if self.chance(25 if self.model.knows_defaults else 2):
+            return Cause.PAUSES_GROUP
         return self.mostly(usual, 1, Cause.PARKED, 9, -1)
 
     def _reason(self) -> str:

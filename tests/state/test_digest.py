@@ -29,7 +29,7 @@ from ritornello_state.operations import (
     Tick,
     Txn,
 )
-from ritornello_state.policy import POLICY_RANGES, Policy
+from ritornello_state.policy import POLICY_RANGES, Defaults, Policy
 from ritornello_state.records import (
     Answers,
     Consumer,
@@ -156,6 +156,7 @@ RECORD_CHANGES: dict[type, dict[str, Callable[[Any], None]]] = {
     },
     Theme: {
         **{f"policy.{one.name}": _set_policy(one.name) for one in fields(Policy)},
+        "defaults": _set("defaults", Defaults((("max_active", 3),), ())),
         "paused": _set("paused", value=True),
         "served": _set("served", 9),
         "theme_id": _set("theme_id", 9),

@@ -38,6 +38,7 @@ incarnation=2 sequence=7 term=3`. Times count from the start of the scenario.
     restart            load them, replay      commands in between
     export-import      continue with a copy   scenario      start again with an empty state
     level 3            let the cluster accept messages, results and names
+    level 5            also defaults of policies, and pauses of groups
 
 The answers come from one machine. Two more machines apply the same batches, and all must agree. One
 is exported and loaded after each command. The other is not inspected before the end, because
@@ -84,7 +85,7 @@ from ritornello_state.records import (
     Identity,
 )
 from tests.state.disk import Disk
-from tests.state.driver import LEVEL_3
+from tests.state.driver import LEVEL_3, LEVEL_5
 from tests.state.words import (
     START_MS,
     Arguments,
@@ -487,10 +488,11 @@ class Runner:
         return ["an empty state"]
 
     def _raise_level(self, command: Command) -> list[str]:
-        if _only_word(command, "level") != "3":
-            raise ValueError("the only level is 3")
-        self._apply(LEVEL_3)
-        return ["all operations are known"]
+        level = _only_word(command, "level")
+        if level not in {"3", "5"}:
+            raise ValueError("the only levels are 3 and 5")
+        self._apply(LEVEL_3 if level == "3" else LEVEL_5)
+        return [f"the level is {level}"]
 
     def _export_import(self, command: Command) -> list[str]:
         _no_arguments(command)

@@ -37,7 +37,9 @@ from ritornello_state.operations import (
     NameTheme,
     Pause,
     Release,
+    ResetPolicy,
     Resume,
+    SetDefaults,
     SetLimits,
     SetPolicy,
     Target,
@@ -234,6 +236,7 @@ _WORD_TO_FIELD: dict[str, Callable[[str], object]] = {
     "repeat_after_ms": to_duration_ms,
     "result": _to_bytes,
     "seen": to_int,
+    "setting": _to_text,
     "start": _to_bytes,
     "taken": lambda word: tuple(map(int, word.split(","))),
     "target": to_target,
@@ -250,6 +253,7 @@ _PLAIN_FIELD: dict[type[Operation], str] = {
     NameTheme: "theme",
     Pause: "theme",
     Release: "consumer",
+    ResetPolicy: "theme",
     Resume: "theme",
     SetPolicy: "theme",
     Tick: "now_ms",
@@ -278,8 +282,8 @@ def operation(command: Command, arguments: Arguments | None = None) -> Operation
         command.childless()
         if kind is Acquire:
             made = _acquire(given)
-        elif kind is SetPolicy:
-            made = SetPolicy(to_int(given.next("theme")), _settings(given, POLICY_RANGES))
+        elif kind in {SetPolicy, SetDefaults}:
+            made = kind(to_int(given.next("theme")), _settings(given, POLICY_RANGES))
         elif kind is SetLimits:
             made = SetLimits(_settings(given, LIMIT_RANGES))
         else:

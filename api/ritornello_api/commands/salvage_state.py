@@ -17,10 +17,10 @@ from typing import Any
 from ritornello_api.commands.disk import rolled_back
 from ritornello_api.commands.rebirth import SESSION_STEP
 from ritornello_cluster.storage.state_reading import chunk_tables, connect
-from ritornello_cluster.storage.state_schema import TABLE_BY_KIND, Row
+from ritornello_cluster.storage.state_schema import FORMAT_VERSION, TABLE_BY_KIND, Row
 from ritornello_state import FIELDS, Cause, Item, Loader, Phase, StateMachine, layout
 from ritornello_state.errors import DamagedStateError
-from ritornello_state.layout import FUNCTIONS_VERSION, LAYOUT_VERSION
+from ritornello_state.layout import DEFAULTS_VERSION, FUNCTIONS_VERSION, LAYOUT_VERSION
 from ritornello_state.limits import COUNTER_MAX, HOUR_MS, SEQUENCE_MAX, TIME_MAX_MS
 from ritornello_state.policy import DEFAULT_POLICY
 from ritornello_state.records import GROUP, MESSAGE, META, NAME, RECEIPT, SESSION, THEME
@@ -53,6 +53,9 @@ class CheckpointScan:
         """Read all valid records. Raises `sqlite3.Error` if the file is not a database."""
         self._connection = connection
         self._tables = {name for (name,) in connection.execute("SELECT name FROM sqlite_master")}
+        self._version = FUNCTIONS_VERSION if "messages" in self._tables else LAYOUT_VERSION
+        if connection.execute("PRAGMA user_version").fetchone() == (FORMAT_VERSION,):
+            self._version = DEFAULTS_VERSION
         places = self._rows("cluster", ("cluster_id", "applied_index", "applied_term"))
         for cluster_id, index, term in places:
             if isinstance(cluster_id, str):
@@ -279,7 +282,7 @@ class CheckpointScan:
         ahead = sum(isinstance(one, int) and one > latest_ms for one in times)
         return _changed(
             StateMachine().capture_everything().next_piece()[0],
-            version=FUNCTIONS_VERSION if "messages" in self._tables else LAYOUT_VERSION,
+            version=self._version,
             now_ms=TIME_MAX_MS if 2 * ahead > len(times) else latest_ms,
             last_session_id=COUNTER_MAX - SESSION_STEP,
             key_epoch=_COUNTERS_MAX,

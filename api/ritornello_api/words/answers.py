@@ -63,6 +63,17 @@ class DoneAnswer(Struct, kw_only=True):
     seq: Seq = UNSET
 
 
+class OutputAnswer(Struct, kw_only=True):
+    """Answer to Follow: chunks of live output, and how many are missing before them."""
+
+    seq: Seq = UNSET
+    id: str
+    output: list[Any]
+    missed: int | None  # None: chunks may be missing, but their number is unknown
+    place: str
+    ended: str | UnsetType = UNSET
+
+
 class HeldAnswer(Struct, kw_only=True):
     """Answer to Heartbeat: how many sessions the consumer holds, and the cluster's time."""
 
@@ -172,7 +183,10 @@ _PHASES: dict[Phase, PhaseName] = {
     Phase.DONE: "done",
     Phase.WAITING: "stored",  # stored until the session is due, or gets a message
 }
-_CAUSES = {int(one): one.name.lower() for one in Cause} | {int(Cause.REPEATED): "requested"}
+_CAUSES = {int(one): one.name.lower() for one in Cause} | {
+    int(Cause.REPEATED): "requested",
+    int(Cause.PAUSES_GROUP): "requested",
+}
 
 
 def answer_of(result: Result, seq: Seq = UNSET) -> Answer:

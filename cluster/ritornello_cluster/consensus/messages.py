@@ -47,6 +47,7 @@ class Code(IntEnum):
     MEMBER_CHANGE = 19
     MEMBER_CHANGE_ANSWERED = 20
     REPORT = 21  # only to peers that sent their condition when they connected
+    RELAY = 22  # only to peers that support level 5
 
 
 class Append(NamedTuple):
@@ -228,6 +229,13 @@ class Report(NamedTuple):
     data: bytes
 
 
+class Relay(NamedTuple):
+    """Data from the sender's front end for that of the receiver. It may get lost."""
+
+    term: int  # not used
+    data: bytes
+
+
 Message = (
     Append
     | Appended
@@ -250,6 +258,7 @@ Message = (
     | MemberChange
     | MemberChangeAnswered
     | Report
+    | Relay
 )
 
 _BY_CODE: dict[int, type[Message]] = {
@@ -274,6 +283,7 @@ _BY_CODE: dict[int, type[Message]] = {
     Code.MEMBER_CHANGE: MemberChange,
     Code.MEMBER_CHANGE_ANSWERED: MemberChangeAnswered,
     Code.REPORT: Report,
+    Code.RELAY: Relay,
 }
 _CODES: dict[type[Message], int] = {kind: int(code) for code, kind in _BY_CODE.items()}
 

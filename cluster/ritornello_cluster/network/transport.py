@@ -261,6 +261,11 @@ class Transport:
         connection = self._connection_of(peer)
         return connection is not None and connection.send(payload)
 
+    @property
+    def connected_peers(self) -> list[str]:
+        """The ids of the peers that are connected."""
+        return [peer for peer, link in self._links.items() if link.connection is not None]
+
     def buffered_bytes(self, peer: str) -> int:
         """Bytes that were sent to a peer, but not given to the kernel yet."""
         connection = self._connection_of(peer)

@@ -30,6 +30,7 @@ from ritornello_cluster.storage.state_schema import (
     FORMAT_VERSION,
     GROUPS,
     HISTORIES,
+    MESSAGES_VERSION,
     OLDEST_VERSION,
     SCHEMAS,
     TABLES,
@@ -86,7 +87,7 @@ def identify(connection: sqlite3.Connection, path: str, cluster_id: str | None) 
         raise OtherVersionError(path, version, FORMAT_VERSION, OLDEST_VERSION)
     tables = connection.execute("SELECT name, sql FROM sqlite_master").fetchall()
     schema = dict(SCHEMAS.get(version, {}))
-    if GROUPS not in dict(tables):
+    if GROUPS not in dict(tables) and version == MESSAGES_VERSION:
         schema.pop(GROUPS, None)
     if stated != version or sorted(tables, key=repr) != sorted(schema.items(), key=repr):
         raise DamagedError(path, "it does not have the tables of a checkpoint")

@@ -1,9 +1,10 @@
 """The tables of `state.db`, and the conversion between items and rows.
 
 Version 5 of the format added the list of members, and a separate table for long chunks. Version 6
-added messages, groups and names of themes. A file is upgraded only when the state needs it (see
-`version_of`). Until then, the previous release can still open it. The first release with version 6
-had no table for groups: its files get one at level 4 (see `needs_groups`).
+added messages, groups and names of themes. Version 7 has the same tables, with more in policies and
+histories. A file is upgraded only when the state needs it (see `version_of`). Until then, the
+previous release can still open it. The first release with version 6 had no table for groups: its
+files get one at level 4 (see `needs_groups`).
 
 The columns of a record are its fields, with the names in `state.FIELDS`. Nested values are JSON if
 people may want to read them (policies, histories, limits), and msgpack for results. Chunks have
@@ -26,7 +27,7 @@ import crc32c
 import msgpack
 
 from ritornello_state import FIELDS, codec
-from ritornello_state.layout import FUNCTIONS_VERSION
+from ritornello_state.layout import DEFAULTS_VERSION, FUNCTIONS_VERSION
 from ritornello_state.members import LIMITS_LEVEL, Members
 from ritornello_state.policy import OLDER_RANGES, POLICY_RANGES
 from ritornello_state.records import (
@@ -44,7 +45,7 @@ from ritornello_state.records import (
 )
 
 # Also stored in `user_version`. Raise FORMAT_VERSION whenever LAYOUT_VERSION is raised.
-OLDEST_VERSION, MEMBERS_VERSION, FORMAT_VERSION = 4, 5, 6
+OLDEST_VERSION, MEMBERS_VERSION, MESSAGES_VERSION, FORMAT_VERSION = 4, 5, 6, 7
 APPLICATION_ID = 0x52746E6C  # "Rtnl", identifies the file's type to `file` and SQLite
 PAGE_BYTES = 16_384
 
@@ -165,6 +166,7 @@ _OF_FUNCTIONS: dict[str, str] = {
 SCHEMAS = {
     OLDEST_VERSION: SCHEMA,
     MEMBERS_VERSION: _WITH_MEMBERS,
+    MESSAGES_VERSION: {**_WITH_MEMBERS, **_OF_FUNCTIONS},
     FORMAT_VERSION: {**_WITH_MEMBERS, **_OF_FUNCTIONS},
 }
 
@@ -179,7 +181,8 @@ MIGRATIONS: dict[int, tuple[str, ...]] = {
         "ALTER TABLE chunks RENAME TO short_chunks",
         *(_WITH_MEMBERS[name] for name in ("meta", "long_chunks", "long_chunk_places", "chunks")),
     ),
-    FORMAT_VERSION: tuple(_OF_FUNCTIONS.values()),
+    MESSAGES_VERSION: tuple(_OF_FUNCTIONS.values()),
+    FORMAT_VERSION: (),
 }
 
 # In a table without rowids, a row with a longer chunk needs a page of its own.
@@ -258,8 +261,10 @@ _HORIZON, _LIMITS = (FIELDS[META].index(name) for name in ("horizon", "limits"))
 
 def version_of(fields: Row) -> int:
     """Return the format version that a state needs, given the fields of its META."""
-    if fields[0] == FUNCTIONS_VERSION:
+    if fields[0] == DEFAULTS_VERSION:
         return FORMAT_VERSION
+    if fields[0] == FUNCTIONS_VERSION:
+        return MESSAGES_VERSION
     return MEMBERS_VERSION if len(fields) > len(FIELDS[META]) else OLDEST_VERSION
 
 
@@ -271,7 +276,7 @@ def needs_groups(fields: Row) -> bool:
 
 def _meta_row(fields: Row) -> Row:
     row = list(fields)
-    if version_of(fields) == FORMAT_VERSION and len(fields) == len(FIELDS[META]):
+    if version_of(fields) >= MESSAGES_VERSION and len(fields) == len(FIELDS[META]):
         row.append(None)  # the state of a new cluster has no members yet
     row[_HORIZON] = _json(fields[_HORIZON])
     row[_LIMITS] = _json(dict(fields[_LIMITS]))
@@ -292,7 +297,7 @@ def _tuples(value: Any) -> Any:  # noqa: ANN401 - any JSON value
     return tuple(map(_tuples, value)) if isinstance(value, list) else value
 
 
-_SETTINGS = (*POLICY_RANGES, "started_us")  # see `layout.policy_fields`
+_SETTINGS = (*POLICY_RANGES, "started_us", "defaults", "manual")  # see `layout.policy_fields`
 
 
 def _theme_row(fields: Row) -> Row:
@@ -304,11 +309,11 @@ def _theme_row(fields: Row) -> Row:
 def _theme_fields(row: Row) -> Row:
     theme_id, policy, paused, served = row
     settings = json.loads(policy)
-    if tuple(settings) not in (_SETTINGS, tuple(OLDER_RANGES)):
+    if tuple(settings) not in (_SETTINGS, _SETTINGS[:-2], tuple(OLDER_RANGES)):
         raise ValueError(f"the policy of theme {theme_id} has missing or unknown settings")
     if paused not in {0, 1}:
         raise ValueError(f"theme {theme_id} has an invalid value for `paused`")
-    return (theme_id, tuple(settings.values()), bool(paused), served)
+    return (theme_id, _tuples([*settings.values()]), bool(paused), served)
 
 
 def _answers_row(fields: Row) -> Row:

@@ -43,12 +43,19 @@ from ritornello_cluster.storage.state_reading import connect
 from ritornello_cluster.storage.state_schema import (
     FORMAT_VERSION,
     MEMBERS_VERSION,
+    MESSAGES_VERSION,
     OLDEST_VERSION,
     PAGE_BYTES,
 )
 from ritornello_state import Capture, Item
 from ritornello_state.layout import FIELDS
-from ritornello_state.members import FUNCTIONS_LEVEL, Listed, Members, encode_members
+from ritornello_state.members import (
+    DEFAULTS_LEVEL,
+    FUNCTIONS_LEVEL,
+    Listed,
+    Members,
+    encode_members,
+)
 from ritornello_state.operations import (
     Append,
     New,
@@ -259,7 +266,8 @@ def test_the_variable_limit_of_old_sqlite_releases_is_respected(
 
 
 @pytest.mark.parametrize(
-    ("level", "expected"), [(2, MEMBERS_VERSION), (FUNCTIONS_LEVEL, FORMAT_VERSION)]
+    ("level", "expected"),
+    [(2, MEMBERS_VERSION), (FUNCTIONS_LEVEL, MESSAGES_VERSION), (DEFAULTS_LEVEL, FORMAT_VERSION)],
 )
 def test_a_list_of_members_raises_the_format_version(
     path: Path, monkeypatch: pytest.MonkeyPatch, level: int, expected: int
@@ -576,7 +584,7 @@ def test_the_file_of_another_release_is_refused(path: Path) -> None:
     newer = FORMAT_VERSION + 1
     state = (
         f"PRAGMA user_version = {newer}",
-        "UPDATE cluster SET format_version = 7",
+        f"UPDATE cluster SET format_version = {newer}",  # noqa: S608 - a number
     )
     change(path, *state)
     with pytest.raises(OtherVersionError) as told:

@@ -16,6 +16,7 @@ from ritornello_cluster.storage.state_schema import (
     APPLICATION_ID,
     FORMAT_VERSION,
     MEMBERS_VERSION,
+    MESSAGES_VERSION,
     OLDEST_VERSION,
     PAGE_BYTES,
     SCHEMA,
@@ -27,9 +28,15 @@ from ritornello_cluster.storage.state_schema import (
 )
 from ritornello_state import FIELDS, LAYOUT_VERSION, Item, StateMachine
 from ritornello_state.errors import LimitExceeded
-from ritornello_state.layout import FUNCTIONS_VERSION, fields_of
+from ritornello_state.layout import DEFAULTS_VERSION, FUNCTIONS_VERSION, fields_of
 from ritornello_state.limits import LIMIT_RANGES
-from ritornello_state.members import FUNCTIONS_LEVEL, Listed, Members, encode_members
+from ritornello_state.members import (
+    DEFAULTS_LEVEL,
+    FUNCTIONS_LEVEL,
+    Listed,
+    Members,
+    encode_members,
+)
 from ritornello_state.operations import Append, New, SetPolicy, Store, Tick
 from ritornello_state.policy import OLDER_RANGES, POLICY_RANGES
 from ritornello_state.records import (
@@ -67,14 +74,18 @@ def read(path: str | Path, sql: str) -> list[tuple[Any, ...]]:
         return connection.execute(sql).fetchall()
 
 
-@pytest.mark.parametrize("version", [OLDEST_VERSION, MEMBERS_VERSION, FORMAT_VERSION])
+@pytest.mark.parametrize("version", range(OLDEST_VERSION, FORMAT_VERSION + 1))
 def test_the_schema_of_each_version_is_stable(
     file: StateFile, tmp_path: Path, version: int, rewrite: bool
 ) -> None:
     machine = StateMachine()
     if version != OLDEST_VERSION:
         listed = Listed("node-1", "", 1, is_voter=True)
-        level = {MEMBERS_VERSION: 2, FORMAT_VERSION: FUNCTIONS_LEVEL}[version]
+        level = {
+            MEMBERS_VERSION: 2,
+            MESSAGES_VERSION: FUNCTIONS_LEVEL,
+            FORMAT_VERSION: DEFAULTS_LEVEL,
+        }[version]
         machine.apply(1, encode_members(Members("a1", level, (listed,))))
     checkpoint(file, machine)
     file.copy(str(tmp_path / "copy"))
@@ -92,7 +103,7 @@ def test_the_schema_of_each_version_is_stable(
 
 def test_a_new_layout_needs_a_new_format() -> None:
     # After a change of ritornello_state.layout, existing files must still be readable.
-    assert (LAYOUT_VERSION, FUNCTIONS_VERSION, FORMAT_VERSION) == (4, 5, 6)
+    assert (LAYOUT_VERSION, FUNCTIONS_VERSION, DEFAULTS_VERSION, FORMAT_VERSION) == (4, 5, 6, 7)
 
 
 def test_columns_are_the_fields_of_the_records(file: StateFile, tmp_path: Path) -> None:
