@@ -11,6 +11,8 @@ from ritornello_api.holding.endings import Endings
 from ritornello_api.holding.history import History
 from ritornello_api.holding.waiting import Waiters
 from ritornello_api.names import Names
+from ritornello_api.output.following import Following
+from ritornello_api.questions import Questions
 from ritornello_api.security import Authenticator, Principal
 from ritornello_api.security.audit import Audit
 from ritornello_api.settings.addresses import is_loopback
@@ -68,6 +70,8 @@ class FrontEnd:
         self.budget = budget
         self.waiters = Waiters(gateway, loop)
         self.endings = Endings(gateway, loop)
+        self.following = Following(gateway, loop)
+        self.questions = Questions(gateway)
         self.history = History(gateway, events_max=events_max)
         idle_period_s = settings.ping_ms / 1000
         self.consumers = Consumers(gateway, loop, budget=budget, idle_period_s=idle_period_s)

@@ -8,7 +8,7 @@ Each callback is called once, with the current state, perhaps before the method 
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import nsmallest
 from itertools import islice
 from operator import itemgetter
@@ -46,7 +46,7 @@ from ritornello_state.errors import LeaseLost, SessionNotFound
 from ritornello_state.limits import TIME_MAX_MS, Limits
 from ritornello_state.operations import Target
 from ritornello_state.policy import DEFAULT_POLICY
-from ritornello_state.records import Theme
+from ritornello_state.records import Message, Theme
 from ritornello_state.results import Acquired, Created, Done
 
 # Events that neither end a session, nor move it, nor make work available.
@@ -85,6 +85,18 @@ class ThemeView(NamedTuple):
     done: int = 0
     size_bytes: int = 0
     oldest_due_ms: int | None = None  # earliest due time of the ready sessions
+    defaults: tuple[tuple[str, int], ...] = ()  # settings that workers have brought
+    manual: tuple[str, ...] = ()  # settings that an operator has set
+
+
+class Outline(NamedTuple):
+    """The names and the phase of a session."""
+
+    session_id: int
+    theme: int
+    key: bytes | None
+    phase: Phase
+    epoch: int
 
 
 class Watcher(Protocol):
@@ -111,12 +123,17 @@ class Gateway:
         self.submit = node.submit_encoded
         self.watchers: list[Watcher] = []
         self.work_watchers: list[Watcher] = []  # not called for batches with only `_WRITES`
+        self.relay_watchers: list[Callable[[bytes], object]] = []  # must not raise
 
     async def start(self) -> None:
         """Start the node. Raises what `Node.start` raises."""
         await self._node.start()
+        self._listen()
         self.is_started = True
         self.on_installed()
+
+    def _listen(self) -> None:
+        self._node.replica.on_relayed = self.on_relayed
 
     async def stop(self) -> None:
         """Stop the node."""
@@ -195,7 +212,23 @@ class Gateway:
         """Call `call` with the batches of other nodes before they are committed; None ends this."""
         self._node.replica.on_logged = call
 
+    def relay(self, data: bytes) -> None:
+        """Send data to the front ends of the other nodes. It may get lost."""
+        self._node.relay(data)
+
+    def on_relayed(self, data: bytes) -> None:
+        """Another node has called `relay`."""
+        for call in self.relay_watchers:
+            call(data)
+
     # The current state of this node
+
+    def outline(self, target: Target) -> Outline | None:
+        """A session without its data; None if this node knows no such session."""
+        found = self._machine.session(target)
+        if found is None:
+            return None
+        return Outline(found.session_id, found.theme.theme_id, found.key, found.phase, found.epoch)
 
     def _view(self, target: Target) -> SessionView | None:
         session = self._machine.session(target)
@@ -205,6 +238,14 @@ class Gateway:
         machine = self._machine
         name = machine.theme_name(session.theme.theme_id)
         return view_of(session, name, machine.messages(session.session_id))
+
+    def messages(self, session_id: int) -> Sequence[Message]:
+        """The messages of a session, oldest first."""
+        return self._machine.messages(session_id)
+
+    def with_messages(self) -> set[int]:
+        """The ids of the sessions that have messages."""
+        return set(self._machine.with_messages)
 
     def last_messages(self, session_id: int, count: int) -> list[MessageView]:
         """The last `count` messages of a session."""
@@ -443,6 +484,8 @@ class Gateway:
                 counts[Phase.DONE],
                 theme.size_bytes,
                 theme.oldest_due_ms,
+                () if theme.defaults is None else theme.defaults.settings,
+                machine.manual_settings(theme),
             )
 
     @property

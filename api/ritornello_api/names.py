@@ -79,7 +79,7 @@ class Names:
             themes: list[Any] = request.themes
             request.themes = [self.number(one, user) if type(one) is str else one for one in themes]
         else:
-            self._resolve_one(None if isinstance(request, ask.Get) else user, request)
+            self._resolve_one(None if isinstance(request, ask.Get | ask.Follow) else user, request)
 
     def _resolve_one(self, user: Principal | None, request: Any) -> None:  # noqa: ANN401
         if type(request.theme) is str:

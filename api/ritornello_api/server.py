@@ -255,6 +255,7 @@ class Server:
         front.health.is_draining = True
         front.waiters.stop()
         front.endings.stop()
+        front.following.stop()
         connections = list(front.connections)
         for one in connections:
             one.drain(drain_ms)

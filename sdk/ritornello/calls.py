@@ -117,6 +117,13 @@ class Calls:
             deadline_s += wait_s if timeout is None else 0
         return Request(fields, deadline_s, ignore, weight=0 if wait_s else 1)
 
+    def follow(self, target: Target, place: str | None) -> Request:
+        fields: Fields = {"op": "follow", **say.target_of(target)}
+        if place is None:  # the first answer comes at once, with the session's id
+            return Request(fields, self._deadline_s(None), ignore)
+        fields |= {"after": place, "wait": limits.WAIT_MAX_S}
+        return Request(fields, self._deadline_s(None) + limits.WAIT_MAX_S, ignore)
+
     def txn(
         self,
         operations: list[Fields],

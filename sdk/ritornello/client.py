@@ -12,6 +12,8 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
+import msgspec
+
 from ritornello import fields as say
 from ritornello import rest
 from ritornello.calls import (
@@ -45,8 +47,11 @@ from ritornello.models import (
     Event,
     MemberList,
     MemberView,
+    Missed,
     Phase,
     PolicyChanges,
+    Question,
+    QuestionPage,
     SessionPage,
     SessionView,
     Stored,
@@ -410,6 +415,24 @@ class Client(ClientBase[LoopFront, Session]):
         request = self._calls.get(target, stale=stale, timeout=timeout, wait=wait)
         return session_of(await self.front.ask(request))
 
+    async def follow(self, target: Target) -> AsyncIterator[Any]:
+        """Yield the live output of a session, until it is done, parked or removed.
+
+        Each chunk is a plain JSON value, beginning with the oldest one that the node has. Where
+        chunks are missing, you get a `Missed` instead. The output continues at another node if the
+        connection is lost.
+        """
+        place: str | None = None
+        while True:
+            answer = await self.front.ask(self._calls.follow(target, place))
+            target, place = answer.id, answer.place
+            if answer.missed != 0:
+                yield Missed(answer.missed)
+            for chunk in msgspec.msgpack.decode(answer.output):
+                yield chunk
+            if answer.ended:
+                return
+
     async def append(
         self,
         target: Target,
@@ -566,6 +589,25 @@ class Client(ClientBase[LoopFront, Session]):
             if cursor is None:
                 return
 
+    # Questions
+
+    async def questions(
+        self, theme: Theme | None = None, *, timeout: Seconds | None = None
+    ) -> builtins.list[Question]:
+        """The open questions of one function, or of all: see `App.ask`."""
+        found: builtins.list[Question] = []
+        cursor: str | None = None
+        while True:
+            page = await self._rest(rest.questions(theme, cursor), QuestionPage, timeout)
+            found += page.questions
+            cursor = page.cursor
+            if cursor is None:
+                return found
+
+    async def answer(self, question: str, choice: str, *, timeout: Seconds | None = None) -> None:
+        """Answer the question with this id. Raises `QuestionClosed` if it is too late."""
+        await self._rest(rest.answer(question, choice), dict, timeout)
+
     # Themes
 
     async def themes(self, *, timeout: Seconds | None = None) -> builtins.list[ThemeView]:
@@ -592,6 +634,12 @@ class Client(ClientBase[LoopFront, Session]):
     ) -> ThemeView:
         """Change some settings of a theme's policy, for all its sessions."""
         return await self._rest(rest.policy(theme, settings), ThemeView, timeout)
+
+    async def reset_policy(
+        self, theme: Theme, setting: str, *, timeout: Seconds | None = None
+    ) -> ThemeView:
+        """Undo `set_policy` for one setting: it gets the value in the code, or its default."""
+        return await self._rest(rest.reset_policy(theme, setting), ThemeView, timeout)
 
     async def pause_theme(self, theme: Theme, *, timeout: Seconds | None = None) -> ThemeView:
         """Stop handing out sessions of a theme until `resume_theme`."""
@@ -623,7 +671,7 @@ class Client(ClientBase[LoopFront, Session]):
         stream = await front.wait(core.follow(query, after))
         try:
             while True:
-                for event in await front.wait(core.run(stream.read())):
+                for event in await front.wait(core.run(stream.read)):
                     yield event
         finally:
             with contextlib.suppress(ClientClosed):

@@ -249,6 +249,10 @@ class MembersError(RequestError, codes=("member_not_found", "member_change_refus
     """The cluster's members cannot be changed like this."""
 
 
+class QuestionClosed(RequestError, codes=("question_closed", "question_not_found")):
+    """The question has another answer, its time is over, or its run has ended."""
+
+
 class Overloaded(RequestError, codes=("overloaded", "rate_limited", "too_many_connections")):
     """Too many requests are waiting."""
 
@@ -309,6 +313,12 @@ class RunParked(RitornelloError):
     """A run of a function is parked, and has no result until somebody unparks it."""
 
     code = "run_parked"
+
+
+class LargeValueMissing(RitornelloError):
+    """A run has the hash of a large value, but the app's store does not have that value."""
+
+    code = "large_value_missing"
 
 
 class StepFailed(RitornelloError):

@@ -100,6 +100,8 @@ class WorkerBase(Generic[Handle, Around]):
 
     _is_async: ClassVar[bool]  # whether handlers are coroutine functions
 
+    hears_messages = False  # whether the server pushes messages: see `Held.has_mail`. Not for users
+
     def __init__(self, concurrency: int | None, options: WorkerOptions | None) -> None:
         options = options or WorkerOptions()
         if concurrency is not None:
@@ -145,7 +147,7 @@ class WorkerBase(Generic[Handle, Around]):
             self._prepare(self._slots + count)
             self._slots += count
             if self._intake is not None:
-                self._intake.subscribe(self._by_theme, self._slots)
+                self._intake.subscribe(self._by_theme, self._slots, messages=self.hears_messages)
 
     def _prepare(self, slots: int) -> None:
         """Prepare for this number of sessions at a time."""

@@ -412,6 +412,11 @@ class HeldSession:
                 await self._end(self._removing(None))
             case Finish(result, keep, seen):
                 await self._end(self._finishing(result, keep, seen))
+            case Store(after, reason, cause, seen, True):
+                fields = say.store({"op": "store", "pause_group": True}, after, cause, reason)
+                if seen is not None:  # the server explains why that is not possible
+                    fields["seen"] = seen
+                await self._end(self._request(fields, None, is_verdict=True))
             case Store(after, reason, cause, None):
                 await self._end(self._storing(after, cause, reason, None))
             case Store(after, _, _, int(seen)):

@@ -142,7 +142,11 @@ class Policy(Struct, frozen=True, kw_only=True):
 
 
 class ThemeView(Struct, frozen=True, kw_only=True):
-    """A theme: its policy, and the number of sessions in each phase."""
+    """A theme: its policy, and the number of sessions in each phase.
+
+    `defaults` has the settings that workers have brought, and `manual` names those that an operator
+    has set. `policy` has the values that count.
+    """
 
     theme: int
     theme_name: str = ""  # empty if the cluster knows no name
@@ -155,6 +159,8 @@ class ThemeView(Struct, frozen=True, kw_only=True):
     size_bytes: int
     oldest_due_ms: int | None  # due time of the oldest ready session
     policy: Policy
+    defaults: dict[str, int | str] = {}
+    manual: tuple[str, ...] = ()
 
     @property
     def lacks_worker(self) -> bool:
@@ -261,6 +267,40 @@ class Event(Struct, frozen=True, kw_only=True):
     id: str | None = None
     key: str | None = None
     revision: int | None = None
+
+
+class Question(Struct, frozen=True, kw_only=True):
+    """An open question of a run: see `App.ask`. `session`, `theme` and `key` name the run."""
+
+    id: str
+    text: str
+    choices: tuple[str, ...]
+    until_ms: int | None  # when the run stops waiting
+    session: str
+    theme: int
+    theme_name: str = ""
+    key: str | None
+
+
+class QuestionPage(Struct, frozen=True, kw_only=True):
+    """A page of open questions. `cursor` leads to the next page, if there is one."""
+
+    questions: tuple[Question, ...]
+    cursor: str | None = None
+
+
+class Missed(Struct, frozen=True):
+    """Stands for chunks of live output that the reader did not get.
+
+    `count` is None if their number is unknown, as after the death of a worker. Then it may be 0.
+    """
+
+    count: int | None
+
+    def __str__(self) -> str:
+        if self.count is None:
+            return "[output may be missing]"
+        return f"[{self.count} chunk{'s' * (self.count != 1)} missed]"
 
 
 class PolicyChanges(TypedDict, total=False):

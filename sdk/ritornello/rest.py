@@ -55,6 +55,16 @@ def policy(theme: Theme, settings: Mapping[str, Any]) -> Ask:
     return _of_theme("PATCH", theme, "/policy", fields)
 
 
+def reset_policy(theme: Theme, setting: str) -> Ask:
+    """Let a setting of a policy follow its default again."""
+    return _of_theme("DELETE", theme, f"/policy/{quote(setting, safe='')}")
+
+
+def defaults(theme: Theme, settings: Mapping[str, Any]) -> Ask:
+    """Replace the defaults of a policy."""
+    return _of_theme("PUT", theme, "/defaults", settings)
+
+
 def pause(theme: Theme) -> Ask:
     """Stop handing out sessions of a theme."""
     return _of_theme("POST", theme, "/pause")
@@ -75,6 +85,19 @@ def _of_theme(
     if name is None:
         return Ask(method, old_path, fields=fields)
     return Ask(method, f"/v1/themes/{name}{what}", fields=fields, old_path=old_path)
+
+
+def questions(theme: Theme | None, cursor: str | None) -> Ask:
+    """A page of open questions."""
+    query = {"theme": None if theme is None else str(say.theme_of(theme)), "cursor": cursor}
+    return Ask("GET", "/v1/questions", {name: one for name, one in query.items() if one})
+
+
+def answer(question: str, choice: str) -> Ask:
+    """Answer a question."""
+    return Ask(
+        "POST", f"/v1/questions/{quote(question, safe='')}/answer", fields={"choice": choice}
+    )
 
 
 def transfer(to: str) -> Ask:

@@ -29,13 +29,15 @@ class Store:
 
     Without `after` and `seen`, the theme's policy decides when. `seen` is the number of messages
     that you have seen. With `seen`, the session is due as soon as it has more messages, or after
-    the time in `after`, if given.
+    the time in `after`, if given. With `pause_group`, no session of the same group is handed out
+    until this one is due.
     """
 
     after: Seconds | None = None
     reason: str = ""
     cause: StoreCause = "requested"
     seen: int | None = None
+    pause_group: bool = False
 
 
 @dataclass(unsafe_hash=True)

@@ -35,6 +35,7 @@ pytestmark = pytest.mark.faults
 
 FIRST = "c460275"  # the first release whose clusters can be upgraded
 FIRST_OF_LEVEL_3 = "c91be9b"
+LAST_OF_LEVEL_4 = "dfdb39e"
 
 
 @pytest.fixture(scope="module")
@@ -73,7 +74,7 @@ async def replace(cluster: Cluster, server: Server, root: Path) -> None:
     await cluster.progress()
 
 
-@pytest.mark.parametrize("commit", [FIRST, FIRST_OF_LEVEL_3])
+@pytest.mark.parametrize("commit", [FIRST, FIRST_OF_LEVEL_3, LAST_OF_LEVEL_4])
 async def test_a_cluster_is_upgraded_under_load(
     directory: Path, tmp_path: Path, commit: str
 ) -> None:

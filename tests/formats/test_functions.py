@@ -2,6 +2,7 @@
 
 import json
 from collections import Counter
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -55,3 +56,57 @@ async def test_a_run_can_continue_from_each_record(
                     )
     assert all(one == results[0] for one in results)
     assert len(results[0]) > 3
+
+
+# Of 0.3.0: formats 4 and 5. The large value is the JSON of the call or of the result.
+LARGE_CALL, LARGE_RESULT = b'{"function":"book","args":["hotel"]}', b'"a long contract"'
+_HASH = "ritornello:large:sha256:"
+NEWER = [
+    f'{{"function":"book","args":"{_HASH}{sha256(LARGE_CALL).hexdigest()}"}}',
+    f'{{"n":1,"step":"draft","large":"{_HASH}{sha256(LARGE_RESULT).hexdigest()}"}}',
+    '{"n":2,"step":"app.ask","cluster":"","value":{"text":"Sign?","question":0,"until":null}}',
+    '{"n":3,"wait":"ritornello.answer.0"}',
+    '{"n":3,"receive":"ritornello.answer.0","message":1}',
+    '{"n":4,"sleep":4102444800000}',
+    '{"n":4,"cancelled":"run","sleep":4102444800000}',
+]
+MESSAGES = {
+    "ritornello.question": '{"key":"1-5d","text":"Sign?","choices":["yes","no"],"until":null}',
+    "ritornello.answer.0": '{"choice":"yes","by":"anna","request":"9c1f"}',
+    "ritornello.cancel": "",
+}
+
+
+async def test_a_run_with_large_values_a_question_and_a_cancellation_continues(
+    ritornello_server: LocalServer, tmp_path: Path
+) -> None:
+    app = ritornello.App(large_values=tmp_path)
+    (tmp_path / "book").mkdir()
+    for data in (LARGE_CALL, LARGE_RESULT):
+        (tmp_path / "book" / sha256(data).hexdigest()).write_bytes(data)
+
+    def draft() -> str:
+        pytest.fail("the step is recorded")
+
+    @app.function(undo=True)
+    async def book(what: str) -> list[str | None]:
+        found = [what, await app.step(draft), await app.ask("Sign?")]
+        try:
+            await app.sleep("100d")
+        except ritornello.Cancelled:
+            found.append("cancelled")
+        return found
+
+    async with ritornello_server.client() as client:
+        await client.new("book", NEWER[0], key="a", after=0)
+        for record in NEWER[1:]:
+            await client.append(("book", "a"), record)
+        for name, data in MESSAGES.items():
+            await client.send(("book", "a"), name, data)
+    async with ritornello_server.run(app):
+        assert await (await book.get("a")).result() == [
+            "hotel",
+            "a long contract",
+            "yes",
+            "cancelled",
+        ]

@@ -1,8 +1,10 @@
 """The calls of a client, against a real server."""
 
 import asyncio
+import gc
 import json
 import socket
+import threading
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -502,3 +504,15 @@ async def test_decoding_all_chunks_as_one_json_value_adds_a_hint(client: Client)
             await session.append("{}")
             json.loads(session.data)
     assert "use session.json()" in raised.value.__notes__[0]
+
+
+async def test_a_call_that_is_cancelled_at_once_leaves_no_warning(client: Client) -> None:
+    is_cancelled = threading.Event()
+    client.core.post(lambda _: is_cancelled.wait(60), None)  # the client's thread is busy
+    reading = asyncio.ensure_future(client.cluster())
+    await asyncio.sleep(0)
+    reading.cancel()
+    await asyncio.wait([reading])
+    is_cancelled.set()
+    assert (await client.cluster()).is_ready
+    gc.collect()  # a coroutine that was never awaited would warn now

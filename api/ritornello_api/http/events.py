@@ -32,6 +32,11 @@ from ritornello_state import EventKind
 from ritornello_state.events import RawEvent
 
 TYPE = "text/event-stream"
+STREAM_HEADERS = {
+    "Content-Type": TYPE,
+    "Cache-Control": "no-store",
+    "X-Accel-Buffering": "no",  # otherwise nginx buffers events
+}
 
 STREAMS_MAX = 1000  # per node; each stream takes about 20 us per batch of events
 PAGE_EVENTS = 256  # events to examine at a time, in less than a millisecond
@@ -89,12 +94,7 @@ async def follow(call: Call) -> web.StreamResponse:
             retry_after_ms=_BUSY_RETRY_MS,
         )
     response = web.StreamResponse(
-        headers={
-            "Content-Type": TYPE,
-            "Cache-Control": "no-store",
-            "X-Accel-Buffering": "no",  # otherwise nginx buffers events
-            APPLIED_INDEX: str(history.end.log_index),
-        }
+        headers={**STREAM_HEADERS, APPLIED_INDEX: str(history.end.log_index)}
     )
     if call.request.method == "HEAD":
         return response
@@ -206,7 +206,7 @@ class _Stream:
                 actor = Actor.of(self._principal, self._request.remote)
                 self._front.audit.refused(actor, error.problem)
             with contextlib.suppress(ConnectionError, TimeoutError):
-                await self._send(_problem(error.problem))
+                await self._send(problem_frame(error.problem))
         finally:
             self._history.followers -= 1
             self._front.connections.discard(self)
@@ -307,5 +307,6 @@ class _Stream:
             await self._response.write(data)
 
 
-def _problem(problem: Problem) -> bytes:
+def problem_frame(problem: Problem) -> bytes:
+    """The last event of a stream that fails."""
     return b"event: problem\ndata: " + _encode(problem.fields()) + b"\n\n"

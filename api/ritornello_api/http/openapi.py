@@ -9,7 +9,7 @@ does, and OPTIONS, which works everywhere.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 from msgspec import structs
@@ -34,6 +34,7 @@ from ritornello_api.words.answers import (
     TxnResult,
 )
 from ritornello_api.words.problems import PROBLEM_TYPE, STATUSES
+from ritornello_state.policy import POLICY_RANGES
 
 _ALWAYS = (400, 403, 406, 431, 500, 503)
 _WITH_BODY = (408, 413, 415, 417)
@@ -43,6 +44,7 @@ _TAGS = {
     "sessions": "Pieces of work: create, acquire, change and end them.",
     "access": "Your rights, and how web pages sign in.",
     "themes": "Kinds of work, and their policies.",
+    "questions": "What runs of functions ask people.",
     "consumers": "Holders of sessions, and their heartbeats.",
     "events": "A stream of changes to sessions and themes.",
     "cluster": "Status, activity, limits, leadership and backups.",
@@ -103,6 +105,8 @@ _PATH: dict[str, tuple[str, Any]] = {
     "id": ("The session's id.", ask.SessionId),
     "key": ("The session's key in its theme, percent-encoded.", ask.Key),
     "name": ("The consumer's name.", ask.ConsumerName),
+    "setting": ("The name of a setting of the policy.", Literal[tuple(POLICY_RANGES)]),
+    "question": ("The id of the question.", str),
     "folder": ("The folder of the file.", str),
     "file": ("The name of the file.", str),
 }

@@ -32,13 +32,19 @@ def settings_type(name: str, ranges: Mapping[str, Range], text: str, **others: A
 
 def changes_in(found: Struct) -> dict[str, Any]:
     """The settings in a body. Raises `Refusal` if there are none."""
-    changes = {name: value for name, value in structs.asdict(found).items() if value is not UNSET}
+    changes = settings_in(found)
     if not changes:
         raise bad_request(f"send at least one of {', '.join(found.__struct_fields__)}")
-    for name, value in changes.items():
+    return changes
+
+
+def settings_in(found: Struct) -> dict[str, Any]:
+    """The settings in a body, if any. Raises `Refusal`."""
+    settings = {name: value for name, value in structs.asdict(found).items() if value is not UNSET}
+    for name, value in settings.items():
         if isinstance(value, int) and not _INT_MIN <= value <= _INT_MAX:
             raise bad_request(f"{name} has more than 64 bits")
-    return changes
+    return settings
 
 
 def _number(found: Range) -> Any:  # noqa: ANN401 - a type

@@ -1,6 +1,7 @@
 """Themes: their policies, numbers of sessions, pause and resume."""
 
 import asyncio
+from collections.abc import Iterable
 from typing import Any, Literal, get_args
 
 from aiohttp import web
@@ -9,12 +10,20 @@ from msgspec import UNSET, Struct, UnsetType
 from ritornello_api.gateway import ThemeOrder, ThemeView
 from ritornello_api.http.calls import Call, flag_in, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
-from ritornello_api.http.settings import changes_in, settings_type
+from ritornello_api.http.settings import changes_in, settings_in, settings_type
+from ritornello_api.security.audit import DONE
 from ritornello_api.telemetry.activity import Activity
 from ritornello_api.words.problems import bad_request
 from ritornello_state import Backoff, encode
 from ritornello_state.limits import THEME_MAX
-from ritornello_state.operations import Operation, Pause, Resume, SetPolicy
+from ritornello_state.operations import (
+    Operation,
+    Pause,
+    ResetPolicy,
+    Resume,
+    SetDefaults,
+    SetPolicy,
+)
 from ritornello_state.policy import POLICY_RANGES
 
 _PAGE, _PAGE_MAX = 100, 1000
@@ -52,6 +61,9 @@ class ThemeAnswer(Struct, kw_only=True):
     `oldest_due_ms` is the earliest due time of the theme's ready sessions. `ended_last_minute` and
     `failed_last_minute` are counted by the answering node, and are null if it did not count this
     theme.
+
+    `defaults` are the settings that workers have brought, and `manual` names the settings that an
+    operator has set. `policy` has the values that count.
     """
 
     theme: int
@@ -67,6 +79,8 @@ class ThemeAnswer(Struct, kw_only=True):
     ended_last_minute: int | None  # sessions that were finished, or removed unfinished
     failed_last_minute: int | None  # failed attempts
     policy: PolicyView
+    defaults: PolicyFields
+    manual: list[str]
 
 
 class ThemesAnswer(Struct, kw_only=True):
@@ -78,8 +92,7 @@ class ThemesAnswer(Struct, kw_only=True):
 
 def _answer(activity: Activity, view: ThemeView) -> ThemeAnswer:
     ended, failed = activity.last_minute(view.theme) or (None, None)
-    policy: dict[str, Any] = {name: getattr(view.policy, name) for name in POLICY_RANGES}
-    policy["backoff"] = Backoff(view.policy.backoff).name.lower()
+    policy = _shown((name, getattr(view.policy, name)) for name in POLICY_RANGES)
     return ThemeAnswer(
         theme=view.theme,
         theme_name=view.name or UNSET,
@@ -94,6 +107,19 @@ def _answer(activity: Activity, view: ThemeView) -> ThemeAnswer:
         ended_last_minute=ended,
         failed_last_minute=failed,
         policy=PolicyView(**policy),
+        defaults=PolicyFields(**_shown(view.defaults)),
+        manual=list(view.manual),
+    )
+
+
+def _shown(settings: Iterable[tuple[str, int]]) -> dict[str, Any]:
+    return {name: Backoff(one).name.lower() if name == "backoff" else one for name, one in settings}
+
+
+def _numbered(settings: dict[str, Any]) -> tuple[tuple[str, int], ...]:
+    return tuple(
+        (name, int(Backoff[one.upper()]) if name == "backoff" else one)
+        for name, one in settings.items()
     )
 
 
@@ -148,9 +174,36 @@ async def set_policy(call: Call) -> web.Response:
     theme = call.theme
     call.principal.require_themes(theme)
     changes = changes_in(await call.fields(PolicyFields))
-    if "backoff" in changes:
-        changes["backoff"] = int(Backoff[changes["backoff"].upper()])
-    return await _change(call, theme, SetPolicy(theme, tuple(changes.items())))
+    return await _change(call, theme, SetPolicy(theme, _numbered(changes)))
+
+
+async def reset_policy(call: Call) -> web.Response:
+    """Let a setting of a theme's policy follow its default again."""
+    theme = call.theme
+    call.principal.require_themes(theme)
+    await call.no_body()
+    setting = call.parameters["setting"]
+    if setting not in POLICY_RANGES:
+        raise bad_request(f"{setting[:40]!a} is not a setting: use {', '.join(POLICY_RANGES)}")
+    return await _change(call, theme, ResetPolicy(theme, setting))
+
+
+async def set_defaults(call: Call) -> web.Response:
+    """Replace the defaults of a theme's policy. Workers send those in their code.
+
+    Settings that an operator has set keep their values.
+    """
+    theme = call.theme
+    call.principal.require_themes(theme)
+    settings = _numbered(settings_in(await call.fields(PolicyFields)))
+    await call.catch_up()
+    found = call.front.gateway.theme(theme)
+    if dict(found.defaults) == dict(settings):  # the usual case, because each worker sends them
+        return call.answer(_answer(call.front.activity, found))
+    response = await _change(call, theme, SetDefaults(theme, settings))
+    details = {"theme": call.front.gateway.theme_label(theme), **_shown(settings)}
+    call.front.audit.write(call.actor, "themes_set_defaults", DONE, details)
+    return response
 
 
 async def pause(call: Call) -> web.Response:

@@ -24,6 +24,7 @@ class MemoryGateway(Gateway):
     def __init__(self) -> None:
         self.watchers = []
         self.work_watchers = []
+        self.relay_watchers = []
         self.memory = MemoryNode(self)
         self._node: Any = self.memory  # has all methods of `Node` that `Gateway` calls
         self.submit = self.memory.submit_encoded
@@ -34,6 +35,12 @@ class MemoryGateway(Gateway):
 
     def tell_members(self, notes: bytes) -> None:
         """Do nothing: there are no other members."""
+
+    def _listen(self) -> None:
+        """Do nothing: there are no other nodes."""
+
+    def relay(self, data: bytes) -> None:
+        """Do nothing: there are no other nodes."""
 
     def watch_log(self, call: Callable[[bytes], object] | None) -> None:
         """Do nothing: there are no other nodes."""

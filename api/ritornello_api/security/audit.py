@@ -3,6 +3,7 @@
 It contains:
 
 * HTTP requests that require the scope `admin`;
+* changed defaults of policies, and answers to questions;
 * parked sessions that are made due or removed, over HTTP and WebSocket;
 * refused tokens, and tokens without the required scope or theme.
 

@@ -30,11 +30,12 @@ from ritornello_api.websocket.frames import (
     frame_head,
 )
 from ritornello_api.websocket.meters import WebSocketMeters
-from ritornello_api.words.answers import SessionAnswer, SessionsAnswer
+from ritornello_api.words.answers import OutputAnswer, SessionAnswer, SessionsAnswer
 from ritornello_cluster.meters import Histogram
 
 _ROOM_BYTES = 256 * 1024  # size of the transport's buffer above which messages wait here
 _TOGETHER_BYTES = 64 * 1024  # maximum total size of sessions that share a frame
+_OUTPUT_BYTES = 32 * 1024  # what a page of live output counts, whatever its size
 _TEXT, _BINARY, _PING, _PONG = 1, 2, 9, 10  # RFC 6455, 11.8
 _LOOKS = 4  # number of checks for progress before the timeout
 # The ioctl for the number of unsent bytes in the socket's buffer (Linux, SIOCOUTQNSD in
@@ -102,6 +103,11 @@ class Outbox:
 
     def answer_session(self, answer: SessionAnswer | SessionsAnswer) -> None:
         """Answer a request with sessions, which may be large."""
+        self.session_bytes += _session_bytes(answer)
+        self.answer(answer)
+
+    def answer_output(self, answer: OutputAnswer) -> None:
+        """Answer a request with live output."""
         self.session_bytes += _session_bytes(answer)
         self.answer(answer)
 
@@ -313,6 +319,8 @@ def _session_bytes(out: Any) -> int:  # noqa: ANN401 - whatever is said
             return out.session.size_bytes
         case MessagePush():
             return len(out.data)
+        case OutputAnswer() if out.output:
+            return _OUTPUT_BYTES
         case SessionsAnswer():
             return sum(one.size_bytes for one in out.sessions)
         case _:

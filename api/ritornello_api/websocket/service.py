@@ -19,11 +19,15 @@ from functools import partial
 from time import perf_counter
 from typing import Any, ClassVar
 
+import msgspec
+
 from ritornello_api.frontend import FrontEnd
 from ritornello_api.holding.consumers import Consumer, Held, handed_out, is_unknown
 from ritornello_api.holding.endings import CONSUMER_ENDINGS_MAX, RETRY_AFTER_MS, Ending
 from ritornello_api.holding.waiting import Waiter
 from ritornello_api.names import ALWAYS_RESOLVED
+from ritornello_api.output.following import Followed, Reader, place_in
+from ritornello_api.output.recent import Page, Place
 from ritornello_api.security import Forbidden, Principal, Scope
 from ritornello_api.security.audit import Actor
 from ritornello_api.websocket.frames import (
@@ -44,6 +48,7 @@ from ritornello_api.words.answers import (
     DoneAnswer,
     HeldAnswer,
     MessageView,
+    OutputAnswer,
     SessionAnswer,
     SessionsAnswer,
     SessionView,
@@ -67,6 +72,7 @@ from ritornello_state.errors import LeaseLost, LimitExceeded, SessionNotFound
 
 _log = logging.getLogger(__name__)
 
+_READERS_MAX = 1024  # requests of one connection that wait for live output
 _NOT_FOUND = SessionNotFound()
 _OPEN_TO_ALL = frozenset((ask.Name, InvalidRequest))  # requests that require no permission
 
@@ -99,6 +105,7 @@ class Service:
         self._refusals = front.metrics.refusals
         self._waiting: set[Waiter] = set()  # requests that wait for sessions
         self._endings: set[Ending] = set()  # reads that wait for the end of a session
+        self._readers: set[Reader] = set()  # requests that wait for live output
         self.deferred: deque[tuple[int, op.Target]] = deque()  # reads that wait for room
         self._pusher: Pusher | None = None  # once the consumer has given credit
         self._is_draining = False
@@ -134,7 +141,7 @@ class Service:
     def _authorize(self, request: Any) -> None:  # noqa: ANN401 - any request
         """Handle a request if the principal may use its themes and sessions."""
         kind, principal = type(request), self._principal
-        is_change = kind is not ask.Get
+        is_change = kind not in {ask.Get, ask.Follow}
         if is_change:
             principal.require(Scope.OPERATE)
         principal.require_themes(*ask.themes_of(request))
@@ -186,6 +193,8 @@ class Service:
         self.deferred.clear()
         for ending in self._endings:
             self._front.endings.leave(ending)
+        for reader in self._readers:
+            self._front.following.leave(reader)
         for waiter in self._waiting:
             self._front.waiters.leave(waiter)
 
@@ -611,6 +620,41 @@ class Service:
             seq, target = self.deferred.popleft()
             self._gateway.session(target, partial(self._got, seq, target), is_stale=True)
 
+    def _emit(self, request: ask.Emit) -> None:
+        _without_key(request)
+        first = Place(request.epoch, request.number)
+        self._front.following.emit(request.target, first, request.output, has_more=request.more)
+        self._out.answer(DoneAnswer(seq=request.seq))
+
+    def _follow(self, request: ask.Follow) -> None:
+        _without_key(request)
+        place = None if request.after is None else place_in(request.after, "after")
+        target, wait_ms = request.target, self._front.wait_ms(request.wait)
+        if len(self._readers) >= _READERS_MAX:
+            self._answered(request.seq, Overloaded(RETRY_AFTER_MS))
+            return
+        found = partial(self._followed, request.seq)
+        reader = self._front.following.follow(self._principal, target, place, wait_ms, found)
+        if not reader.is_over:
+            self._readers.add(reader)
+
+    def _followed(self, seq: int, reader: Reader, found: Followed | Refusal) -> None:
+        self._readers.discard(reader)
+        if isinstance(found, Refusal):
+            self._refuse(seq, found.problem)
+            return
+        if not self._has_room:  # the client asks again when it has read its answers
+            found = Followed(found.session_id, Page([], 0, reader.place))
+        answer = OutputAnswer(
+            seq=seq,
+            id=session_text(found.session_id),
+            output=[msgspec.json.decode(one) for one in found.page.chunks],
+            missed=found.page.missed,
+            place=str(found.page.place),
+            ended=found.ended or msgspec.UNSET,
+        )
+        self._out.answer_output(answer)
+
     def _beat(self, request: ask.Heartbeat) -> None:
         _without_key(request)
 
@@ -678,6 +722,8 @@ class Service:
         ask.Credit: _give_credit,
         ask.Name: _named,
         ask.Heartbeat: _beat,
+        ask.Emit: _emit,
+        ask.Follow: _follow,
         InvalidRequest: _refuse_invalid,
     }
 

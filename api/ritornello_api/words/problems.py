@@ -52,6 +52,7 @@ STATUSES: Mapping[str, int] = {
     "not_found": 404,
     "session_not_found": 404,
     "member_not_found": 404,
+    "question_not_found": 404,
     "method_not_allowed": 405,
     "not_acceptable": 406,
     "request_timeout": 408,
@@ -59,6 +60,7 @@ STATUSES: Mapping[str, int] = {
     "lease_lost": 409,
     "member_change_refused": 409,
     "skipped": 409,
+    "question_closed": 409,
     "name_conflict": 409,
     "unseen_messages": 409,
     "txn_aborted": 409,  # or the status of the operation that failed
@@ -186,7 +188,7 @@ def _detail_of(failure: Failure) -> str:
 
 # The state machine's errors about unknown fields and settings begin with these texts. This node's
 # front end has accepted the field, so some other node must have an older release.
-_OF_LATER_LEVELS = ("a field of ", "there is no setting ")
+_OF_LATER_LEVELS = ("a field of ", "there is no setting ", "cause is out of range")
 _YOUR_EPOCH = (
     "the `epoch` that you got with the session (over HTTP, it can be the header Ritornello-Epoch)"
 )

@@ -278,12 +278,23 @@ class Store(Showing, tag="store", kw_only=True):
     reason: Reason = ""
     if_revision: Revision | None = None
     seen: Messages | None = None  # how many of the session's messages the holder knows
+    pause_group: bool = False  # hand out no session of its group until this one is due
 
     @property
     def becomes(self) -> type[Operation]:  # type: ignore[override]
         return op.Store if self.seen is None else op.Await
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        if self.pause_group and (
+            self.epoch is None
+            or self.repeat_after is None
+            or self.seen is not None
+            or self.cause != "requested"
+        ):
+            raise bad_request(
+                "`pause_group` needs `epoch` and `repeat_after`, and cannot be combined with "
+                "`cause` or `seen`"
+            )
         if self.seen is not None:
             if self.cause != "requested" or self.reason or self.if_revision is not None:
                 raise bad_request(
@@ -294,7 +305,7 @@ class Store(Showing, tag="store", kw_only=True):
             target,
             self.epoch,
             _ms(self.repeat_after),
-            _CAUSES[self.cause],
+            Cause.PAUSES_GROUP if self.pause_group else _CAUSES[self.cause],
             self.reason,
             self.if_revision,
         )
@@ -454,7 +465,25 @@ class Heartbeat(Request, tag="heartbeat", kw_only=True):
     """Renew the leases of all sessions of this connection."""
 
 
-WebSocketRequest = TxnRequest | Acquire | Txn | Get | Resume | Credit | Name | Heartbeat
+class Emit(Targeted, tag="emit", kw_only=True):
+    """Send live output of a session that you hold to its readers."""
+
+    epoch: Epoch
+    number: Messages  # of the first chunk; each epoch begins with 0
+    output: Annotated[list[Any], Meta(max_length=1024)]
+    more: bool = False  # whether another `emit` follows in this epoch
+
+
+class Follow(Targeted, tag="follow", kw_only=True):
+    """Read the live output of a session."""
+
+    after: Annotated[str, Meta(max_length=40)] | None = None  # `place` of the last answer
+    wait: Seconds = 0.0
+
+
+WebSocketRequest = (
+    TxnRequest | Acquire | Txn | Get | Resume | Credit | Name | Heartbeat | Emit | Follow
+)
 
 
 def op_name(kind: type) -> str:

@@ -16,6 +16,7 @@ from ritornello.names import theme_name
 from ritornello.sync import Client
 from ritornello.times import seconds_of
 
+_DEFAULT = "default"  # as the value of a setting
 _IDLE_S = 0.3  # pause between the two checks for workers
 
 
@@ -191,7 +192,7 @@ def show(client: Client, *, theme: int, is_json: bool) -> None:
         output.say_json(found)
         return
     output.table(THEME_COLUMNS, [theme_row(found)])
-    say_one(found.policy, is_json=False)
+    _say_policy(found, is_json=False)
 
 
 @themes.command()
@@ -201,10 +202,13 @@ def show(client: Client, *, theme: int, is_json: bool) -> None:
 def policy(client: Client, *, theme: int, settings: tuple[str, ...], is_json: bool) -> None:
     """Show a theme's policy, or change settings such as max_attempts=5 or repeat_ms=1m.
 
+    Your settings win over those in the code of a function. The value `default` undoes yours.
+
     \b
     Examples:
       ritornello themes policy ship
       ritornello themes policy ship repeat_ms=5s backoff=fixed max_attempts=10
+      ritornello themes policy ship max_active=default
     """
     changes: dict[str, Any] = {}
     for one in settings:
@@ -212,8 +216,29 @@ def policy(client: Client, *, theme: int, settings: tuple[str, ...], is_json: bo
         if name in changes:
             raise click.UsageError(f"{name} is set twice")
         changes[name] = value
-    found = client.set_policy(theme, **changes) if changes else client.theme(theme)
-    say_one(found.policy, is_json=is_json)
+    kept = {name: value for name, value in changes.items() if value != _DEFAULT}
+    found = client.set_policy(theme, **kept) if kept else client.theme(theme)
+    for name in changes:
+        if name not in kept:
+            found = client.reset_policy(theme, name)
+    _say_policy(found, is_json=is_json)
+
+
+def _say_policy(theme: ThemeView, *, is_json: bool) -> None:
+    """Print a policy. If workers have brought settings, say where each value comes from."""
+    if is_json or not theme.defaults:
+        say_one(theme.policy, is_json=is_json)
+        return
+
+    def source(name: str) -> str:
+        if name not in theme.manual:
+            return "code" if name in theme.defaults else "default"
+        return f"by hand; code: {theme.defaults[name]}" if name in theme.defaults else "by hand"
+
+    rows = (
+        (one, getattr(theme.policy, one), source(one)) for one in theme.policy.__struct_fields__
+    )
+    output.table(("field", "value", "from"), rows)
 
 
 def _setting(text: str) -> tuple[str, int | str]:
@@ -224,6 +249,8 @@ def _setting(text: str) -> tuple[str, int | str]:
     kinds = get_type_hints(PolicyChanges)
     if name not in kinds:
         raise click.UsageError(f"there is no setting {name!r}; use one of {', '.join(kinds)}")
+    if value.lower() == _DEFAULT:
+        return name, _DEFAULT
     if kinds[name] is not int:
         return name, value
     # A longer number cannot be encoded, and is out of range anyway.

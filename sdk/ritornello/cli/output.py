@@ -8,6 +8,7 @@ import codecs
 import contextlib
 import json
 import os
+import re
 import select
 import sys
 from collections.abc import Callable, Iterable, Sequence
@@ -28,6 +29,7 @@ console = Console()
 errors = Console(stderr=True)
 
 _KIB = 1024
+_CONTROLS = re.compile(r"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
 _PART_ROWS = 200  # a long table is drawn in parts of this length
 
 
@@ -59,6 +61,12 @@ def discard_output() -> None:
 def say(text: str) -> None:
     """Print a line, and flush the output."""
     sys.stdout.write(text + "\n")
+    sys.stdout.flush()
+
+
+def write(text: str) -> None:
+    """Print text of users with its lines and tabs, but without other control characters."""
+    sys.stdout.write(escaped(_CONTROLS.sub("\N{REPLACEMENT CHARACTER}", text), sys.stdout))
     sys.stdout.flush()
 
 

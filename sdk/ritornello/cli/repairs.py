@@ -1,4 +1,4 @@
-"""Commands for runs of functions: show them, rewind them, and drop wrong messages."""
+"""Commands for runs of functions: show and follow them, rewind them, and drop wrong messages."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -25,7 +25,7 @@ from ritornello.functions.repairs import (
     rewinding,
 )
 from ritornello.functions.timeline import StepView, status_of
-from ritornello.models import SessionView
+from ritornello.models import Missed, SessionView
 from ritornello.sync import Client
 from ritornello.sync.front import run
 
@@ -98,6 +98,37 @@ def show(client: Client, *, name: str, is_json: bool) -> None:
         output.table(("message", "name", "not received yet"), rows)
     for line in status.trace.splitlines():
         output.say(output.plain(line))
+
+
+@runs.command()
+@click.argument("name", metavar="RUN", callback=utf8)
+@with_client
+def follow(client: Client, *, name: str, is_json: bool) -> None:
+    """Print the live output of a run, until it returns, or is parked or removed.
+
+    Text is printed as it is, and other values as lines of JSON. Standard error says if chunks are
+    missing. With --json, each line is {"chunk": ...} or {"missed": ...}.
+
+    \b
+    Example:
+      ritornello runs follow ship/order-1
+    """
+    output.when_unread()
+    is_mid_line = False
+    with _about(name):
+        for chunk in client.follow(target_of(name)):
+            if is_json:
+                is_missed = isinstance(chunk, Missed)
+                output.say_json({"missed": chunk.count} if is_missed else {"chunk": chunk})
+            elif isinstance(chunk, Missed):
+                output.note(f"ritornello: {chunk}")
+            elif chunk != "":
+                text = chunk
+                if not isinstance(chunk, str):
+                    text = "\n" * is_mid_line + msgspec.json.encode(chunk).decode() + "\n"
+                output.write(text)
+                is_mid_line = not text.endswith("\n")
+    output.write("\n" * is_mid_line)
 
 
 def _row(one: StepView) -> tuple[object, ...]:

@@ -165,9 +165,9 @@ class Conversation:
         if request.op == "resume":
             self._resume_ended(request)
 
-    def subscribe(self, themes: Iterable[int], slots: int) -> None:
+    def subscribe(self, themes: Iterable[int], slots: int, *, messages: bool = False) -> None:
         """Receive sessions of these themes, up to `slots` at a time."""
-        self._credit.subscribe(themes, slots)
+        self._credit.subscribe(themes, slots, messages=messages)
 
     def free_slot(self, held: Held) -> None:
         """Let the next session come, because the work on a pushed session has ended."""
@@ -817,6 +817,7 @@ class Conversation:
                 continue
             if result.error is None:
                 held.lasts_until(request.sent_s + held.lease_s)
+                held.has_mail = True  # pushes may have been lost
                 self._turns.resumed(held, result.revision)
                 continue
             error = request_error(result.error)
@@ -856,6 +857,8 @@ class Conversation:
                     self.free_slot(held)
                 else:
                     self.on_session(held, message.session)
+            case "message" if message.id in self.held:
+                self.held[message.id].has_mail = True
             case "lease_lost":
                 self._was_lost(message)
             case "draining":

@@ -9,7 +9,7 @@ import random
 import ssl
 import sys
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future, wait
 from functools import partial
 from typing import Any, TypeVar
@@ -100,13 +100,14 @@ class Intake:
         """The current or last node; empty before the first connection."""
         return self._link.conversation.node
 
-    def subscribe(self, themes: Iterable[int], slots: int) -> None:
+    def subscribe(self, themes: Iterable[int], slots: int, *, messages: bool = False) -> None:
         """Accept sessions of these themes, up to `slots` at a time."""
-        self._core.post(self._subscribe, (tuple(themes), slots))
+        self._core.post(self._subscribe, (tuple(themes), slots, messages))
 
-    def _subscribe(self, wanted: tuple[tuple[int, ...], int]) -> None:
+    def _subscribe(self, wanted: tuple[tuple[int, ...], int, bool]) -> None:
         if self._link.conversation.on_session is not None:  # `end` was not called
-            self._link.conversation.subscribe(*wanted)
+            themes, slots, messages = wanted
+            self._link.conversation.subscribe(themes, slots, messages=messages)
 
     def end(self) -> "Future[None]":
         """Accept no more sessions.
@@ -117,7 +118,7 @@ class Intake:
         async def end() -> None:
             self._link.conversation.unsubscribe()
 
-        return self._core.run(end())
+        return self._core.run(end)
 
     def free_slot(self, held: Held) -> None:
         """Report that the work on a session has ended, so that the next session can come."""
@@ -126,7 +127,7 @@ class Intake:
 
     def close(self, within_s: float) -> "Future[None]":
         """Wait up to `within_s` for pending requests, then disconnect."""
-        return self._core.run(self._core.close_link(self._link, within_s))
+        return self._core.run(lambda: self._core.close_link(self._link, within_s))
 
 
 class Core:
@@ -301,24 +302,19 @@ class Core:
             raise ClientClosed("the client is closed") from error
 
     def run(
-        self,
-        coroutine: Any,  # noqa: ANN401 - of any type
-        outcome: Outcome = Outcome.NOT_APPLIED,
-    ) -> "Future[Any]":
-        """Run a coroutine in the core's thread. Raises `ClientClosed`.
+        self, call: Callable[[], Awaitable[T]], outcome: Outcome = Outcome.NOT_APPLIED
+    ) -> "Future[T]":
+        """Await a call in the core's thread. Raises `ClientClosed`.
 
         If the client is closed meanwhile, the future fails with `ClientClosed` and this `outcome`.
+        If the future is cancelled early, the call is not made, so no coroutine is left over.
         """
-        try:
-            self._check_process()
-            return self._thread.run(self._guarded(coroutine, outcome))
-        except ClientClosed:
-            coroutine.close()
-            raise
+        self._check_process()
+        return self._thread.run(self._guarded(call, outcome))
 
-    async def _guarded(self, coroutine: Any, outcome: Outcome) -> Any:  # noqa: ANN401
+    async def _guarded(self, call: Callable[[], Awaitable[T]], outcome: Outcome) -> T:
         try:
-            return await coroutine
+            return await call()
         except (asyncio.CancelledError, RuntimeError) as error:  # aiohttp raises RuntimeError
             if self._is_closed:  # cancelled by `close`, not by the caller
                 task = asyncio.current_task()
@@ -387,11 +383,11 @@ class Core:
     def rest(self, ask: Ask, kind: type[T], timeout_s: float) -> "Future[T]":
         """Send a request over HTTP."""
         outcome = Outcome.NOT_APPLIED if ask.method == "GET" else Outcome.UNKNOWN
-        return self.run(self._rest.call(ask, kind, timeout_s), outcome)
+        return self.run(lambda: self._rest.call(ask, kind, timeout_s), outcome)
 
     def follow(self, query: dict[str, str], place: str | int | None) -> "Future[EventStream]":
         """Open a stream of events."""
-        return self.run(self._rest.follow(query, None if place is None else str(place)))
+        return self.run(lambda: self._rest.follow(query, None if place is None else str(place)))
 
     def intake(
         self,
@@ -409,5 +405,5 @@ class Core:
 
         if self._is_closed:
             raise ClientClosed("the client is closed")
-        found: Intake = self.run(begin()).result(_START_S)
+        found: Intake = self.run(begin).result(_START_S)
         return found

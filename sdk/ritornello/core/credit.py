@@ -23,6 +23,7 @@ class Credit:
         self.on_refused: Callable[[RitornelloError], None] | None = None
         self._is_on = False
         self._themes: tuple[int, ...] = ()
+        self._wants_messages = False
         self._slots = 0  # maximum number of sessions at a time
         self._busy = 0  # slots in use
         self._early = 0  # slots freed by `free_slot_early`, but not yet by `free_slot`
@@ -34,8 +35,9 @@ class Credit:
         self._beginnings = 0
         self._asked: Request | None = None  # the last request, while it is pending
 
-    def subscribe(self, themes: Iterable[int], slots: int) -> None:
-        """Receive sessions of these themes, up to `slots` at a time."""
+    def subscribe(self, themes: Iterable[int], slots: int, *, messages: bool = False) -> None:
+        """Receive sessions of these themes, up to `slots` at a time, and perhaps their messages."""
+        self._wants_messages = messages
         self._themes = tuple(sorted(themes))
         self._slots = slots
         self._give()
@@ -118,6 +120,8 @@ class Credit:
             return
         self._beginnings += is_new
         fields = {"op": "credit", "themes": self._themes, "count": count}
+        if self._wants_messages:
+            fields["messages"] = True
         request = Request(fields, FOREVER, ignore, is_own=True)
         request.done = partial(self._answered, request, is_new=is_new)
         self._asked = request

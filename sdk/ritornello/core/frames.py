@@ -39,6 +39,10 @@ class Message(Struct, kw_only=True):
     results: Raw = Raw()
     held: int = 0
     now_ms: int | None = None
+    output: Raw = Raw()  # chunks of live output; the next three fields belong to them
+    missed: int | None = 0
+    place: str = ""
+    ended: str = ""
 
     # Pushes
     node: str = ""

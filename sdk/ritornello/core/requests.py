@@ -21,7 +21,7 @@ from ritornello.errors import (
 from ritornello.models import SessionView
 
 # Requests that can be repeated safely, even if an unanswered copy was done.
-_HARMLESS = frozenset({"get", "acquire", "resume", "touch"})
+_HARMLESS = frozenset({"get", "follow", "acquire", "resume", "touch"})
 
 Done = Callable[[Message | RitornelloError], None]
 
@@ -215,6 +215,7 @@ class Held:
         "epoch",
         "expires_s",
         "failures",
+        "has_mail",
         "home",
         "id",
         "is_doubtful",
@@ -261,6 +262,9 @@ class Held:
         # Number of `Session` objects in use, and of answered `resume` calls that have none yet,
         # because they read the session first.
         self.users = 0
+        # Whether messages may have arrived since the user has last reset this. It is only reliable
+        # if the server pushes messages: see `Credit.subscribe`.
+        self.has_mail = False
         self.is_resumed = True  # whether the current connection holds the session
         self.loss: LeaseLost | None = None  # why the session ended, if not by a verdict
         # Becomes `loss`, unless it turns out that a transaction has ended the session.

@@ -15,11 +15,12 @@ import sys
 import time
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from inspect import isawaitable
 from itertools import chain
 from pathlib import Path
+from threading import Lock
 from types import FrameType
 from typing import Any, NoReturn, TypeVar
 
@@ -29,6 +30,7 @@ from msgspec.structs import replace
 from ritornello.core.clock import now_s
 from ritornello.errors import BadRequest, LimitExceeded, RitornelloError
 from ritornello.fields import Seconds
+from ritornello.functions import questions
 from ritornello.functions.arguments import Arguments, Known
 from ritornello.functions.asking import Asked, Branch, current, doing
 from ritornello.functions.encoding import (
@@ -40,6 +42,7 @@ from ritornello.functions.encoding import (
     type_of_answer,
 )
 from ritornello.functions.final import Raised
+from ritornello.functions.interruptions import Cancelled, Later, found_in, is_cancel_in
 from ritornello.functions.journal import (
     NO_VALUE,
     Call,
@@ -50,11 +53,14 @@ from ritornello.functions.journal import (
     Trouble,
     is_same_cluster,
 )
+from ritornello.functions.large import ADVICE, LARGE_BYTES, LargeValues, reference_in
+from ritornello.functions.output import Emitter
 from ritornello.functions.rehearsal import Rehearsal
 from ritornello.functions.slow import slow_steps
 from ritornello.functions.tries import ONCE, Tries
 from ritornello.handlers import WorkerBase
 from ritornello.held import HeldSession
+from ritornello.models import SessionMessage
 from ritornello.times import seconds_of
 from ritornello.verdicts import Park, Remove, Store, Verdict
 
@@ -74,6 +80,8 @@ _MORE_ROOM = 1_000
 # In practice, the worker retries until the record is written or the lease is lost.
 _RECORD_S = 86_400.0
 
+_making = Lock()
+
 C = TypeVar("C", bound=Coroutine[Any, Any, Any])
 
 
@@ -87,6 +95,16 @@ class Activation(ABC):
         self.journal: Journal
         self.final: tuple[type[Exception], ...] = ()  # errors of steps that the function can catch
         self.app: Any  # the app that defines the function
+        self._emitter: Emitter | None = None  # made for the first chunk
+        self.questions: set[int] = set()  # numbers of the questions whose answers it awaits
+        self.large: LargeValues
+        # Large results and messages by reference, or why they cannot be read. They are read early,
+        # because tasks must get their results in the recorded order.
+        self._loaded: dict[str, bytes | Exception] = {}
+        self.can_undo = False  # whether the function gets `Cancelled` if its run is cancelled
+        self.is_cancelled = False  # whether the function has ended with `Cancelled`
+        self._is_told = False  # whether an operation has raised it
+        self.outer_error = sys.exception()  # if the whole worker runs in an `except` block
         self._messages = session.messages
         self._behind_ms = session.given_ms - now_s() * 1000
         # The number of operations and writes in progress, and of tasks that wait for their turn to
@@ -122,7 +140,7 @@ class Activation(ABC):
         self.failed_step = ""
         self.answer: Any = None  # the function's return value
         self.end: Exception | Store | None = None  # set if `stop` ended the activation
-        self._anew: bytes | None = None  # if set, the run restarts with this call
+        self._anew: Call | None = None  # if set, the run restarts with this call
 
     @property
     def now_ms(self) -> int:
@@ -167,6 +185,11 @@ class Activation(ABC):
         while self._position >= self._room:
             self._room += _MORE_ROOM
         self.known.add(self.session.chunks[0])
+        self.questions = (
+            questions.asked_in(self.journal.results_of(questions.ASK)) if self._messages else set()
+        )
+        if self.journal.large or self._messages:
+            await self._load(self.journal.large, self._messages)
         if self.journal.call.restarted and not self.journal.anew:  # restarted by an old release
             self.journal.anew = os.urandom(8).hex()
             self._unrecorded.append(Record(0, anew=self.journal.anew))
@@ -174,32 +197,58 @@ class Activation(ABC):
             self.answer = await self.run(function)
         except Exception as error:  # noqa: BLE001 - of any function
             failure = error
+        except Cancelled:
+            self.is_cancelled = True
+        except BaseExceptionGroup as group:
+            cancels, others = group.split(Cancelled)
+            if cancels is None or not isinstance(others, Exception | None):
+                raise
+            self.is_cancelled, failure = True, others
         self.is_over = True
         before = self.failure
         await self.finish()
+        if self._messages:
+            await self.close_questions(but=self.questions)
+        if self._emitter is not None:
+            await self._emitter.close()
         if failure is None and self.end is None and before is None:
             failure = self.failure  # error of a step that the function did not await
         if isinstance(self.end, Exception):
             failure = self.end
         if failure is None:
+            if self._anew is not None and self._is_told:  # it would be cancelled again and again
+                self.is_cancelled = True
+                return Remove()
             if self._anew is not None:
                 try:
-                    await self.begin_anew(self._anew)
+                    await self.begin_anew(await self.large.chunk_of(self._anew))
                 except (BadRequest, LimitExceeded) as error:
                     if error.retryable:
                         raise
                     return Park(f"the run cannot restart: {error}")
             return self.end if isinstance(self.end, Store) else Remove()
-        parked = _park_in(failure)
-        if parked is None:
-            raise failure
-        return parked
+        was_cancelled = is_cancel_in(self.session.messages, self.journal.taken)
+        if self.can_undo and not was_cancelled and await self.has_cancel():
+            return Store(0, "it was cancelled")  # undo the steps now, not after a pause
+        if parked := found_in(failure, Park):
+            return parked
+        if later := found_in(failure, Later):
+            if self.journal.call.at is not None and not self._position:
+                await self._write(Record(0))  # so that the scheduled run does not count as missed
+            after_s = seconds_of(later.after, "after", self.now_ms / 1000)
+            pauses_group = later.group and bool(self.session.group)
+            reason = "it has paused its group" if pauses_group else "it continues later"
+            return Store(after_s, later.reason or reason, pause_group=pauses_group)
+        raise failure
 
     async def begin_anew(self, call: bytes) -> None:
         """Replace the journal with a new call, and drop the messages that were received."""
+        await self.close_questions()
         taken = self.journal.taken
+        taken |= {one.number for one in self._messages if questions.belongs_to_question(one)}
         try:
             await self.session.change("replace", call, taken=taken)
+            self._messages = tuple(one for one in self._messages if one.number not in taken)
         except BadRequest:  # an older cluster cannot drop messages, so list those received
             known = replace(msgspec.json.decode(call, type=Call), received=sorted(taken))
             await self.session.change("replace", msgspec.json.encode(known))
@@ -211,6 +260,8 @@ class Activation(ABC):
         branch.asked += 1
         while (branch.path, branch.asked) in self.journal.claimed:
             branch.asked += 1
+        if self.can_undo and branch.is_undoing():
+            branch.spared.add(branch.asked)
         return branch.asked
 
     def ask(
@@ -235,6 +286,7 @@ class Activation(ABC):
         return Asked(
             self,
             Record(place, branch.path, step, args.checksums, name, *args[1:], cluster=cluster),
+            self.can_undo and branch.is_undoing(),
         )
 
     def cluster_of(self, app: Any) -> str:  # noqa: ANN401 - of either front
@@ -256,6 +308,10 @@ class Activation(ABC):
             if entry is None:
                 await self._prepare_new(branch, record)
                 entry = self._adopt(record, everywhere=True)
+            # A step with a name may come before recorded ones, which the function must undo too.
+            may_cancel = entry is None and (record.name is None or self.journal.is_asked_for)
+            if may_cancel and self.can_undo and not asked.undoes:
+                await self._raise_if_cancelled(branch, record)
             if entry is None:
                 if record.name is None and (times := self.journal.number(record)) > 1:
                     asked.record = record = replace(record, times=times)
@@ -272,7 +328,7 @@ class Activation(ABC):
                     await self._die(branch)
             else:
                 record, position = entry.record, entry.position
-                if record.cancelled is not None:
+                if isinstance(record.cancelled, int):
                     await self.until_cancelled(entry)
             if self.has_tasks:
                 await self.wait_for_turn(position)
@@ -285,6 +341,10 @@ class Activation(ABC):
                 # later step gets the same idempotency key.
                 self._unrecorded.append(replace(asked.record, times=record.times, cancelled=took))
             raise
+        if record.cancelled == "run":
+            self._tell_cancelled()
+        if record.large:
+            record = replace(record, value=msgspec.Raw(self._large_value(record.large)))
         if record.lost:
             # The value did not fit the step's annotation. If the annotation was changed after that,
             # perhaps the value can be decoded now.
@@ -327,7 +387,7 @@ class Activation(ABC):
         begun_s = time.monotonic()
         try:
             found = await tries.call(once, name, self.final, self._pause_between)
-        except Park:
+        except (Park, Later):
             raise
         except self.final as error:
             raised, trace = Raised.of(error), error.__traceback__
@@ -341,6 +401,9 @@ class Activation(ABC):
                 value = encode(found, kind, what)
             except NotKept as error:
                 value, lost = error.written or value, str(error)
+        large = ""
+        if len(value) > LARGE_BYTES and (large := await self.large.put(bytes(value)) or ""):
+            self._loaded[large], value = bytes(value), NO_VALUE
         record = asked.record
         return Record(
             record.n,
@@ -353,6 +416,7 @@ class Activation(ABC):
             record.times,
             cluster=record.cluster,
             value=value,
+            large=large,
             error=raised,
             lost=lost,
             kind=str(kind) if lost else "",
@@ -381,7 +445,8 @@ class Activation(ABC):
             except (BadRequest, LimitExceeded) as error:  # the result is too large
                 if error.retryable:
                     raise
-                record = replace(record, value=NO_VALUE, error=None, lost=str(error))
+                why = f"{error}; {ADVICE}" if len(record.value) > LARGE_BYTES else str(error)
+                record = replace(record, value=NO_VALUE, error=None, lost=why)
                 return record, await self._write(record)
         except LimitExceeded as error:
             self.stop(Park(f"the step {record.step} was done, but cannot be recorded: {error}"))
@@ -404,26 +469,41 @@ class Activation(ABC):
             self._patches[name] = name in self.journal.patches
         return self._patches[name]
 
+    def emit(self, chunk: tuple[Any, int], *, is_in_step: bool) -> None:
+        """Send a chunk of live output, unless an earlier activation has sent it."""
+        if is_in_step or (self.journal.is_asked_for and not self.is_replaying):
+            with _making:  # steps may emit from threads of their own
+                emitter = self._emitter = self._emitter or Emitter(self.session)
+            emitter.emit(chunk)
+
     async def sleep(self, branch: Branch, n: int, how_long: Seconds) -> None:
         """Sleep. After a long sleep, the function runs again from the top."""
         until_ms = round(self.now_ms + 1000 * seconds_of(how_long, "time", self.now_ms / 1000))
         record = Record(n, branch.path, sleep=until_ms)
         entry = self._find(record)
+        may_cancel = self.can_undo and n not in branch.spared
         if entry is None:
             await self._prepare_new(branch, record)
+            if may_cancel:
+                await self._raise_if_cancelled(branch, record)
             with self._doing(branch, "sleep"):
                 await self._write(record)
             if self._is_killed:
                 await self._die(branch)
         elif entry.is_over:
             await self.wait_for_turn(entry.position)
+            if entry.record.cancelled:
+                self._tell_cancelled()
             return
         else:
             record = entry.record
         until_ms = record.sleep or 0
         left_s = (until_ms - self.now_ms) / 1000
         if left_s > (_SHORT_SLEEP_S if self.rehearsal is None else 0):
-            await self._suspend(branch, n, until_ms, is_waiting=False)
+            if may_cancel and await self.has_cancel():
+                await self._prepare_new(branch, record)
+                await self._raise_if_cancelled(branch, record)
+            await self._suspend(branch, n, until_ms, is_waiting=may_cancel)
         elif left_s > 0:
             with self._doing(branch, "sleep"):
                 await self.pause(left_s)
@@ -439,8 +519,12 @@ class Activation(ABC):
             message = entry.record.message
             with self._receiving(asked, message):
                 await self.wait_for_turn(entry.position)
+            if entry.record.cancelled:
+                self._tell_cancelled()
             return self._data(message) if isinstance(message, int) else None
         await self._prepare_new(branch, asked)
+        if self.can_undo and n not in branch.spared:
+            await self._raise_if_cancelled(branch, asked)
         number = await self._take(branch, n, name)
         if number is not None:
             return self._data(number)
@@ -463,7 +547,7 @@ class Activation(ABC):
             await self._suspend(branch, n, record.until, is_waiting=True)
         if record.until is None or record.until >= self.session.given_ms:
             with self._doing(branch, "receive"):  # new messages may have arrived
-                self._messages = await self.session.read_messages()
+                await self.read_messages()
             number = await self._take(branch, n, name)
             if number is not None:
                 return self._data(number)
@@ -472,6 +556,62 @@ class Activation(ABC):
         # message: see `seen`.
         await self._answer(Record(n, branch.path, receive=name, message=None))
         return None
+
+    async def read_messages(self) -> Sequence[SessionMessage]:
+        """Read all messages that the run has now."""
+        found = await self.session.read_messages()
+        await self._load((), found)
+        if len(found) >= len(self._messages):  # another task may have read them later
+            self._messages = found
+        return self._messages
+
+    async def _load(self, references: Iterable[str], messages: Iterable[SessionMessage]) -> None:
+        """Read large values. An error counts only if the function needs the value."""
+        for one in (*references, *(reference_in(message.data) for message in messages)):
+            if one is not None and one not in self._loaded:
+                try:
+                    self._loaded[one] = await self.large.get(one)
+                except Exception as error:  # noqa: BLE001 - of any store
+                    self._loaded[one] = error
+
+    def _large_value(self, reference: str) -> bytes:
+        found = self._loaded[reference]
+        if isinstance(found, Exception):
+            self.stop(found)
+        return found
+
+    async def close_questions(self, but: Collection[int] = ()) -> None:
+        """Stop asking people questions whose answers the function would not get."""
+        for number in questions.open_questions(self._messages):
+            if number not in but:
+                await questions.close(self, number)
+
+    async def has_cancel(self) -> bool:
+        """Whether a message asks to cancel the run."""
+        held = self.session.core_held
+        if held.has_mail or not self._worker.hears_messages:
+            held.has_mail = False
+            self.enter()
+            try:
+                await self.read_messages()
+            except BaseException:
+                held.has_mail = True
+                raise
+            finally:
+                self.exit()
+        return is_cancel_in(self._messages, self.journal.taken)
+
+    async def _raise_if_cancelled(self, branch: Branch, asked: Record) -> None:
+        """Raise `Cancelled` instead of an operation if the run was cancelled, and record that."""
+        if await self.has_cancel():
+            await self.wait_until_idle(None)  # the function must know of all steps to undo them
+            self._check(branch)
+            await self._answer(replace(asked, cancelled="run", worker=""))
+            self._tell_cancelled()
+
+    def _tell_cancelled(self) -> NoReturn:
+        self._is_told = True
+        raise Cancelled
 
     async def _poll(self, branch: Branch, n: int, name: str, wait_s: float) -> int | None:
         """Look for a message for a short time, while the run stays on its worker.
@@ -487,7 +627,7 @@ class Activation(ABC):
         end_ms, pause_s = self.now_ms + wait_s * 1000, _LOOK_S
         while True:
             with self._doing(branch, "receive"):
-                self._messages = await self.session.read_messages()
+                await self.read_messages()
             number = await self._take(branch, n, name)
             left_s = (end_ms - self.now_ms) / 1000
             if number is not None:
@@ -568,13 +708,15 @@ class Activation(ABC):
             restarted=True,
             anew=os.urandom(8).hex(),
         )
-        self._anew = msgspec.json.encode(call)
+        self._anew = call
         self.stop(Store(0, "it restarts"))
 
     def _data(self, number: int) -> Any:  # noqa: ANN401 - any JSON
         (found,) = (one for one in self._messages if one.number == number)
-        self.known.add(found.data)
-        return read_message(found.data)
+        reference = reference_in(found.data)
+        data = found.data if reference is None else self._large_value(reference)
+        self.known.add(data)
+        return read_message(data)
 
     @property
     def seen(self) -> int | None:
@@ -784,14 +926,19 @@ class Activation(ABC):
             if not self.awaits:
                 self._worker.add_slots(-self._added)
 
-    def give_way(self, *, is_blocked: bool) -> None:
+    async def give_way(self, *, is_blocked: bool) -> None:
         """Store this run if the runs that it waits for may need its place on the worker.
 
         `is_blocked` means that those runs are due, but no worker takes them, perhaps because this
         run counts towards the same limits.
         """
+        step = doing.get()
+        may_cancel = self.can_undo and step is not None and not step.undoes
+        is_cancelled = may_cancel and await self.has_cancel()
         if len(self.awaits) < self._in_progress:
             return
+        if is_cancelled:  # in the next activation, this step raises `Cancelled`
+            self.stop(Store(0, "it was cancelled"))
         if self._worker.is_stopping:
             self.stop(Store(0, "its worker is stopping", "shutdown"))
         if is_blocked or not self._added:
@@ -861,13 +1008,6 @@ class _Doing:
             self._branch.has_failed(self._name, error)
         activation.running -= 1
         activation.exit()
-
-
-def _park_in(error: BaseException) -> Park | None:
-    """Find a `Park` in an error or exception group."""
-    if isinstance(error, BaseExceptionGroup):
-        return next(filter(None, map(_park_in, error.exceptions)), None)
-    return error if isinstance(error, Park) else None
 
 
 def _noted(step: str, failure: BaseException) -> Exception:

@@ -3,19 +3,23 @@
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Literal, ParamSpec, TypeVar, overload
 
 from ritornello.client import Client
 from ritornello.core.requests import Slot
 from ritornello.fields import Seconds
+from ritornello.functions import questions
+from ritornello.functions.activation import Activation
 from ritornello.functions.asking import current
 from ritornello.functions.base import AppBase, WorkerShell
 from ritornello.functions.definition import Definition
 from ritornello.functions.ends import Ends
 from ritornello.functions.final import Final
 from ritornello.functions.function import Function
-from ritornello.functions.runs import Run
+from ritornello.functions.interruptions import Cancelled
+from ritornello.functions.large import Cleaned
+from ritornello.functions.runs import Run, as_step, as_step_once
 from ritornello.functions.steps import Step
 from ritornello.functions.tasks import TaskActivation, number_tasks
 from ritornello.handlers import WorkerOptions
@@ -64,15 +68,27 @@ class App(AppBase):
         missed: Literal["once", "skip"] = "once",
         final: Final = (),
         keep_steps: bool = False,
+        pause: Seconds | None = None,
+        pause_max: Seconds | None = None,
+        timeout: Seconds | None = None,
+        max_active: int | None = None,
+        max_active_per_group: int | None = None,
+        max_starts_per_minute: int | None = None,
+        undo: bool = False,
     ) -> Callable[[Callable[P, Coroutine[Any, Any, R]]], Function[P, R]]: ...
 
     def function(self, call: Callable[..., Any] | None = None, /, **how: Any) -> Any:
         """Decorator: make an `async def` a durable function.
 
         `name` is the theme of the function's runs, by default the function's name. A failed run is
-        retried after 10 seconds, then 20, 40 and so on, up to an hour. After `attempts` failures in
-        a row, the run is parked. `keep` is how long the result and the key of a run are kept. With
-        `keep_steps`, the run's steps are kept too, for `Run.steps`.
+        retried after a `pause` of 10 seconds, which doubles each time, up to `pause_max`, an hour.
+        After `attempts` failures in a row, the run is parked. An attempt fails if it stays on its
+        worker for longer than `timeout`. `keep` is how long the result and the key of a run are
+        kept. With `keep_steps`, the run's steps are kept too, for `Run.steps`.
+
+        `max_active`, `max_active_per_group` and `max_starts_per_minute` limit the runs over all
+        workers. A worker brings these limits and the pauses to the cluster when it starts. What an
+        operator sets by hand wins.
 
         With `every` (`"10m"`) or `cron` (`"0 6 * * mon-fri"`), the function also runs on a
         schedule, one run at a time. `zone` is the time zone of `cron`, by default UTC. If runs were
@@ -81,7 +97,7 @@ class App(AppBase):
 
         `final` names the types of errors that retries cannot fix. If a step raises such an error,
         the function can catch it and continue. If the function itself raises such an error, the run
-        is parked at once.
+        is parked at once. With `undo`, the function gets `Cancelled` if its run is cancelled.
         """
 
         def define(call: Callable[..., Any]) -> Function[..., Any]:
@@ -118,6 +134,21 @@ class App(AppBase):
         receive = branch.activation.receive(branch, number, name, timeout)
         return branch.activation.awaitable(receive, "app.receive")
 
+    def ask(
+        self, text: str, choices: Iterable[str] = ("yes", "no"), timeout: Seconds | None = None
+    ) -> Coroutine[Any, Any, str | None]:
+        """Ask people a question, and return the choice in the first answer.
+
+        Returns None after the `timeout`. The run needs no worker while it waits. The console shows
+        the question with a button for each choice; programs use `Client.questions` and
+        `Client.answer`.
+        """
+        branch = current.get()
+        if branch is None:
+            raise RuntimeError("only a run can ask questions: start one with `start`")
+        asking = _ask(self, branch.activation, text, questions.checked(text, choices), timeout)
+        return branch.activation.awaitable(asking, "app.ask")
+
     async def as_completed(
         self,
         runs: Iterable[Run[R]],
@@ -132,6 +163,16 @@ class App(AppBase):
         while (found := await ends.next()) is not None:
             yield found
 
+    async def clean_large_values(self, keep: Seconds = "7d") -> Cleaned:
+        """Clean up the large values that no run or result of this app's functions uses any more.
+
+        The first call that finds a value unused only sets it aside. A call after the time in `keep`
+        deletes it. So choose a time that is longer than you keep backups of the cluster.
+        """
+        keep_s, client = seconds_of(keep, "keep"), await self.opened()
+        found = [await one.large.clean(client, keep_s) for one in self.definitions]
+        return Cleaned(*map(sum, zip(Cleaned(0, 0, 0), *found, strict=True)))
+
     def worker(
         self, concurrency: int | None = None, options: WorkerOptions | None = None
     ) -> "FunctionWorker":
@@ -142,8 +183,37 @@ class App(AppBase):
     def _client(self) -> Client:
         return self.new_client()
 
+    async def _blocking(self, call: Callable[[], Any]) -> Any:  # noqa: ANN401 - of any function
+        return await asyncio.to_thread(call)
+
     async def _pause(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
+
+
+async def _ask(
+    app: App, activation: Activation, text: str, choices: list[str], timeout: Seconds | None
+) -> str | None:
+    until_ms = None
+    if timeout is not None:
+        now_ms = activation.now_ms
+        until_ms = now_ms + round(1000 * seconds_of(timeout, "timeout", now_ms / 1000))
+
+    async def post(key: str | None) -> dict[str, Any]:
+        return await questions.post(activation, key or "", text, choices, until_ms)
+
+    asked = await as_step_once(activation.app, questions.ASK, post, (text, *choices))
+    number, until_ms = asked["question"], asked["until"]
+    left_s = None if until_ms is None else max(until_ms - activation.now_ms, 0) / 1000
+    try:
+        answer = await App.receive(app, questions.answer_name(number), left_s)
+        if answer is not None:
+            return questions.choice_in(answer)
+        close = partial(questions.close, activation, number)
+        return await as_step(activation.app, questions.CLOSE, close, (number,))
+    except (asyncio.CancelledError, Cancelled):
+        if activation.is_own_cancel:
+            activation.questions.discard(number)
+        raise
 
 
 class FunctionWorker(WorkerShell[App, Worker]):

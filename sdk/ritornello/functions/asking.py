@@ -1,5 +1,6 @@
 """The current task and step of a function, as context variables."""
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from ritornello.functions.interruptions import follows_cancel
 from ritornello.functions.journal import Record, call_key
 from ritornello.verdicts import Park
 
@@ -21,7 +23,7 @@ if TYPE_CHECKING:
 class Branch:
     """A task of a function. The task's operations run one after another."""
 
-    __slots__ = ("activation", "asked", "begun", "failure", "parent", "path")
+    __slots__ = ("activation", "asked", "begun", "failure", "parent", "path", "spared", "undoes")
 
     def __init__(
         self, activation: "Activation", parent: "Branch | None" = None, path: str = ""
@@ -34,14 +36,28 @@ class Branch:
         # The failed step of this task or of a child task, with its error. After a failure, the task
         # may not begin another operation, because the next attempt repeats the failed step.
         self.failure: tuple[str, BaseException] | None = None if parent is None else parent.failure
+        self.undoes = False  # whether no later operation of this task raises `Cancelled`
+        self.spared: set[int] = set()  # numbers of the operations that do not raise it
+
+    def is_undoing(self) -> bool:
+        """Whether a call that the function makes now must not raise `Cancelled`.
+
+        While the function handles any exception, its steps may be undoing others.
+        """
+        error = sys.exception()
+        if error is None or error is self.activation.outer_error:
+            return self.undoes
+        self.undoes = self.undoes or follows_cancel(error)
+        return True
 
     def child(self) -> "Branch":
         """Create the branch of a new child task."""
         self.begun += 1
         self.activation.has_tasks = True
-        return Branch(
-            self.activation, self, f"{self.path}.{self.begun}" if self.path else str(self.begun)
-        )
+        path = f"{self.path}.{self.begun}" if self.path else str(self.begun)
+        child = Branch(self.activation, self, path)
+        child.undoes = self.activation.can_undo and self.is_undoing()
+        return child
 
     def has_failed(self, step: str, error: BaseException) -> None:
         activation = self.activation
@@ -63,6 +79,7 @@ class Asked:
 
     activation: "Activation"
     record: Record
+    undoes: bool = False  # whether the step may undo others, so it does not raise `Cancelled`
 
     @property
     def key(self) -> str:

@@ -1,5 +1,6 @@
 """Base classes of apps and their workers, with and without an event loop."""
 
+import os
 import ssl
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -11,18 +12,24 @@ from ritornello.client import Client
 from ritornello.core.core import Token
 from ritornello.core.nodes import node_urls
 from ritornello.fields import Seconds
-from ritornello.functions.asking import current
+from ritornello.functions.asking import current, doing
+from ritornello.functions.defaults import defaults_of
 from ritornello.functions.definition import Definition
 from ritornello.functions.final import Final
+from ritornello.functions.large import LargeValues
+from ritornello.functions.output import chunk_of
 from ritornello.functions.planning import log_unserved_runs, plan, plan_again
 from ritornello.functions.rehearsal import Rehearsal
 from ritornello.functions.schedules import Missed, Schedule
+from ritornello.functions.stores import store_at
 from ritornello.handlers import WorkerOptions
 from ritornello.limits import Options
 
 
 class Stoppable(Protocol):
     """A worker, with or without an event loop."""
+
+    hears_messages: bool
 
     def stop(self) -> None: ...
 
@@ -41,12 +48,20 @@ class AppBase:
         token: Token = None,
         tls: ssl.SSLContext | None = None,
         options: Options | None = None,
+        large_values: str | os.PathLike[str] | None = None,
     ) -> None:
         """Takes the same arguments as `Client`. The app connects when it is first used.
 
         Without `urls`, the app uses the environment variables `RITORNELLO_URL` and
         `RITORNELLO_TOKEN`, or else the server on this machine.
+
+        `large_values` is a folder, or `s3://bucket/prefix`, for arguments, results and messages
+        that are too large for the cluster. Without `urls`, the default is the environment variable
+        `RITORNELLO_LARGE_VALUES`. Each cluster needs its own.
         """
+        if large_values is None and urls is None:
+            large_values = os.environ.get("RITORNELLO_LARGE_VALUES") or None
+        self._store = None if large_values is None else store_at(large_values)
         self._urls = urls
         self._token = token
         self._tls = tls
@@ -110,6 +125,10 @@ class AppBase:
         client: Client = self._client
         return client
 
+    async def _blocking(self, call: Callable[[], Any]) -> Any:  # noqa: ANN401 - of any function
+        """Make a call that blocks. An app with an event loop uses a thread."""
+        return call()
+
     def patched(self, name: str) -> bool:
         """Whether to run new code. False for runs that passed this point before the code changed.
 
@@ -121,6 +140,18 @@ class AppBase:
         """
         branch = current.get()
         return branch is None or branch.activation.patched(name)
+
+    def emit(self, chunk: Any) -> None:  # noqa: ANN401 - any value
+        """Send live output to everybody who follows the run: see `Run.follow`.
+
+        Call this in a function or in one of its steps. It does not wait. A chunk is any value with
+        up to 64 KiB of JSON. Output is not stored, and a step that is done again emits again.
+        Outside of a run, nothing is sent.
+        """
+        found = chunk_of(chunk)
+        caller = doing.get() or current.get()
+        if caller is not None:
+            caller.activation.emit(found, is_in_step=caller is doing.get())
 
     def restart(self, *args: Any, **kwargs: Any) -> NoReturn:  # noqa: ANN401 - of any function
         """Restart the current run with these arguments. Does not return.
@@ -148,6 +179,13 @@ class AppBase:
         missed: Missed = "once",
         final: Final = (),
         keep_steps: bool = False,
+        pause: Seconds | None = None,
+        pause_max: Seconds | None = None,
+        timeout: Seconds | None = None,
+        max_active: int | None = None,
+        max_active_per_group: int | None = None,
+        max_starts_per_minute: int | None = None,
+        undo: bool = False,
     ) -> Definition:
         schedule = None
         if (every, cron, zone, missed) != (None, None, None, "once"):
@@ -160,13 +198,23 @@ class AppBase:
             schedule,
             final,
             steps_to=self.opened if keep_steps else None,
+            defaults=defaults_of(
+                pause,
+                pause_max,
+                max_active=max_active,
+                max_active_per_group=max_active_per_group,
+                max_starts_per_minute=max_starts_per_minute,
+            ),
+            timeout=timeout,
+            undo=undo,
         )
         made.app = self
+        made.large = LargeValues(self._store, made.name, self._blocking)
         before = self._definitions.get(made.theme)
         if before is not None:
             made.replace(before)
         self._definitions[made.theme] = made
-        if before is not None and made.schedule is not None:
+        if before is not None and (made.schedule is not None or made.defaults != before.defaults):
             for worker in self._workers:
                 worker.plan_again(made)
         return made
@@ -199,6 +247,7 @@ class WorkerShell(Generic[A, W]):
         client = self._client = await self._app.opened()
         self._app.begun(self)
         definitions = self._app.definitions
+        worker.hears_messages = any(one.can_undo for one in definitions)
         log_unserved_runs(client, definitions)
         await plan(client, definitions, lambda: self._is_stopped)
         if self.prepare is not None:
@@ -207,7 +256,7 @@ class WorkerShell(Generic[A, W]):
             worker.stop()
 
     def plan_again(self, definition: Definition) -> None:
-        """Plan the schedule of a redefined function. Not for users."""
+        """Send the limits and the schedule of a redefined function. Not for users."""
         if not self._is_stopped:
             plan_again(self._client, definition, lambda: self._is_stopped)
 

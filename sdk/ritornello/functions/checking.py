@@ -12,7 +12,7 @@ import inspect
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, NoReturn
@@ -109,11 +109,12 @@ class Checker:
             journal = Journal(one.chunks)
             if journal.call.at is not None and definition.schedule is None:
                 return None  # the schedule was removed: a worker will remove this run
-            args, kwargs = definition.read(journal.call)
-        except TypeError as error:
-            return Obstacle(str(error), is_certain=True)
+            args, kwargs = await definition.arguments(journal.call, activation)
+        except Exception as error:  # noqa: BLE001 - also of any store for large values
+            return Obstacle(str(error), is_certain=isinstance(error, TypeError))
         activation.journal, activation.final = journal, definition.final
         activation.app = definition.app
+        activation.large = definition.large
         end_s = time.monotonic() + _LIMIT_S
 
         def begin() -> Any:  # noqa: ANN401 - of any function
@@ -131,7 +132,11 @@ class Checker:
         except Exception as error:  # noqa: BLE001 - of any function
             failure = error
         else:
-            if isinstance(verdict, Remove) and journal.call.at is None:
+            if (
+                isinstance(verdict, Remove)
+                and journal.call.at is None
+                and not activation.is_cancelled
+            ):
                 activation.check_result(definition)
         match activation.end:
             case Store():
@@ -202,6 +207,12 @@ class _Check(Activation):
 
     async def _write(self, *records: Record) -> int:  # noqa: ARG002
         self.stop(_GOES_ON)
+
+    def emit(self, chunk: tuple[Any, int], *, is_in_step: bool) -> None:
+        """Do nothing: the run has no new output."""
+
+    async def close_questions(self, but: Collection[int] = ()) -> None:
+        """Do nothing: the run stays as it is."""
 
     async def begin_anew(self, call: bytes) -> None:
         """Do nothing: the run stays as it is."""

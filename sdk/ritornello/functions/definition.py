@@ -15,8 +15,10 @@ from ritornello.fields import Seconds
 from ritornello.functions.activation import Activation
 from ritornello.functions.encoding import decode, encode, types_of
 from ritornello.functions.final import Final, checked, first_error, summary_of
+from ritornello.functions.interruptions import is_cancel_in
 from ritornello.functions.journal import Call, Journal
 from ritornello.functions.kept import keep_steps, theme_of_steps
+from ritornello.functions.large import ADVICE, LargeValues
 from ritornello.functions.rehearsal import Rehearsal
 from ritornello.functions.schedules import Schedule
 from ritornello.functions.timeline import PAUSES, failures_in_a_row
@@ -31,6 +33,11 @@ from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 _log = logging.getLogger("ritornello.functions")
 _UPGRADE_S = 10.0  # retry delay for storing a result while the cluster is being upgraded
 _RESULT_BYTES = 1 << 20  # default, if the cluster does not report its limit
+
+_CANNOT_UNDO = (
+    "the run was asked to undo its steps, but this worker's function has no undo=True: deploy "
+    "that, or end the run with cancel(force=True)"
+)
 
 _OWN = ("key", "after", "priority", "group")  # arguments of `start`
 _MANY = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
@@ -49,6 +56,9 @@ class Definition:
         final: Final,
         *,
         steps_to: Callable[[], Awaitable[Any]] | None = None,
+        defaults: dict[str, int] | None = None,
+        timeout: Seconds | None = None,
+        undo: bool = False,
     ) -> None:
         """`steps_to` returns the client that stores the steps of finished runs."""
         found = name or getattr(call, "__name__", "")
@@ -63,12 +73,18 @@ class Definition:
         self.attempts = attempts
         self.keep_s = seconds_of(keep, "keep")
         self.schedule = schedule
+        self.defaults = defaults or {}  # of the theme's policy
+        self.timeout_s = None if timeout is None else seconds_of(timeout, "timeout")
+        if self.timeout_s == 0:
+            raise ValueError("timeout is 0, so no attempt could succeed")
+        self.can_undo = undo
         # The errors of steps that the function can catch.
         self.final: tuple[type[Exception], ...] = (StepFailed, *checked(final))
         self._steps_to = steps_to
         if steps_to is not None:
             theme_of_steps(found)
         self.app: Any = None  # set by the app
+        self.large: LargeValues  # also set by the app
         self.rehearsal: Rehearsal | None = None  # set while a test runs the function
         self.has_warned = False  # whether the log already says that no worker takes its runs
         self.origin = Origin(call)
@@ -140,12 +156,13 @@ class Definition:
         args, kwargs = self._converted(args, kwargs, encode)
         return Call(self.name, list(args), kwargs)
 
-    def write(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
-        """Encode a call as the first chunk. Raises TypeError for wrong arguments."""
-        return msgspec.json.encode(self.call_with(args, kwargs))
-
-    def read(self, call: Call) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    async def arguments(
+        self, call: Call, activation: Activation
+    ) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Decode the arguments of a call. Raises TypeError for wrong arguments."""
+        if isinstance(call.args, str):
+            call = await self.large.with_arguments(call)
+            activation.known.add(msgspec.json.encode(call))  # steps are told apart by their ids
         if call.function != self.name:
             raise TypeError(f"this run belongs to {call.function}, not to {self.name}")
         return self._converted(tuple(call.args), call.kwargs, decode)
@@ -204,6 +221,10 @@ class Definition:
         try:
             activation.journal = journal = Journal(session.chunks)
             activation.final, activation.app = self.final, self.app
+            activation.large = self.large
+            activation.can_undo = self.can_undo
+            if self.timeout_s is not None:
+                session.bound(total=self.timeout_s)
             at_ms = journal.call.at
             verdict = None
             if at_ms is not None:
@@ -211,18 +232,26 @@ class Definition:
                 at_ms = activation.journal.call.at
             before = _failures(session) - 1
             if verdict is None and before >= self.attempts:  # perhaps the run crashes its workers
-                reason = _in_a_row(before, "the loss of its worker")
+                reason = _in_a_row(before, _last_failure(session))
                 verdict = await self._given_up(activation, at_ms, reason)
             if verdict is None:
-                args, kwargs = self.read(journal.call)
+                if not self.can_undo and is_cancel_in(session.messages, journal.taken):
+                    raise TypeError(_CANNOT_UNDO)  # noqa: TRY301 - fails like any other attempt
+                args, kwargs = await self.arguments(journal.call, activation)
                 function = partial(self.call, *args, **kwargs)
                 verdict = await activation.execute(function)
-                if isinstance(verdict, Remove):
+                if isinstance(verdict, Remove) and activation.is_cancelled:
+                    _log.info("%s was cancelled", run)
+                elif isinstance(verdict, Remove):
                     verdict = await self._returned(activation, at_ms)
+                elif isinstance(verdict, Store) and verdict.pause_group:
+                    verdict = await _pause_group(session, verdict, run)
         except BaseException as error:
             loss = session.core_held.loss
             if loss is not None and loss.cause == "removed":
                 _log.info("%s was cancelled", run)
+            elif loss is not None and session.is_overdue:
+                _log.warning("%s was interrupted, and has failed: %s", run, loss)
             elif loss is not None:
                 _log.warning(
                     "this worker has lost %s, which will continue on any worker: %s", run, loss
@@ -290,7 +319,7 @@ class Definition:
             run_id, now_ms = activation.session.id, activation.now_ms
             await keep_steps(client, self.name, run_id, self.keep_s, now_ms)
         try:
-            finish = Finish(bytes(result), self.keep_s, activation.seen)
+            finish = Finish(await self.large.fitted(bytes(result)), self.keep_s, activation.seen)
             await activation.session.give(finish)
         except UnseenMessages:
             return Store(0, "it has another message to receive")
@@ -308,10 +337,12 @@ class Definition:
         """Choose the verdict for a scheduled run that must not begin now, or None for a due run."""
         if self.schedule is None:
             return Remove()  # the function no longer has a schedule
+        session = activation.session
+        if len(session.chunks) == 1 and self.can_undo and await activation.has_cancel():
+            return Remove()  # there is nothing to undo
         now_ms = activation.now_ms
         if now_ms < at_ms:  # the worker died after planning this run, but before storing it
             return _store_until(at_ms, now_ms)
-        session = activation.session
         has_begun = (
             len(session.chunks) > 1
             or activation.journal.call.restarted
@@ -329,12 +360,28 @@ class Definition:
     async def _until_next(self, activation: Activation, at_ms: int, reason: str = "") -> Verdict:
         """Replace this run with the next one of the schedule."""
         schedule = self.newest.schedule  # the schedule may have changed during the run
-        if schedule is None:
+        if schedule is None or (self.can_undo and await activation.has_cancel()):
             return Remove()
         now_ms = activation.now_ms
         next_ms = schedule.next_ms(at_ms, now_ms)
         await activation.begin_anew(self.planned(next_ms, activation.journal.left))
         return _store_until(next_ms, now_ms, reason)
+
+
+async def _pause_group(session: HeldSession, verdict: Store, run: str) -> Store | None:
+    """Store a run, and pause its group. If the cluster cannot do that, return another verdict."""
+    try:
+        await session.give(verdict)
+    except BadRequest as error:
+        _log.warning("%s continues later, but its group is not paused: %s", run, error)
+        return Store(verdict.after, "it continues later")
+    return None
+
+
+def _last_failure(session: HeldSession) -> str:
+    last = next((one for one in reversed(session.history) if one.cause != "shutdown"), None)
+    is_told = last is not None and last.cause == "failed" and last.reason
+    return last.reason if last is not None and is_told else "the loss of its worker"
 
 
 def _store_until(at_ms: int, now_ms: int, reason: str = "") -> Store:
@@ -356,10 +403,7 @@ def _refused(size_bytes: int, keep_s: float, error: BadRequest | LimitExceeded) 
         bound = error.bound
     if bound is None:
         return f"cannot be kept for {keep_s:g} s: {error.detail}"
-    return (
-        f"has {size_bytes:,} bytes, and the limit is {bound:,}: store large data elsewhere, and "
-        "return its location"
-    )
+    return f"has {size_bytes:,} bytes, and the limit is {bound:,}: {ADVICE}"
 
 
 def _in_a_row(failures: int, last: str) -> str:

@@ -104,7 +104,7 @@ class Ends(Generic[R]):
             if waiter is not None and not self._ended:
                 phases = {*self._phases.values()}
                 is_blocked = "ready" in phases and "active" not in phases and self._end_s == inf
-                waiter.give_way(is_blocked=is_blocked)
+                await waiter.give_way(is_blocked=is_blocked)
         return self._ended.popleft()
 
     def _ask(self, clients: dict[Any, Client], most_s: float) -> None:

@@ -15,7 +15,16 @@ from ritornello.fields import Fields, Seconds
 from ritornello.functions.asking import current
 from ritornello.functions.definition import Definition
 from ritornello.functions.encoding import encode
-from ritornello.functions.runs import Run, as_step, as_step_once, awaited, if_missing, remove
+from ritornello.functions.journal import Call
+from ritornello.functions.runs import (
+    Run,
+    as_step,
+    as_step_once,
+    ask_to_cancel,
+    awaited,
+    if_missing,
+    remove,
+)
 from ritornello.functions.schedules import KEY
 from ritornello.models import Created, SessionView
 from ritornello.times import seconds_of
@@ -34,7 +43,7 @@ class _First(NamedTuple):
     """What a new run begins with."""
 
     key: str | None
-    chunk: bytes
+    call: Call
     group: str | None
 
 
@@ -84,7 +93,7 @@ class Function(FunctionBase, Generic[P, R]):
         arguments do not fit the function.
         """
         self._check_key(key)
-        chunk = self._definition.write(args, kwargs)
+        call = self._definition.call_with(args, kwargs)
         after_s = seconds_of(after, "after", self._definition.now_ms / 1000)
 
         async def start(own_key: str | None) -> str:
@@ -92,7 +101,7 @@ class Function(FunctionBase, Generic[P, R]):
             created = await Client.new(
                 await self._app.opened(),
                 self._definition.theme,
-                chunk,
+                await self._definition.large.chunk_of(call),
                 key=name,
                 after=after_s,
                 priority=priority,
@@ -131,7 +140,7 @@ class Function(FunctionBase, Generic[P, R]):
                     f'the arguments of a run must be a tuple, such as ("order-1",), not {kind}'
                 )
             own_group = group(*args) if callable(group) else group
-            chunks.append(_First(key, self._definition.write(args, {}), own_group))
+            chunks.append(_First(key, self._definition.call_with(args, {}), own_group))
         after_s = seconds_of(after, "after", self._definition.now_ms / 1000)
 
         async def start(own_key: str | None) -> list[str]:
@@ -143,12 +152,13 @@ class Function(FunctionBase, Generic[P, R]):
                     one._replace(key=one.key or f"{own_key}-{number}")
                     for number, one in enumerate(chunks)
                 ]
-            for page in _pages(named):
+            large = self._definition.large
+            for page in _pages([(one, await large.chunk_of(one.call)) for one in named]):
                 txn = Client.txn(client)
-                for one in page:
+                for one, chunk in page:
                     txn.new(
                         self._definition.theme,
-                        one.chunk,
+                        chunk,
                         key=one.key,
                         after=after_s,
                         priority=priority,
@@ -176,12 +186,15 @@ class Function(FunctionBase, Generic[P, R]):
         return self._run(await as_step(self._app, f"{self.__name__}.get", find, (key,)), key)
 
     @awaited
-    async def cancel_all(self, progress: Callable[[int], object] | None = None) -> int:
+    async def cancel_all(
+        self, progress: Callable[[int], object] | None = None, *, force: bool = False
+    ) -> int:
         """Cancel all runs of this function. Returns their number.
 
         `progress` is called repeatedly with the number of cancelled runs. Results of finished runs,
-        and the function's schedule, are kept.
+        and the function's schedule, are kept. `force` is the same as in `Run.cancel`.
         """
+        cancel_these = _ask_these if self._definition.can_undo and not force else _cancel_these
 
         async def cancel() -> int:
             client = await self._app.opened()
@@ -192,11 +205,11 @@ class Function(FunctionBase, Generic[P, R]):
                 if one.phase != "done" and not is_schedule:
                     page.append(one)
                 if len(page) == _PAGE_CANCELLED:
-                    count += await _cancel_these(client, page)
+                    count += await cancel_these(client, page)
                     page = []
                     if progress is not None:
                         progress(count)
-            count += await _cancel_these(client, page)
+            count += await cancel_these(client, page)
             if progress is not None:
                 progress(count)
             return count
@@ -223,23 +236,25 @@ class Function(FunctionBase, Generic[P, R]):
         for webhooks, which may arrive twice.
         """
         definition = self._definition
-        message = encode(data, Any, f"the message {name}")
-        first = None if start is None else definition.write(start, {})
+        json = bytes(encode(data, Any, f"the message {name}"))
+        call = None if start is None else definition.call_with(start, {})
 
         async def send(own_key: str | None) -> None:
             client = await self._app.opened()
             target = definition.theme, key
+            message = await definition.large.fitted(json)
+            first = None if call is None else await definition.large.chunk_of(call)
             with if_missing(f"there is no run {key} of {definition.name}"):
                 try:
                     if own_key is not None and idempotency_key is None:
-                        fields = say.send(target, name, bytes(message), first)
+                        fields = say.send(target, name, message, first)
                         await client.once({**fields, "remember_for": _REPEATED_S}, own_key)
                         return
                     await Client.send(
                         client,
                         target,
                         name,
-                        bytes(message),
+                        message,
                         start=first,
                         idempotency_key=idempotency_key,
                     )
@@ -267,15 +282,25 @@ async def _cancel_these(client: Client, found: list[SessionView]) -> int:
     return count
 
 
-def _pages(chunks: list[_First]) -> Iterator[list[_First]]:
+async def _ask_these(client: Client, found: list[SessionView]) -> int:
+    """Ask runs to undo their steps. Returns the number of runs that had not ended."""
+    count = 0
+    for one in found:
+        with suppress(SessionNotFound, WrongPhase):
+            await ask_to_cancel(client, one.id)
+            count += 1
+    return count
+
+
+def _pages(runs: list[tuple[_First, bytes]]) -> Iterator[list[tuple[_First, bytes]]]:
     """Split the runs into pages that fit into a transaction."""
-    page: list[_First] = []
+    page: list[tuple[_First, bytes]] = []
     size_bytes = 0
-    for one in chunks:
-        size_bytes += len(one.chunk)
+    for one, chunk in runs:
+        size_bytes += len(chunk)
         if page and (len(page) == _PAGE_RUNS or size_bytes > _PAGE_BYTES):
             yield page
-            page, size_bytes = [], len(one.chunk)
-        page.append(one)
+            page, size_bytes = [], len(chunk)
+        page.append((one, chunk))
     if page:
         yield page

@@ -34,12 +34,24 @@ empty for the run's own cluster, and missing in records of earlier releases.
 
     {"n": 4, "step": "ship.start", "cluster": "http://b1:7601,http://b2:7601", "value": "5"}
 
+If a cancelled run gets `Cancelled` from an operation, the record says so. Workers of earlier
+releases cannot decode it, so they refuse the run.
+
+    {"n": 5, "step": "hand_over", "cancelled": "run"}
+
+A large result of a step, or a call with large arguments, is a reference: see
+`ritornello.functions.large`.
+
+    {"function": "ship", "args": "ritornello:large:sha256:9f86…"}
+    {"n": 6, "step": "render", "large": "ritornello:large:sha256:2c26…"}
+
 When a run restarts, a new call replaces the journal. It lists the messages that were already
 received.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Literal
 
 import msgspec
 
@@ -51,7 +63,7 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     """The function and its arguments. The first chunk of a run."""
 
     function: str
-    args: list[msgspec.Raw] = []
+    args: list[msgspec.Raw] | str = []  # a text refers to a large value: the whole call
     kwargs: dict[str, msgspec.Raw] = {}
     at: int | None = None  # the planned time of a scheduled run, in ms since 1970
     received: list[int] = []  # numbers of the messages that were received before this call
@@ -83,10 +95,12 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     times: int = 1  # number among steps with the same function and arguments
     cluster: str | None = None  # addresses of the cluster whose runs the step uses
     value: msgspec.Raw = NO_VALUE
+    large: str = ""  # a reference to a large value, instead of `value`
     error: Raised | None = None  # a final error of the step, instead of `value`
     lost: str = ""  # why the value cannot be stored or read back
     kind: str = ""  # the annotated type, if the value is lost
-    cancelled: int | None = None  # ms until the function cancelled the step
+    # The ms until the function cancelled the step, or "run" if the operation raised `Cancelled`
+    cancelled: int | Literal["run"] | None = None
     sleep: int | None = None  # end of the sleep, in ms since 1970
     wait: str | None = None  # name of a message that the run waits for
     until: int | None = None  # end of the wait, in ms since 1970
@@ -115,7 +129,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def is_answer(self) -> bool:
         """Whether this record completes its operation. A sleep is completed by a second record."""
-        return self.step is not None or self.receive is not None
+        return self.step is not None or self.receive is not None or self.cancelled is not None
 
 
 _CHANGED = (
@@ -160,6 +174,7 @@ class Journal:
         self.length = len(found)
         self.anew = self.call.anew
         self.patches: set[str] = set()
+        self.large: set[str] = set()  # references to the large results of steps
         self.taken = set(self.call.received)  # numbers of received messages
         # In these sets and dicts, a tuple is the place of an operation: its task and number.
         self.returned: set[tuple[str, int]] = set()  # `receive` calls that put their message back
@@ -196,6 +211,8 @@ class Journal:
             self.patches.add(one.patch)
         elif one.forget is not None:
             self.taken.add(one.forget)
+        if one.large:
+            self.large.add(one.large)
         self.anew = one.anew or self.anew
         self.trouble = one.trouble or self.trouble
 
@@ -253,6 +270,10 @@ class Journal:
                 self._steps.setdefault(entry.record.step, []).append(entry)
         return self._steps.get(step, [])
 
+    def results_of(self, step: str) -> list[msgspec.Raw]:
+        """The recorded results of the steps without a name that call this function."""
+        return [one.record.value for one in self._of(step) if one.record.value]
+
     @property
     def is_asked_for(self) -> bool:
         """Whether the function has called all recorded operations."""
@@ -303,7 +324,8 @@ class Journal:
         if self._numbers is None:
             self._numbers = {}
             for entry in self._places.values():
-                self._numbers.setdefault(call_key(entry.record), set()).add(entry.record.times)
+                if entry.record.cancelled != "run":
+                    self._numbers.setdefault(call_key(entry.record), set()).add(entry.record.times)
         taken = self._numbers.setdefault(call_key(record), set())
         number = len(taken) + 1
         if number in taken:  # then some lower number is free

@@ -1,10 +1,12 @@
-"""Tasks of a worker at its start: plan schedules, and warn of runs that no worker takes."""
+"""Tasks of a worker at its start: send limits, plan schedules, warn of runs without a worker."""
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from math import inf
 from threading import Thread
 
 from ritornello import fields as say
@@ -21,11 +23,13 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.journal import Journal
 from ritornello.functions.schedules import KEY, Schedule
 from ritornello.lines import one_line
-from ritornello.models import ThemePage
+from ritornello.models import ThemePage, ThemeView
 
 _log = logging.getLogger("ritornello.functions")
 
 _TELL_S = 60.0
+_AGAIN_S = 0.5
+_TOO_OLD = frozenset(("not_found", "unknown_operation"))  # errors until the cluster is upgraded
 _TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
 
 
@@ -64,9 +68,10 @@ def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
 
 
 async def plan(client: Client, definitions: list[Definition], is_over: Callable[[], bool]) -> None:
-    """Plan the next run of each schedule. Retries until a node answers."""
+    """Send the limits of each function, and plan its schedule. Retries until a node answers."""
     is_told = False
     for one in definitions:
+        await _send_defaults(client, one, is_over)
         while (schedule := one.newest.schedule) is not None and not is_over():
             try:
                 # Another worker may have planned the same schedule meanwhile.
@@ -79,14 +84,42 @@ async def plan(client: Client, definitions: list[Definition], is_over: Callable[
                 is_told = True
 
 
+async def _send_defaults(
+    client: Client, definition: Definition, is_over: Callable[[], bool]
+) -> None:
+    """Send the defaults of a function's policy. No run may begin before its limits count."""
+    ask = rest.defaults(definition.theme, definition.defaults)
+    if not definition.defaults:
+        # Earlier code may have had some. Errors do not matter: the server may be an older one.
+        removing = client.core.rest(ask, ThemeView, _TELL_S)
+        removing.add_done_callback(lambda done: done.cancelled() or done.exception())
+        return
+    told_s = -inf
+    while not is_over():
+        try:
+            await client.front.wait(client.core.rest(ask, ThemeView, _TIMEOUT_S))
+        except RitornelloError as error:
+            if not error.retryable and error.code not in _TOO_OLD:
+                error.detail = f"cannot set the limits of {definition.name}: {error.detail}"
+                raise
+            if time.monotonic() > told_s + _TELL_S:
+                told_s = time.monotonic()
+                _log.warning(
+                    "no run begins until the limits of %s are set: %s", definition.name, error
+                )
+            await client.front.wait(client.core.run(lambda: asyncio.sleep(_AGAIN_S)))
+        else:
+            return
+
+
 def plan_again(client: Client, definition: Definition, is_over: Callable[[], bool]) -> None:
-    """Plan a schedule that has changed while its worker runs. Starts a thread for this."""
+    """Call `plan` for a function that has changed while its worker runs, in a new thread."""
 
     def work() -> None:
         try:
             asyncio.run(plan(client, [definition], is_over))  # the client may be a blocking one
         except Exception:  # noqa: BLE001 - nothing waits for this thread
-            _log.exception("cannot plan the new schedule of %s", definition.name)
+            _log.exception("cannot send the new limits or schedule of %s", definition.name)
 
     Thread(target=work, name="ritornello-plan", daemon=True).start()
 

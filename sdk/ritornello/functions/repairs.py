@@ -26,6 +26,7 @@ from ritornello.errors import (
 )
 from ritornello.fields import Fields, Target, reason_of
 from ritornello.functions.journal import Journal, Record
+from ritornello.functions.questions import ASK, question_of
 from ritornello.functions.timeline import StepView, Timeline
 from ritornello.models import SessionView
 
@@ -126,8 +127,10 @@ def forgetting(view: SessionView, message: int, *, unparks: bool) -> Repair | No
     is_parked = view.phase == "parked"
     record = Record(forget=message)
     reason = f"message {message} forgotten"
+    question = question_of(view.messages[numbers.index(message)])
     for number, entry in enumerate(timeline.entries):
-        if entry.last.message == message:
+        # Without its answer, a question must be asked again.
+        if entry.last.message == message or _has_asked(entry.last, question):
             found = rewinding(view, number)
             goes_on = unparks or not is_parked
             return Repair((*found.records, record), reason, goes_on, found.forgotten, found.call)
@@ -135,6 +138,11 @@ def forgetting(view: SessionView, message: int, *, unparks: bool) -> Repair | No
     if message in timeline.received and not goes_on:
         return None
     return Repair((record,), reason, goes_on)
+
+
+def _has_asked(record: Record, question: int | None) -> bool:
+    is_question = record.step == ASK and bool(record.value)
+    return is_question and msgspec.json.decode(record.value)["question"] == question
 
 
 async def repair(

@@ -6,8 +6,16 @@ calls become steps of its run.
 
 import logging
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from contextlib import contextmanager, suppress
 from functools import partial, wraps
 from math import inf
 from typing import Any, Generic, ParamSpec, TypeVar
@@ -16,14 +24,23 @@ import msgspec
 
 from ritornello import limits
 from ritornello.client import Client
-from ritornello.errors import DeadlineExceeded, LeaseLost, RunParked, SessionNotFound, WrongPhase
+from ritornello.errors import (
+    DeadlineExceeded,
+    LeaseLost,
+    RevisionMismatch,
+    RunParked,
+    SessionNotFound,
+    WrongPhase,
+)
 from ritornello.fields import Seconds
 from ritornello.functions.activation import WAIT_S, Activation
 from ritornello.functions.arguments import arguments_of
 from ritornello.functions.asking import current
 from ritornello.functions.definition import Definition
 from ritornello.functions.encoding import decode
+from ritornello.functions.interruptions import CANCEL
 from ritornello.functions.kept import forget_steps, read_steps, theme_of_steps
+from ritornello.functions.large import reference_in
 from ritornello.functions.rehearsal import Rehearsal
 from ritornello.functions.repairs import Repair, forgetting, repair, rewinding
 from ritornello.functions.timeline import RunView, StepView, status_of
@@ -100,34 +117,38 @@ class RunBase:
             with if_missing(self._gone):
                 view = await Client.get(client, self.id, wait=wait_s, timeout=timeout_s)
             if self._is_over(view):
-                return msgspec.json.decode(view.data)
+                return await self._result_in(view)
             if time.monotonic() >= end_s:
                 raise DeadlineExceeded(
                     f"{self!r} did not end within {_said(timeout)}: {status_of(view).summary}"
                 )
             if waiter is not None:
-                waiter.give_way(is_blocked=view.phase == "ready" and timeout is None)
+                await waiter.give_way(is_blocked=view.phase == "ready" and timeout is None)
             if view.phase == "ready" and not self._definition.has_warned:
                 self._definition.has_warned = True
                 _log.warning("%s still waits for a worker: is `ritornello run` running?", self)
 
     async def _ended_by(self, rehearsal: Rehearsal, timeout: Seconds | None) -> Any:  # noqa: ANN401
         """Advance the clock of a test until the run has ended, or until the timeout."""
-        client = await self._app.opened()
         now_ms = rehearsal.now_ms
         end_ms: int | None = None
         if timeout is not None:
             end_ms = now_ms + round(1000 * seconds_of(timeout, "timeout", now_ms / 1000))
 
         async def find() -> SessionView | None:
-            view = await Client.get(client, self.id)
+            view = await self._read()
             return view if self._is_over(view) else None
 
         found = await advance_until(rehearsal, find, end_ms)
         if found is None:
             why = "and no other run is due" if timeout is None else f"within {_said(timeout)}"
             raise DeadlineExceeded(f"{self!r} did not end {why}")
-        return msgspec.json.decode(found.data)
+        return await self._result_in(found)
+
+    async def _result_in(self, view: SessionView) -> Any:  # noqa: ANN401 - any JSON
+        reference = reference_in(view.data)
+        data = view.data if reference is None else await self._definition.large.get(reference)
+        return msgspec.json.decode(data)
 
     def _is_over(self, view: SessionView) -> bool:
         """Whether the run has a result. Raises `RunParked`."""
@@ -173,13 +194,33 @@ class Run(RunBase, Generic[R]):
         result: R = decode(msgspec.Raw(msgspec.json.encode(found)), kind, f"the result of {name}")
         return result
 
+    async def follow(self) -> AsyncIterator[Any]:
+        """Yield what the run passes to `App.emit`, until it returns, or is parked or cancelled.
+
+        The chunks are plain JSON values, beginning with the oldest one that the node has. Where
+        chunks are missing, you get a `Missed` instead. In a durable function, use this in a step.
+        """
+        if current.get() is not None:
+            raise RuntimeError("output differs each time, so a function must follow it in a step")
+        with if_missing(self._gone):
+            async for chunk in Client.follow(await self._app.opened(), self.id):
+                yield chunk
+
     @awaited
-    async def cancel(self) -> None:
-        """Cancel the run, and stop it on its worker. If the run has returned, delete its result."""
+    async def cancel(self, *, force: bool = False) -> None:
+        """Cancel the run, and stop it on its worker. If the run has returned, delete its result.
+
+        A function with `undo=True` is only asked to stop: it finishes its current step, and then
+        gets `Cancelled`. Use `result` to wait for the end. If the run has returned, `WrongPhase` is
+        raised, and the result is kept. With `force`, the run ends at once, and undoes nothing.
+        """
 
         async def cancel() -> None:
             with if_missing(self._gone):
                 client = await self._app.opened()
+                if self._definition.can_undo and not force:
+                    await ask_to_cancel(client, self.id)
+                    return
                 await remove(client, self.id)
             if self._definition.keeps_steps:
                 await forget_steps(client, theme_of_steps(self._definition.name), self.id)
@@ -250,6 +291,22 @@ async def remove(client: Client, id: str) -> None:
             return await Client.remove(client, id, epoch=epoch)
         except LeaseLost:
             pass  # another worker has just taken the run: try again
+
+
+async def ask_to_cancel(client: Client, id: str) -> None:
+    """Ask a run to undo its steps. Raises `WrongPhase` if the run has returned."""
+    try:
+        await Client.send(client, id, CANCEL)
+    except WrongPhase as error:
+        error.detail = "the run has returned already, so it cannot undo its steps"
+        raise
+    # The message wakes a run that sleeps or waits, but not one that has failed or was postponed.
+    with suppress(RevisionMismatch, SessionNotFound, WrongPhase):  # a worker has taken it
+        view = await Client.get(client, id)
+        if view.phase == "parked":
+            await Client.unpark(client, id, if_revision=view.revision)
+        elif view.phase == "stored":
+            await Client.store(client, id, if_revision=view.revision)
 
 
 @contextmanager

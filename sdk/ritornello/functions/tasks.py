@@ -151,7 +151,8 @@ class TaskActivation(Activation):
             self.exit()
 
     async def until_cancelled(self, entry: Entry) -> None:
-        found, after_ms = entry.record, entry.record.cancelled or 0
+        found = entry.record
+        after_ms = found.cancelled if isinstance(found.cancelled, int) else 0
         self.enter()
         try:
             await self._order.until_cancelled(entry.position, after_ms / 1000 + _LATE_S)

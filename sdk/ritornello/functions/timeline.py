@@ -14,6 +14,7 @@ from msgspec import Struct
 from ritornello.functions.encoding import read_message
 from ritornello.functions.final import summary_of
 from ritornello.functions.journal import Call, Record, apply_rewinds, decoded
+from ritornello.functions.questions import ASK, answer_name, belongs_to_question
 from ritornello.lines import one_line
 from ritornello.models import Cause, SessionMessage, SessionView
 from ritornello.times import utc
@@ -29,8 +30,9 @@ PAUSES = frozenset(("requested", "parked"))  # causes in the history that end a 
 class StepView(Struct, frozen=True, kw_only=True):
     """An entry in the timeline of a run: a step, a sleep, a message or a patch.
 
-    `value` is the result of a step or the data of a message, as plain JSON values. A step also has
-    an `error` if the function has cancelled it, or its result could not be stored.
+    `value` is the result of a step or the data of a message, as plain JSON values. A large
+    value shows its hash. A step also has an `error` if the function has cancelled it, or its
+    result could not be stored. An entry of any kind has one if it raised `Cancelled`.
     """
 
     number: int  # from 1
@@ -93,6 +95,18 @@ class Entry:
     def view(self, number: int, messages: dict[int, bytes], now_ms: int) -> StepView:
         """Create the entry of the timeline."""
         last = self.last
+        if last.cancelled == "run":
+            return StepView(
+                number=number,
+                kind="step" if last.step else "message" if last.receive else "sleep",
+                name=last.step or last.receive or "",
+                label=self.label,
+                task=last.task,
+                begun_ms=self.first.at,
+                took_ms=last.at - self.first.at,
+                worker=self.worker,
+                error="the run was cancelled",
+            )
         if last.patch is not None:
             return StepView(number=number, kind="patch", name=last.patch, begun_ms=last.at or None)
         if last.step is not None:
@@ -133,7 +147,7 @@ class Entry:
 
     def _step(self, number: int) -> StepView:
         last = self.last
-        took_ms = last.took if last.cancelled is None else last.cancelled
+        took_ms = last.cancelled if isinstance(last.cancelled, int) else last.took
         error = f"its result could not be stored: {last.lost}" if last.lost else ""
         if last.error is not None:
             error = summary_of(last.error)
@@ -148,7 +162,7 @@ class Entry:
             begun_ms=last.at - took_ms if last.at else None,
             took_ms=took_ms if last.at else None,
             worker=self.worker,
-            value=msgspec.json.decode(last.value) if last.value else None,
+            value=msgspec.json.decode(last.value) if last.value else last.large or None,
             error=error,
         )
 
@@ -199,9 +213,9 @@ class Timeline:
                 found.is_over = one.is_answer
                 places[one.task, one.n] = found
                 self.entries.append(found)
-            elif one.sleep is not None:  # the end of the sleep
+            elif one.sleep is not None and not one.cancelled:  # the end of the sleep
                 entry.is_over = True
-            else:  # the end of the wait for a message
+            else:  # the end of the wait for a message, or a cancellation
                 entry.last, entry.end, entry.is_over = one, found.end, True
         elif one.name is not None or one.patch is not None:
             found.label, found.is_over = one.name or "", True
@@ -244,7 +258,7 @@ def status_of(view: SessionView) -> RunView:
         summary=(
             f"a worker is busy with the step {one_line(step)}"
             if step
-            else _summary(view, phase, waits_for, error, failed_step, has_raised=bool(trace))
+            else _summary(view, phase, steps, error, failed_step, has_raised=bool(trace))
         ),
         last=next((one for one in reversed(steps) if one.is_over), None),
         step=step,
@@ -255,7 +269,11 @@ def status_of(view: SessionView) -> RunView:
         trace=trace,
         failed_step=failed_step,
         worker=timeline.worker,
-        messages=tuple(one for one in view.messages if one.number not in timeline.received),
+        messages=tuple(
+            one
+            for one in view.messages
+            if one.number not in timeline.received and not belongs_to_question(one)
+        ),
     )
 
 
@@ -308,7 +326,7 @@ def _last_failure(view: SessionView, timeline: Timeline) -> tuple[str, str, str]
 def _summary(
     view: SessionView,
     phase: RunPhase,
-    waits_for: tuple[StepView, ...],
+    steps: list[StepView],
     error: str,
     failed_step: str,
     *,
@@ -316,6 +334,7 @@ def _summary(
 ) -> str:
     """Describe the state of a run in words."""
     due = utc(view.due_ms or 0)
+    waits_for = [one for one in steps if not one.is_over]
     match phase:
         case "running":
             return "a worker is busy with it"
@@ -330,12 +349,19 @@ def _summary(
             how = " with" if has_raised else ":"
             return f"it failed{how} {one_line(error)}{where}, and will be retried at {due}"
         case _:
-            found = " and ".join(map(_awaited, waits_for))
+            asked = {
+                answer_name(one.value["question"]): one.value["text"]
+                for one in steps
+                if one.name == ASK and one.value
+            }
+            found = " and ".join(_awaited(one, asked) for one in waits_for)
             return f"it {found or f'continues at {due}'}"
 
 
-def _awaited(one: StepView) -> str:
+def _awaited(one: StepView, asked: dict[str, str]) -> str:
     until = "" if one.until_ms is None else f" until {utc(one.until_ms)}"
     if one.kind == "sleep":
         return f"sleeps{until}"
+    if one.name in asked:
+        return f"waits{until} for an answer to: {one_line(asked[one.name])}"
     return f"waits for the message {one_line(one.name)}{until}"

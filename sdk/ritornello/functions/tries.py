@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from ritornello.errors import Outcome, StepFailed
 from ritornello.fields import Seconds
 from ritornello.functions.final import summary_of
+from ritornello.functions.interruptions import Later
 from ritornello.times import seconds_of
 from ritornello.verdicts import Park
 
@@ -61,7 +62,7 @@ class Tries(NamedTuple):
                     return await once()
                 async with asyncio.timeout(self.timeout_s):
                     return await once()
-            except Park:
+            except (Park, Later):
                 raise
             except final:
                 raise

@@ -64,15 +64,27 @@ class App(AppBase):
         missed: Literal["once", "skip"] = "once",
         final: Final = (),
         keep_steps: bool = False,
+        pause: Seconds | None = None,
+        pause_max: Seconds | None = None,
+        timeout: Seconds | None = None,
+        max_active: int | None = None,
+        max_active_per_group: int | None = None,
+        max_starts_per_minute: int | None = None,
+        undo: bool = False,
     ) -> Callable[[Callable[P, R]], Function[P, R]]: ...
 
     def function(self, call: Callable[..., Any] | None = None, /, **how: Any) -> Any:
         """Decorator: make a function durable.
 
         `name` is the theme of the function's runs, by default the function's name. A failed run is
-        retried after 10 seconds, then 20, 40 and so on, up to an hour. After `attempts` failures in
-        a row, the run is parked. `keep` is how long the result and the key of a run are kept. With
-        `keep_steps`, the run's steps are kept too, for `Run.steps`.
+        retried after a `pause` of 10 seconds, which doubles each time, up to `pause_max`, an hour.
+        After `attempts` failures in a row, the run is parked. An attempt fails if it stays on its
+        worker for longer than `timeout`. `keep` is how long the result and the key of a run are
+        kept. With `keep_steps`, the run's steps are kept too, for `Run.steps`.
+
+        `max_active`, `max_active_per_group` and `max_starts_per_minute` limit the runs over all
+        workers. A worker brings these limits and the pauses to the cluster when it starts. What an
+        operator sets by hand wins.
 
         With `every` (`"10m"`) or `cron` (`"0 6 * * mon-fri"`), the function also runs on a
         schedule, one run at a time. `zone` is the time zone of `cron`, by default UTC. If runs were
@@ -81,7 +93,7 @@ class App(AppBase):
 
         `final` names the types of errors that retries cannot fix. If a step raises such an error,
         the function can catch it and continue. If the function itself raises such an error, the run
-        is parked at once.
+        is parked at once. With `undo`, the function gets `Cancelled` if its run is cancelled.
         """
 
         def define(call: Callable[..., Any]) -> Function[..., Any]:
@@ -94,6 +106,8 @@ class App(AppBase):
     step = Step()  # `app.step(charge, order)`
     sleep = blocking(waiting.App.sleep)
     receive = blocking(waiting.App.receive)
+    ask = blocking(waiting.App.ask)
+    clean_large_values = blocking(waiting.App.clean_large_values)
 
     async def _pause(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 - it blocks

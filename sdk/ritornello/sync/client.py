@@ -171,12 +171,16 @@ class Client(ClientBase[ThreadFront, Session]):
         return Txn(lambda: self.front, self._calls, idempotency_key, timeout)
 
     list = iterating(waiting.Client.list)
+    follow = iterating(waiting.Client.follow)
 
     # Themes
 
+    questions = blocking(waiting.Client.questions)
+    answer = blocking(waiting.Client.answer)
     themes = blocking(waiting.Client.themes)
     theme = blocking(waiting.Client.theme)
     set_policy = blocking(waiting.Client.set_policy)
+    reset_policy = blocking(waiting.Client.reset_policy)
     pause_theme = blocking(waiting.Client.pause_theme)
     resume_theme = blocking(waiting.Client.resume_theme)
 

@@ -46,6 +46,7 @@ class Run(RunBase, Generic[R]):
     """A run of a function, with its `id` and `key`."""
 
     result = blocking(waiting.Run[R].result)
+    follow = front.iterating(waiting.Run.follow)
     cancel = front.blocking(waiting.Run.cancel)
     status = front.blocking(waiting.Run.status)
     steps = front.blocking(waiting.Run.steps)

@@ -19,9 +19,9 @@ The conventions, for `docs/python/*.md` and `sdk/README.md`:
   by an address without a server, so that the tests do not use a cluster that runs on this machine.
 - `toml` and `sh` blocks are not run.
 
-`README.md`, `functions.md`, `tutorial.md` and `http.md` run in a shell: see `test_tutorial.py`. The
-reference has only declarations (`py`). `clusters.md`, `testing.md` and `cli.md` have tests
-elsewhere.
+`README.md`, `http.md` and the pages about functions run in a shell, as does `tutorial.md`: see
+`test_tutorial.py`. The reference has only declarations (`py`). `clusters.md`, `testing.md` and
+`cli.md` have tests elsewhere.
 """
 
 import re
@@ -51,6 +51,8 @@ STORIES = (PAGES / "delivery.md", ROOT / "sdk" / "README.md")
 FOLLOWED = (
     ROOT / "README.md",
     PAGES / "functions.md",
+    PAGES / "people.md",
+    PAGES / "large-values.md",
     PAGES / "tutorial.md",
     PAGES / "clusters.md",
     ROOT / "docs" / "http.md",

@@ -27,7 +27,7 @@ def blocks_of(page: Path) -> list[Block]:
     return [block for part in parts for block in part.blocks if block.language != "sh"]
 
 
-# Two tests, so that they can run at the same time. `test_pages.py` checks that any order would do.
+# Several tests, so that they can run at the same time. `test_pages.py` checks that any order works.
 @pytest.mark.first
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize(
@@ -35,8 +35,9 @@ def blocks_of(page: Path) -> list[Block]:
     [
         (README, PAGES / "functions.md", PAGES / "coming-from.md"),
         (PAGES / "tutorial.md", ROOT / "docs" / "http.md"),
+        (PAGES / "people.md", PAGES / "large-values.md"),
     ],
-    ids=["functions", "sessions"],
+    ids=["functions", "sessions", "people"],
 )
 def test_pages_can_be_followed_with_one_server(
     pages: tuple[Path, ...], tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch

@@ -166,7 +166,7 @@ def test_a_client_closes_while_its_token_arrives(local: LocalServer, turns: int)
         assert is_asked.wait(60)
         main = client.core._main  # noqa: SLF001
         assert main is not None
-        client.core.run(close(main)).result(60)
+        client.core.run(lambda: close(main)).result(60)
 
 
 async def test_a_client_closes_even_if_its_token_function_swallows_the_cancellation(

@@ -190,7 +190,8 @@ async def test_a_new_schedule_replaces_the_old_one(
 @pytest.fixture
 def _no_time_zone_data(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Hide the time zone data, which small container images lack."""
-    monkeypatch.setitem(sys.modules, "tzdata", None)
+    for name in ("tzdata", *(one for one in sys.modules if one.startswith("tzdata."))):
+        monkeypatch.setitem(sys.modules, name, None)
     zoneinfo.reset_tzpath(to=[])
     zoneinfo.ZoneInfo.clear_cache()
     yield

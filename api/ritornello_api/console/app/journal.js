@@ -32,7 +32,7 @@ export function journalOf(chunks) {
     const key = place ? `${one.task ?? ""}:${place}` : one;
     const before = found.get(key);
     if (before && one.of) before.name = one.name ?? before.name;
-    else if (before?.sleep) continue; // a second record only says that the sleep is over
+    else if (before?.sleep && !one.cancelled) continue; // a second record only says that the sleep is over
     else if (one.n || (one.name ?? one.patch) !== undefined) found.set(key, entryOf(one, before));
   }
   const busy = [...slow.values()].join(", ");
@@ -74,8 +74,17 @@ function numbered(entries) {
   return entries;
 }
 
+// Questions to people are messages: see `sdk/ritornello/functions/questions.py`.
+export const QUESTION = "ritornello.question";
+export const isAnswer = (name) => name?.startsWith("ritornello.answer.");
+
+// The entry that asked the question to which a message with this name is the answer, if any.
+export const askingOf = (entries, name) =>
+  entries.find((one) => one.step === "app.ask" && `ritornello.answer.${one.value?.question}` === name);
+
 // Write a call as in Python: `ship("order-1", express=true)`
 export function callText(call, write) {
+  if (typeof call.args === "string") return `${call.function}(${call.args})`; // large arguments
   const named = Object.entries(call.kwargs ?? {}).map(([name, value]) => `${name}=${write(value)}`);
   return `${call.function}(${[...(call.args ?? []).map((one) => write(one)), ...named].join(", ")})`;
 }

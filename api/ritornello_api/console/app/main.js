@@ -14,6 +14,7 @@ import { showsExact, timeOfDay } from "./time.js";
 const VIEWS = new Map([
   ["themes", ["Themes", () => import("../views/themes.js")]],
   ["sessions", ["Sessions", () => import("../views/sessions.js")]],
+  ["questions", ["Questions", () => import("../views/questions.js")]],
   ["events", ["Events", () => import("../views/events.js")]],
 ]);
 

@@ -3,6 +3,7 @@
 import { html, useState } from "../vendor/preact.js";
 import { change, path } from "../app/api.js";
 import { Data, decoded } from "../app/data.js";
+import { QUESTION, isAnswer } from "../app/journal.js";
 import { mistakeIn } from "../app/json.js";
 import { Act, Dialog } from "../app/parts.js";
 import { titleOf } from "../app/words.js";
@@ -13,7 +14,9 @@ import { Forget } from "./run.js";
 export function Messages({ journal, session, reload }) {
   const entries = journal?.entries ?? [];
   const taken = new Set([...(journal?.call.received ?? []), ...entries.map((one) => one.message)]);
-  const messages = (session.messages ?? []).filter((one) => !taken.has(one.number));
+  const messages = (session.messages ?? []).filter(
+    ({ number, name }) => !taken.has(number) && name !== QUESTION && !isAnswer(name),
+  );
   if (!messages.length) return null;
   return html`<section>
     <h2>${journal ? "Messages not received yet" : "Messages"}</h2>

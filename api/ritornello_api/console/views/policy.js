@@ -58,8 +58,17 @@ function percent(text) {
 const fieldsOf = (policy) =>
   Object.keys(policy).sort((a, b) => (ORDER.indexOf(a) + 1 || 99) - (ORDER.indexOf(b) + 1 || 99));
 
-/** @param {{ name: string, policy: Api.PolicyView, reload: () => void }} props */
-export function Policy({ name: theme, policy, reload }) {
+// Where a value comes from, if workers have brought one.
+function source(theme, name, inCode, isManual, reload) {
+  if (inCode === undefined) return null;
+  if (!isManual) return html`<small>from the code</small>`;
+  const reset = () => change("DELETE", path`v1/themes/${theme}/policy/${name}`);
+  return html`<small>set by hand; the code has ${kindOf(name).show(inCode)}</small>
+    ${may("admin") && html`<${Act} act=${reset} done="Policy saved" after=${reload}>Undo<//>`}`;
+}
+
+/** @param {{ name: string, policy: Api.PolicyView, defaults?: Api.PolicyFields, manual?: string[], reload: () => void }} props */
+export function Policy({ name: theme, policy, defaults = {}, manual = [], reload }) {
   const [isOpen, setOpen] = useState(false);
   return html`<section>
     <div class="bar">
@@ -84,7 +93,7 @@ export function Policy({ name: theme, policy, reload }) {
                 <dt title=${name}>${TITLES[name] ?? name}</dt>
                 <dd>${
                   name === "max_attempts" ? attempts(policy) : kindOf(name).show(policy[name])
-                }</dd>
+                } ${source(theme, name, defaults[name], manual.includes(name), reload)}</dd>
               </div>`,
             )}
           </dl>

@@ -2,8 +2,8 @@
 
 import { html, useState } from "../vendor/preact.js";
 import { may } from "../app/api.js";
-import { Json, decoded, textOf, written } from "../app/data.js";
-import { callText } from "../app/journal.js";
+import { Json, decoded, parse, textOf, written } from "../app/data.js";
+import { askingOf, callText, isAnswer } from "../app/journal.js";
 import { Confirm, Time } from "../app/parts.js";
 import { consequences, endBefore, repair } from "../app/repairs.js";
 import { duration, now } from "../app/time.js";
@@ -45,11 +45,12 @@ export function Run({ journal, session, reload }) {
 }
 
 function Entry({ one, ...repairs }) {
-  const isTimed = one.sleep !== undefined || one.wait !== undefined; // others have an answer
+  const isStopped = one.cancelled === "run";
+  const isTimed = !isStopped && (one.sleep ?? one.wait) !== undefined; // others have an answer
   const isOpen = isTimed && !(one.until <= now());
   const { level = "ok", title, content } = told(one, isOpen, repairs.session.messages ?? []);
   const endMs = isTimed ? one.until : one.at;
-  const tookMs = one.took ?? one.cancelled ?? endMs - one.beginMs;
+  const tookMs = one.took ?? (isStopped ? undefined : one.cancelled) ?? endMs - one.beginMs;
   const next = repairs.entries[one.number];
   const hasFollowed = next && next.wait === undefined;
   const facts = [
@@ -74,6 +75,17 @@ function Entry({ one, ...repairs }) {
 // The level, title and content of an entry.
 /** @type {(one: any, isOpen: boolean, messages: Api.MessageView[]) => any} */
 function told(one, isOpen, messages) {
+  if (one.cancelled === "run") {
+    const title = html`The run was cancelled at <b>${one.step ?? one.receive ?? "a sleep"}</b>`;
+    return { level: "bad", title };
+  }
+  if (one.step === "app.ask" && one.value) return { title: "Asked", content: one.value.text };
+  if (isAnswer(one.wait ?? one.receive)) {
+    const found = messages.find((message) => message.number === one.message);
+    const { choice, by } = (found && parse(textOf(decoded(found.data)) ?? "")) || {};
+    if (choice) return { title: html`<b>${by}</b> has answered <b>${choice}</b>` };
+    return { title: isOpen ? "Waits for an answer" : "No answer came in time" };
+  }
   if (one.step !== undefined) {
     const title = html`<b>${one.step}</b> ${one.name}`;
     if (one.lost) return { level: "bad", title, content: `Its result was not stored: ${one.lost}` };
@@ -82,6 +94,7 @@ function told(one, isOpen, messages) {
       const type = one.error.types[0].split(".").at(-1);
       return { level: "bad", title, content: [type, one.error.text].filter(Boolean).join(": ") };
     }
+    if (one.large) return { title, content: `A large value: ${one.large}` };
     const hasValue = one.value !== undefined && one.value !== null;
     return { title, content: hasValue && html`<${Json} value=${one.value} />` };
   }
@@ -137,7 +150,8 @@ function Rewind({ entries, session, reload, to }) {
 
 // If the run has already received the message, it also forgets everything after the message.
 export function Forget({ entries, session, reload, message, name }) {
-  const received = entries.find((one) => one.message === message);
+  // Without its answer, a question must be asked again.
+  const received = askingOf(entries, name) ?? entries.find((one) => one.message === message);
   const end = received && endBefore(entries, received);
   const records = [received && { rewind: end }, { forget: message }].filter(Boolean);
   const others = entries.filter((one) => one !== received);

@@ -3,7 +3,7 @@
 import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
 import { change, get, may, path } from "../app/api.js";
 import { Data, decoded } from "../app/data.js";
-import { journalOf } from "../app/journal.js";
+import { QUESTION, isAnswer, journalOf } from "../app/journal.js";
 import { useLive } from "../app/live.js";
 import { Act, Confirm, Dialog, Empty, Loaded, Phase, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
@@ -19,6 +19,8 @@ import {
   titleOf,
 } from "../app/words.js";
 import { Messages, Send } from "./messages.js";
+import { Output } from "./output.js";
+import { Asked } from "./questions.js";
 import { Run } from "./run.js";
 
 // Large sessions are reloaded less often.
@@ -84,11 +86,17 @@ function Found({ session, reload }) {
         hasTrace=${Boolean(journal?.trouble)} />
       ${
         may("operate") &&
-        html`<${Actions} session=${session} awaited=${awaited} reload=${reload} />`
+        html`<${Actions} session=${session} awaited=${isAnswer(awaited) ? undefined : awaited}
+          reload=${reload} />`
       }
     </section>
     <div class="columns">
       <div>
+        ${
+          session.messages?.some((one) => one.name === QUESTION) &&
+          html`<${Asked} session=${session} reload=${reload} />`
+        }
+        <${Output} session=${session} />
         ${
           journal
             ? html`<${Run} journal=${journal} session=${session} reload=${reload} />`
@@ -138,7 +146,7 @@ function Why({ session, awaited, isPatient, hasTrace }) {
     ready: () => html`Due ${due}. <${Queue} session=${session} />`,
     stored: () =>
       awaited
-        ? html`Waits for the message <b>${awaited}</b>.${isPatient ? "" : html` If none arrives, it continues ${due}.`}`
+        ? html`Waits for ${isAnswer(awaited) ? "an answer" : html`the message <b>${awaited}</b>`}.${isPatient ? "" : html` If none arrives, it continues ${due}.`}`
         : html`Comes back ${due}${times ? `, after ${count(times, "failure")}` : ""}.`,
     active: () => html`A worker is working on it. The last progress was <${Time}
         ms=${session.updated_ms} />. If the worker
@@ -180,9 +188,12 @@ function Queue({ session }) {
   const limit = limitOf(value);
   if (value.paused) return html`No worker gets it, because ${link} is paused.`;
   if (limit) return html`${link} is held back. ${limit}`;
-  // `oldest_due_ms` ignores sessions that wait for other sessions of their group.
+  // `oldest_due_ms` ignores sessions that wait for their group.
   const most = value.policy.max_active_per_group;
-  if (most && session.group && (session.due_ms ?? 0) < (value.oldest_due_ms ?? Infinity)) {
+  if (session.group && (session.due_ms ?? 0) < (value.oldest_due_ms ?? Infinity)) {
+    if (!most || !value.active) {
+      return html`Its group <b>${session.group}</b> is paused, until the session that has paused it is due.`;
+    }
     return html`It waits for others of its group <b>${session.group}</b>: the policy of ${link}
       allows ${most} active at a time in each group.`;
   }

@@ -66,7 +66,8 @@ function Found({ name, theme, reload }) {
     </section>
     ${theme.parked > 0 && html`<${Reasons} name=${name} parked=${theme.parked} />`}
     <${Activity} theme=${name} />
-    <${Policy} name=${name} policy=${theme.policy} reload=${reload} />`;
+    <${Policy} name=${name} policy=${theme.policy} defaults=${theme.defaults}
+      manual=${theme.manual} reload=${reload} />`;
 }
 
 // The errors of parked sessions, most frequent first. Errors that differ only in numbers count as

@@ -1,0 +1,143 @@
+"""The recent output of sessions, in the memory of one node.
+
+The holder of a session numbers its chunks from 0 in each epoch. So a place means the same on every
+node, and a gap in the numbers shows how many chunks are missing. Readers have no queues: each one
+knows its place, and asks for what follows.
+"""
+
+import re
+from bisect import bisect_left
+from collections import OrderedDict, deque
+from collections.abc import Sequence
+from itertools import islice
+from typing import NamedTuple
+
+from ritornello_state.limits import KIB, MIB
+
+SESSION_BYTES = MIB
+NODE_BYTES = 64 * MIB
+SESSIONS_MAX = 100_000
+PAGE_BYTES = 32 * KIB  # a page ends with the chunk that reaches this size
+_OVERHEAD_BYTES = 200  # of each chunk, in memory
+
+PLACE_PATTERN = r"^[0-9]{1,19}\.[0-9]{1,19}$"
+
+
+class Place(NamedTuple):
+    """The place before the chunk with this number."""
+
+    epoch: int = 0
+    number: int = 0
+
+    def __str__(self) -> str:
+        return f"{self.epoch}.{self.number}"
+
+    @classmethod
+    def of(cls, text: str) -> "Place | None":
+        """Parse a place. Returns None if the text is not one."""
+        return cls(*map(int, text.split("."))) if re.fullmatch(PLACE_PATTERN, text) else None
+
+
+START = Place()
+
+
+class _Chunk(NamedTuple):
+    place: Place
+    json: bytes
+    after: Place | None  # where the previous epoch has ended; None if its end was not seen
+
+
+class Page(NamedTuple):
+    """Chunks without a gap, how many are missing before them, and the place after them."""
+
+    chunks: list[bytes]
+    missed: int | None  # None: chunks may be missing, but their number is unknown
+    place: Place
+
+
+class Output:
+    """The newest chunks of one session."""
+
+    __slots__ = ("_after", "_chunks", "end", "is_open", "size_bytes", "theme")
+
+    def __init__(self, theme: int) -> None:
+        self.theme = theme
+        self.end = START  # the place after the last chunk
+        self.is_open = False  # whether the holder has announced more chunks
+        self.size_bytes = 0
+        self._chunks: deque[_Chunk] = deque()
+        self._after: Place | None = START  # for the chunks of the last epoch
+
+    def add(self, first: Place, chunks: Sequence[bytes], *, has_more: bool) -> None:
+        """Add chunks from this place on. Repeated and late ones are ignored."""
+        end = Place(first.epoch, first.number + len(chunks))
+        if end < self.end:
+            return
+        if first.epoch != self.end.epoch:
+            self._after = None if self.is_open else self.end
+        for number, json in enumerate(chunks, first.number):
+            place = Place(first.epoch, number)
+            if place >= self.end:
+                self._chunks.append(_Chunk(place, json, self._after))
+                self.size_bytes += len(json) + _OVERHEAD_BYTES
+        self.end, self.is_open = end, has_more
+        self.shrink(SESSION_BYTES)
+
+    def shrink(self, most_bytes: int) -> None:
+        """Drop the oldest chunks until the others have at most this size."""
+        while self.size_bytes > most_bytes:
+            self.size_bytes -= len(self._chunks.popleft().json) + _OVERHEAD_BYTES
+
+    def page(self, place: Place) -> Page | None:
+        """What follows a place, or None if nothing does."""
+        if place >= self.end:
+            return None
+        start = bisect_left(self._chunks, (place,))
+        is_kept = start < len(self._chunks)
+        first, _, after = self._chunks[start] if is_kept else (self.end, b"", self._after)
+        missed: int | None = None
+        if first.epoch == place.epoch:
+            missed = first.number - place.number
+        elif after == place:
+            missed = first.number
+        chunks: list[bytes] = []
+        size_bytes = 0
+        for one in islice(self._chunks, start, None):
+            if size_bytes >= PAGE_BYTES or one.place != (first.epoch, first.number + len(chunks)):
+                break
+            chunks.append(one.json)
+            size_bytes += len(one.json) + 1
+        return Page(chunks, missed, Place(first.epoch, first.number + len(chunks)))
+
+
+class Recent:
+    """The output of all sessions. If there is too much, the sessions that emitted last keep it."""
+
+    def __init__(self) -> None:
+        self.outputs: OrderedDict[int, Output] = OrderedDict()  # also those without chunks
+        self._filled: OrderedDict[int, Output] = OrderedDict()
+        self.size_bytes = 0
+
+    def add(
+        self, session_id: int, theme: int, first: Place, chunks: Sequence[bytes], *, has_more: bool
+    ) -> None:
+        """Add chunks to the output of a session."""
+        output = self.outputs.pop(session_id, None) or Output(theme)
+        self._filled.pop(session_id, None)
+        self.outputs[session_id] = self._filled[session_id] = output
+        self.size_bytes -= output.size_bytes
+        output.add(first, chunks, has_more=has_more)
+        self.size_bytes += output.size_bytes
+        while self.size_bytes > NODE_BYTES:
+            _, oldest = self._filled.popitem(last=False)
+            self.size_bytes -= oldest.size_bytes
+            oldest.shrink(0)
+        if len(self.outputs) > SESSIONS_MAX:
+            self.drop(next(iter(self.outputs)))
+
+    def drop(self, session_id: int) -> None:
+        """Forget the output of a session."""
+        self._filled.pop(session_id, None)
+        output = self.outputs.pop(session_id, None)
+        if output is not None:
+            self.size_bytes -= output.size_bytes

@@ -1,0 +1,121 @@
+"""Finds the questions that sessions ask people.
+
+A question is a message that a session has sent to itself, and its answer is another message. So
+both are replicated, and end with their session. The Python client sends them, too: see
+`ritornello.functions.questions`.
+
+    ritornello.question     {"key": "…", "text": "Refund?", "choices": ["yes", "no"], "until": null}
+    ritornello.answer.4     {"choice": "yes", "by": "anna"}, for the question in message 4
+
+If nobody answers in time, the worker sends the answer `{"choice": null}`. All answers to a question
+have the same idempotency key, so only the first one is done.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from typing import Annotated, NamedTuple
+
+import msgspec
+
+from ritornello_api.gateway import Gateway, Outline
+from ritornello_state import Applied, EventKind, encode
+from ritornello_state.limits import HOUR_MS
+from ritornello_state.operations import Idempotent, Send
+
+_QUESTION = "ritornello.question"
+_ANSWER = "ritornello.answer."
+_AT_ONCE = 500  # sessions to look at before the event loop can do other work
+_ENDS = frozenset((EventKind.DONE, EventKind.REMOVED))
+
+
+class Asked(msgspec.Struct):
+    """The data of a question."""
+
+    key: str
+    text: str
+    choices: list[str]
+    until: Annotated[int, msgspec.Meta(ge=0, le=2**53)] | None = None  # ms since 1970
+
+
+class Answered(msgspec.Struct):
+    """The data of an answer."""
+
+    choice: str | None = None
+    by: str = ""
+    request: str = ""  # a random text, so that only a repeated request is the same operation
+
+
+class Question(NamedTuple):
+    """A question of a session, and its answer if it has one."""
+
+    session: Outline
+    number: int  # of its message
+    asked: Asked
+    answered: Answered | None
+
+    def is_open(self, now_ms: int) -> bool:
+        return self.answered is None and (self.asked.until is None or now_ms < self.asked.until)
+
+    def answering(self, answer: Answered) -> bytes:
+        """The operation that answers the question, unless it has an answer."""
+        name = f"{_ANSWER}{self.number}"
+        send = Send(self.session.session_id, name, msgspec.json.encode(answer))
+        return encode(Idempotent(f"{name}.{self.asked.key}".encode(), HOUR_MS, send))
+
+
+class Questions:
+    """The questions in the state of one node."""
+
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway = gateway
+        # Sessions that may have an open question. None until somebody asks for a list.
+        self._candidates: set[int] | None = None
+        gateway.work_watchers.append(self)
+
+    def of(self, session_id: int) -> dict[int, Question]:
+        """All questions of a session, by number."""
+        session = self._gateway.outline(session_id)
+        found: dict[int, Question] = {}
+        for one in self._gateway.messages(session_id):
+            with suppress(KeyError, RecursionError, ValueError):  # any client can send these names
+                if one.name == _QUESTION and session is not None:
+                    asked = msgspec.json.decode(one.data, type=Asked)
+                    found[one.number] = Question(session, one.number, asked, None)
+                elif one.name.startswith(_ANSWER):
+                    question = found[int(one.name.removeprefix(_ANSWER))]
+                    answered = question.answered or msgspec.json.decode(one.data, type=Answered)
+                    found[question.number] = question._replace(answered=answered)
+        return found
+
+    async def open(
+        self, after: tuple[int, int], is_wanted: Callable[[Outline], bool]
+    ) -> AsyncIterator[Question]:
+        """The open questions after this session id and number, in their order."""
+        if self._candidates is None:
+            self._candidates = self._gateway.with_messages()
+        candidates = self._candidates
+        for count, session_id in enumerate(sorted(one for one in candidates if one >= after[0]), 1):
+            now_ms = self._gateway.time_ms
+            found = [one for one in self.of(session_id).values() if one.is_open(now_ms)]
+            if not found:
+                candidates.discard(session_id)
+            for one in found:
+                if (session_id, one.number) > after and is_wanted(one.session):
+                    yield one
+            if not count % _AT_ONCE:
+                await asyncio.sleep(0)
+
+    # Events of the node
+
+    def on_applied(self, applied: Applied) -> None:
+        candidates = self._candidates
+        if candidates is not None:
+            for kind, session_id, _, _, _ in applied.raw_events:
+                if kind is EventKind.MESSAGE:
+                    candidates.add(session_id)
+                elif kind in _ENDS:
+                    candidates.discard(session_id)
+
+    def on_installed(self) -> None:
+        self._candidates = None

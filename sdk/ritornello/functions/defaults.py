@@ -1,0 +1,28 @@
+"""The options of a function that its workers bring to the cluster, as defaults of its policy."""
+
+from ritornello.fields import Seconds
+from ritornello.times import seconds_of
+
+_PAUSE_MAX_MS = 3_600_000  # the cluster's default
+
+
+def defaults_of(
+    pause: Seconds | None, pause_max: Seconds | None, **limits: int | None
+) -> dict[str, int]:
+    """Convert the options to settings of a policy. Raises TypeError and ValueError."""
+    settings: dict[str, int] = {}
+    if pause is not None:
+        settings["repeat_ms"] = round(1000 * seconds_of(pause, "pause"))
+    first_ms = settings.get("repeat_ms", 0)
+    if pause_max is not None:
+        settings["repeat_cap_ms"] = max(round(1000 * seconds_of(pause_max, "pause_max")), 1)
+        if settings["repeat_cap_ms"] < first_ms:
+            raise ValueError(f"pause_max is {pause_max}, which is less than the pause of {pause}")
+    elif first_ms > _PAUSE_MAX_MS:
+        settings["repeat_cap_ms"] = first_ms
+    for name, limit in limits.items():
+        if limit is not None:
+            if type(limit) is not int or limit < 1:
+                raise ValueError(f"{name} is {limit!r}; it must be a whole number from 1 on")
+            settings[name] = limit
+    return settings

@@ -1,0 +1,66 @@
+"""Exceptions that interrupt a run without being failures: `Later` and `Cancelled`."""
+
+from collections.abc import Container, Iterable
+from contextlib import suppress
+from email.utils import parsedate_to_datetime
+from typing import TypeVar
+
+from ritornello.fields import Seconds
+from ritornello.models import SessionMessage
+from ritornello.times import seconds_of
+
+E = TypeVar("E", bound=BaseException)
+
+CANCEL = "ritornello.cancel"  # name of the message that asks a run to undo its steps
+
+
+class Later(Exception):
+    """Raise this in a step or function to continue later. It does not count as a failure.
+
+        if response.status_code == 429:
+            raise ritornello.Later(response.headers["Retry-After"], group=True)
+
+    `after` is a time such as `"5m"`, or a value of the header `Retry-After`. The step is then done
+    again. With `group=True`, no other run of the same function and group begins or continues until
+    then. Runs that are on a worker are not interrupted.
+    """
+
+    def __init__(self, after: Seconds, reason: str = "", *, group: bool = False) -> None:
+        if isinstance(after, str) and after.rstrip().endswith("GMT"):
+            with suppress(ValueError):
+                after = parsedate_to_datetime(after)
+        seconds_of(after, "after")
+        super().__init__(after, reason)
+        self.after = after
+        self.reason = reason
+        self.group = group
+
+    def __str__(self) -> str:
+        return self.reason or f"continue after {self.after}"
+
+
+class Cancelled(BaseException):
+    """The run was cancelled. Only functions with `undo=True` get this exception.
+
+    It is raised instead of the next step, sleep or wait. Undo the earlier steps in an `except`
+    block, where steps work as usual. Like `asyncio.CancelledError`, this is not an `Exception`.
+    """
+
+
+def is_cancel_in(messages: Iterable[SessionMessage], taken: Container[int]) -> bool:
+    """Whether one of the messages asks to cancel the run, and was not forgotten."""
+    return any(one.name == CANCEL and one.number not in taken for one in messages)
+
+
+def found_in(error: BaseException | None, kind: type[E]) -> E | None:
+    """Find an exception of this kind in an error or exception group."""
+    if isinstance(error, BaseExceptionGroup):
+        return next(filter(None, (found_in(one, kind) for one in error.exceptions)), None)
+    return error if isinstance(error, kind) else None
+
+
+def follows_cancel(error: BaseException | None) -> bool:
+    """Whether an error is `Cancelled`, or was raised while `Cancelled` was handled."""
+    while error is not None and found_in(error, Cancelled) is None:
+        error = error.__context__
+    return error is not None

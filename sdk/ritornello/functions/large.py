@@ -1,0 +1,171 @@
+"""Values that are too large for the cluster. They are in a store, and runs have their hashes.
+
+A *reference* takes the place of such a value: `ritornello:large:sha256:9f86…`. It is not JSON, so
+no other value looks like one. The value of a run of `ship` is the file `ship/9f86…`.
+
+A clean-up cannot know whether a worker is just recording a value. So it does not delete unused
+values at once, but moves them to `ship/unused/`, where readers also look. A later clean-up deletes
+them if they are still unused.
+"""
+
+import re
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from concurrent.futures import Future
+from functools import partial
+from hashlib import sha256
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from ritornello.client import Client
+from ritornello.core.frames import Message
+from ritornello.errors import LargeValueMissing, RitornelloError, SessionNotFound
+from ritornello.functions.journal import Call
+from ritornello.functions.stores import Store
+
+LARGE_BYTES = 1_000_000  # a little less than the limit of a chunk, which also has other fields
+ADVICE = "name a store for large values, with App(large_values=...)"
+_PREFIX = "ritornello:large:sha256:"
+_HASH = re.compile("[0-9a-f]{64}")
+_REFERENCE = re.compile(f"{_PREFIX}({_HASH.pattern})".encode())
+_AT_ONCE = 32  # runs to read at a time
+
+Blocking = Callable[[Callable[[], Any]], Awaitable[Any]]
+
+
+class Cleaned(NamedTuple):
+    """The result of `App.clean_large_values`, as numbers of values."""
+
+    used: int
+    unused: int  # a later clean-up deletes them
+    deleted: int
+
+
+def reference_in(data: bytes) -> str | None:
+    """Return a result or message as text if it is a reference, and otherwise None."""
+    return data.decode() if _REFERENCE.fullmatch(data) else None
+
+
+class LargeValues:
+    """The large values of one function."""
+
+    def __init__(self, store: Store | None, function: str, blocking: Blocking) -> None:
+        """`blocking` makes a call that blocks, in a way that suits the app."""
+        self._store = store
+        self._function = function
+        self._blocking = blocking
+
+    async def put(self, data: bytes) -> str | None:
+        """Store a value if it is large, and the app has a store. Returns its reference, or None."""
+        if len(data) <= LARGE_BYTES or self._store is None:
+            return None
+        found: str = await self._blocking(partial(self._put, self._store, data))
+        return found
+
+    async def fitted(self, data: bytes) -> bytes:
+        """Return a result or message as it is, or store it and return its reference."""
+        reference = await self.put(data)
+        return data if reference is None else reference.encode()
+
+    async def chunk_of(self, call: Call) -> bytes:
+        """Encode a call as the first chunk of a run. Large arguments go to the store."""
+        chunk = msgspec.json.encode(call)
+        reference = await self.put(chunk)
+        if reference is None:
+            return chunk
+        return msgspec.json.encode(replace(call, args=reference, kwargs={}))
+
+    async def with_arguments(self, call: Call) -> Call:
+        """Return a call whose arguments are a reference with the arguments themselves."""
+        whole = msgspec.json.decode(await self.get(str(call.args)), type=Call)
+        return replace(call, args=whole.args, kwargs=whole.kwargs)
+
+    def _put(self, store: Store, data: bytes) -> str:
+        digest = sha256(data).hexdigest()
+        # Also if it exists: a clean-up may be about to delete that copy.
+        store.put(f"{self._function}/{digest}", data)
+        return _PREFIX + digest
+
+    async def get(self, reference: str) -> bytes:
+        """Read a value. Raises `LargeValueMissing`, and errors of the store."""
+        digest = reference.removeprefix(_PREFIX)
+        if self._store is None or not _HASH.fullmatch(digest):
+            raise LargeValueMissing(
+                f"a run of {self._function} has a large value, but this app has no store: name "
+                "the same one everywhere, with App(large_values=...)"
+            )
+        found: bytes = await self._blocking(partial(self._get, self._store, digest))
+        return found
+
+    def _get(self, store: Store, digest: str) -> bytes:
+        name = f"{self._function}/{digest}"
+        why = "is missing. Do all workers and programs have the same store?"
+        # A clean-up may move the value meanwhile, in either direction.
+        for one in (name, f"{self._function}/unused/{digest}", name):
+            data = store.get(one)
+            if data is not None:
+                if sha256(data).hexdigest() == digest:
+                    return data
+                why = "is damaged: its content does not have this hash"
+        raise LargeValueMissing(f"the large value {name} in {store} {why}")
+
+    async def clean(self, client: Client, keep_s: float) -> Cleaned:
+        """Set unused values aside, and delete those that were set aside `keep_s` ago."""
+        store = self._store
+        if store is None:
+            raise ValueError("the app has no store: name one with App(large_values=...)")
+        folder, aside = self._function, f"{self._function}/unused"
+        fresh, old = await self._blocking(lambda: (_values(store, folder), _values(store, aside)))
+        if not fresh and not old:
+            return Cleaned(0, 0, 0)
+        until_s = time.time() - keep_s
+        used = await self._used(client)
+        expired = {one for one in old.keys() - used if old[one] <= until_s}
+
+        def change() -> None:
+            for one in expired:
+                store.delete(f"{aside}/{one}")
+            for one in old.keys() & used:
+                store.move(f"{aside}/{one}", f"{folder}/{one}")
+            for one in fresh.keys() - used:
+                store.move(f"{folder}/{one}", f"{aside}/{one}")
+
+        await self._blocking(change)
+        left = fresh.keys() | (old.keys() - expired)
+        return Cleaned(len(left & used), len(left - used), len(expired - left))
+
+    async def _used(self, client: Client) -> set[str]:
+        """Read all runs and results of the function, and return the hashes in them."""
+        used: set[str] = set()
+        page: list[str] = []
+        async for one in Client.list(client, self._function):
+            page.append(one.id)
+            if len(page) == _AT_ONCE:
+                used |= await _hashes_in(client, page)
+                page = []
+        return used | await _hashes_in(client, page)
+
+
+def _values(store: Store, folder: str) -> dict[str, float]:
+    return {name: time_s for name, time_s in store.files(folder) if _HASH.fullmatch(name)}
+
+
+async def _hashes_in(client: Client, ids: Iterable[str]) -> set[str]:
+    answers: list[Future[Message | RitornelloError]] = []
+    for id in ids:
+        answers.append(Future())
+        answers[-1].set_running_or_notify_cancel()  # so that it cannot be cancelled
+        client.when_ended(id, 0, answers[-1].set_result)
+    found: set[str] = set()
+    for one in answers:
+        answer = await client.front.wait(one)
+        if isinstance(answer, SessionNotFound):
+            continue
+        if isinstance(answer, RitornelloError):
+            raise answer
+        if answer.session is not None:
+            for data in (*answer.session.chunks, *(each.data for each in answer.session.messages)):
+                found.update(digest.decode() for digest in _REFERENCE.findall(data))
+    return found

@@ -1,0 +1,130 @@
+"""Sends the live output of a run to the cluster, without making the function wait."""
+
+import logging
+from collections import deque
+from concurrent.futures import Future
+from threading import RLock
+from typing import Any
+
+import msgspec
+
+from ritornello.core.frames import Message
+from ritornello.core.requests import Request
+from ritornello.errors import BadRequest, ClientClosed, RitornelloError
+from ritornello.functions.encoding import encode
+from ritornello.functions.readers import write
+from ritornello.held import HeldSession
+
+CHUNK_BYTES = 64 * 1024
+_DEPTH_MAX = 64
+_REQUEST_BYTES = 256 * 1024
+_REQUEST_CHUNKS = 1024
+_WAITING_BYTES = 4 << 20  # if more output waits, the oldest chunks are dropped
+_OVERHEAD_BYTES = 100  # of each waiting chunk
+_TIMEOUT_S = 2.0
+
+_log = logging.getLogger("ritornello.functions")
+
+
+def chunk_of(value: Any) -> tuple[Any, int]:  # noqa: ANN401 - any value
+    """Copy a value as plain JSON values, and return their size. Raises TypeError and ValueError."""
+    try:
+        json = write(value)
+    except Exception:
+        encode(value, Any, "the chunk")  # raises an error that names the field
+        raise
+    if len(json) > CHUNK_BYTES:
+        raise ValueError(
+            f"the chunk has {len(json):,} bytes, and the limit is {CHUNK_BYTES:,}: emit it in parts"
+        )
+    found = msgspec.json.decode(json)
+    if not _fits(found, _DEPTH_MAX):  # the server would refuse all chunks of its request
+        raise ValueError(f"a chunk can have {_DEPTH_MAX} levels, and integers of 64 bits")
+    return found, len(json)
+
+
+def _fits(value: object, depth: int) -> bool:
+    if isinstance(value, list | dict):
+        inside = value.values() if isinstance(value, dict) else value
+        return depth > 0 and all(_fits(one, depth - 1) for one in inside)
+    return not isinstance(value, int) or -(2**63) <= value < 2**64
+
+
+class Emitter:
+    """The output of one activation. Any thread can use it.
+
+    One request is in flight at a time, and the next one has all chunks that came meanwhile. Chunks
+    that cannot be sent keep their numbers, so readers learn that they are missing.
+    """
+
+    def __init__(self, session: HeldSession) -> None:
+        self._session = session
+        self._lock = RLock()
+        self._waiting: deque[tuple[Any, int]] = deque()
+        self._size_bytes = 0
+        self._number = 0  # of the first waiting chunk
+        self._is_sending = False
+        self._is_closed = False
+        self._has_more = True  # what the last request has said
+        self._has_warned = False
+        self._flushed: Future[None] = Future()
+
+    def emit(self, chunk: tuple[Any, int]) -> None:
+        """Send a result of `chunk_of`."""
+        with self._lock:
+            if self._is_closed:
+                return
+            self._waiting.append(chunk)
+            self._size_bytes += chunk[1] + _OVERHEAD_BYTES
+            while self._size_bytes > _WAITING_BYTES:
+                self._take()
+            if not self._is_sending:
+                self._send()
+
+    async def close(self) -> None:
+        """Send the remaining chunks, and tell readers that there are no more."""
+        with self._lock:
+            self._is_closed = True
+            if not self._number and not self._waiting:
+                return
+            self._flushed.set_running_or_notify_cancel()  # so that it cannot be cancelled
+            if not self._is_sending:
+                self._send()
+        await self._session.front.wait(self._flushed)
+
+    def _take(self) -> Any:  # noqa: ANN401 - any JSON
+        value, size_bytes = self._waiting.popleft()
+        self._size_bytes -= size_bytes + _OVERHEAD_BYTES
+        self._number += 1
+        return value
+
+    def _send(self) -> None:
+        session, number = self._session, self._number
+        chunks: list[Any] = []
+        room_bytes = _REQUEST_BYTES
+        while self._waiting and self._waiting[0][1] <= room_bytes and len(chunks) < _REQUEST_CHUNKS:
+            room_bytes -= self._waiting[0][1]
+            chunks.append(self._take())
+        self._has_more = has_more = not self._is_closed or bool(self._waiting)
+        fields = {"op": "emit", "id": session.id, "epoch": session.epoch, "number": number}
+        core = session.front.core
+        request = Request(
+            {**fields, "output": chunks, "more": has_more}, core.now_s() + _TIMEOUT_S, self._sent
+        )
+        self._is_sending = True
+        try:
+            core.ask(request, session.core_held.home)
+        except ClientClosed as error:
+            self._sent(error)
+
+    def _sent(self, answer: Message | RitornelloError) -> None:
+        with self._lock:
+            self._is_sending = False
+            if isinstance(answer, BadRequest) and not self._has_warned:
+                self._has_warned = True
+                _log.warning("cannot send the output of run %s: %s", self._session.id, answer)
+            has_failed = isinstance(answer, RitornelloError)
+            if self._is_closed and (has_failed or not self._has_more):
+                self._flushed.set_result(None)  # output must not delay the run
+            elif self._waiting or self._is_closed:
+                self._send()

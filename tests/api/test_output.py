@@ -1,0 +1,139 @@
+"""Live output over WebSockets and as server-sent events: readers learn what they miss."""
+
+import asyncio
+import random
+from pathlib import Path
+
+import pytest
+from aiohttp import ClientSession
+
+from ritornello_api.output import recent
+from ritornello_api.output.recent import START, Place, Recent
+from ritornello_api.security import new_token
+from tests.api.security.files import entry
+from tests.api.servers import cluster_of_three, server
+from tests.api.websocket.clients import connect
+
+
+async def test_output_reaches_readers_at_every_node_without_the_log(tmp_path: Path) -> None:
+    async with (
+        cluster_of_three(tmp_path) as (first, second, third),
+        connect(first) as worker,
+        connect(second) as reader,
+        ClientSession(third.url) as http,
+    ):
+        made = await worker.ask("new", theme="chat", key="a")
+        held = {"id": made["id"], "epoch": made["epoch"]}
+        stream = await http.get("/v1/themes/chat/keys/a/output")
+        waiting = asyncio.ensure_future(reader.ask("follow", theme="chat", key="a", wait=30))
+        chunks = ["secret\n\ndata: word", {"done": 0.5}]
+        await worker.ask("emit", **held, number=0, output=chunks)
+        answer = await waiting
+        assert (answer["output"], answer["missed"], answer["place"]) == (chunks, 0, "1.2")
+        await worker.ask("emit", **held, number=1, output=["repeated", "new"])
+        await worker.ask("emit", **held, number=5, output=["after a gap"])
+        await worker.ask("finish", **held, keep=60)
+        assert [one for one in (await stream.text()).split("\n\n") if one not in {":", ""}] == [
+            "retry: 1000",
+            'id: 1.1\ndata: "secret\\n\\ndata: word"',
+            'id: 1.2\ndata: {"done":0.5}',
+            'id: 1.3\ndata: "new"',
+            'id: 1.5\nevent: missed\ndata: {"count":2}',
+            'id: 1.6\ndata: "after a gap"',
+            'event: ended\ndata: {"ended":"done"}',
+        ]
+        again = await http.get(
+            f"/v1/sessions/{made['id']}/output", headers={"Last-Event-ID": "1.5"}
+        )
+        assert (await again.text()).count("data:") == 2
+        assert (await worker.ask("get", id=made["id"]))["session"]["revision"] == 2
+    files = [one for one in tmp_path.rglob("*") if one.is_file()]  # noqa: ASYNC240 - small files
+    assert files
+    assert not [one for one in files if b"secret\\n" in one.read_bytes()]
+
+
+async def test_a_reader_that_does_not_read_is_told_what_it_missed(tmp_path: Path) -> None:
+    async with server(tmp_path) as running, connect(running) as ws:
+        made = await ws.ask("new", theme="chat")
+        held = {"id": made["id"], "epoch": made["epoch"]}
+        for number in range(50):
+            await ws.ask("emit", **held, number=number, output=["x" * 60_000], more=True)
+        answer = await ws.ask("follow", id=made["id"], after="0.0")
+        assert (answer["missed"], len(answer["output"])) == (50 - 17, 1)  # 17 fit into 1 MiB
+        await ws.ask("remove", **held)
+        last = await ws.ask("follow", id=made["id"], after="1.50", wait=30)
+        assert (last["missed"], last["ended"]) == (None, "removed")  # it had announced more
+
+
+async def test_wrong_requests_are_refused(tmp_path: Path) -> None:
+    chat, other = new_token(), new_token()
+    tokens = entry(chat) + entry(other, "other", '["read"]', 'themes = ["other"]')
+    async with (
+        server(tmp_path, tokens=tokens) as running,
+        connect(running, token=chat) as ws,
+        connect(running, token=other) as stranger,
+    ):
+        made = await ws.ask("new", theme="chat")
+        held = {"id": made["id"], "epoch": made["epoch"], "number": 0}
+        deep: list[object] = []
+        for _ in range(64):
+            deep = [deep]
+        for chunks in (["x" * 65_536], ["x" * 60_000] * 5, [deep]):
+            assert (await ws.error("emit", **held, output=chunks))["code"] == "bad_request"
+        assert (await ws.error("emit", **held | {"epoch": 2}, output=[]))["code"] == "lease_lost"
+        assert "such as 3.17" in (await ws.error("follow", id=made["id"], after="3"))["detail"]
+        assert (await ws.error("follow", theme="chat", key="no"))["code"] == "session_not_found"
+        await ws.ask("emit", **held, output=["private"])
+        assert (await stranger.error("follow", id=made["id"]))["code"] == "forbidden"
+        await ws.ask("remove", id=made["id"], epoch=made["epoch"])
+        assert (await stranger.error("follow", id=made["id"]))["code"] == "forbidden"
+        assert (await ws.ask("follow", id=made["id"]))["output"] == ["private"]
+
+
+def test_a_reader_gets_each_chunk_once_or_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Requests get lost, are repeated and come late, workers die, and the reader changes nodes."""
+    monkeypatch.setattr(recent, "SESSION_BYTES", 1500)
+    monkeypatch.setattr(recent, "NODE_BYTES", 2000)
+    exact = unknown = 0
+    for seed in range(300):
+        chance, nodes = random.Random(seed), [Recent(), Recent()]
+        emitted: list[bytes] = []
+        sent: list[tuple[Place, list[bytes], bool]] = []
+        first, place, position = Place(1, 0), START, 0
+        for _ in range(60):
+            chunks = [b"%d" % (len(emitted) + one) for one in range(chance.randint(1, 3))]
+            emitted += chunks
+            has_more = chance.random() < 0.8
+            sent.append((first, chunks, has_more))
+            for node in nodes:
+                # The start of an epoch arrives: nobody can tell if all of its requests are lost.
+                if not first.number or chance.random() < 0.9:
+                    node.add(1, 7, first, chunks, has_more=has_more)
+                old = chance.choice(sent)
+                if chance.random() < 0.2 and old[0] < first:
+                    node.add(1, 7, old[0], old[1], has_more=old[2])
+                if chance.random() < 0.05:
+                    node.add(2, 7, Place(len(sent), 0), [b"another session"] * 6, has_more=False)
+                assert node.size_bytes <= 2000
+            is_over = not has_more or chance.random() < 0.05
+            first = (
+                Place(first.epoch + 1, 0)
+                if is_over
+                else Place(first.epoch, first.number + len(chunks))
+            )
+            page = chance.choice(nodes).outputs[1].page(place) if chance.random() < 0.4 else None
+            if page is None:
+                continue
+            places = [
+                Place(at.epoch, at.number + n) for at, some, _ in sent for n in range(len(some))
+            ]
+            end = sum(one < page.place for one in places)
+            assert page.chunks == emitted[end - len(page.chunks) : end], seed
+            missed = end - len(page.chunks) - position
+            assert missed >= 0, seed
+            assert page.missed in {None, missed}, seed
+            exact += bool(page.missed)
+            unknown += page.missed is None
+            place, position = page.place, end
+    assert exact > 100
+    assert unknown > 100

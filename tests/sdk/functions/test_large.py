@@ -1,0 +1,179 @@
+"""Values that are too large for the cluster, in a folder or in S3."""
+
+import asyncio
+from collections.abc import Iterator
+from dataclasses import dataclass
+from hashlib import sha256
+from pathlib import Path
+from uuid import UUID, uuid4
+
+import pytest
+
+import ritornello
+import ritornello.sync
+from ritornello import Cleaned
+from ritornello.errors import LargeValueMissing, RunParked
+from ritornello.testing import LocalServer
+
+LARGE = "é" * 600_000  # more than 1 MiB
+
+
+@dataclass
+class Report:
+    text: str
+
+
+@pytest.fixture(params=["folder", "s3"])
+def store(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[str]:
+    if request.param == "folder":
+        yield str(tmp_path / "new folder")
+        return
+    import boto3  # noqa: PLC0415 - slow
+    from moto import mock_aws  # noqa: PLC0415 - slow
+
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
+    with mock_aws():  # answers in this process
+        boto3.client("s3").create_bucket(Bucket="shop")
+        yield "S3://shop/large/"
+
+
+async def test_all_values_can_be_large_and_are_cleaned_up(
+    ritornello_server: LocalServer, store: str
+) -> None:
+    app = ritornello.App(large_values=store)
+    done: list[str] = []
+
+    def render(text: str) -> Report:
+        done.append(text[-1])
+        return Report(text + "r")
+
+    @app.function(keep="1h")
+    async def child(report: Report) -> Report:
+        return Report(report.text + "c")
+
+    @app.function(keep="1d")
+    async def export(text: str, *, is_first: bool = True) -> Report:
+        if is_first:
+            app.restart(text + "2", is_first=False)
+        both = await asyncio.gather(app.step(render, text), app.receive("more"))
+        (run,) = await child.start_many([(Report(both[0].text + both[1]),)])
+        return await run.result()
+
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        running.kill()
+        run = await export.start(LARGE, key="a")
+        await running.advance(0)
+        assert (await client.get(run.id)).size_bytes < 2000
+        assert await app.clean_large_values(keep=0) == Cleaned(used=2, unused=1, deleted=0)
+        await export.send("a", "more", LARGE)
+        assert await run.result() == Report(f"{LARGE}2r{LARGE}c")
+        assert done == ["2"]
+        assert await app.clean_large_values() == Cleaned(used=2, unused=5, deleted=0)
+        await running.advance("2h")
+        assert await app.clean_large_values(keep=0) == Cleaned(used=1, unused=1, deleted=5)
+        assert (await run.result()).text.endswith("c")
+
+
+def test_a_value_that_is_recorded_during_a_clean_up_is_kept(
+    ritornello_server: LocalServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RITORNELLO_LARGE_VALUES", str(tmp_path))
+    app = ritornello.sync.App()
+
+    @app.function
+    def export() -> str:
+        return LARGE
+
+    name = sha256(f'"{LARGE}"'.encode()).hexdigest()
+    with ritornello_server.run(app):
+        run = export.start()
+        assert run.result() == LARGE
+        # As a clean-up does that has read the run before its result was stored:
+        (tmp_path / "export" / "unused").mkdir()
+        (tmp_path / "export" / name).rename(tmp_path / "export" / "unused" / name)
+        (tmp_path / "export" / "notes.txt").write_text("not ours")
+        assert run.result() == LARGE
+        assert app.clean_large_values(keep=0) == Cleaned(used=1, unused=0, deleted=0)
+    assert {one.name for one in tmp_path.glob("export/*")} == {name, "notes.txt", "unused"}
+
+
+@pytest.mark.parametrize("trouble", ["is missing", "is damaged"])
+async def test_a_function_never_gets_a_wrong_value(
+    ritornello_server: LocalServer, tmp_path: Path, trouble: str
+) -> None:
+    app = ritornello.App(large_values=tmp_path)
+
+    @app.function(attempts=2)
+    async def export() -> int:
+        try:
+            text = await app.step(str, LARGE)
+        except Exception:  # noqa: BLE001 - the function must not be able to go on without it
+            text = ""
+        await app.sleep("1d")
+        return len(text)
+
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        run = await export.start()
+        await running.advance(0)
+        (file,) = tmp_path.glob("export/*")  # noqa: ASYNC240 - a small folder
+        assert (await run.steps())[0].value == f"ritornello:large:sha256:{file.name}"
+        data = file.read_bytes()
+        file.unlink()
+        if trouble == "is damaged":
+            file.write_bytes(b'"other"')
+        with pytest.raises(RunParked, match="LargeValueMissing"):
+            await run.result()
+        assert trouble in (await run.status()).trace
+        file.write_bytes(data)
+        await client.unpark(run.id)
+        assert await run.result() == len(LARGE)
+
+
+async def test_without_a_store_the_error_says_what_to_do(
+    ritornello_server: LocalServer, tmp_path: Path
+) -> None:
+    app, other = ritornello.App(large_values=tmp_path), ritornello.App(ritornello_server.url)
+
+    async def export() -> str:
+        return await other.step(str, LARGE)
+
+    with_store, without = app.function(export), other.function(export)
+    async with ritornello_server.run(app):
+        await (await with_store.start(key="a")).result()
+    with pytest.raises(LargeValueMissing, match=r"this app has no store.*large_values="):
+        await (await without.get("a")).result()
+    async with ritornello_server.run(other):
+        with pytest.raises(RunParked, match=r"App\(large_values=\.\.\.\)"):
+            await (await without.start()).result()
+
+
+@pytest.mark.parametrize("place", ["", "s3://", "gs://shop"])
+def test_a_wrong_place_is_refused(place: str) -> None:
+    with pytest.raises(ValueError, match="write a folder, or s3://bucket/prefix"):
+        ritornello.App(large_values=place)
+
+
+async def test_ids_in_large_arguments_tell_steps_apart(
+    ritornello_server: LocalServer, tmp_path: Path
+) -> None:
+    app = ritornello.App(large_values=tmp_path)
+    keys: list[tuple[UUID, str]] = []
+
+    def charge(customer: UUID) -> None:
+        keys.append((customer, ritornello.step_key()))
+        if len(keys) == 1:
+            raise ConnectionError
+
+    @app.function
+    async def bill(customers: list[UUID], _: str) -> None:
+        for one in customers[::-1] if keys else customers:  # like a set in another process
+            await app.step(charge, one)
+
+    async with ritornello_server.run(app):
+        await (await bill.start([uuid4(), uuid4()], LARGE)).result()
+    first, other, again = keys
+    assert first == again
+    assert other[1] != first[1]

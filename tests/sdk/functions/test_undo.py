@@ -1,0 +1,319 @@
+"""Functions that undo their steps when their run is cancelled."""
+
+import asyncio
+import random
+from collections import Counter
+from contextlib import suppress
+from typing import Any
+
+import pytest
+
+import ritornello
+import ritornello.sync
+from ritornello import Cancelled, Later
+from ritornello.errors import RunParked, SessionNotFound, WrongPhase
+from ritornello.testing import LocalServer
+
+
+@pytest.mark.parametrize("kills", [False, True])
+@pytest.mark.parametrize("waits_in", ["sleep", "receive"])
+async def test_a_waiting_run_undoes_its_steps(
+    ritornello_server: LocalServer, waits_in: str, *, kills: bool
+) -> None:
+    app = ritornello.App()
+    done: list[str] = []
+
+    @app.function(undo=True)
+    async def book() -> None:
+        await app.step(done.append, "reserve")
+        try:
+            await (app.sleep("30d") if waits_in == "sleep" else app.receive("paid"))
+            await app.step(done.append, "confirm")
+        except Cancelled:
+            await app.step(done.append, "release")
+            await app.sleep("40d")  # the first sleep would be over by now
+            await app.step(done.append, "apologise")
+            raise
+
+    async with ritornello_server.run(app) as running:
+        if kills:
+            running.kill()
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        await running.advance(0)
+        assert done == ["reserve", "release"]
+        errors = [one.error for one in await run.steps()]
+        assert errors == ["", "the run was cancelled", "", ""]
+        with pytest.raises(SessionNotFound, match="was cancelled"):
+            await run.result()
+    assert done == ["reserve", "release", "apologise"]
+
+
+async def test_steps_in_progress_end_first_and_no_other_begins(
+    ritornello_server: LocalServer,
+) -> None:
+    app = ritornello.App()
+    begun, goes_on = asyncio.Barrier(3), asyncio.Event()
+
+    async def reserve(what: str, seconds: float) -> None:
+        await begun.wait()
+        await goes_on.wait()
+        await asyncio.sleep(seconds)
+        del what
+
+    @app.function(undo=True)
+    async def book() -> list[str]:
+        reserved: list[str] = []
+
+        async def one(what: str, seconds: float) -> None:
+            await app.step(reserve, what, seconds)
+            reserved.append(what)
+            await app.step(pytest.fail, "a step has begun after the cancellation")
+
+        try:
+            await asyncio.gather(one("car", 0), one("hotel", 0.1))
+        except Cancelled:
+            return await asyncio.gather(*[app.step(str.upper, what) for what in reserved])
+        return []
+
+    async with ritornello_server.run(app):
+        run = await book.start()
+        await begun.wait()
+        await run.cancel()
+        goes_on.set()
+        assert await run.result() == ["CAR", "HOTEL"]
+
+
+def test_a_function_without_an_event_loop_undoes_its_steps(ritornello_server: LocalServer) -> None:
+    app = ritornello.sync.App()
+    done: list[str] = []
+
+    @app.function(undo=True)
+    def book(what: str) -> None:
+        try:
+            with suppress(Exception):
+                app.sleep("1d")
+            done.append("the cancellation was swallowed")
+        except Cancelled:
+            app.step(done.append, f"release {what}")
+            raise
+
+    with ritornello_server.run(app) as running:
+        book.start("car")
+        hotel = book.start("hotel")
+        running.advance(0)
+        hotel.cancel(force=True)
+        assert book.cancel_all() == 1
+        running.advance(0)
+        assert book.cancel_all() == 0
+    assert done == ["release car"]
+
+
+async def test_a_function_cannot_ignore_its_cancellation(ritornello_server: LocalServer) -> None:
+    app = ritornello.App()
+
+    @app.function(undo=True)
+    async def book() -> None:
+        with suppress(Cancelled):
+            await app.sleep("1d")
+        await app.step(pytest.fail, "a step has begun after the cancellation")
+
+    async with ritornello_server.run(app):
+        run = await book.start()
+        await run.cancel()
+        with pytest.raises(SessionNotFound):
+            await run.result()
+
+
+async def test_a_parked_run_undoes_its_steps(ritornello_server: LocalServer) -> None:
+    app = ritornello.App()
+
+    @app.function(undo=True, attempts=1)
+    async def book() -> str:
+        try:
+            return str(await app.step(divmod, 1, 0))
+        except Cancelled:
+            return await app.step(str, "undone")
+
+    async with ritornello_server.run(app):
+        run = await book.start()
+        with pytest.raises(RunParked):
+            await run.result()
+        await run.cancel()
+        assert await run.result() == "undone"
+        with pytest.raises(WrongPhase, match="has returned already, so it cannot undo"):
+            await run.cancel()
+        assert await run.result() == "undone"
+
+
+async def test_a_run_that_waits_for_another_can_cancel_it(
+    ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ritornello.functions.activation.WAIT_S", 0.05)
+    app = ritornello.App(ritornello_server.url)
+    waits = asyncio.Event()
+
+    @app.function
+    async def pack() -> None:
+        waits.set()
+        await app.receive("packed")
+
+    @app.function(undo=True)
+    async def ship() -> str:
+        child = await pack.start(key="child")
+        try:
+            await child.result()
+        except Cancelled:
+            await child.cancel()
+        return "stopped"
+
+    worker = app.worker()
+    working = asyncio.create_task(worker.run())
+    run = await ship.start()
+    await waits.wait()
+    await run.cancel()
+    assert await run.result(timeout=50) == "stopped"
+    with pytest.raises(SessionNotFound):
+        await pack.get("child")
+    worker.stop()
+    await working
+
+
+def _plan(chance: random.Random, names: list[str], depth: int = 0) -> list[Any]:
+    """A random function: steps with and without names, sleeps, waits, and concurrent parts."""
+    plan: list[Any] = []
+    for _ in range(chance.randint(1, 4)):
+        kind = chance.choice(["step", "step", "named", "sleep", "receive", "gather", "group"])
+        if kind in {"gather", "group"} and depth < 2:
+            plan.append([kind, [_plan(chance, names, depth + 1) for _ in range(2)]])
+        elif kind in {"sleep", "receive"}:
+            plan.append([kind, chance.randint(1, 3) * 3600])
+        else:
+            names.append(f"seat {len(names)}")
+            plan.append(["named" if kind == "named" else "step", names[-1]])
+    return plan
+
+
+@pytest.mark.parametrize(
+    "seeds", [range(40), pytest.param(range(40, 1000), marks=pytest.mark.long)]
+)
+async def test_each_step_that_was_done_is_undone_once(
+    ritornello_server: LocalServer, seeds: range
+) -> None:
+    app = ritornello.App()
+    done: Counter[str] = Counter()
+    undone: Counter[str] = Counter()
+
+    async def do(name: str, key: str, last: str) -> None:
+        done[name] += 1
+        if name == last:
+            await (await book.get(key)).cancel()
+        await asyncio.sleep(random.Random(name + key).choice([0, 0.002]))
+
+    @app.function(undo=True, attempts=1)
+    async def book(plan: list[Any], key: str, last: str) -> None:
+        mine: list[str] = []
+
+        async def follow(plan: list[Any]) -> None:
+            for kind, what in plan:
+                if kind == "gather":
+                    await asyncio.gather(*map(follow, what))
+                elif kind == "group":
+                    async with asyncio.TaskGroup() as group:
+                        for one in what:
+                            group.create_task(follow(one))
+                elif kind in {"sleep", "receive"}:
+                    await (app.sleep(what) if kind == "sleep" else app.receive("none", what))
+                else:
+                    step = app.step.options(name=what) if kind == "named" else app.step
+                    await step(do, what, key, last)
+                    mine.append(what)
+
+        try:
+            await follow(plan)
+            await app.receive("never")
+        except* Cancelled:
+            await asyncio.gather(*[app.step(undone.update, (name,)) for name in mine])
+            await app.sleep("1d")
+
+    async with ritornello_server.run(app) as running:
+        running.kill()
+        for seed in seeds:
+            done.clear()
+            undone.clear()
+            chance, names = random.Random(seed), ["first"]
+            plan = [["step", "first"], *_plan(chance, names)]
+            run = await book.start(plan, str(seed), chance.choice(names), key=str(seed))
+            await run.result()
+            assert undone == done, f"seed {seed}"
+            assert set(done.values()) == {1}, f"seed {seed}"
+
+
+class Declined(Exception): ...
+
+
+@pytest.mark.parametrize("error", [Declined(), ConnectionError(), Later("1d")], ids=repr)
+async def test_a_step_that_fails_during_the_cancellation_does_not_delay_the_undoing(
+    ritornello_server: LocalServer, error: Exception
+) -> None:
+    app = ritornello.App()
+    done: list[str] = []
+
+    async def deliver() -> None:
+        await (await ship.get("a")).cancel()
+        raise error
+
+    @app.function(undo=True, attempts=1, final=Declined)
+    async def ship() -> None:
+        try:
+            await app.step(done.append, "charge")
+            await app.step(deliver)
+        except (Declined, Cancelled):
+            await asyncio.gather(app.step(done.append, "refund"))
+            await app.step(done.append, "apologise")
+
+    async with ritornello_server.run(app) as running:
+        await ship.start(key="a")
+        await running.advance(0)
+    assert done == ["charge", "refund", "apologise"]
+
+
+@pytest.mark.parametrize("way", ["schedule", "restart"])
+async def test_an_endless_run_is_undone_once(ritornello_server: LocalServer, way: str) -> None:
+    app = ritornello.App()
+    done: list[str] = []
+
+    @app.function(undo=True, every="1h" if way == "schedule" else None)
+    async def watch() -> None:
+        try:
+            await app.sleep("50m")
+        except Cancelled:
+            await app.step(done.append, "undone")
+        if way == "restart":
+            app.restart()
+
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        if way == "restart":
+            await watch.start()
+        await running.advance("10m")
+        (found,) = [one async for one in client.list("watch")]
+        await client.send(found.id, "ritornello.cancel")
+        await running.advance("1d")
+        assert not [one async for one in client.list("watch")]
+    assert done == ["undone"]
+
+
+async def test_a_worker_that_cannot_undo_does_not_go_on(ritornello_server: LocalServer) -> None:
+    app = ritornello.App()
+
+    @app.function(attempts=1)
+    async def ship() -> None:
+        await app.receive("paid")
+
+    async with ritornello_server.run(app) as running:
+        run = await ship.start(key="a")
+        await running.advance(0)
+        await ship.send("a", "ritornello.cancel")
+        with pytest.raises(RunParked, match="has no undo=True"):
+            await run.result()
