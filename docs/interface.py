@@ -22,6 +22,7 @@ MODULES = (
     "ritornello.sync",
     "ritornello.errors",
     "ritornello.otel",
+    "ritornello.pydantic_ai",
     "ritornello.testing",
 )
 

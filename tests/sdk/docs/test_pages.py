@@ -51,6 +51,7 @@ STORIES = (PAGES / "delivery.md", ROOT / "sdk" / "README.md")
 FOLLOWED = (
     ROOT / "README.md",
     PAGES / "functions.md",
+    PAGES / "agents.md",
     PAGES / "people.md",
     PAGES / "large-values.md",
     PAGES / "tutorial.md",

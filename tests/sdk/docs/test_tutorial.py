@@ -35,7 +35,7 @@ def blocks_of(page: Path) -> list[Block]:
     [
         (README, PAGES / "functions.md", PAGES / "coming-from.md"),
         (PAGES / "tutorial.md", ROOT / "docs" / "http.md"),
-        (PAGES / "people.md", PAGES / "large-values.md"),
+        (PAGES / "people.md", PAGES / "large-values.md", PAGES / "agents.md"),
     ],
     ids=["functions", "sessions", "people"],
 )

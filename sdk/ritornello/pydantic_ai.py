@@ -1,0 +1,246 @@
+"""Pydantic AI: each model request and each tool call of an agent is a step of the run.
+
+    agent = Agent("openai:gpt-5", name="support", capabilities=[Durability(app)])
+
+    @app.function
+    async def support(question: str) -> str:
+        return (await agent.run(question)).output
+
+Outside of a run, and inside a step, the agent works as usual.
+
+Install the extra `ritornello[pydantic-ai]`.
+"""
+
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping, Sequence
+from dataclasses import fields, is_dataclass
+from hashlib import blake2b
+from typing import Any, TypeVar
+
+from ritornello.functions.app import App
+from ritornello.functions.asking import current
+from ritornello.functions.output import CHUNK_BYTES
+from ritornello.functions.tasks import TaskActivation
+from ritornello.verdicts import Park
+
+try:
+    from pydantic_ai import (
+        AbstractToolset,
+        AgentStreamEvent,
+        ExternalToolset,
+        FunctionToolset,
+        ModelMessage,
+        PartDeltaEvent,
+        PartStartEvent,
+        RunContext,
+        SystemPromptPart,
+        TextPart,
+        TextPartDelta,
+    )
+    from pydantic_ai.durable_exec import (
+        JSON_CODEC,
+        BaseDurabilityCapability,
+        BoundDurableOperation,
+        DurabilityEngineSpec,
+        DurableOperation,
+        DurableOperationBackend,
+        DynamicToolsetCallToolParams,
+        EventStreamHandlerId,
+        JournalOperationNamer,
+        ModelRequestId,
+        ModelRequestParams,
+        ToolsetCallToolId,
+        ToolsetCallToolParams,
+        durable_unit_scope,
+    )
+    from pydantic_ai.models import Model
+    from pydantic_core import to_json
+except ImportError as error:
+    raise ImportError(
+        "ritornello.pydantic_ai needs Pydantic AI 2.82 or later: install ritornello[pydantic-ai]"
+    ) from error
+
+__all__ = ["Durability"]
+
+D = TypeVar("D")
+
+_Operation = DurableOperation[Any, Any, Any]
+_ToolCall = ToolsetCallToolParams | DynamicToolsetCallToolParams
+
+# A run does not compare arguments that look like random tokens, so a digest has no digits.
+_LETTERS = str.maketrans("0123456789", "ghijklmnop")
+_CHUNK_CHARS = CHUNK_BYTES // 8  # JSON needs up to 6 bytes for a character
+
+_ENGINE = DurabilityEngineSpec(
+    engine_name="Ritornello",
+    durable_unit_noun="step",
+    durable_container_noun="function",
+    codec=JSON_CODEC,
+    serialization_failure=lambda error: Park(
+        f"a step of an agent was done, but its result cannot be written as JSON: {error}"
+    ),
+    # A connection is an effect, so only a step opens one.
+    toolset_lifecycles={
+        "function": "enter-always",
+        "mcp": "enter-in-durable-unit",
+        "dynamic": "enter-never",
+    },
+    unsupported_runtime_toolset_kinds=frozenset(("function", "mcp", "dynamic")),
+)
+
+
+class Durability(BaseDurabilityCapability[D]):
+    """A capability that makes the model requests and tool calls of an agent steps of the run.
+
+    The agent needs a `name`. With `emit_text`, the model's text goes to `App.emit` while the model
+    writes it. `models` names further models, which `agent.run(model=...)` can choose.
+    """
+
+    engine_spec = _ENGINE  # for Pydantic AI. Not for users
+
+    def __init__(
+        self, app: App, *, emit_text: bool = False, models: Mapping[str, Model] | None = None
+    ) -> None:
+        if not isinstance(app, App):
+            raise TypeError("Durability needs a ritornello.App, whose functions are `async def`")
+        super().__init__(models=models, event_stream_handler=self._emit if emit_text else None)
+        self._app = app
+
+    @property
+    def in_durable_context(self) -> bool:
+        """Whether a function calls the agent. Not for users."""
+        branch = current.get()
+        if branch is not None and not isinstance(branch.activation, TaskActivation):
+            raise Park("an agent with Durability needs an `async def` function of ritornello.App")
+        return branch is not None
+
+    def get_durable_operation_backend(self) -> DurableOperationBackend[Any]:
+        """The object that makes the steps. Not for users."""
+        return _Backend(self._app, self.name)
+
+    def get_wrapper_toolset(self, toolset: AbstractToolset[D]) -> AbstractToolset[D] | None:
+        """Refuse tools that cannot be steps. Not for users."""
+        wrapped = super().get_wrapper_toolset(toolset)
+        if self.in_durable_context:
+            # The visitor does not reach the toolsets whose calls have become steps.
+            (wrapped or toolset).visit_and_replace(_refuse_unrecorded)
+        return wrapped
+
+    async def _emit(self, _: RunContext[D], events: AsyncIterable[AgentStreamEvent]) -> None:
+        async for event in events:
+            match event:
+                case (
+                    PartStartEvent(part=TextPart(content=text))
+                    | PartDeltaEvent(delta=TextPartDelta(content_delta=text))
+                ):
+                    for start in range(0, len(text), _CHUNK_CHARS):
+                        self._app.emit(text[start : start + _CHUNK_CHARS])
+                case _:
+                    pass
+
+
+def _refuse_unrecorded(toolset: AbstractToolset[D]) -> AbstractToolset[D]:
+    """Raise `Park` for a toolset whose tools would be called again after each crash."""
+    if isinstance(toolset, ExternalToolset) or (
+        isinstance(toolset, FunctionToolset)
+        and all(one.durable is False for one in toolset.tools.values())
+    ):
+        return toolset
+    raise Park(
+        f"the tools of {toolset.label} cannot be steps: give the agent a function that returns "
+        "this toolset, as in DynamicToolset(lambda ctx: toolset, id=...)"
+    )
+
+
+class _Backend(DurableOperationBackend[Any]):
+    def __init__(self, app: App, agent: str) -> None:
+        self._app = app
+        self._agent = agent
+
+    def bind(self, operation: _Operation) -> "_Steps":
+        return _Steps(self._app, self._agent, operation)
+
+    def config_for_tool(self, *_: object, **__: object) -> dict[str, Any]:
+        return {}
+
+    def registrations(self) -> Sequence[Callable[..., object]]:
+        return ()
+
+
+class _Steps(BoundDurableOperation[Any, Any, Any]):
+    """Makes a step of each call of an operation, such as a model request."""
+
+    def __init__(self, app: App, agent: str, operation: _Operation) -> None:
+        self._app = app
+        self._agent = agent
+        self._operation = operation
+
+    @property
+    def operation(self) -> _Operation:
+        return self._operation
+
+    async def __call__(self, params: object, *, config: object = None) -> object:  # noqa: ARG002
+        operation = self._operation
+        if isinstance(operation.operation_id, EventStreamHandlerId):
+            return None  # these are events between model requests, which have no text to emit
+
+        async def work(**_: object) -> Any:  # noqa: ANN401 - any JSON
+            with durable_unit_scope():
+                return operation.result_codec.dump(await operation.handler(params))
+
+        work.__name__ = self._name(params)
+        # Also the first time, the agent continues with the recorded form of the result.
+        return operation.result_codec.load(await self._app.step(work, **self._marks(params)))
+
+    def _name(self, params: object) -> str:
+        id = self._operation.operation_id
+        if isinstance(id, ModelRequestId):
+            return f"{self._agent}.model"
+        if isinstance(id, ToolsetCallToolId) and isinstance(params, _ToolCall):
+            return f"{self._agent}.{params.name}"
+        return JournalOperationNamer(self._agent).operation_name(id)
+
+    def _marks(self, params: object) -> dict[str, object]:
+        """The arguments by which the run recognises a step.
+
+        Text must stay the same. A list may change, unless it then matches another step.
+        """
+        if isinstance(params, ModelRequestParams):
+            messages = params.messages
+            parts = [part for message in messages for part in message.parts]
+            prompts = [part.content for part in parts if isinstance(part, SystemPromptPart)]
+            instructions = [getattr(one, "instructions", None) for one in messages[-1:]]
+            return {
+                "conversation": _digest(_said(messages)),
+                "setup": [params.model_id, *instructions, *prompts],
+                **_marks_of_deps(params.run_context.deps),
+            }
+        if isinstance(params, _ToolCall):
+            # `step_key` depends on this, so it has nothing that may change. It has the task,
+            # because the ids of calls can repeat between concurrent agents.
+            branch = current.get()
+            task = "" if branch is None else branch.path
+            return {"call": _digest([task, params.ctx.tool_call_id, _said(params.ctx.messages)])}
+        found = self._operation.cache_identity.project(params)
+        return {"input": [one for one in found if not isinstance(one, RunContext)]}
+
+
+def _marks_of_deps(deps: Any) -> dict[str, object]:  # noqa: ANN401 - of any type
+    marks = {"deps": deps}
+    if is_dataclass(deps):  # one by one, so that a connection does not hide the other fields
+        marks |= {f"deps.{one.name}": [getattr(deps, one.name, None)] for one in fields(deps)}
+    return marks
+
+
+def _said(messages: Iterable[ModelMessage]) -> list[object]:
+    """The content of a conversation, without times, ids and instructions."""
+    return [
+        [part.part_kind, *(getattr(part, name, None) for name in ("tool_name", "args", "content"))]
+        for message in messages
+        for part in message.parts
+        if not isinstance(part, SystemPromptPart)
+    ]
+
+
+def _digest(value: object) -> str:
+    json = to_json(value, bytes_mode="base64", fallback=lambda one: type(one).__qualname__)
+    return blake2b(json, digest_size=16).hexdigest().translate(_LETTERS)

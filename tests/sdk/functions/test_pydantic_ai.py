@@ -1,0 +1,279 @@
+"""Agents of Pydantic AI in durable functions."""
+
+import asyncio
+import importlib
+import sys
+from dataclasses import dataclass
+from itertools import count
+
+import pytest
+from pydantic import BaseModel
+from pydantic_ai import (
+    AbstractToolset,
+    Agent,
+    FunctionToolset,
+    ModelResponse,
+    ModelRetry,
+    RunContext,
+    TextPart,
+    ToolCallPart,
+)
+from pydantic_ai.capabilities import HandleDeferredToolCalls
+from pydantic_ai.models.function import FunctionModel
+from pydantic_ai.models.test import TestModel
+from pydantic_ai.toolsets import DynamicToolset
+
+import ritornello
+import ritornello.sync
+from ritornello.errors import RunParked
+from ritornello.pydantic_ai import Durability
+
+
+@pytest.fixture
+def app():
+    return ritornello.App()
+
+
+def agent_of(app, model=None, *capabilities, **options):
+    capabilities = [*capabilities, Durability(app)]
+    return Agent(model or TestModel(), name="support", capabilities=capabilities, **options)
+
+
+def function_of(app, agent, **options):
+    @app.function(attempts=1)
+    async def support(prompt):
+        return (await agent.run(prompt, **options)).output
+
+    return support
+
+
+async def result_of(function, *args):
+    return await (await function.start(*args)).result()
+
+
+async def test_outside_of_a_run_the_agent_works_as_usual(app):
+    agent = agent_of(app)
+
+    @agent.tool_plain
+    def look_up():
+        return "shipped"
+
+    assert (await agent.run("Where is it?")).output == '{"look_up":"shipped"}'
+
+
+async def test_each_request_and_tool_call_is_done_once(ritornello_server, app):
+    class Answer(BaseModel):
+        cents: int
+
+    done = []
+
+    def model(messages, info):
+        done.append("model")
+        calls = [("price", {"item": "tee"}), ("price", {"item": "tea"})]
+        calls.append((info.output_tools[0].name, {"cents": messages[-1].parts[0].content}))
+        return ModelResponse([ToolCallPart(*calls[len(messages) // 2])])
+
+    agent = agent_of(app, FunctionModel(model), output_type=Answer)
+
+    @agent.tool_plain
+    def price(item: str):
+        done.append(item)
+        if item != "tea":
+            raise ModelRetry("no such item")
+        return 350
+
+    @app.function(attempts=1, keep_steps=True)
+    async def support() -> Answer:
+        return (await agent.run("How much is tea?")).output
+
+    async with ritornello_server.run(app) as running:
+        running.kill()
+        run = await support.start()
+        assert await run.result() == Answer(cents=350)
+        names = [step.name for step in await run.steps()]
+    assert done == ["model", "tee", "model", "tea", "model"]
+    assert names == ["support.model", "support.price"] * 2 + ["support.model"]
+
+
+@pytest.mark.parametrize("kills", [False, True])
+async def test_concurrent_calls_and_agents_get_their_own_results(ritornello_server, app, kills):
+    async def model(messages, _):
+        if len(messages) == 1:  # each agent makes the same calls, with the same ids
+            return ModelResponse([ToolCallPart("wait", {"ms": ms}, f"{ms}") for ms in (20, 0, 10)])
+        return ModelResponse([TextPart(" ".join(part.content for part in messages[-1].parts))])
+
+    agent, keys = agent_of(app, FunctionModel(model)), []
+
+    @agent.tool
+    async def wait(context: RunContext, ms: int):
+        keys.append(ritornello.step_key())
+        await asyncio.sleep(ms / 1000)
+        return f"{context.deps}{ms}"
+
+    @app.function(attempts=1)
+    async def support():
+        found = await asyncio.gather(agent.run("Go", deps="a"), agent.run("Go", deps="b"))
+        await app.sleep("1d")
+        return [one.output for one in (*found, await agent.run("Go", deps="c"))]
+
+    async with ritornello_server.run(app) as running:
+        if kills:
+            running.kill()
+        assert await result_of(support) == ["a20 a0 a10", "b20 b0 b10", "c20 c0 c10"]
+    assert len(keys) == len(set(keys)) == 9
+
+
+@dataclass
+class Deps:
+    customer: str
+    connection: object
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        lambda name: {"user_prompt": "A long text. " * 200 + name},
+        lambda name: {"user_prompt": "Go", "instructions": f"You serve {name}."},
+        lambda name: {"user_prompt": "Go", "deps": Deps(name, object())},
+    ],
+    ids=["prompt", "instructions", "deps"],
+)
+async def test_calls_in_another_order_fail_the_run(ritornello_server, app, options):
+    agent, names = agent_of(app), ["ann", "bob"]
+
+    @app.function(attempts=1)
+    async def support():
+        for name in names:
+            await agent.run(**options(name))
+        names.reverse()
+        await app.sleep("1d")
+
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked, match=r"was the step support\.model"):
+            await result_of(support)
+
+
+async def test_instructions_may_change(ritornello_server, app):
+    versions = count()
+    agent = agent_of(app, instructions=lambda: f"Version {next(versions)}")
+    support = function_of(app, agent)
+    async with ritornello_server.run(app) as running:
+        running.kill()
+        assert await result_of(support, "Go") == "success (no tool calls)"
+
+
+async def test_a_tool_can_continue_later_or_park_its_run(ritornello_server, app):
+    agent, keys = agent_of(app), []
+    errors = [ritornello.Later("1h"), ritornello.Park("no such account")]
+    support = function_of(app, agent)
+
+    @agent.tool_plain
+    def refund():
+        keys.append(ritornello.step_key())
+        raise errors.pop(0)
+
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked, match="no such account"):
+            await result_of(support, "Go")
+    assert keys == [keys[0]] * 2
+
+
+async def test_text_and_the_output_of_tools_are_emitted_once(ritornello_server, app):
+    model = TestModel(custom_output_text="It has shipped.")
+    agent = Agent(model, name="support", capabilities=[Durability(app, emit_text=True)])
+    support = function_of(app, agent)
+
+    @agent.tool_plain
+    def look_up():
+        app.emit("Looking. ")
+
+    async with ritornello_server.run(app) as running:
+        running.kill()
+        run = await support.start("Where is it?")
+        assert await run.result() == "It has shipped."
+        chunks = [chunk async for chunk in run.follow()]
+    assert len(chunks) > 2
+    assert "".join(chunks) == "Looking. It has shipped."
+
+
+@pytest.mark.parametrize(("choice", "expected"), [("yes", ["refund"]), ("no", [])])
+async def test_a_person_approves_a_tool_call(ritornello_server, app, choice, expected):
+    async def approve(_, requests):
+        (call,) = requests.approvals
+        answer = await app.ask(f"Allow {call.tool_name}?")
+        return requests.build_results(approvals={call.tool_call_id: answer == "yes"})
+
+    agent, done = agent_of(app, None, HandleDeferredToolCalls(approve)), []
+    support = function_of(app, agent)
+
+    @agent.tool_plain(requires_approval=True)
+    def refund():
+        done.append("refund")
+
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        running.kill()
+        run = await support.start("Refund it")
+        await running.advance("2d")
+        (question,) = await client.questions()
+        assert done == []
+        await client.answer(question.id, choice)
+        await run.result()
+    assert done == expected
+
+
+async def test_a_cancelled_run_can_undo_what_its_agent_did(ritornello_server, app):
+    agent = agent_of(app)
+
+    @agent.tool_plain(durable=False)
+    async def wait_for_payment():
+        await app.receive("paid")
+
+    @app.function(attempts=1, undo=True)
+    async def support():
+        try:
+            await agent.run("Go")
+        except ritornello.Cancelled:
+            return await app.step(str, "released")
+
+    async with ritornello_server.run(app) as running:
+        run = await support.start()
+        await running.advance("1h")
+        await run.cancel()
+        assert await run.result() == "released"
+
+
+class Custom(AbstractToolset):
+    id = "custom"
+
+    async def get_tools(self, _):
+        return {}
+
+    async def call_tool(self, *_): ...
+
+
+async def test_tools_that_would_not_be_steps_are_refused(ritornello_server, app):
+    support = function_of(app, agent_of(app, toolsets=[Custom()]))
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked, match="cannot be steps"):
+            await result_of(support, "Go")
+
+
+async def test_tools_of_a_dynamic_toolset_are_steps(ritornello_server, app):
+    tools, calls = FunctionToolset(), count(1)
+    tools.add_function(lambda: next(calls), name="count")
+    support = function_of(app, agent_of(app, toolsets=[DynamicToolset(lambda _: tools, id="all")]))
+    async with ritornello_server.run(app) as running:
+        running.kill()
+        assert await result_of(support, "Go") == '{"count":1}'
+
+
+def test_an_app_without_an_event_loop_is_refused():
+    with pytest.raises(TypeError, match="async def"):
+        Durability(ritornello.sync.App())
+
+
+def test_without_the_library_the_error_names_the_extra(monkeypatch):
+    monkeypatch.delitem(sys.modules, "ritornello.pydantic_ai")
+    monkeypatch.setitem(sys.modules, "pydantic_ai", None)
+    with pytest.raises(ImportError, match=r"ritornello\[pydantic-ai\]"):
+        importlib.import_module("ritornello.pydantic_ai")
