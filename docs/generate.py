@@ -5,6 +5,7 @@
 
 from pathlib import Path
 
+from docs.llms import llms_txt
 from docs.reference import reference_page
 from helm.dashboard import dashboard_json
 from helm.values import chart_readme, values_schema, values_yaml
@@ -76,6 +77,7 @@ PAGES = {
     "transitions.md": transitions_page,
     "settings.md": settings_page,
     "python/reference.md": reference_page,
+    "../llms.txt": llms_txt,
     "../helm/ritornello/README.md": chart_readme,
     "../helm/ritornello/files/dashboard.json": dashboard_json,
     "../helm/ritornello/values.schema.json": values_schema,

@@ -11,6 +11,7 @@ DOCS = ROOT / "docs"
 PAGES = [
     *ROOT.glob("*.md"),
     *DOCS.rglob("*.md"),
+    ROOT / "llms.txt",
     ROOT / "sdk" / "README.md",
     ROOT / "examples" / "webhooks" / "README.md",
 ]
