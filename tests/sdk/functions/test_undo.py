@@ -196,7 +196,7 @@ def _plan(chance: random.Random, names: list[str], depth: int = 0) -> list[Any]:
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(40), pytest.param(range(40, 1000), marks=pytest.mark.long)]
+    "seeds", [range(15), pytest.param(range(15, 1000), marks=pytest.mark.long)]
 )
 async def test_each_step_that_was_done_is_undone_once(
     ritornello_server: LocalServer, seeds: range
