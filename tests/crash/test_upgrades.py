@@ -250,6 +250,10 @@ def test_a_client_works_with_an_older_server(older: str) -> None:
             partial(client.add_member, "node-2", "127.0.0.1:7600"),
             partial(client.remove_member, "node-2"),
             partial(client.send, (7, "b"), "paid"),
+            partial(client.reset_policy, 7, "max_active"),
+            client.questions,
+            partial(client.answer, "1.0", "yes"),
+            lambda: next(client.follow((7, "b"))),
         ):
             with pytest.raises(BadRequest, match="newer server"):
                 call()
