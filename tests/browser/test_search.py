@@ -28,6 +28,8 @@ async def test_the_search_finds_parts_of_keys_newest_first(tmp_path: Path, page:
         await expect(rows.get_by_role("rowheader")).to_contain_text(
             ["reorder-4", "order-3", "order-2"]
         )
+        # Each filter has its name above its field.
+        await expect(page.locator(".filters label").first).to_have_css("display", "flex")
         await search.fill("2")  # the id of order-3, and a part of the key order-2
         await search.press("Enter")
         await expect(rows.get_by_role("rowheader")).to_contain_text(["order-3", "order-2"])
