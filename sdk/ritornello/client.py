@@ -418,7 +418,7 @@ class Client(ClientBase[LoopFront, Session]):
     async def follow(self, target: Target) -> AsyncIterator[Any]:
         """Yield the live output of a session, until it is done, parked or removed.
 
-        Each chunk is a plain JSON value, beginning with the oldest one that the node has. Where
+        Each chunk is a plain JSON value. The output begins with the node's oldest chunk. Where
         chunks are missing, you get a `Missed` instead. The output continues at another node if the
         connection is lost.
         """

@@ -144,8 +144,8 @@ class Policy(Struct, frozen=True, kw_only=True):
 class ThemeView(Struct, frozen=True, kw_only=True):
     """A theme: its policy, and the number of sessions in each phase.
 
-    `defaults` has the settings that workers have brought, and `manual` names those that an operator
-    has set. `policy` has the values that count.
+    `defaults` has the settings from the code of workers. `manual` names the settings that an
+    operator has set. `policy` has the values in effect.
     """
 
     theme: int

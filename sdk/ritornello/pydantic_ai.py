@@ -215,7 +215,7 @@ class _Steps(BoundDurableOperation[Any, Any, Any]):
                 **_marks_of_deps(params.run_context.deps),
             }
         if isinstance(params, _ToolCall):
-            # `step_key` depends on this, so it has nothing that may change. It has the task,
+            # `step_key` depends on this, so the digest must be stable. It includes the task,
             # because the ids of calls can repeat between concurrent agents.
             branch = current.get()
             task = "" if branch is None else branch.path

@@ -1,4 +1,4 @@
-"""Live output over WebSockets and as server-sent events: readers learn what they miss."""
+"""Live output over WebSockets and as server-sent events: readers are told of missing chunks."""
 
 import asyncio
 import random
@@ -106,7 +106,7 @@ def test_a_reader_gets_each_chunk_once_or_is_told(monkeypatch: pytest.MonkeyPatc
             has_more = chance.random() < 0.8
             sent.append((first, chunks, has_more))
             for node in nodes:
-                # The start of an epoch arrives: nobody can tell if all of its requests are lost.
+                # An epoch's first request always arrives: a node cannot detect a lost epoch.
                 if not first.number or chance.random() < 0.9:
                     node.add(1, 7, first, chunks, has_more=has_more)
                 old = chance.choice(sent)

@@ -1,8 +1,8 @@
 """The recent output of sessions, in the memory of one node.
 
 The holder of a session numbers its chunks from 0 in each epoch. So a place means the same on every
-node, and a gap in the numbers shows how many chunks are missing. Readers have no queues: each one
-knows its place, and asks for what follows.
+node, and a gap in the numbers shows how many chunks are missing. Readers have no queues. A reader
+keeps its place, and asks for the chunks after that place.
 """
 
 import re
@@ -89,7 +89,7 @@ class Output:
             self.size_bytes -= len(self._chunks.popleft().json) + _OVERHEAD_BYTES
 
     def page(self, place: Place) -> Page | None:
-        """What follows a place, or None if nothing does."""
+        """Return the page after a place, or None at the end of the output."""
         if place >= self.end:
             return None
         start = bisect_left(self._chunks, (place,))

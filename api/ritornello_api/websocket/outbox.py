@@ -101,13 +101,8 @@ class Outbox:
             self.trace.answered(answer.seq, code)
         self.push(answer)
 
-    def answer_session(self, answer: SessionAnswer | SessionsAnswer) -> None:
-        """Answer a request with sessions, which may be large."""
-        self.session_bytes += _session_bytes(answer)
-        self.answer(answer)
-
-    def answer_output(self, answer: OutputAnswer) -> None:
-        """Answer a request with live output."""
+    def answer_session(self, answer: SessionAnswer | SessionsAnswer | OutputAnswer) -> None:
+        """Answer a request with sessions or their live output, which may be large."""
         self.session_bytes += _session_bytes(answer)
         self.answer(answer)
 

@@ -653,7 +653,7 @@ class Service:
             place=str(found.page.place),
             ended=found.ended or msgspec.UNSET,
         )
-        self._out.answer_output(answer)
+        self._out.answer_session(answer)
 
     def _beat(self, request: ask.Heartbeat) -> None:
         _without_key(request)

@@ -164,7 +164,7 @@ class App(AppBase):
             yield found
 
     async def clean_large_values(self, keep: Seconds = "7d") -> Cleaned:
-        """Clean up the large values that no run or result of this app's functions uses any more.
+        """Clean up this app's unused large values. A value is used while a run or result has it.
 
         The first call that finds a value unused only sets it aside. A call after the time in `keep`
         deletes it. So choose a time that is longer than you keep backups of the cluster.

@@ -380,8 +380,9 @@ async def _pause_group(session: HeldSession, verdict: Store, run: str) -> Store 
 
 def _last_failure(session: HeldSession) -> str:
     last = next((one for one in reversed(session.history) if one.cause != "shutdown"), None)
-    is_told = last is not None and last.cause == "failed" and last.reason
-    return last.reason if last is not None and is_told else "the loss of its worker"
+    if last is not None and last.cause == "failed" and last.reason:
+        return last.reason
+    return "the loss of its worker"
 
 
 def _store_until(at_ms: int, now_ms: int, reason: str = "") -> Store:

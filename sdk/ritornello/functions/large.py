@@ -112,7 +112,7 @@ class LargeValues:
         raise LargeValueMissing(f"the large value {name} in {store} {why}")
 
     async def clean(self, client: Client, keep_s: float) -> Cleaned:
-        """Set unused values aside, and delete those that were set aside `keep_s` ago."""
+        """Set unused values aside. Delete a value after it has been aside for `keep_s`."""
         store = self._store
         if store is None:
             raise ValueError("the app has no store: name one with App(large_values=...)")

@@ -82,7 +82,7 @@ class Emitter:
                 self._send()
 
     async def close(self) -> None:
-        """Send the remaining chunks, and tell readers that there are no more."""
+        """Send the remaining chunks, and mark the end of this activation's output."""
         with self._lock:
             self._is_closed = True
             if not self._number and not self._waiting:

@@ -197,7 +197,7 @@ class Run(RunBase, Generic[R]):
     async def follow(self) -> AsyncIterator[Any]:
         """Yield what the run passes to `App.emit`, until it returns, or is parked or cancelled.
 
-        The chunks are plain JSON values, beginning with the oldest one that the node has. Where
+        Each chunk is a plain JSON value. The output begins with the node's oldest chunk. Where
         chunks are missing, you get a `Missed` instead. In a durable function, use this in a step.
         """
         if current.get() is not None:
@@ -300,7 +300,7 @@ async def ask_to_cancel(client: Client, id: str) -> None:
     except WrongPhase as error:
         error.detail = "the run has returned already, so it cannot undo its steps"
         raise
-    # The message wakes a run that sleeps or waits, but not one that has failed or was postponed.
+    # The message wakes only sleeping and waiting runs. Make a failed or postponed run due, too.
     with suppress(RevisionMismatch, SessionNotFound, WrongPhase):  # a worker has taken it
         view = await Client.get(client, id)
         if view.phase == "parked":

@@ -173,10 +173,13 @@ class Client(ClientBase[ThreadFront, Session]):
     list = iterating(waiting.Client.list)
     follow = iterating(waiting.Client.follow)
 
-    # Themes
+    # Questions
 
     questions = blocking(waiting.Client.questions)
     answer = blocking(waiting.Client.answer)
+
+    # Themes
+
     themes = blocking(waiting.Client.themes)
     theme = blocking(waiting.Client.theme)
     set_policy = blocking(waiting.Client.set_policy)
