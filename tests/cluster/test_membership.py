@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from ritornello.testing.ports import free_ports
 from ritornello_cluster import (
     Address,
     MembersError,
@@ -43,9 +44,7 @@ def of_level(settings: NodeSettings, level: int) -> NodeSettings:
 
 def one_more_node(settings: list[NodeSettings], name: str) -> NodeSettings:
     """Settings of an additional node, whose peers are itself and the existing nodes."""
-    with socket.socket() as one:
-        one.bind(("127.0.0.1", 0))
-        address = Address(*one.getsockname())
+    address = Address("127.0.0.1", *free_ports(1))
     first = settings[0]
     return replace(
         first,

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import errno
 import os
-import socket
 import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -13,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from ritornello.testing.ports import free_ports
 from ritornello_cluster import (
     Address,
     ClusterError,
@@ -71,12 +71,8 @@ def single_node(directory: Path) -> NodeSettings:
 
 
 def three_nodes(directory: Path) -> list[NodeSettings]:
-    sockets = [socket.socket() for _ in range(3)]
-    for one in sockets:
-        one.bind(("127.0.0.1", 0))
-    peers = {f"node-{number}": Address(*one.getsockname()) for number, one in enumerate(sockets, 1)}
-    for one in sockets:
-        one.close()
+    ports = enumerate(free_ports(3), 1)
+    peers = {f"node-{number}": Address("127.0.0.1", port) for number, port in ports}
     return [
         NodeSettings(
             directory / name,

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from ritornello.testing.ports import free_ports
 from ritornello_cluster import Address
 from ritornello_cluster.network.errors import BindError
 from ritornello_cluster.network.listening import listen
@@ -27,9 +28,7 @@ async def test_the_ipv6_wildcard_listens_on_ipv4_too() -> None:
 
 
 async def test_duplicate_addresses_are_bound_once() -> None:
-    with socket.socket() as free:
-        free.bind(("127.0.0.3", 0))
-        port = free.getsockname()[1]
+    (port,) = free_ports(1)
     both = Address("127.0.0.2", port), Address("127.0.0.1", port)
     assert await hosts((*both, both[0])) == ["127.0.0.1", "127.0.0.2"]
 

@@ -1,11 +1,11 @@
 """Follow pages one after another, as a new user would: in one shell, with one server."""
 
 import os
-import socket
 from pathlib import Path
 
 import pytest
 
+from ritornello.testing.ports import free_ports
 from tests.sdk.docs.pages import PAGES, ROOT, Block, run_shell, sections
 
 README = ROOT / "README.md"
@@ -14,10 +14,7 @@ README = ROOT / "README.md"
 @pytest.fixture
 def port() -> int:
     """A free port."""
-    with socket.socket() as found:
-        found.bind(("127.0.0.1", 0))
-        number: int = found.getsockname()[1]
-        return number
+    return free_ports(1)[0]
 
 
 def blocks_of(page: Path) -> list[Block]:
