@@ -83,9 +83,15 @@ test-compiled: wheel ## Run the tests with the wheel of `make wheel`
 	$(VENV)-compiled/bin/python -m pytest -n auto -o pythonpath=". sdk" \
 		-m "not long and not faults and not browser and not clients"
 
+# These tests run one at a time. Simulations use all cores, and the real clusters of the crash tests
+# elect one leader after another if they get too little CPU time.
+ALONE := tests/crash tests/simulation
+LONG = HYPOTHESIS_PROFILE=long $(BIN)/python -m pytest --timeout=$(LONG_TIMEOUT_S) \
+	-m "not compiled and not browser and not clients"
+
 .PHONY: test-long
-test-long: $(STAMP) ## Run all tests, including long ones, with many more random examples
-	HYPOTHESIS_PROFILE=long $(BIN)/python -m pytest -n auto -m "not compiled and not browser and not clients" --timeout=$(LONG_TIMEOUT_S)
+test-long: $(STAMP) ## Run all tests, including long ones, with many more random examples (2 hours)
+	$(LONG) -n auto $(ALONE:%=--ignore=%); status=$$?; $(LONG) $(ALONE) && exit $$status
 
 .PHONY: test-faults
 test-faults: $(STAMP) ## Test power cuts, full disks and the chart's pods (needs root and namespaces)
