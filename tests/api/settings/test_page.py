@@ -142,6 +142,7 @@ PORTS = st.one_of(
 @example("localhost", "65535")
 @example("localhost", "65536")
 @example("localhost", "00080")
+@example("localhost", "1\r")
 def test_the_schema_accepts_the_same_ports_as_the_server(host: str, port: str) -> None:
     for name, value in (("bind", f"{host}:{port}"), ("peers", {"a": f"{host}:{port}"})):
         is_accepted = accepts(json_schema(), {"node": {name: value}})
@@ -150,7 +151,8 @@ def test_the_schema_accepts_the_same_ports_as_the_server(host: str, port: str) -
         except InvalidValueError:
             assert not is_accepted
         else:
-            assert is_accepted or port.startswith("0")
+            # The server also accepts leading zeros, and white space after an address.
+            assert is_accepted or port.startswith("0") or port != port.rstrip()
 
 
 @pytest.mark.parametrize("setting", TABLE, ids=lambda one: one.full_name)
