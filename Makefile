@@ -90,7 +90,7 @@ LONG = HYPOTHESIS_PROFILE=long $(BIN)/python -m pytest --timeout=$(LONG_TIMEOUT_
 	-m "not compiled and not browser and not clients"
 
 .PHONY: test-long
-test-long: $(STAMP) ## Run all tests, including long ones, with many more random examples (2 hours)
+test-long: $(STAMP) ## Run all tests, including long ones, with many more random examples
 	$(LONG) -n auto $(ALONE:%=--ignore=%); status=$$?; $(LONG) $(ALONE) && exit $$status
 
 .PHONY: test-faults

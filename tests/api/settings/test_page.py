@@ -151,8 +151,10 @@ def test_the_schema_accepts_the_same_ports_as_the_server(host: str, port: str) -
         except InvalidValueError:
             assert not is_accepted
         else:
-            # The server also accepts leading zeros, and white space after an address.
-            assert is_accepted or port.startswith("0") or port != port.rstrip()
+            # The server strips white space, so the schema must accept the address without it.
+            clean = f"{host}:{port.rstrip()}"
+            stripped = clean if name == "bind" else {"a": clean}
+            assert accepts(json_schema(), {"node": {name: stripped}}) or port.startswith("0")
 
 
 @pytest.mark.parametrize("setting", TABLE, ids=lambda one: one.full_name)
