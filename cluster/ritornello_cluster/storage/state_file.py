@@ -76,9 +76,9 @@ READ_BYTES = 1 << 20
 SORTED_SESSIONS = 32_768
 SORTED_BYTES = 16 << 20
 
-# Possible numbers of rows in a statement. A session has 18 values, and before SQLite 3.32, a
-# statement could have only 999. SQLite copies all values, so larger chunks get their own statement.
-_ROW_COUNTS = (48, 16, 4, 1)
+# Possible numbers of rows in a statement, if SQLite allows that many values: before 3.32, only 999.
+# SQLite copies all values, so larger chunks get their own statement.
+_ROW_COUNTS = (1024, 256, 48, 16, 4, 1)
 _COPIED_BYTES = 64 << 10
 
 _JOURNAL = "-journal"
@@ -629,8 +629,9 @@ def _execute_many(
 ) -> None:
     """Execute a statement for all rows, with many rows at a time."""
     start = 0
+    values_max = connection.getlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER)
     for row_count in _ROW_COUNTS:
-        while len(rows) - start >= row_count:
+        while len(rows) - start >= row_count and row_count * len(rows[0]) <= values_max:
             values = list(chain.from_iterable(rows[start : start + row_count]))
             connection.execute(statement(*arguments, row_count), values)
             start += row_count
