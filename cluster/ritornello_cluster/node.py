@@ -69,9 +69,9 @@ _log = logging.getLogger(__name__)
 
 _RELAY_BUFFER_BYTES = 1 << 20  # with more unsent data, relays would delay replication
 
-# A young collection takes up to 5 ms, but is rare, because a busy node keeps few new objects (see
-# docs/design.md for measurements).
-_COLLECTOR_THRESHOLDS = (20_000, 20, 1_000)
+# Young collections are rare, because a busy node keeps few new objects. While the state grows, the
+# second generation is collected often, so that no collection has more than 30,000 objects.
+_COLLECTOR_THRESHOLDS = (10_000, 1, 10_000)
 
 _CONNECTIONS = "its connections"
 _POLL_S = 0.02
