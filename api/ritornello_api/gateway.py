@@ -243,9 +243,9 @@ class Gateway:
         """The messages of a session, oldest first."""
         return self._machine.messages(session_id)
 
-    def with_messages(self) -> set[int]:
-        """The ids of the sessions that have messages."""
-        return set(self._machine.with_messages)
+    def with_messages(self) -> Iterator[int]:
+        """The ids of the sessions that have messages. The caller may wait between two ids."""
+        return self._machine.with_messages()
 
     def last_messages(self, session_id: int, count: int) -> list[MessageView]:
         """The last `count` messages of a session."""

@@ -22,8 +22,8 @@ from ritornello_state import Phase, Session, StateMachine, Theme
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.records import ID_MASK
 
-TURN_IDS = 256  # ids to check in one turn: less than a millisecond
-PAGE_IDS = 65_536  # ids to check for one page: about 20 ms of work
+TURN_IDS = 256  # ids to check in one turn: 2 ms, if all sessions are packed
+PAGE_IDS = 65_536  # ids to check for one page: up to half a second of work
 PAGE_BYTES = 1 << 20  # approximate maximum size of a page
 
 _VIEW_BYTES, _ENTRY_BYTES = 300, 100  # rough encoded size of a session, and of each history entry
@@ -163,7 +163,7 @@ class _Found:
             self._count(1)
             newest = -heap[0]
             machine = _machine_of(self._gateway)
-            session = machine.session(newest)
+            session = machine.session_in(newest, self._query.phases)
             if session is not None and self._query.matches(session):
                 name = machine.theme_name(session.theme.theme_id)
                 self._add(view_of(session, name, with_chunks=False))
@@ -215,7 +215,7 @@ class _Found:
             return None
         if query.consumer:
             return self._read_held(machine, place, name)
-        sessions, after = machine.listed(place.theme, place.after, TURN_IDS)
+        sessions, after = machine.listed(place.theme, place.after, TURN_IDS, query.phases)
         for number, session in enumerate(sessions, 1):
             if query.matches(session):
                 self._add(view_of(session, name, with_chunks=False))

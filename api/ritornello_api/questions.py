@@ -12,7 +12,8 @@ have the same idempotency key, so only the first one is done.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import suppress
 from typing import Annotated, NamedTuple
 
@@ -22,6 +23,7 @@ from ritornello_api.gateway import Gateway, Outline
 from ritornello_state import Applied, EventKind, encode
 from ritornello_state.limits import HOUR_MS
 from ritornello_state.operations import Idempotent, Send
+from ritornello_state.records import Message
 
 _QUESTION = "ritornello.question"
 _ANSWER = "ritornello.answer."
@@ -64,6 +66,10 @@ class Question(NamedTuple):
         return encode(Idempotent(f"{name}.{self.asked.key}".encode(), HOUR_MS, send))
 
 
+def _has_question(messages: Iterable[Message]) -> bool:
+    return any(one.name == _QUESTION for one in messages)
+
+
 class Questions:
     """The questions in the state of one node."""
 
@@ -71,6 +77,8 @@ class Questions:
         self._gateway = gateway
         # Sessions that may have an open question. None until somebody asks for a list.
         self._candidates: set[int] | None = None
+        self._is_complete = False  # whether all sessions were searched for `_candidates`
+        self._searching = asyncio.Lock()
         gateway.work_watchers.append(self)
 
     def of(self, session_id: int) -> dict[int, Question]:
@@ -92,9 +100,7 @@ class Questions:
         self, after: tuple[int, int], is_wanted: Callable[[Outline], bool]
     ) -> AsyncIterator[Question]:
         """The open questions after this session id and number, in their order."""
-        if self._candidates is None:
-            self._candidates = self._gateway.with_messages()
-        candidates = self._candidates
+        candidates = await self._find_candidates()
         for count, session_id in enumerate(sorted(one for one in candidates if one >= after[0]), 1):
             now_ms = self._gateway.time_ms
             found = [one for one in self.of(session_id).values() if one.is_open(now_ms)]
@@ -106,16 +112,35 @@ class Questions:
             if not count % _AT_ONCE:
                 await asyncio.sleep(0)
 
+    async def _find_candidates(self) -> set[int]:
+        """Search all sessions with messages, but only once. Then events keep the result current."""
+        async with self._searching:
+            while self._candidates is None or not self._is_complete:
+                found: set[int] = set()
+                self._candidates, self._is_complete = found, False
+                for count, session_id in enumerate(self._gateway.with_messages(), 1):
+                    if _has_question(self._gateway.messages(session_id)):
+                        found.add(session_id)
+                    if not count % _AT_ONCE:
+                        await asyncio.sleep(0)
+                self._is_complete = True
+            return self._candidates
+
     # Events of the node
 
     def on_applied(self, applied: Applied) -> None:
         candidates = self._candidates
-        if candidates is not None:
-            for kind, session_id, _, _, _ in applied.raw_events:
-                if kind is EventKind.MESSAGE:
-                    candidates.add(session_id)
-                elif kind in _ENDS:
-                    candidates.discard(session_id)
+        if candidates is None:
+            return
+        sent: Counter[int] = Counter()  # the number of new messages, by session id
+        for kind, session_id, _, _, _ in applied.raw_events:
+            if kind is EventKind.MESSAGE:
+                sent[session_id] += 1
+            elif kind in _ENDS:
+                candidates.discard(session_id)
+        for session_id, count in sent.items():
+            if _has_question(self._gateway.messages(session_id)[-count:]):
+                candidates.add(session_id)
 
     def on_installed(self) -> None:
         self._candidates = None

@@ -8,7 +8,8 @@ all nodes that apply the same log have the same state. The only dependency is ms
     members                              the list of the cluster's members
     limits, policy, transitions          the rules, as tables
     records, tables                      the data and its indexes
-    ordered, roll, expiries              data structures for indexes
+    packing                              a smaller form for sessions that wait
+    ordered, roll, expiries, shards      data structures for indexes
     leases                               finds expired leases
     groups                               limits the active sessions of each group
     execution, upkeep, machine           apply operations

@@ -234,6 +234,10 @@ def decode(data: bytes) -> Any:  # noqa: ANN401 - any decoded value
         raise Refused(Malformed("not msgpack")) from error
 
 
+# Faster than `decode`, for what `encode_values` has returned in this process.
+decode_values: Callable[[bytes], Any] = partial(msgpack.unpackb, use_list=False)
+
+
 def encode_values(values: Iterable[Any]) -> bytes:
     """Encode plain values as one msgpack array, for checkpoints and digests."""
     return _pack(tuple(values))

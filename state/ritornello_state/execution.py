@@ -90,7 +90,7 @@ class Executor:
     def __init__(self, tables: Tables) -> None:
         self._tables = tables
         self._ledger = tables.ledger
-        self._sessions = tables.sessions
+        self._unpacked = tables.unpacked
         # Reset for each batch:
         self.events: list[RawEvent] = []
         self.term = 0
@@ -126,8 +126,8 @@ class Executor:
         replaced = None
         if theme is None:
             tables.check_theme(theme_id)
-        elif key is not None and key in theme.keys:
-            holder = self._sessions[theme.keys[key]]
+        elif key is not None and (holder_id := theme.keys.get(key)) is not None:
+            holder = tables.open_session(holder_id)
             if holder.phase is not DONE or on_conflict != OnConflict.BRING_FORWARD:
                 return self._new_with_held_key(holder, data, on_conflict)
             replaced = holder
@@ -238,7 +238,7 @@ class Executor:
             for theme in queue[: count - len(acquired)]:
                 place = theme.ready.first()
                 if place is not None:
-                    session = self._sessions[place & ID_MASK]
+                    session = tables.open_session(place & ID_MASK)
                     if count > 1:  # a single session may always have all the room
                         room_bytes -= session.data_bytes
                     if room_bytes < 0 and acquired:
@@ -400,7 +400,7 @@ class Executor:
         held = nsmallest(count, chain.from_iterable(consumer.groups.values()))
         self.handed_out += len(held)
         for session_id in held:
-            session = self._sessions[session_id]
+            session = self._unpacked[session_id]
             self._store_active(session, _STORE, None, _RELEASE_CAUSES[cause], reason)
         return consumer.population
 
@@ -507,10 +507,10 @@ class Executor:
             created = self.new(
                 (New.code, theme_id, key, start, PRIORITY_DEFAULT, 0, on_conflict, None, b"")
             )
-            session = self._sessions[created.session_id]
+            session = self._unpacked[created.session_id]
         else:
             session = self._find(target, None, _SEND, None)
-            count = len(self._tables.messages.get(session.session_id, ()))
+            count = len(self._tables.messages_of(session))
             self._check_message(len(data), count, session.data_bytes + size_bytes, size_bytes)
         if session.mark != self._ledger.mark:
             self._ledger.will_change(session)
@@ -600,7 +600,12 @@ class Executor:
 
     def _at(self, target: int | tuple[Any, ...]) -> Session:
         """Find the session of a target. Raises `Refused`."""
-        session = self._sessions.get(target) if type(target) is int else self._by_key(target)
+        if type(target) is int:
+            session = self._unpacked.get(target)
+            if session is None and target in self._tables.packed:
+                session = self._tables.open_session(target)
+        else:
+            session = self._by_key(target)
         if session is None:
             raise Refused(SessionNotFound())
         return session
@@ -610,9 +615,8 @@ class Executor:
             raise Refused(Malformed("a target is an id, or a theme and a key"))
         theme_id, key = target
         theme = self._tables.themes.get(theme_id)
-        if theme is None:
-            return None
-        return self._sessions.get(theme.keys.get(key, 0))  # no session has id 0
+        session_id = None if theme is None else theme.keys.get(key)
+        return None if session_id is None else self._tables.open_session(session_id)
 
     def _check_repeat_ms(self, repeat_after_ms: int) -> None:
         bound_ms = self._tables.limits.repeat_after_ms

@@ -22,6 +22,11 @@ class Expiries:
         # keys.
         self._sorted: list[Expiry] = []
 
+    @property
+    def parts(self) -> list[dict[Expiry, None]]:
+        """The buckets."""
+        return list(self._buckets.values())
+
     def add(self, expires_ms: int, key: bytes) -> None:
         """Add a key."""
         second = expires_ms // _BUCKET_MS

@@ -14,6 +14,7 @@ Nothing here is stored. Groups are rebuilt from the sessions, their group names 
 from collections.abc import Iterable
 
 from ritornello_state.ordered import OrderedInts
+from ritornello_state.shards import Shards
 
 
 class _Group:
@@ -31,32 +32,32 @@ class _Group:
 class Groups:
     """The groups of a theme that are paused, or have ready or active sessions."""
 
-    __slots__ = ("_active", "_bound", "_by_name", "_ready")
+    __slots__ = ("_active", "_bound", "_ready", "by_name")
 
     def __init__(self, ready: OrderedInts, bound: int) -> None:
         """`ready` is the theme's queue. `bound` is the limit for each group; 0: no limit."""
         self._ready = ready
         self._bound = bound
-        self._by_name: dict[str, _Group] = {}
+        self.by_name: Shards[str, _Group] = Shards()
         self._active: dict[str, _Group] = {}  # groups with active sessions
 
     def add(self, name: str, place: int) -> None:
         """Move a ready session from the theme's queue to its group's queue."""
-        group = self._by_name.setdefault(name, _Group())
+        group = self._open(name)
         self._ready.remove(place)
         group.queue.add(place)
         self._update_queue(name, group)
 
     def remove(self, name: str, place: int) -> None:
         """Move a ready session from its group's queue back to the theme's queue."""
-        group = self._by_name[name]
+        group = self._open(name)
         group.queue.remove(place)
         self._update_queue(name, group)
         self._ready.add(place)
 
     def count(self, name: str, by: int) -> None:
         """Add `by` to a group's number of active sessions."""
-        group = self._by_name.setdefault(name, _Group())
+        group = self._open(name)
         group.active += by
         if group.active:
             self._active[name] = group
@@ -66,7 +67,7 @@ class Groups:
 
     def pause(self, name: str, by: int) -> None:
         """Add `by` to the number of sessions that pause a group."""
-        group = self._by_name.setdefault(name, _Group())
+        group = self._open(name)
         group.pauses += by
         self._update_queue(name, group)
 
@@ -78,17 +79,24 @@ class Groups:
 
     def active(self, name: str) -> int:
         """The number of active sessions in a group."""
-        group = self._by_name.get(name)
+        group = self.by_name.get(name)
         return 0 if group is None else group.active
 
     def is_paused(self, name: str) -> bool:
         """Whether a session pauses this group."""
-        group = self._by_name.get(name)
+        group = self.by_name.get(name)
         return group is not None and group.pauses > 0
 
     def queues(self) -> Iterable[OrderedInts]:
         """The queues of all groups."""
-        return [group.queue for group in self._by_name.values()]
+        return [group.queue for group in self.by_name.values()]
+
+    def _open(self, name: str) -> _Group:
+        group = self.by_name.get(name)
+        if group is None:
+            group = _Group()
+            self.by_name.put(name, group)
+        return group
 
     def _update_queue(self, name: str, group: _Group) -> None:
         """Put the group's first session into the theme's queue if the limit allows it.
@@ -105,4 +113,4 @@ class Groups:
                 self._ready.add(first)
             group.queued = first
         if not group.active and not group.pauses and not len(group.queue):
-            del self._by_name[name]
+            self.by_name.pop(name)

@@ -242,6 +242,14 @@ def digest(record: Record, fields: tuple[Any, ...]) -> int:
     return _hash(codec.encode_values((SESSION, fields, data_digest)))
 
 
+def digest_of_session(fields: tuple[Any, ...], chunks: tuple[bytes, ...]) -> int:
+    """The same as `digest`, from the values of a session's item."""
+    data_digest = 0
+    for chunk in chunks:
+        data_digest = _hash(data_digest.to_bytes(8, "big") + chunk)
+    return _hash(codec.encode_values((SESSION, fields, data_digest)))
+
+
 def _hash(data: bytes) -> int:
     one = _new_hash()
     one.update(data)

@@ -6,10 +6,11 @@
   session that was created and removed between two captures is in neither capture.
 * A *snapshot* for a lagging follower needs all records, also in pieces.
 * The *digest* needs the records that changed since it was last computed.
+* *Packing* needs the sessions that have not changed since a checkpoint stored them.
 * A *transaction* needs the earlier fields of the records that it changes, for a rollback.
 
 Before a record changes, its mark is compared with the ledger's. If the marks are equal, the record
-is already known as changed for all four purposes. The ledger's mark rises when a capture, a digest
+is already known as changed for all these purposes. The ledger's mark rises when a capture, a digest
 or a transaction starts. So in most cases, a change costs only this comparison:
 
     if record.mark != ledger.mark:
@@ -24,7 +25,7 @@ from typing import Any, NamedTuple
 
 from ritornello_state import layout
 from ritornello_state.layout import DIGEST_MASK, Item
-from ritornello_state.records import CHECK, NEVER, Record, Session
+from ritornello_state.records import CHECK, NEVER, SESSION, Record, Session
 
 PIECE_BYTES = 1 << 20
 
@@ -107,7 +108,9 @@ class Capture:
         if not self._is_read:
             raise RuntimeError("the capture was not read to its end")
         if not self._is_whole:
+            stored = [self._deleted, *self._pending]
             self._ledger.end_capture(self)
+            self._ledger.stored += filter(None, stored)
 
     def abandon(self) -> None:
         """End the capture without storing it. The next capture will contain the same changes.
@@ -168,6 +171,8 @@ class Ledger:
         self._undigested: dict[Record, None] = {}
         self._dirty = _by_kind()
         self._deleted: dict[Record, None] = {}
+        # For `settled`: the records of committed captures, and sessions that were unpacked.
+        self.stored: list[dict[Record, None]] = []
 
     def created(self, record: Record) -> None:
         """Track a new record."""
@@ -219,15 +224,36 @@ class Ledger:
             self._undigested.pop(record, None)
             record.mark = 0
 
-    def loaded(self, records: Iterable[tuple[Record, tuple[Any, ...]]]) -> None:
-        """Add records from a checkpoint, each with the fields that `layout.fields_of` returns."""
-        known_digest = self.known_digest
-        digest_of = layout.digest
-        for record, fields in records:
-            record.saved = len(record.chunks) if isinstance(record, Session) else 0
-            record.digest = digest = digest_of(record, fields)
-            known_digest += digest
-        self.known_digest = known_digest
+    def loaded(self, record: Record, fields: tuple[Any, ...]) -> None:
+        """Add a record without chunks from a checkpoint."""
+        record.saved = 0
+        record.digest = layout.digest_of_fields(record.kind, fields)
+        self.known_digest += record.digest
+
+    def unpacked(self, session: Session) -> None:
+        """Track a session that was packed until now."""
+        session.captured = self.capture_count  # a capture of the whole state has the packed form
+        if not self.stored:
+            self.stored.append({})
+        self.stored[-1][session] = None
+
+    def settled(self, count: int) -> list[Session] | None:
+        """Release up to `count` stored records, and return the unchanged sessions among them.
+
+        Returns None if no record is left, or while a capture is open.
+        """
+        if self._capture is not None or not self.stored:
+            return None
+        stored, dirty = self.stored, self._dirty[SESSION]
+        found: list[Session] = []
+        while stored and count > 0:
+            count -= 1
+            record, _ = stored[-1].popitem()
+            if not stored[-1]:
+                stored.pop()
+            if isinstance(record, Session) and record not in dirty:
+                found.append(record)
+        return found
 
     def rewritten(self, session: Session) -> None:
         """Record that all chunks of a session are replaced. Call `will_change` first."""
@@ -309,6 +335,11 @@ class Ledger:
                 if record.captured == capture.number:
                     record.saved = 0  # maybe its chunks were not stored, so write them all again
         self._deleted = {**deleted, **self._deleted}
+
+    def close(self) -> None:
+        """End an open capture, because it refers to the ledger, which could never be freed."""
+        if self._capture is not None:
+            self.end_capture(self._capture)
 
     def end_capture(self, capture: Capture) -> None:
         """End the open capture."""

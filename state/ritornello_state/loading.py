@@ -5,6 +5,7 @@ checked by itself and against earlier items. At the end, the digest of the loade
 one in CHECK. Any problem raises `DamagedStateError` with the name of the item.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from operator import attrgetter
@@ -18,10 +19,12 @@ from ritornello_state.layout import (
     FUNCTIONS_VERSION,
     LAYOUT_VERSION,
     Item,
+    digest_of_session,
 )
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     COUNTER_MAX,
+    HISTORY_OVERHEAD_BYTES,
     LIMIT_RANGES,
     LIMITS,
     NAME_CHARS_MAX,
@@ -35,6 +38,8 @@ from ritornello_state.limits import (
 from ritornello_state.machine import StateMachine
 from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, LIMITS_LEVEL, members_of
 from ritornello_state.operations import Cause
+from ritornello_state.ordered import OrderedInts
+from ritornello_state.packing import PACKED_MAX_BYTES, pack_item, session_of
 from ritornello_state.policy import OLDER_RANGES, POLICY_RANGES, Defaults, Policy
 from ritornello_state.records import (
     ANSWERS,
@@ -46,13 +51,13 @@ from ritornello_state.records import (
     MESSAGE,
     META,
     NAME,
+    PRIORITY_SHIFT,
     RECEIPT,
     SESSION,
     THEME,
     WINDOW,
     Answers,
     Consumer,
-    HistoryEntry,
     Message,
     Receipt,
     Record,
@@ -64,7 +69,7 @@ from ritornello_state.records import (
 )
 from ritornello_state.results import unpack_result
 from ritornello_state.tables import Tables
-from ritornello_state.transitions import ACTIVE, DONE, PARKED, STORED, WAITING
+from ritornello_state.transitions import ACTIVE, DONE, PARKED, READY, STORED, WAITING
 
 _number = attrgetter("number")
 _DUE_MAX_MS = 2 * TIME_MAX_MS
@@ -73,6 +78,12 @@ _POLICY_LENGTHS = (len(OLDER_RANGES), len(POLICY_RANGES) + 1, len(POLICY_RANGES)
 _STARTED_MAX_US = 2 * TIME_MAX_MS * 1000
 _LEASE_MAX_MS = POLICY_RANGES["lease_ms"].maximum
 _PROGRESS_MAX_MS = POLICY_RANGES["progress_ms"].maximum
+_CAUSES = frozenset(map(int, Cause))
+
+# Entries that are not in their index yet. Adding many at once is faster, but sorting them stops all
+# threads.
+_Places = defaultdict[OrderedInts, list[int]]
+_PLACES_MAX = 16_384
 
 
 def load(items: Iterable[Item]) -> StateMachine:
@@ -90,8 +101,8 @@ class Loader:
         self._functions_level = LIMITS_LEVEL if has_groups else FUNCTIONS_LEVEL
         self._tables: Tables | None = None
         self._sessions: Tables | None = None  # `_tables`, but only while sessions are loaded
-        # Sessions, each with its fields, that `_enter` has not added to the indexes yet.
-        self._fresh: list[tuple[Session, tuple[Any, ...]]] = []
+        self._places: _Places = defaultdict(list)
+        self._place_count = 0
         self._kind = META
         self._digest: int | None = None
         self._meta: Item | None = None
@@ -108,12 +119,13 @@ class Loader:
 
     def feed(self, items: Iterable[Item]) -> None:
         """Load the next items. After a `DamagedStateError`, the loader cannot be used again."""
-        fresh, tables = self._fresh, self._sessions
+        places, tables = self._places, self._sessions
         for item in items:
             try:
                 if tables is not None and item.kind == SESSION:
                     # The common case first: most items are sessions.
-                    fresh.append(_session(tables, item))
+                    _session(tables, item, places)
+                    self._place_count += 1
                 else:
                     self._feed(item)
                     tables = self._sessions
@@ -122,34 +134,29 @@ class Loader:
             except Exception as error:
                 # A damaged item can raise any exception.
                 raise DamagedStateError(f"{_describe(item)}: {error}") from error
-        if self._fresh and self._tables is not None:
-            self._enter(self._tables)
+        if self._place_count >= _PLACES_MAX:
+            self._enter()
 
     def finish(self) -> StateMachine:
         """Return the state after all items were fed. Raises `DamagedStateError`."""
         tables = self._tables
         if tables is None or self._digest is None or self._meta is None:
             raise DamagedStateError("the state is incomplete: the digest at its end is missing")
-        for session_id, messages in tables.messages.items():
+        for messages in tables.messages.values():
             messages.sort(key=_number)
             if len(set(map(_number, messages))) != len(messages):
-                raise DamagedStateError(f"session {session_id}: duplicate message")
+                raise DamagedStateError(f"session {messages[0].session_id}: duplicate message")
         digest = (tables.ledger.digest() + layout.digest_of(self._meta)) & layout.DIGEST_MASK
         if digest != self._digest:
             raise DamagedStateError(f"the digest of the state is {digest}, expected {self._digest}")
         return StateMachine(tables=tables)
 
-    def _enter(self, tables: Tables) -> None:
-        """Add the new sessions to the indexes and the digest, all at once for speed."""
-        fresh, self._fresh = self._fresh, []
-        try:
-            tables.load([session for session, _ in fresh])
-            tables.ledger.loaded(fresh)
-        except MemoryError:
-            raise
-        except Exception as error:
-            # For example, a history has a value that msgpack cannot encode.
-            raise DamagedStateError(f"cannot compute the digest of the state: {error}") from error
+    def _enter(self) -> None:
+        """Add the collected places to their indexes."""
+        for index, places in self._places.items():
+            index.update(places)
+        self._places.clear()
+        self._place_count = 0
 
     def _feed(self, item: Item) -> None:
         kind, identity, fields, *_ = item
@@ -172,12 +179,12 @@ class Loader:
         if tables is None:
             raise ValueError("META is not the first item")
         if kind == SESSION:
-            self._fresh.append(_session(tables, item))
+            _session(tables, item, self._places)
             self._sessions = tables
             return
         self._sessions = None
-        if self._fresh:
-            self._enter(tables)
+        if self._places:
+            self._enter()
         if kind == CHECK:
             digest, applied_index = fields
             _require(applied_index == tables.applied_index, "the applied index differs from META")
@@ -185,7 +192,7 @@ class Loader:
             return
         record = self._take[kind](tables, fields)
         _require(record.identity == identity, "the identity differs from the fields")
-        tables.ledger.loaded([(record, fields)])
+        tables.ledger.loaded(record, fields)
 
 
 def _tables(fields: tuple[Any, ...]) -> Tables:
@@ -294,19 +301,16 @@ def _receipt(tables: Tables, fields: tuple[Any, ...]) -> Receipt:
     _int(unused_id, tables.last_session_id)
     expires_ms = _int(expires_ms, _DUE_MAX_MS)
     receipt = Receipt(key, fingerprint, expires_ms, unpack_result(result), unused_id)
-    tables.receipts[key] = receipt
+    tables.receipts.put(key, receipt)
     tables.index(receipt)
     return receipt
 
 
 def _message(tables: Tables, fields: tuple[Any, ...]) -> Message:
     session_id, number, name, data = fields
-    session = tables.sessions[session_id]
     _require(type(name) is str and type(data) is bytes, "invalid name or data")
-    messages = tables.messages.setdefault(session_id, [])
     message = Message(session_id, _int(number, COUNTER_MAX), name, data)
-    messages.append(message)
-    tables.resize(session, message.size_bytes)
+    tables.keep_message(_owner(tables, session_id), message)
     return message
 
 
@@ -320,7 +324,7 @@ def _name(tables: Tables, fields: tuple[Any, ...]) -> ThemeName:
 
 def _group(tables: Tables, fields: tuple[Any, ...]) -> SessionGroup:
     session_id, name = fields
-    session = tables.sessions[session_id]
+    session = _owner(tables, session_id)
     _require(session_id not in session.theme.grouped, "duplicate")
     _require(type(name) is str and 0 < len(name) <= NAME_CHARS_MAX, "invalid name")
     tables.leave(session)
@@ -330,8 +334,16 @@ def _group(tables: Tables, fields: tuple[Any, ...]) -> SessionGroup:
     return group
 
 
-def _session(tables: Tables, item: Item) -> tuple[Session, tuple[Any, ...]]:
-    """Create a session, and return it with its fields. `_enter` adds it to most indexes later.
+def _owner(tables: Tables, session_id: int) -> Session:
+    """The session of a message or group. It stays packed, unless messages make it too large."""
+    session = tables.session(session_id)
+    if session is None:
+        raise ValueError(f"there is no session {session_id}")
+    return tables.open_session(session_id) if session.size_bytes > PACKED_MAX_BYTES else session
+
+
+def _session(tables: Tables, item: Item, places: _Places) -> None:
+    """Check a session, and add it to the tables. It is packed if that is possible.
 
     A state can have millions of sessions, so this function avoids function calls, which are slow.
     """
@@ -382,7 +394,7 @@ def _session(tables: Tables, item: Item) -> tuple[Session, tuple[Any, ...]]:
     if key is not None:
         if type(key) is not bytes or not key:
             raise ValueError("the key is empty or not bytes")
-        if theme.keys.setdefault(key, session_id) != session_id:
+        if not theme.keys.put(key, session_id):
             raise ValueError("another session has the same key")
         size_bytes += len(key)
     if type(trace) is not bytes or len(trace) > TRACE_BYTES_MAX:
@@ -394,40 +406,56 @@ def _session(tables: Tables, item: Item) -> tuple[Session, tuple[Any, ...]]:
         if type(chunk) is not bytes:
             raise ValueError("a chunk is not bytes")
         size_bytes += len(chunk)
-    session = Session(session_id, theme, key, list(chunks), size_bytes, priority, created_ms, trace)
-    session.phase = _STORED_PHASES[phase]
-    session.epoch = epoch
-    session.revision = revision
-    session.attempts = attempts
-    # Equal times share one object, to save memory. Typically, half of a session's times are equal.
-    session.updated_ms = updated_ms = created_ms if created_ms == updated_ms else updated_ms
-    session.touched_ms = updated_ms if updated_ms == touched_ms else touched_ms
-    if due_ms != created_ms:
-        session.place = due_ms << ID_BITS | session_id
-    if phase == ACTIVE:
+    if history != ():
+        size_bytes += sum([_history_bytes(now_ms, entry) for entry in history])
+    phase = _STORED_PHASES[phase]
+    if phase is ACTIVE:
         _require(lease_ms > 0, "active without a lease")
         _require(epoch > 0, "active without an epoch")
-        session.lease_ms = lease_ms
-        session.progress_ms = progress_ms
-        if consumer_id is not None:
-            session.consumer = tables.consumers[consumer_id]
     elif lease_ms or progress_ms or consumer_id is not None:
         raise ValueError("has a lease or consumer, but is not active")
-    if phase == DONE:
-        _require(session.place > tables.horizon, "done, but its result has expired")
-    if history != ():
-        session.history = tuple([_history_entry(now_ms, entry) for entry in history])
-        session.size_bytes += sum([entry.size_bytes for entry in session.history])
-    if tables.sessions.setdefault(session_id, session) is not session:
+    place = due_ms << ID_BITS | session_id
+    if phase is DONE and place <= tables.horizon:
+        raise ValueError("done, but its result has expired")
+    digest = digest_of_session(fields, chunks)
+    tables.ledger.known_digest += digest
+    tables.size_bytes += size_bytes
+    theme.size_bytes += size_bytes
+    if phase is ACTIVE or size_bytes > PACKED_MAX_BYTES:
+        _require(not tables.has_session(session_id), "duplicate")
+        session = tables.unpacked[session_id] = session_of(fields, chunks, digest, tables.themes)
+        if consumer_id is not None:
+            session.consumer = tables.consumers[consumer_id]
+        theme.roll.add(session_id)
+        tables.enter(session)
+        return
+    packed = pack_item(fields, chunks, digest)
+    if session_id in tables.unpacked or not tables.packed.put(session_id, packed):
         raise ValueError("duplicate")
-    return session, fields
+    theme.roll.add(session_id)
+    # The same as `Tables.enter`, without an object.
+    if phase is not PARKED:
+        if place > tables.horizon:
+            places[tables.sleeping].append(place)
+        else:
+            phase = READY
+            places[theme.ready].append(priority << PRIORITY_SHIFT | place)
+            tables.awake.add(theme)
+    theme.counts[phase] += 1
 
 
-def _history_entry(now_ms: int, entry: tuple[Any, ...]) -> HistoryEntry:
+def _history_bytes(now_ms: int, entry: tuple[Any, ...]) -> int:
+    """Check an entry of a history, and return its size."""
     cause, reason, times, first_ms, last_ms = entry
-    _require(type(reason) is str, "a reason is not a str")
-    _int(first_ms, _int(last_ms, now_ms))
-    return HistoryEntry(int(Cause(cause)), reason, _int(times, SEQUENCE_MAX), first_ms, last_ms)
+    if not (
+        type(cause) is type(times) is type(first_ms) is type(last_ms) is int
+        and type(reason) is str
+        and cause in _CAUSES
+        and 0 <= times <= SEQUENCE_MAX
+        and 0 <= first_ms <= last_ms <= now_ms
+    ):
+        raise ValueError(f"invalid entry in the history: {str(entry)[:128]}")
+    return HISTORY_OVERHEAD_BYTES + len(reason)
 
 
 def _explain_range(tables: Tables, fields: tuple[Any, ...]) -> str:

@@ -6,9 +6,10 @@ This module decodes batches, recognises repeated ones, and calls the method for 
 These methods are in `execution` and `upkeep`.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from typing import Any
 
 from ritornello_state import codec, layout
@@ -76,6 +77,7 @@ from ritornello_state.policy import Policy
 from ritornello_state.records import ID_BITS, ID_MASK, Message, Receipt, Session, Theme, Window
 from ritornello_state.results import Created, Done, Result
 from ritornello_state.tables import Tables
+from ritornello_state.transitions import Phase
 from ritornello_state.upkeep import Upkeep
 
 _FLAGS = frozenset((0, 1))
@@ -298,10 +300,10 @@ class StateMachine:
         if not 0 < expires_after_ms <= limits.receipt_expires_after_ms:
             bound_ms = limits.receipt_expires_after_ms
             raise Refused(LimitExceeded("receipt_expires_after_ms", expires_after_ms, bound_ms))
-        is_full = receipt is None and len(tables.receipts) >= limits.receipts
+        is_full = receipt is None and tables.receipts.size >= limits.receipts
         if inner[:1] not in self._endings:
             if is_full:
-                raise Refused(LimitExceeded("receipts", len(tables.receipts) + 1, limits.receipts))
+                raise Refused(LimitExceeded("receipts", tables.receipts.size + 1, limits.receipts))
             size_bytes = tables.size_bytes + RECEIPT_OVERHEAD_BYTES + len(key)
             if size_bytes > limits.state_bytes:
                 raise Refused(LimitExceeded("state_bytes", size_bytes, limits.state_bytes))
@@ -354,8 +356,8 @@ class StateMachine:
         self._tables.ledger.created(window)
         return window
 
-    # Reading. These methods return records of the state, not copies. The next `apply` may change
-    # the records.
+    # Reading. These methods may return records of the state, not copies. Use them only until the
+    # next `apply`.
 
     @property
     def applied_index(self) -> int:
@@ -406,7 +408,7 @@ class StateMachine:
     @property
     def session_count(self) -> int:
         """The number of sessions."""
-        return len(self._tables.sessions)
+        return len(self._tables.unpacked) + self._tables.packed.size
 
     @property
     def last_session_id(self) -> int:
@@ -415,10 +417,16 @@ class StateMachine:
 
     def session(self, target: int | tuple[int, bytes]) -> Session | None:
         """Find a session by its id, or by theme and key."""
+        tables = self._tables
         if isinstance(target, int):
-            return self._tables.sessions.get(target)
-        theme = self._tables.themes.get(target[0])
-        return None if theme is None else self._tables.sessions.get(theme.keys.get(target[1], 0))
+            return tables.unpacked.get(target) or tables.session(target)
+        theme = tables.themes.get(target[0])
+        session_id = None if theme is None else theme.keys.get(target[1])
+        return None if session_id is None else tables.session(session_id)
+
+    def session_in(self, session_id: int, phases: Container[Phase] | None) -> Session | None:
+        """Find a session if it is in one of these phases; None: in any phase."""
+        return self._tables.session_in(session_id, phases)
 
     def has_receipt(self, idempotency_key: bytes) -> bool:
         """Whether the answer to a request with this idempotency key is remembered."""
@@ -426,12 +434,11 @@ class StateMachine:
 
     def messages(self, session_id: int) -> Sequence[Message]:
         """The messages of a session, in order. Empty if the session is done."""
-        return self._tables.messages.get(session_id, ())
+        return self._tables.messages.get(session_id) or ()
 
-    @property
-    def with_messages(self) -> Iterable[int]:
-        """The ids of the sessions that have messages."""
-        return self._tables.messages.keys()
+    def with_messages(self) -> Iterator[int]:
+        """The ids of the sessions that have messages. Batches may be applied between two ids."""
+        return chain.from_iterable(map(list, self._tables.messages.parts))
 
     def theme_name(self, theme_id: int) -> str:
         """The name of a theme, or empty."""
@@ -444,20 +451,23 @@ class StateMachine:
 
     def sessions(self) -> Iterator[Session]:
         """All sessions, in no particular order."""
-        return iter(self._tables.sessions.values())
+        tables = self._tables
+        return chain(tables.unpacked.values(), map(tables.unpack, tables.packed.values()))
 
-    def listed(self, theme_id: int, after: int, count: int) -> tuple[list[Session], int | None]:
+    def listed(
+        self, theme_id: int, after: int, count: int, phases: Container[Phase] | None = None
+    ) -> tuple[list[Session], int | None]:
         """A page of a theme's sessions with ids above `after`, and the `after` of the next page.
 
         Sessions are ordered by id. A page can have fewer than `count` sessions, because the index
         also has ids of removed sessions. The second value is None on the last page. A session that
-        exists while all pages are read is on exactly one page.
+        exists while all pages are read is on exactly one page. `phases` leaves out other phases.
         """
         theme = self._tables.themes.get(theme_id)
         if theme is None:
             return [], None
         ids = theme.roll.after(after, count)
-        found = map(self._tables.sessions.get, ids)
+        found = [self._tables.session_in(one, phases) for one in ids]
         sessions = [session for session in found if session is not None]
         return sessions, ids[-1] if len(ids) == count else None
 
@@ -502,7 +512,7 @@ class StateMachine:
         if consumer is not None:
             for group in consumer.groups.values():
                 for session_id in group:
-                    yield session_id, self._tables.sessions[session_id].epoch
+                    yield session_id, self._tables.unpacked[session_id].epoch
 
     def ready_ids(self, theme_id: int) -> Iterator[int]:
         """The ids of a theme's ready sessions, ordered by priority, due time and id."""
@@ -570,6 +580,28 @@ class StateMachine:
         is unfinished.
         """
         return self._tables.ledger.capture(self._meta(), self._tables.everything())
+
+    def pack(self, count: int) -> bool:
+        """Free memory after `Capture.commit`, for up to `count` records: see `packing`.
+
+        Call this until it returns False. It does nothing while a capture is open.
+        """
+        return self._tables.pack(count)
+
+    @property
+    def packed_count(self) -> int:
+        """The number of packed sessions."""
+        return self._tables.packed.size
+
+    def dismantle(self) -> list[object]:
+        """Prepare to free a machine that will apply no more batches.
+
+        Freeing millions of objects at once takes seconds. So keep the returned parts until the
+        machine is freed, and then drop a few at a time, from the end.
+        """
+        for handlers in (*self._by_type, self._handlers, self._in_idempotent):
+            handlers.clear()  # they refer to the machine, and the collector ignores old cycles
+        return self._tables.dismantle()
 
     def _meta(self) -> layout.Item:
         tables = self._tables

@@ -35,6 +35,11 @@ class OrderedInts:
         for one in self._lists:
             yield from one
 
+    @property
+    def parts(self) -> list[list[int]]:
+        """The sorted lists."""
+        return self._lists
+
     def first(self) -> int | None:
         """The smallest item, or None."""
         return self._lists[0][0] if self._lists else None
@@ -71,11 +76,13 @@ class OrderedInts:
             maxes.insert(position, one[-1])
 
     def update(self, items: list[int]) -> None:
-        """Add new items. Much faster than `add` if all items go to the end."""
+        """Add new items. Much faster than `add` for those that go to the end."""
         items = sorted(items)
-        if not items or (self._maxes and items[0] < self._maxes[-1]):
-            for item in items:
-                self.add(item)
+        inner = bisect_left(items, self._maxes[-1]) if self._maxes else 0
+        for item in items[:inner]:
+            self.add(item)
+        del items[:inner]
+        if not items:
             return
         self._length += len(items)
         if self._lists and len(self._lists[-1]) + len(items) <= _SPLIT_AT:

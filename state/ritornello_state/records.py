@@ -23,6 +23,7 @@ from ritornello_state.ordered import OrderedInts
 from ritornello_state.policy import DEFAULT_POLICY, Defaults, Policy
 from ritornello_state.results import Result, weight
 from ritornello_state.roll import Roll
+from ritornello_state.shards import Shards
 from ritornello_state.transitions import NOTHING, Phase
 
 # The kinds of records, in the order of a checkpoint: records refer only to earlier ones.
@@ -109,9 +110,9 @@ class Theme(Record):
         # When the next session would start if all earlier ones had kept the policy's pace; 0
         # without a pace.
         self.started_us = 0
-        self.grouped: dict[int, SessionGroup] = {}  # by session id; only sessions with a group
+        self.grouped: Shards[int, SessionGroup] = Shards()  # by the ids of sessions with a group
         # Derived from the sessions, and not stored:
-        self.keys: dict[bytes, int] = {}  # key -> session id
+        self.keys: Shards[bytes, int] = Shards()  # key -> session id
         # priority << 128 | due_ms << 64 | id; at most the first session of each group
         self.ready = OrderedInts()
         self.groups = Groups(self.ready, 0)
@@ -161,7 +162,7 @@ class Theme(Record):
             return 0
         if policy.max_active:
             count = min(count, policy.max_active - self.counts[Phase.ACTIVE])
-        if policy.max_active_per_group and self.grouped:
+        if policy.max_active_per_group and self.grouped.size:
             count = min(count, policy.max_active_per_group * len(self.ready))
         if policy.max_starts_per_minute:
             count = min(count, policy.burst_us // policy.start_us + 1)
@@ -379,7 +380,8 @@ class Session(Record):
     @property
     def group(self) -> str:
         """The name of the session's group, or empty."""
-        found = self.theme.grouped.get(self.session_id)
+        grouped = self.theme.grouped
+        found = grouped.get(self.session_id) if grouped.size else None
         return "" if found is None else found.name
 
     @property
@@ -397,8 +399,8 @@ class Session(Record):
         overhead_bytes = SESSION_OVERHEAD_BYTES + CHUNK_OVERHEAD_BYTES * len(self.chunks)
         overhead_bytes += sum([entry.size_bytes for entry in self.history])
         grouped = self.theme.grouped
-        if grouped and self.session_id in grouped:
-            overhead_bytes += grouped[self.session_id].size_bytes
+        if grouped.size and (group := grouped.get(self.session_id)) is not None:
+            overhead_bytes += group.size_bytes
         return self.size_bytes - overhead_bytes - len(self.key or b"") - len(self.trace)
 
     @property

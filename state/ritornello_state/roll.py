@@ -6,7 +6,7 @@ few blocks. The total cost is in proportion to the number of removed sessions.
 """
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Container
+from collections.abc import Callable
 from operator import itemgetter
 
 _BLOCK_IDS = 1024
@@ -33,6 +33,11 @@ class Roll:
     def __len__(self) -> int:
         """The number of ids, including those of removed sessions."""
         return self._closed + len(self._tail)
+
+    @property
+    def parts(self) -> list[list[int]]:
+        """The blocks."""
+        return self._blocks
 
     def append(self, session_id: int) -> None:
         """Add an id above all others."""
@@ -99,25 +104,25 @@ class Roll:
             end = len(blocks[position])
         return found
 
-    def tidy(self, population: int, known: Container[int]) -> bool:
-        """Remove some of the ids that are not in `known`, if these are the majority.
+    def tidy(self, population: int, exists: Callable[[int], bool]) -> bool:
+        """Drop some of the ids of removed sessions, if these are the majority.
 
-        `population` is the number of ids in `known`. Returns whether another call is needed.
+        `population` is the number of sessions that exist. Returns whether another call is needed.
         """
         bound = 3 * population + _SPARE_IDS
         for _ in range(_TIDY_BLOCKS):
             if len(self) <= bound:
                 return False
-            self._clear(known)
+            self._clear(exists)
         return len(self) > bound
 
-    def _clear(self, known: Container[int]) -> None:
+    def _clear(self, exists: Callable[[int], bool]) -> None:
         """Clear one block, and merge it with the previous block if both fit into one."""
         length, blocks = len(self), self._blocks
         position = self._next if self._next < len(blocks) else 0
         block = blocks[position]
         length -= len(block)
-        block[:] = filter(known.__contains__, block)
+        block[:] = filter(exists, block)
         length += len(block)
         self._next = position
         if position and len(blocks[position - 1]) + len(block) <= _BLOCK_IDS:

@@ -10,14 +10,19 @@ up to which Ticks have done this: sessions up to it are ready, later ones are no
 only a limited number of sessions, so the horizon may be behind the clock. The horizon is part of
 the state, so that all nodes agree on it. A Tick spends no time on sessions that are not due.
 
+A session is either in `unpacked` or in `packed`. The indexes know only ids, so they are the same
+for both. Use `open_session` for a session that may change, and `session` to read one.
+
 Call `Ledger.will_change` before methods that change a session or theme, such as `add_chunk`.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import chain
 
+from ritornello_state import packing
 from ritornello_state.errors import Failure, LimitExceeded, Malformed, Refused
+from ritornello_state.events import EventKind, RawEvent
 from ritornello_state.expiries import Expiries
 from ritornello_state.leases import LeaseCalendar
 from ritornello_state.ledger import Ledger, Undo
@@ -51,6 +56,7 @@ from ritornello_state.records import (
     Window,
 )
 from ritornello_state.results import Created, Result
+from ritornello_state.shards import Shards
 from ritornello_state.transitions import (
     ACTIVE,
     DONE,
@@ -61,10 +67,13 @@ from ritornello_state.transitions import (
     STORED,
     WAITING,
     Act,
+    Phase,
 )
 
 _TICK = RULES[Act.TICK]
+_READY, _REMOVED = EventKind.READY, EventKind.REMOVED
 _THEME_BITS = 32
+_PART_SESSIONS = 1024
 
 
 class Tables:
@@ -88,18 +97,19 @@ class Tables:
         # clusters stay at 3 here until they have level 4. All other clusters go from 2 to 4 when
         # they get level 3.
         self.level = 2
-        self.sessions: dict[int, Session] = {}
+        self.unpacked: dict[int, Session] = {}  # all active, large or recently used sessions
+        self.packed: Shards[int, bytes] = Shards()  # the other sessions
         self.themes: dict[int, Theme] = {}
         self.consumers: dict[bytes, Consumer] = {}
         self.windows: dict[str, Window] = {}
-        self.receipts: dict[bytes, Receipt] = {}
-        self.messages: dict[int, list[Message]] = {}  # by session id; no list is empty
+        self.receipts: Shards[bytes, Receipt] = Shards()
+        self.messages: Shards[int, list[Message]] = Shards()  # by session id; no list is empty
         self.names: dict[int, ThemeName] = {}
         # Derived from the fields above, and not stored:
         self.size_bytes = 0
         self.sleeping = OrderedInts()  # due_ms << 64 | id
         self.throttled = OrderedInts()  # throttled_until_ms << 32 | id, of themes
-        self.leases = LeaseCalendar(self.sessions.get, self.consumers.get)
+        self.leases = LeaseCalendar(self.unpacked.get, self.consumers.get)
         self.expiries = Expiries()  # of receipts
         # Session id -> idempotency key, which is dropped when the session's first epoch is used.
         self.unused: dict[int, bytes] = {}
@@ -116,6 +126,68 @@ class Tables:
 
     # Sessions
 
+    def has_session(self, session_id: int) -> bool:
+        """Whether a session exists."""
+        return session_id in self.unpacked or session_id in self.packed
+
+    def session(self, session_id: int) -> Session | None:
+        """Find a session to read it. If it is packed, the result is a copy."""
+        session = self.unpacked.get(session_id)
+        if session is None and (packed := self.packed.get(session_id)) is not None:
+            return self.unpack(packed)
+        return session
+
+    def session_in(self, session_id: int, phases: Container[Phase] | None) -> Session | None:
+        """Like `session`, but None if it is in none of `phases`. That case is fast."""
+        if phases is None:
+            return self.session(session_id)
+        packed = self.packed.get(session_id)
+        if packed is not None:
+            phase = packing.phase_of(packed)
+            if phase not in phases and not (phase is STORED and READY in phases):
+                return None
+        session = self.session(session_id)
+        return session if session is not None and session.phase in phases else None
+
+    def open_session(self, session_id: int) -> Session:
+        """Return a session that may be changed. Raises KeyError if it does not exist."""
+        session = self.unpacked.get(session_id)
+        if session is None:
+            packed = self.packed.pop(session_id)
+            if packed is None:
+                raise KeyError(session_id)
+            session = self.unpacked[session_id] = self.unpack(packed)
+            self.ledger.unpacked(session)
+        return session
+
+    def unpack(self, packed: bytes) -> Session:
+        """Make an object of a packed session, without changing the tables."""
+        session = packing.unpack(packed, self.themes)
+        if session.phase is not PARKED and session.place <= self.horizon:
+            session.phase = READY
+        grouped = session.theme.grouped
+        if grouped.size and (group := grouped.get(session.session_id)) is not None:
+            session.size_bytes += group.size_bytes
+        if self.messages.size:
+            session.size_bytes += sum([one.size_bytes for one in self.messages_of(session)])
+        return session
+
+    def pack(self, count: int) -> bool:
+        """Look at `count` records of stored checkpoints, and pack the sessions among them.
+
+        Returns whether another call may find more.
+        """
+        settled = self.ledger.settled(count)
+        for session in settled or ():
+            if (
+                session.phase is not ACTIVE
+                and session.size_bytes <= packing.PACKED_MAX_BYTES
+                and self.unpacked.get(session.session_id) is session  # not removed or packed
+            ):
+                del self.unpacked[session.session_id]
+                self.packed.put(session.session_id, packing.pack(session))
+        return settled is not None and bool(self.ledger.stored)
+
     def keep(self, session: Session) -> None:
         """Add a new session. Its phase must already be set."""
         self.ledger.created(session)
@@ -129,24 +201,24 @@ class Tables:
         self.leave(session)
         self._uncount(session)
         session.phase = NOTHING
-        if session.session_id in self.messages:
+        if self.messages.size and session.session_id in self.messages:
             self.unneeded[session.session_id] = None
         if session.key is not None and session.epoch > self.key_epoch:
             self.key_epoch = session.epoch
 
     def _count(self, session: Session) -> None:
         theme = session.theme
-        self.sessions[session.session_id] = session
+        self.unpacked[session.session_id] = session
         if session.key is not None:
-            theme.keys[session.key] = session.session_id
+            theme.keys.put(session.key, session.session_id)
         self.size_bytes += session.size_bytes
         theme.size_bytes += session.size_bytes
 
     def _uncount(self, session: Session) -> None:
         theme = session.theme
-        del self.sessions[session.session_id]
+        del self.unpacked[session.session_id]
         if session.key is not None:
-            del theme.keys[session.key]
+            theme.keys.pop(session.key)
         self.size_bytes -= session.size_bytes
         theme.size_bytes -= session.size_bytes
         self.idle[theme] = None
@@ -167,13 +239,13 @@ class Tables:
                     session.phase = STORED
                 self.sleeping.add(place)
         theme.counts[session.phase] += 1
-        if theme.grouped:
+        if theme.grouped.size:
             self._enter_group(session)
 
     def leave(self, session: Session) -> None:
         """Remove a session from the index of its phase. Call this before its fields change."""
         theme = session.theme
-        if theme.grouped:
+        if theme.grouped.size:
             self._leave_group(session)
         phase = session.phase
         theme.counts[phase] -= 1
@@ -225,29 +297,50 @@ class Tables:
         session.consumer = consumer
         self.leases.enter(session)
 
-    def wake(self, count: int) -> list[Session]:
-        """Make the first `count` due sessions ready, and advance the horizon.
+    def wake(self, count: int) -> list[RawEvent]:
+        """Make the first `count` due sessions ready, and advance the horizon. Returns the events.
 
         Sessions that are done are removed instead: they are due when their result expires.
         """
         end = self.now_ms << ID_BITS | ID_MASK
         places = self.sleeping.pop_until(end, count)
+        events = [self._wake_packed(place) or self._wake_unpacked(place) for place in places]
         self.horizon = max(self.horizon, places[-1] if len(places) == count else end)
-        woken = [self.sessions[place & ID_MASK] for place in places]
-        for session in woken:
-            source = session.phase
-            if source is DONE:
-                self.sleeping.add(session.place)  # `drop` removes the session from there
-                self.drop(session)
-            else:
-                if source is WAITING and session.mark != self.ledger.mark:
-                    self.ledger.will_change(session)  # its phase in checkpoints changes to STORED
-                session.theme.counts[source] -= 1
-                if session.theme.grouped:
-                    self._leave_group(session)
-                self.enter(session)
-            _TICK.check(source, session.phase)
-        return woken
+        return events
+
+    def _wake_packed(self, place: int) -> RawEvent | None:
+        """Make a session ready without unpacking it. Returns None if that is not possible."""
+        session_id = place & ID_MASK
+        packed = self.packed.get(session_id)
+        if packed is None or packing.phase_of(packed) is not STORED:  # others change their record
+            return None
+        _, theme_id, key, _, priority, _, revision = packing.fields_of(packed)[:7]
+        theme = self.themes[theme_id]
+        if theme.grouped.size and session_id in theme.grouped:
+            return None
+        theme.counts[STORED] -= 1
+        theme.counts[READY] += 1
+        theme.ready.add(priority << PRIORITY_SHIFT | place)
+        self.awake.add(theme)
+        return (_READY, session_id, theme_id, key, revision)
+
+    def _wake_unpacked(self, place: int) -> RawEvent:
+        session = self.open_session(place & ID_MASK)
+        source = session.phase
+        self.horizon = place
+        if source is DONE:
+            self.sleeping.add(place)  # `drop` removes the session from there
+            self.drop(session)
+        else:
+            if source is WAITING and session.mark != self.ledger.mark:
+                self.ledger.will_change(session)  # its phase in checkpoints changes to STORED
+            session.theme.counts[source] -= 1
+            if session.theme.grouped.size:
+                self._leave_group(session)
+            self.enter(session)
+        _TICK.check(source, session.phase)
+        kind = _REMOVED if source is DONE else _READY
+        return (kind, session.session_id, session.theme.theme_id, session.key, session.revision)
 
     def add_chunk(self, session: Session, data: bytes) -> None:
         """Add a chunk to a session."""
@@ -258,10 +351,22 @@ class Tables:
         """Add a message to a session. Returns its number."""
         number = self.next_message(session.session_id)
         message = Message(session.session_id, number, name, data)
-        self.messages.setdefault(session.session_id, []).append(message)
         self.ledger.created(message)
-        self.resize(session, message.size_bytes)
+        self.keep_message(session, message)
         return message.number
+
+    def keep_message(self, session: Session, message: Message) -> None:
+        """Add a new or loaded message to its session."""
+        messages = self.messages.get(session.session_id)
+        if messages is None:
+            self.messages.put(session.session_id, [message])
+        else:
+            messages.append(message)
+        self.resize(session, message.size_bytes)
+
+    def messages_of(self, session: Session) -> Sequence[Message]:
+        """The messages of a session, oldest first."""
+        return self.messages.get(session.session_id) or ()
 
     def next_message(self, session_id: int) -> int:
         """The number of the next message of a session."""
@@ -270,9 +375,9 @@ class Tables:
 
     def forget_messages(self, session: Session, taken: frozenset[int]) -> None:
         """Drop the `taken` messages, except the newest one. Do not call this in a transaction."""
-        *earlier, newest = self.messages[session.session_id]
+        *earlier, newest = self.messages_of(session)
         kept = [one for one in earlier if one.number not in taken]
-        self.messages[session.session_id] = [*kept, newest]
+        self.messages.put(session.session_id, [*kept, newest])
         for one in earlier:
             if one.number in taken:
                 self.ledger.removed(one)
@@ -281,7 +386,7 @@ class Tables:
     def add_group(self, session: Session, name: str) -> SessionGroup:
         """Add a session to a group. The session must not be in the index of its phase."""
         group = SessionGroup(session.session_id, session.theme, name)
-        session.theme.grouped[session.session_id] = group
+        session.theme.grouped.put(session.session_id, group)
         return group
 
     def resize(self, session: Session, by_bytes: int) -> None:
@@ -444,13 +549,13 @@ class Tables:
     def keep_receipt(self, receipt: Receipt) -> None:
         """Add a receipt, or replace the earlier receipt with the same key."""
         self.drop_receipt(receipt.key)
-        self.receipts[receipt.key] = receipt
+        self.receipts.put(receipt.key, receipt)
         self.ledger.created(receipt)
         self.index(receipt)
 
     def drop_receipt(self, key: bytes) -> None:
         """Drop an idempotency key, if it is known."""
-        receipt = self.receipts.pop(key, None)
+        receipt = self.receipts.pop(key)
         if receipt is not None:
             self.size_bytes -= receipt.size_bytes
             self.expiries.remove(receipt.expires_ms, key)
@@ -473,8 +578,9 @@ class Tables:
         """
         if epoch is not None and self.ledger.undo is None:
             key = self.unused.get(session.session_id)
-            if key is not None and self._has_begun_in(epoch, self.receipts[key].result):
-                self.drop_receipt(key)
+            receipt = None if key is None else self.receipts.get(key)
+            if receipt is not None and self._has_begun_in(epoch, receipt.result):
+                self.drop_receipt(receipt.key)
 
     @staticmethod
     def _has_begun_in(epoch: int, result: Result) -> bool:
@@ -492,7 +598,7 @@ class Tables:
     def first_to_expire(self) -> Receipt | None:
         """The receipt that expires next."""
         first = self.expiries.first()
-        return None if first is None else self.receipts[first[1]]
+        return None if first is None else self.receipts.get(first[1])
 
     # Batches and transactions
 
@@ -514,7 +620,7 @@ class Tables:
                 del self.consumers[record.consumer_id]
         self.idle.clear()
         for theme in to_tidy:
-            if theme.roll.tidy(theme.population, self.sessions):
+            if theme.roll.tidy(theme.population, self.has_session):
                 self.to_tidy[theme] = None  # continue after the next batch
         if self.unneeded:
             self._forget_messages()
@@ -529,9 +635,9 @@ class Tables:
     def _forget_messages(self) -> None:
         """Drop the messages of done or removed sessions. No rollback can restore these now."""
         for session_id in self.unneeded:
-            session = self.sessions.get(session_id)
+            session = self.session(session_id)
             if session is None or session.phase is DONE:
-                for message in self.messages.pop(session_id, ()):
+                for message in self.messages.pop(session_id) or ():
                     self.ledger.removed(message)
         self.unneeded.clear()
 
@@ -539,8 +645,8 @@ class Tables:
         """Drop the groups of removed sessions. No rollback can restore these now."""
         for group in self.ungrouped:
             session_id, grouped = group.session_id, group.theme.grouped
-            if session_id not in self.sessions and grouped.get(session_id) is group:
-                del grouped[session_id]
+            if not self.has_session(session_id) and grouped.get(session_id) is group:
+                grouped.pop(session_id)
                 self.ledger.removed(group)
         self.ungrouped.clear()
 
@@ -585,17 +691,17 @@ class Tables:
             self.leases.forget(record)
             del self.consumers[record.consumer_id]
         elif isinstance(record, Message):
-            messages = self.messages[record.session_id]
+            messages = self.messages.pop(record.session_id) or []
             messages.pop()  # the newest message is undone first
-            if not messages:
-                del self.messages[record.session_id]
+            if messages:
+                self.messages.put(record.session_id, messages)
         elif isinstance(record, SessionGroup):
-            del record.theme.grouped[record.session_id]
+            record.theme.grouped.pop(record.session_id)
         elif isinstance(record, Session) and record.phase is NOTHING:
             return
         self.ledger.removed(record)
 
-    # Import
+    # The whole state
 
     def index(self, receipt: Receipt) -> None:
         """Add a stored receipt to the indexes."""
@@ -604,43 +710,38 @@ class Tables:
         if receipt.unused_id:
             self.unused[receipt.unused_id] = receipt.key
 
-    def load(self, sessions: list[Session]) -> None:
-        """Add loaded sessions, in any order, to all indexes except `sessions` and `Theme.keys`."""
-        horizon = self.horizon
-        sleeping: list[int] = []
-        ready: dict[Theme, list[int]] = {}
-        for session in sessions:
-            theme, size_bytes = session.theme, session.size_bytes
-            self.size_bytes += size_bytes
-            theme.size_bytes += size_bytes
-            theme.roll.add(session.session_id)
-            if session.phase is not STORED:
-                self.enter(session)
-            elif session.place > horizon:  # the same as `enter`, but for many sessions at once
-                sleeping.append(session.place)
-                theme.counts[STORED] += 1
-            else:
-                session.phase = READY
-                rank = session.priority << PRIORITY_SHIFT | session.place
-                ready.setdefault(theme, []).append(rank)
-        self.sleeping.update(sleeping)
-        for theme, ranks in ready.items():
-            theme.ready.update(ranks)
-            theme.counts[READY] += len(ranks)
-            self.awake.add(theme)
-
     def everything(self) -> list[Iterable[Record]]:
         """All current records by kind."""
         answers = [list(window.answers.values()) for window in self.windows.values()]
+        themes = dict(self.themes)
+        copies = (packing.unpack(one, themes) for one in list(self.packed.values()))
         by_kind: dict[int, Iterable[Record]] = {
             THEME: list(self.themes.values()),
             CONSUMER: list(self.consumers.values()),
             WINDOW: list(self.windows.values()),
             ANSWERS: chain.from_iterable(answers),
             RECEIPT: list(self.receipts.values()),
-            SESSION: list(self.sessions.values()),
+            SESSION: chain(list(self.unpacked.values()), copies),
             MESSAGE: list(chain.from_iterable(self.messages.values())),
             NAME: list(self.names.values()),
             GROUP: [one for theme in self.themes.values() for one in theme.grouped.values()],
         }
         return [by_kind.get(kind, ()) for kind in range(CHECK)]
+
+    def dismantle(self) -> list[object]:
+        """Break all cycles. Returns small parts with nearly all objects of the state.
+
+        A part refers only to earlier parts. So dropping the last one frees only a few objects.
+        """
+        self.ledger.close()
+        found: list[object] = [*self.packed.parts, *self.sleeping.parts]
+        found += [*self.messages.parts, *self.receipts.parts, *self.expiries.parts]
+        for theme in self.themes.values():
+            if theme.population > _PART_SESSIONS:
+                found += [*theme.keys.parts, *theme.roll.parts, *theme.ready.parts]
+                found += theme.groups.by_name.parts
+            found += [theme, *theme.grouped.parts]
+            theme.grouped = Shards()  # groups refer to their theme
+        sessions = list(self.unpacked.values())
+        starts = range(0, len(sessions), _PART_SESSIONS)
+        return found + [sessions[start : start + _PART_SESSIONS] for start in starts]

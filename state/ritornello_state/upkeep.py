@@ -33,10 +33,9 @@ from ritornello_state.policy import (
 )
 from ritornello_state.records import Theme, ThemeName
 from ritornello_state.tables import Tables
-from ritornello_state.transitions import NOTHING
 
 _REPEATS = ("repeat_ms", "backoff", "repeat_cap_ms")  # settings that determine the retry delay
-_POLICY_CHANGED, _READY, _REMOVED = EventKind.POLICY_CHANGED, EventKind.READY, EventKind.REMOVED
+_POLICY_CHANGED = EventKind.POLICY_CHANGED
 
 
 class Upkeep:
@@ -62,11 +61,7 @@ class Upkeep:
         tables.now_ms = max(tables.now_ms, now_ms)
         tables.end_throttling()
         page = tables.limits.tick_page
-        for session in tables.wake(page):
-            kind = _REMOVED if session.phase is NOTHING else _READY
-            self.events.append(
-                (kind, session.session_id, session.theme.theme_id, session.key, session.revision)
-            )
+        self.events += tables.wake(page)
         tables.expire_receipts(page)
         tables.leases.sweep(tables.now_ms, page)
         return tables.now_ms

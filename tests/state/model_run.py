@@ -296,6 +296,7 @@ class Node:
     def apply(self, index: int, data: bytes) -> Applied:
         applied = self.machine.apply(index, data)
         self.log.append(Entry(index, data, applied))
+        self.machine.pack(3)  # a few at a time, so that sessions change while others are packed
         return applied
 
     def begin_capture(self, *, everything: bool, digested: bool) -> None:
@@ -531,13 +532,11 @@ class Run:
             assert theme.counts == [counts[phase] for phase in Phase]
             assert theme.size_bytes == sum(one.size_bytes for one in sessions)
             assert list(machine.ready_ids(theme_id)) == model.ready_ids(theme_id)
-            assert theme.keys == {
-                one.key: one.session_id for one in sessions if one.key is not None
-            }
+            assert theme.keys.size == sum(one.key is not None for one in sessions)
         for one in machine.sessions():
-            assert machine.session(one.session_id) is one
+            assert _show(machine.session(one.session_id)) == shown[one.session_id]
             if one.key is not None:
-                assert machine.session((one.theme.theme_id, one.key)) is one
+                assert machine.session((one.theme.theme_id, one.key)).session_id == one.session_id
             if one.key is not None and one.phase is Phase.ACTIVE:
                 holding = (one.theme.theme_id, one.key, one.epoch)
                 session_id = self._holders.setdefault(holding, one.session_id)

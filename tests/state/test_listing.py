@@ -103,14 +103,14 @@ class RollMachine(RuleBasedStateMachine):
     @rule()
     def tidy(self) -> None:
         before = len(self.roll)
-        is_more = self.roll.tidy(len(self.known), set(self.known))
+        is_more = self.roll.tidy(len(self.known), set(self.known).__contains__)
         assert is_more == (len(self.roll) > 3 * len(self.known) + 2)
         assert len(self.roll) <= before
 
     @rule()
     def tidy_to_the_end(self) -> None:
         for _ in range(len(self.roll) + 2):
-            if not self.roll.tidy(len(self.known), set(self.known)):
+            if not self.roll.tidy(len(self.known), set(self.known).__contains__):
                 break
         assert len(self.roll) <= 3 * len(self.known) + 2
 

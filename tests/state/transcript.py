@@ -267,7 +267,7 @@ def _indexes(machine: StateMachine) -> dict[str, object]:
         "bytes": machine.size_bytes,
         "sessions": {one.session_id: (one.phase, one.size_bytes) for one in machine.sessions()},
         "themes": {
-            theme.theme_id: (theme.counts, theme.size_bytes, theme.keys, list(theme.ready))
+            theme.theme_id: (theme.counts, theme.size_bytes, theme.keys.parts, list(theme.ready))
             for theme in machine.themes()
         },
     }

@@ -490,10 +490,11 @@ def test_unreadable_pages_of_chunks(disk: Path) -> None:
     machine, output, status = salvage(disk)
     assert status == ExitStatus.DISK
     assert keys(machine) == keys(before)
-    parked = [one for one in machine.sessions() if one.last_reason.startswith("recovered: ")]
+    sessions = list(machine.sessions())
+    parked = [one for one in sessions if one.last_reason.startswith("recovered: ")]
     assert 0 < len(parked) < 30
     assert f"{len(parked)} sessions with incomplete data" in output
-    for session in machine.sessions():
+    for session in sessions:
         if session in parked:
             assert session.phase is Phase.PARKED
         else:

@@ -1,0 +1,98 @@
+"""Packs a session into one `bytes` object, which needs half the memory.
+
+Most sessions of a large state wait, and no operation uses them for hours. So a small session is
+packed when a checkpoint has it and it is not active. An operation on it makes it an object again.
+
+A packed session has the same values as its item in the checkpoint, and its digest. It exists only
+in memory, so nodes may pack different sessions, and this format may change in any release.
+"""
+
+from typing import Any
+
+from ritornello_state import codec, layout
+from ritornello_state.limits import CHUNK_OVERHEAD_BYTES, SESSION_OVERHEAD_BYTES
+from ritornello_state.records import ID_BITS, SESSION, HistoryEntry, Session, Theme
+from ritornello_state.transitions import Phase
+
+# For larger sessions, packing would save little memory, and each use would copy their data.
+PACKED_MAX_BYTES = 4096
+
+_PHASES = tuple(Phase)
+_PHASE = layout.FIELDS[SESSION].index("phase")
+
+
+def pack(session: Session) -> bytes:
+    """Pack a session that is not active, and has not changed since the last checkpoint."""
+    return pack_item(layout.fields_of(session), tuple(session.chunks), session.digest)
+
+
+def pack_item(fields: tuple[Any, ...], chunks: tuple[bytes, ...], digest: int) -> bytes:
+    """Pack a session from the values of its item."""
+    return codec.encode_values((fields, chunks, digest, fields[_PHASE]))
+
+
+def phase_of(packed: bytes) -> Phase:
+    """The phase in a packed session's item, which has STORED for READY. Needs no decoding."""
+    return _PHASES[packed[-1]]
+
+
+def fields_of(packed: bytes) -> tuple[Any, ...]:
+    """The fields of a packed session, in the order of `layout.FIELDS`."""
+    fields: tuple[Any, ...] = codec.decode_values(packed)[0]
+    return fields
+
+
+def unpack(packed: bytes, themes: dict[int, Theme]) -> Session:
+    """Make an object of a packed session. See `session_of`."""
+    fields, chunks, digest, _ = codec.decode_values(packed)
+    return session_of(fields, chunks, digest, themes)
+
+
+def session_of(
+    fields: tuple[Any, ...], chunks: tuple[bytes, ...], digest: int, themes: dict[int, Theme]
+) -> Session:
+    """Make a session from the values of its item, which must be valid.
+
+    The caller adds what depends on other records: the consumer, the phase READY, and the size of
+    messages and group.
+    """
+    (
+        session_id,
+        theme_id,
+        key,
+        phase,
+        priority,
+        epoch,
+        revision,
+        attempts,
+        created_ms,
+        updated_ms,
+        due_ms,
+        touched_ms,
+        lease_ms,
+        progress_ms,
+        _,
+        trace,
+        history,
+        chunk_count,
+    ) = fields
+    size_bytes = SESSION_OVERHEAD_BYTES + len(key or b"") + len(trace)
+    for chunk in chunks:
+        size_bytes += CHUNK_OVERHEAD_BYTES + len(chunk)
+    theme = themes[theme_id]
+    session = Session(session_id, theme, key, list(chunks), size_bytes, priority, created_ms, trace)
+    session.digest = digest
+    session.saved = chunk_count
+    session.phase = _PHASES[phase]
+    session.epoch = epoch
+    session.revision = revision
+    session.attempts = attempts
+    session.updated_ms = updated_ms
+    session.touched_ms = touched_ms
+    session.place = due_ms << ID_BITS | session_id
+    session.lease_ms = lease_ms
+    session.progress_ms = progress_ms
+    if history:
+        session.history = tuple([HistoryEntry(*entry) for entry in history])
+        session.size_bytes += sum([entry.size_bytes for entry in session.history])
+    return session

@@ -1,0 +1,166 @@
+"""Packing saves memory, and changes nothing else."""
+
+import gc
+import sys
+from collections.abc import Callable, Iterator
+from itertools import islice
+from random import SystemRandom
+
+import pytest
+
+from ritornello_state import Phase, Session, StateMachine, Theme, load
+from ritornello_state.operations import Acquire, Append, New, Remove, Send
+from tests.state.disk import Disk, whole
+from tests.state.driver import LEVEL_5, Driver, contents, everything, replay, rich_batches
+from tests.state.model_steps import random_batches
+
+RICH_BATCHES = rich_batches()
+
+
+def store_and_pack(machine: StateMachine, disk: Disk) -> None:
+    disk.write_capture(machine.capture_changes())
+    while machine.pack(1000):
+        pass
+
+
+def shown(machine: StateMachine) -> dict[int, object]:
+    """What the items of a checkpoint do not have."""
+    return {one.session_id: (one.phase, one.size_bytes, one.group) for one in machine.sessions()}
+
+
+def listed(machine: StateMachine) -> dict[tuple[int, Phase], list[int]]:
+    return {
+        (theme.theme_id, phase): [
+            one.session_id for one in machine.listed(theme.theme_id, 0, 1000, {phase})[0]
+        ]
+        for theme in machine.themes()
+        for phase in Phase
+    }
+
+
+def compare(seed: int, batches: int) -> set[Phase]:
+    """Give a random history to two machines. Returns the phases in which sessions were packed."""
+    never, always, disk = StateMachine(), StateMachine(), Disk()
+    phases = set()
+    for index, batch in enumerate(islice(random_batches(seed), batches), 1):
+        assert always.apply(index, batch) == never.apply(index, batch), (seed, index)
+        store_and_pack(always, disk)
+        assert always.digest() == never.digest() == disk.digest, (seed, index)
+        assert shown(always) == shown(never), (seed, index)
+        assert listed(always) == listed(never), (seed, index)
+        phases |= {
+            one.phase for one in always.sessions() if one is not always.session(one.session_id)
+        }
+    assert never.packed_count == 0
+    assert contents(always) == contents(never) == contents(load(disk)), seed
+    return phases
+
+
+def test_a_machine_that_always_packs_is_equal_to_one_that_never_does() -> None:
+    phases = set().union(*(compare(seed, 200) for seed in range(4)))
+    assert phases == set(Phase) - {Phase.NOTHING, Phase.ACTIVE}
+
+
+@pytest.mark.long
+def test_machines_are_equal_in_many_histories() -> None:
+    for _ in range(100):
+        compare(SystemRandom().getrandbits(32), 300)
+
+
+def filled(count: int, data: bytes = bytes(256)) -> Driver:
+    driver = Driver()
+    driver.apply_bytes(LEVEL_5)
+    for first in range(0, count, 1000):
+        keys = (b"%016d" % one for one in range(first, min(first + 1000, count)))
+        driver.apply(*(New(7, key, data, repeat_after_ms=1000) for key in keys))
+    driver.batches.clear()
+    return driver
+
+
+@pytest.fixture
+def new_objects() -> Iterator[Callable[[], int]]:
+    """Counts the sessions and themes that the test has made. No cycles are collected."""
+
+    def count() -> int:
+        return sum(type(one) in {Session, Theme} for one in gc.get_objects())
+
+    gc.disable()
+    before = count()
+    yield lambda: count() - before
+    gc.enable()
+
+
+def test_packing_frees_the_objects(new_objects: Callable[[], int]) -> None:
+    driver = filled(100)
+    assert new_objects() == 101
+    store_and_pack(driver.machine, Disk())
+    assert (driver.machine.packed_count, new_objects()) == (100, 1)
+
+
+def test_only_an_operation_unpacks_a_session_and_only_until_the_next_checkpoint() -> None:
+    driver, disk = filled(3), Disk()
+    machine = driver.machine
+    store_and_pack(machine, disk)
+    driver.advance(1000)
+    assert [one.phase for one in machine.listed(7, 0, 10)[0]] == [Phase.READY] * 3
+    assert machine.packed_count == 3
+    driver.apply(Acquire((7,)), Append(2, None, b"more"), Append(3, None, b"", if_revision=9))
+    assert machine.packed_count == 0
+    store_and_pack(machine, disk)
+    assert machine.packed_count == 2  # the first one is active
+
+
+def test_large_sessions_are_not_packed() -> None:
+    machine = filled(1, bytes(4096)).machine
+    store_and_pack(machine, Disk())
+    assert machine.packed_count == load(whole(machine)).packed_count == 0
+
+
+def test_a_capture_of_the_whole_state_has_a_packed_session_as_it_was() -> None:
+    driver = filled(2)
+    store_and_pack(driver.machine, Disk())
+    before = contents(driver.machine)
+    capture = driver.machine.capture_everything()
+    driver.apply(Append(1, None, b"more"), Remove(1, None), Remove(2, None))
+    assert contents(load(item for piece in capture.pieces() for item in piece)) == before
+
+
+def test_tables_that_are_split_find_all_their_entries() -> None:
+    count = 9000  # more than one dict holds
+    driver = filled(0)
+    for first in range(0, count, 1000):
+        ids = range(first + 1, first + 1001)
+        driver.apply(*(New(7, b"%d" % one, repeat_after_ms=0, group=str(one)) for one in ids))
+        driver.apply(*(Send(one, "paid", b"") for one in ids))
+    driver.machine = machine = load(everything(driver.machine))
+    assert machine.packed_count == count
+    assert sorted(machine.with_messages()) == [*range(1, count + 1)]
+    assert all(machine.session((7, b"%d" % one)).group == str(one) for one in range(1, count + 1))
+    for first in range(0, count, 1000):
+        driver.apply(*(Remove((7, b"%d" % one), None) for one in range(first + 1, first + 1001)))
+    assert (machine.session_count, machine.size_bytes) == (0, 0)
+
+
+def test_a_session_with_many_messages_is_not_packed() -> None:
+    driver = filled(1)
+    driver.apply(*[Send(1, "paid", b"")] * 100)
+    loaded = load(whole(driver.machine))
+    assert (loaded.packed_count, shown(loaded)) == (0, shown(driver.machine))
+
+
+def test_each_part_of_a_dismantled_machine_frees_few_objects() -> None:
+    parts = filled(12_000, b"").machine.dismantle()
+    while parts:
+        before = sys.getallocatedblocks()
+        parts.pop()
+        assert before - sys.getallocatedblocks() < 8000
+
+
+def test_a_dismantled_machine_is_freed_with_its_parts(new_objects: Callable[[], int]) -> None:
+    machine = replay(RICH_BATCHES)
+    machine.capture_changes()
+    parts = machine.dismantle()
+    del machine
+    assert new_objects() > 0
+    parts.clear()
+    assert new_objects() == 0
