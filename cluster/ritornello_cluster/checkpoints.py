@@ -5,6 +5,8 @@ The changes since the last checkpoint go to the store in pieces, while batches c
 applied entry. Then the log is truncated, except for entries that followers still need. If the log
 has become too large, these entries are dropped too, and the followers get a snapshot.
 
+After a checkpoint, the machine packs the sessions in it, also in pieces.
+
 A full disk does not stop the node: the checkpoint is rolled back, and tried again.
 """
 
@@ -103,8 +105,14 @@ class CheckpointSettings:
     )
     piece_bytes: int = 8 * 1024  # captured in one turn of the event loop, in a few ms at most
     # The pause after each piece, as a multiple of the piece's duration, because batches have
-    # priority: without pauses, a checkpoint delayed them by 0.3 s. No pause if the log is large.
+    # priority: without pauses, a checkpoint delayed them by 0.3 s.
     pause_factor: int = 3
+    packed_records: int = 32  # a piece, when sessions are packed
+    # With this many changed records, or with a large log, checkpoints are behind. They then make no
+    # pauses, and their pieces are `behind_factor` times as large. Otherwise, a busy node would
+    # change more records in each turn than a piece has, and never catch up.
+    behind_records: int = 65_536
+    behind_factor: int = 64
     chunk_bytes: int = 256 * 1024  # a snapshot is sent in chunks of this size
     chunks_in_flight: int = 4
     transfer_timeout_ms: int = 30_000  # a transfer without progress for this long is ended
@@ -153,6 +161,7 @@ class Checkpoints:
         self._index = 0
         self._term = 0
         self._is_busy = False  # while the store has an open transaction
+        self._is_packing = False
         self._is_paused = False
         self._last_s = host.time()
         self._kept_bytes = 0  # size of the log after it was last truncated
@@ -177,14 +186,16 @@ class Checkpoints:
         """Truncate the log as far as possible, and begin a checkpoint if it is due."""
         if self._is_busy or self._is_paused:
             return
-        machine = self._owner.machine
         self._truncate_log()
+        if self._is_due and self._host.time() >= self._not_before_s and not self._is_packing:
+            self.begin()
+
+    @property
+    def _is_due(self) -> bool:
         waited_ms = (self._host.time() - self._last_s) * 1000
         is_time = waited_ms >= self._settings.interval_ms * self._spread
         is_large = self.pending_bytes >= self._settings.log_bytes
-        may_begin = self._host.time() >= self._not_before_s
-        if machine.applied_index > self.index and (is_time or is_large) and may_begin:
-            self.begin()
+        return self._owner.machine.applied_index > self.index and (is_time or is_large)
 
     def begin(self) -> None:
         """Begin a checkpoint now, unless one is being written."""
@@ -230,8 +241,9 @@ class Checkpoints:
             self._fail(error)
             return
         begin_s = self._host.time()
+        factor = self._settings.behind_factor if self._is_behind else 1
         try:
-            piece = self._capture.next_piece(self._settings.piece_bytes)
+            piece = self._capture.next_piece(self._settings.piece_bytes * factor)
         except Exception as raised:  # noqa: BLE001 - a state that cannot be read must not be served
             self._owner.on_failure(raised)
             return
@@ -241,9 +253,14 @@ class Checkpoints:
         else:
             self._store.commit(self._index, self._term, lambda error: self._written(attempt, error))
 
+    @property
+    def _is_behind(self) -> bool:
+        owner, settings = self._owner, self._settings
+        is_large = owner.member.log.size_bytes >= settings.log_bytes_max // 2
+        return is_large or owner.machine.change_count >= settings.behind_records
+
     def _pause(self, attempt: int, error: StorageError | None) -> None:
-        is_urgent = self._owner.member.log.size_bytes >= self._settings.log_bytes_max // 2
-        if is_urgent or self._pause_s <= 0:
+        if self._is_behind or self._pause_s <= 0:
             self._next(attempt, error)
         else:
             self._host.call_later(self._pause_s, self._next, attempt, error)
@@ -273,6 +290,25 @@ class Checkpoints:
         # checkpoint.
         self._kept_bytes = self._owner.member.log.size_bytes
         self.on_written()
+        if not self._is_packing:
+            self._pack()
+
+    def _pack(self) -> None:
+        """Pack a piece of the checkpoint's sessions, and schedule the next piece."""
+        self._is_packing = False
+        if self._is_paused:
+            return
+        begin_s = self._host.time()
+        settings = self._settings
+        is_behind = self._is_behind or self._is_due  # the next checkpoint waits for the packing
+        count = settings.packed_records * (settings.behind_factor if is_behind else 1)
+        try:
+            self._is_packing = self._owner.machine.pack(count)
+        except Exception as raised:  # noqa: BLE001 - the state may have lost a session
+            self._owner.on_failure(raised)
+        if self._is_packing:
+            pause_s = 0 if is_behind else (self._host.time() - begin_s) * settings.pause_factor
+            self._host.call_later(pause_s, self._pack)
 
     def _fail(self, error: StorageError) -> None:
         """Roll back the current checkpoint if the disk is full. Any other error stops the node."""

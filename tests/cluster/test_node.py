@@ -499,6 +499,13 @@ async def test_a_node_that_was_away_catches_up(
     assert f"{away.settings.node_id} has installed a snapshot from " in caplog.text
 
 
+async def test_stored_sessions_are_packed_after_a_checkpoint(tmp_path: Path) -> None:
+    async with Node(single_node(tmp_path)) as node:
+        await node.wait_until_ready()
+        await asyncio.gather(*(node.submit(New(7, repeat_after_ms=0)) for _ in range(1000)))
+        await until(lambda: node.machine.packed_count == 1000)
+
+
 async def test_a_node_that_was_away_for_a_moment_needs_no_snapshot(tmp_path: Path) -> None:
     async with running(three_nodes(tmp_path)) as nodes:
         away = next(node for node in nodes if not node.is_leader)
