@@ -666,6 +666,7 @@ class Replica:
         self.checkpoints.pause()
 
     def install(self, machine: StateMachine, index: int, term: int) -> None:
+        parts = self.machine.dismantle()
         self.machine = machine
         self.applied_index = index
         self._applied_term = term
@@ -688,6 +689,15 @@ class Replica:
         self._check_ready()
         self._listener.on_installed()
         self._schedule_apply()
+        self._free(parts)
+
+    def _free(self, parts: list[object]) -> None:
+        """Free the parts of an earlier state, for a limited time in each turn."""
+        stop_s = self._host.time() + self._settings.apply_turn_ms / 1000
+        while parts and self._host.time() < stop_s:
+            parts.pop()
+        if parts:
+            self._host.call_soon(self._free, parts)
 
     # Time
 

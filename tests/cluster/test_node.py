@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import errno
 import os
+import sys
 import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -493,9 +494,11 @@ async def test_a_node_that_was_away_catches_up(
             await others[number % 2].submit(New(7, b"%d" % number, bytes(300)))
         await until(lambda: all(one.replica.member.log.base_index > 250 for one in others))
         async with Node(away.settings) as back:
+            replaced, unshared = back.machine, object()
             await back.wait_until_ready()
             assert back.machine.session_count == 300
             assert back.replica.snapshots.installs == 1
+            assert sys.getrefcount(replaced) == sys.getrefcount(unshared), "it is never freed"
     assert f"{away.settings.node_id} has installed a snapshot from " in caplog.text
 
 
