@@ -43,7 +43,7 @@ def test_it_reaps_orphans_of_commands(
 def test_it_forwards_signals_to_workers(node: Running, tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(SHOP)
     with contained(node, tmp_path, "run", "shop:app", "--processes", "2") as output:
-        assert "connected" in next(output)
+        assert any("connected" in line for line in output)  # it may name other tests' runs first
 
 
 @contextmanager
