@@ -14,6 +14,7 @@ from tests.api.holding.virtual_time import run_virtually
 
 SEEDS = 24
 LONG_SEEDS = 5_000
+LONG_BLOCKS = 10  # tests that can run at the same time
 
 
 def run(seed: int) -> Counter[str]:
@@ -32,8 +33,9 @@ def test_every_job_is_done_once_and_in_order() -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-def test_every_job_is_done_in_many_runs() -> None:
-    for seed in range(SEEDS, LONG_SEEDS):
+@pytest.mark.parametrize("block", range(LONG_BLOCKS))
+def test_every_job_is_done_in_many_runs(block: int) -> None:
+    for seed in range(SEEDS + block, LONG_SEEDS, LONG_BLOCKS):
         run(seed)
 
 
