@@ -11,10 +11,11 @@ from pathlib import Path
 import pytest
 
 from ritornello_cluster.consensus.guards import Guards
+from ritornello_cluster.membership import Change
 from ritornello_state import execution
 from tests.simulation.__main__ import guards_without
 from tests.simulation.checks import ViolationError
-from tests.simulation.cluster import simulate
+from tests.simulation.cluster import Cluster, Plan, simulate
 
 SEEDS = 16
 LONG_SEEDS = 4_000
@@ -27,21 +28,21 @@ QUICK = {
     "pre_vote": 7,
     "check_quorum": 11,
     "promises_wait_for_disk": 0,
-    "retries_are_recognised": 0,
+    "retries_are_recognised": 3,
     "batches_stay_in_order": 9,
     "reads_wait_for_barrier": 0,
-    "disks_are_known": 24,
-    "leases_get_grace": 62,
+    "disks_are_known": 25,
+    "leases_get_grace": 86,
 }
 QUICK_MORE = 200
 SLOW = {
-    "commit_stays_within_verified": 333,
-    "old_terms_are_answered": 138,
-    "acks_name_their_term": 101,
-    "one_vote_a_member": 29,
-    "one_change_at_a_time": 403,
+    "commit_stays_within_verified": 61,
+    "old_terms_are_answered": 146,
+    "acks_name_their_term": 165,
+    "one_vote_a_member": 141,
 }
 SLOW_MORE = 2000
+SCRIPTED = "one_change_at_a_time"  # random seeds show its effect too rarely
 
 
 def run(*arguments: str, hash_seed: str = "random") -> subprocess.CompletedProcess[str]:
@@ -74,7 +75,7 @@ def test_many_random_seeds_hold_every_promise() -> None:
 
 
 def test_every_guard_has_its_test() -> None:
-    assert {one.name for one in fields(Guards)} == {*QUICK, *SLOW}
+    assert {one.name for one in fields(Guards)} == {*QUICK, *SLOW, SCRIPTED}
 
 
 @pytest.mark.parametrize("guard", QUICK)
@@ -91,6 +92,26 @@ def test_without_a_guard_a_promise_breaks_in_rare_cases(guard: str) -> None:
     seeds = ("--first", str(first), "--seeds", str(SLOW_MORE))
     done = run("--without", guard, *seeds, "--failures", "1")
     assert "FAILED seed" in done.stdout, f"nothing goes wrong without {guard}: {done.stdout[-500:]}"
+
+
+def remove_the_majority(cluster: Cluster) -> None:
+    """Cut off the leader with one follower, and ask it to remove the three other members."""
+    cluster.prepare()
+    cluster.run(2)
+    leader = cluster.leader()
+    follower, *others = leader.others
+    cluster.network.isolate(leader.name, follower)
+    for name in others:
+        leader.host.run(leader.replica.membership.schedule, Change(name, is_forced=True))
+    cluster.run(5)
+    cluster.network.heal()
+
+
+def test_several_changes_of_members_at_once_would_split_the_cluster() -> None:
+    plan = Plan(node_count=5)
+    simulate(1, plan, script=remove_the_majority)
+    with pytest.raises(ViolationError, match="which was committed in term"):
+        simulate(1, plan, script=remove_the_majority, guards=guards_without(SCRIPTED))
 
 
 def test_a_seed_always_gives_the_same_run() -> None:
