@@ -81,7 +81,7 @@ sys.stdout.writelines(
 """
 
 IMPORTED = """
-import sys
+import sys, typing
 import ritornello_state
 used = set()
 for name, module in list(sys.modules.items()):
@@ -89,7 +89,8 @@ for name, module in list(sys.modules.items()):
         for name, value in vars(module).items():
             is_module = isinstance(value, type(sys))
             owner = value.__name__ if is_module else getattr(value, "__module__", None)
-            if isinstance(owner, str) and not name.startswith("__"):
+            is_own = isinstance(value, typing.TypeVar)  # if compiled, it names `importlib`
+            if isinstance(owner, str) and not name.startswith("__") and not is_own:
                 used.add(owner.split(".")[0].lstrip("_"))
 assert "asyncio" not in sys.modules and "socket" not in sys.modules
 assert "random" not in sys.modules and "threading" not in sys.modules
