@@ -76,7 +76,7 @@ class OrderedInts:
             maxes.insert(position, one[-1])
 
     def update(self, items: list[int]) -> None:
-        """Add new items. Much faster than `add` for those that go to the end."""
+        """Add new items. Much faster than `add` for items that go to the end."""
         items = sorted(items)
         inner = bisect_left(items, self._maxes[-1]) if self._maxes else 0
         for item in items[:inner]:

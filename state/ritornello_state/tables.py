@@ -138,7 +138,7 @@ class Tables:
         return session
 
     def session_in(self, session_id: int, phases: Container[Phase] | None) -> Session | None:
-        """Like `session`, but None if it is in none of `phases`. That case is fast."""
+        """Like `session`, but returns None quickly if the session's phase is not in `phases`."""
         if phases is None:
             return self.session(session_id)
         packed = self.packed.get(session_id)
