@@ -205,7 +205,8 @@ class _Found:
         """Check the next ids of a theme, for at most one turn. Returns the next place."""
         query = self._query
         self._count(1)
-        if not self._may_match(machine.theme(place.theme)):
+        theme = machine.theme(place.theme)
+        if theme is None or not self._may_match(theme):
             return None
         name = machine.theme_name(place.theme)
         if query.key:
@@ -222,7 +223,7 @@ class _Found:
                 if self.is_full:
                     is_last = after is None and number == len(sessions)
                     return None if is_last else Place(place.theme, session.session_id)
-        self._count(TURN_IDS if after is not None else len(sessions))
+        self._count(min(len(theme.roll), TURN_IDS))
         return None if after is None else Place(place.theme, after)
 
     def _read_held(self, machine: StateMachine, place: Place, name: str) -> Place | None:

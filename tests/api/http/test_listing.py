@@ -204,6 +204,18 @@ async def test_a_search_for_rare_sessions_gives_short_pages(
     assert await pages(client, phase="parked") == [[]]
 
 
+async def test_sessions_of_other_phases_count_for_the_length_of_a_search(
+    client: ClientSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listing, "PAGE_IDS", 8)
+    for theme in (7, 8):
+        await new(client, theme, repeat_after=0)
+        for _ in range(8):
+            await new(client, theme)
+    found = await pages(client, "/v1/sessions", phase="ready")
+    assert [len(page) for page in found] == [1, 1]
+
+
 async def test_the_size_of_a_page_is_limited(
     client: ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
