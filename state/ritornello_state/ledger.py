@@ -110,7 +110,7 @@ class Capture:
         if not self._is_whole:
             stored = [self._deleted, *self._pending]
             self._ledger.end_capture(self)
-            self._ledger.stored += filter(None, stored)
+            self._ledger.committed(stored)
 
     def abandon(self) -> None:
         """End the capture without storing it. The next capture will contain the same changes.
@@ -171,8 +171,9 @@ class Ledger:
         self._undigested: dict[Record, None] = {}
         self._dirty = _by_kind()
         self._deleted: dict[Record, None] = {}
-        # For `settled`: the records of committed captures, and sessions that were unpacked.
+        # For `settled`: the records of committed captures, and sessions that were unpacked before.
         self.stored: list[dict[Record, None]] = []
+        self._unpacked: dict[Record, None] = {}  # since the last commit, so that packing ends
 
     def created(self, record: Record) -> None:
         """Track a new record."""
@@ -233,9 +234,12 @@ class Ledger:
     def unpacked(self, session: Session) -> None:
         """Track a session that was packed until now."""
         session.captured = self.capture_count  # a capture of the whole state has the packed form
-        if not self.stored:
-            self.stored.append({})
-        self.stored[-1][session] = None
+        self._unpacked[session] = None
+
+    def committed(self, records: list[dict[Record, None]]) -> None:
+        """Track the records of a capture that was stored."""
+        self.stored += filter(None, [*records, self._unpacked])
+        self._unpacked = {}
 
     def settled(self, count: int) -> list[Session] | None:
         """Release up to `count` stored records, and return the unchanged sessions among them.

@@ -110,6 +110,18 @@ def test_only_an_operation_unpacks_a_session_and_only_until_the_next_checkpoint(
     assert machine.packed_count == 2  # the first one is active
 
 
+def test_packing_ends_although_operations_keep_unpacking_sessions() -> None:
+    """Otherwise, the next checkpoint would never begin."""
+    driver, disk = filled(10), Disk()
+    store_and_pack(driver.machine, disk)
+    driver.apply(Append(1, None, b"more"))
+    disk.write_capture(driver.machine.capture_changes())
+    for session_id in range(2, 10, 2):
+        driver.apply(Remove(session_id, None), Remove(session_id + 1, None))
+        has_more = driver.machine.pack(1)
+    assert not has_more
+
+
 def test_large_sessions_are_not_packed() -> None:
     machine = filled(1, bytes(4096)).machine
     store_and_pack(machine, Disk())
