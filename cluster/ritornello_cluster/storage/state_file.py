@@ -607,7 +607,8 @@ def _insert(table: str, column_count: int, row_count: int) -> str:
 @cache
 def _remove(table: str, key: tuple[str, ...], row_count: int) -> str:
     row = f"({', '.join('?' * len(key))})"
-    keys = f"({', '.join(key)}) IN (VALUES {', '.join([row] * row_count)})"
+    # Without the SELECT, SQLite 3.40 reads the whole table if the key has two columns.
+    keys = f"({', '.join(key)}) IN (SELECT * FROM (VALUES {', '.join([row] * row_count)}))"  # noqa: S608
     return f"DELETE FROM {table} WHERE {keys}"  # noqa: S608
 
 

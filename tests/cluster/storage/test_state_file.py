@@ -59,7 +59,9 @@ from ritornello_state.members import (
 from ritornello_state.operations import (
     Append,
     New,
+    Remove,
     Replace,
+    Send,
     SetPolicy,
 )
 from ritornello_state.policy import POLICY_RANGES
@@ -79,7 +81,7 @@ from tests.cluster.storage.state_files import (
 )
 from tests.profiles import IS_LONG
 from tests.state.disk import whole
-from tests.state.driver import Driver, rich_batches
+from tests.state.driver import LEVEL_5, Driver, rich_batches
 from tests.state.model_steps import random_batches
 
 
@@ -1248,3 +1250,19 @@ def test_all_connections_have_the_same_durability_settings(tmp_path: Path) -> No
         assert settings(file) == expected
     with closing(opened(path)) as file:
         assert settings(file) == expected
+
+
+def test_removing_records_takes_no_more_steps_in_a_large_file(tmp_path: Path) -> None:
+    def steps(count: int) -> int:
+        driver, made = Driver(), []
+        driver.apply_bytes(LEVEL_5)
+        driver.apply(*[New(7, data=b"x", repeat_after_ms=0, group="a")] * count)
+        driver.apply(*(Send(one + 1, "paid", b"") for one in range(count)))
+        with closing(created(tmp_path / str(count))) as file:
+            checkpoint(file, driver.machine)
+            driver.apply(*(Remove(one + 1, None) for one in range(4)))
+            file._connection.set_progress_handler(lambda: made.append(1), 1)  # noqa: SLF001
+            checkpoint(file, driver.machine)
+        return len(made)
+
+    assert steps(1000) < 1.1 * steps(10)
