@@ -147,7 +147,7 @@ format: $(STAMP) ## Format the code and apply the safe fixes
 docs: $(STAMP) ## Generate the pages of docs/ and the chart's files
 	$(BIN)/python -m docs.generate
 
-# The benchmarks for docs/performance.md. Others: cluster, sizing, state_machine.
+# The benchmarks for docs/performance.md. Others: cluster, growth, sizing, state_machine.
 BENCHMARKS ?= peers failovers front_end client functions operators stored
 .PHONY: bench
 bench: $(VENV)-bench/.installed ## Measure the figures of docs/performance.md (25 minutes)

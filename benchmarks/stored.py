@@ -1,16 +1,18 @@
 """Measures three nodes with many stored sessions: `python -m benchmarks.stored`.
 
-Fills the cluster, restarts a follower, and lets many more sessions fall due at one moment. All
-requests go to the leader, over WebSockets.
+Fills the cluster, restarts a follower, empties its disk, and lets many more sessions fall due at
+one moment. All requests go to the leader, over WebSockets.
 """
 
 import argparse
 import asyncio
+import os
+import shutil
 import sys
 import tempfile
 import time
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from statistics import median, quantiles
 from typing import Any
@@ -98,6 +100,42 @@ async def start_s(cluster: LocalCluster, name: str) -> float:
     return time.monotonic() - begin_s
 
 
+def copy_s(file: Path) -> float:
+    """The time that the disk alone needs for a durable copy of a file."""
+    begin_s = time.monotonic()
+    copy = shutil.copyfile(file, file.with_name("copy"))
+    with copy.open("rb") as opened:
+        os.fsync(opened.fileno())
+    took_s = time.monotonic() - begin_s
+    copy.unlink()
+    return took_s
+
+
+def arrived_bytes(directory: Path) -> int:
+    """How much of a snapshot a node has received; 0 once it is installed."""
+    with suppress(FileNotFoundError):
+        return sum(one.stat().st_size for one in directory.glob("state.db.arrival-*"))
+    return 0
+
+
+async def replace_disk(cluster: LocalCluster, name: str) -> None:
+    """Let a follower begin again without data, so that it needs a snapshot."""
+    directory = cluster.nodes[name].directory
+    await cluster.stop_node(name)
+    disk_s = copy_s(directory / "state.db")
+    shutil.rmtree(directory)
+    starting = asyncio.create_task(start_s(cluster, name))
+    seen_s: dict[int, float] = {}  # when the snapshot first had each size
+    while not starting.done():
+        seen_s.setdefault(arrived_bytes(directory), time.monotonic())
+        await asyncio.sleep(0.01)
+    times_s = [when_s for size, when_s in seen_s.items() if size]
+    print(row("Starting a node with an empty disk", f"{starting.result():.0f} s"))
+    if times_s:  # a small state comes with the log
+        took = f"{times_s[-1] - times_s[0]:.1f} s, {disk_s:.1f} s"
+        print(row(f"Receiving its {max(seen_s) / MIB:,.0f} MiB, and a local copy of them", took))
+
+
 async def run(directory: Path, sessions: int, due: int) -> None:
     async with (
         LocalCluster(directory, nodes=3, http_port=0, restarts=False) as cluster,
@@ -125,6 +163,7 @@ async def run(directory: Path, sessions: int, due: int) -> None:
         print(
             row("Starting a node that was stopped, killed", f"{stopped_s:.0f} s, {killed_s:.0f} s")
         )
+        await replace_disk(cluster, follower)
 
         # Connect again: the client did not answer pings during the restarts.
         _, (writer, *takers) = await connect(cluster, stack)
