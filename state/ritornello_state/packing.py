@@ -1,4 +1,4 @@
-"""Packs a session into one `bytes` object, which needs half the memory.
+"""Packs a session into one `bytes` object, which needs less memory.
 
 Most sessions of a large state wait, and no operation uses them for hours. So a small session is
 packed when a checkpoint has it and it is not active. An operation on it makes it an object again.

@@ -1,7 +1,7 @@
 """A dict that can have millions of entries without stopping the node.
 
-When a dict is full, Python copies all its entries in one step. That takes 0.4 s for 11 million
-entries. So a large `Shards` consists of many dicts, which become full at different times.
+When a dict is full, Python copies all its entries in one step. The copy takes 0.4 s for 11
+million entries. So a large `Shards` consists of many dicts, which become full at different times.
 
 The order of the entries differs between processes, so no result may depend on it.
 """

@@ -1,4 +1,4 @@
-"""Packing saves memory, and changes nothing else."""
+"""Packed sessions need less memory. Answers, digests and checkpoints stay the same."""
 
 import gc
 import sys
