@@ -322,6 +322,7 @@ class Member:
     def stop(self) -> None:
         self._stopped = True
         self.elections.stop()
+        self.replication.end()
         if self._heartbeat_timer is not None:
             self._heartbeat_timer.cancel()
 
@@ -388,7 +389,7 @@ class Member:
         index = self.log[-1][1] + 1
         self.log.add(command, index, self.log.term)
         if follower is not None:
-            self.replication.progress[follower].awaited_index = index
+            self.replication.forwarded(follower, index)
         self._observer.need_turn()
         return True
 
@@ -676,7 +677,7 @@ class Member:
         if message.match_index > self.log[-1][1]:
             self.counters.malformed += 1
             return
-        self.replication.acknowledged(follower, message.match_index)
+        self.replication.acknowledged(follower, message.match_index, self.others)
         self._credit(follower)
 
     def _credit(self, follower: str) -> None:

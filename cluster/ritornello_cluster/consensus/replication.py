@@ -6,6 +6,11 @@ each message. The states are the same as in etcd's raft. The leader *probes* a f
 knows where the logs agree. Then it *pipelines* entries: it sends the next entries without waiting
 for an answer, within a window. If the next entry is no longer in the log, the follower needs a
 *snapshot*.
+
+A commit needs only a majority. A follower that answers after the majority, and has no callers, is
+*spare*: it gets new entries at most once in `SPARE_PERIOD_S`. So it needs one message and one fsync
+for many batches. If a faster follower becomes slow or fails, the spare one answers first at the end
+of the period, and takes its place.
 """
 
 from collections import deque
@@ -18,6 +23,9 @@ from ritornello_cluster.consensus.messages import Append, encode
 # How long a new commit index may wait for the next entry, which also tells it to the followers. A
 # caller that sends one write after the other needs less time than this between two writes.
 COMMIT_DELAY_S = 0.002
+SPARE_PERIOD_S = 0.02
+# A follower counts as having callers for this long after it has forwarded a batch.
+CALLERS_S = 1.0
 
 
 class Progress:
@@ -26,10 +34,12 @@ class Progress:
     __slots__ = (
         "awaited_index",
         "commit_told",
+        "forwarded_s",
         "in_flight",
         "in_flight_bytes",
         "is_connected",
         "is_probing",
+        "is_spare",
         "match_index",
         "needs_snapshot",
         "next_index",
@@ -45,6 +55,7 @@ class Progress:
         """Reset everything, for a new term or another disk. The first probe is at `next_index`."""
         self.match_index = 0  # the follower's disk has our log up to here; 0: unknown
         self.awaited_index = 0  # the last entry whose result the follower's callers wait for
+        self.forwarded_s = float("-inf")  # when that entry was appended
         self.next_index = next_index  # invariant: > match_index
         self.sent_s = float("-inf")
         self.restart()
@@ -54,6 +65,7 @@ class Progress:
         if self.match_index:
             self.next_index = self.match_index + 1
         self.is_probing = True
+        self.is_spare = False
         self.needs_snapshot = False
         self.probed_index = 0  # `previous_index` of the last message with entries
         self.commit_told = 0
@@ -87,6 +99,7 @@ class Replication:
         self._commit_index = 0
         self._is_leading = False
         self._commit_is_due = False  # whether `_commit_due` is scheduled
+        self._spares_wait = False  # whether `_end_period` is scheduled
         self._encoded: tuple[tuple[int, int, int, int], bytes] = ((0, 0, 0, 0), b"")
 
     def progress_of(self, peer: str) -> Progress:
@@ -129,10 +142,27 @@ class Replication:
         progress.is_connected = False
         progress.restart()
 
-    def acknowledged(self, peer: str, match_index: int) -> None:
-        """Record that a follower's disk has our log up to `match_index`."""
+    def forwarded(self, peer: str, index: int) -> None:
+        """Record that a follower's callers wait for the result of the entry at `index`."""
         progress = self.progress[peer]
-        progress.match_index = max(progress.match_index, match_index)
+        progress.awaited_index = index
+        progress.forwarded_s = self._host.time()
+        progress.is_spare = False
+
+    def acknowledged(self, peer: str, match_index: int, voters: Collection[str]) -> None:
+        """Record that a follower's disk has our log up to `match_index`.
+
+        `voters` are the voters other than the leader.
+        """
+        progress = self.progress[peer]
+        if match_index > progress.match_index:
+            copies = 1  # the leader's
+            for voter in voters:
+                if self.progress[voter].match_index >= match_index:
+                    copies += 1
+            is_late = 2 * copies > 1 + len(voters)
+            progress.is_spare = is_late and self._host.time() >= progress.forwarded_s + CALLERS_S
+            progress.match_index = match_index
         if progress.next_index <= progress.match_index:
             progress.next_index = progress.match_index + 1
         if progress.needs_snapshot and progress.match_index >= self._log.base_index:
@@ -166,21 +196,34 @@ class Replication:
         self._heartbeat(peer, progress)
 
     def pump(self, commit_index: int) -> None:
-        """Send new entries to all connected followers, within their windows."""
+        """Send new entries to connected followers, within their windows. Spare ones may wait."""
         if not self._is_leading:
             return
         self._commit_index = commit_index
         last_index = self._log[-1][1]
+        spares_wait = self._spares_wait
         for peer, progress in self.progress.items():
-            if progress.next_index <= last_index and progress.is_connected:
-                self._pump(peer, progress)
+            if progress.next_index > last_index or not progress.is_connected:
+                continue
+            if progress.is_spare:
+                if spares_wait:
+                    continue
+                if not self._spares_wait:
+                    self._spares_wait = True
+                    self._host.call_later(SPARE_PERIOD_S, self._end_period)
+            self._pump(peer, progress)
+
+    def _end_period(self) -> None:
+        self._spares_wait = False
+        self.pump(self._commit_index)
 
     @property
     def has_unsent(self) -> bool:
-        """Whether there are entries to send to a connected follower."""
+        """Whether there are entries to send to a connected follower now."""
         last_index = self._log[-1][1]
         for progress in self.progress.values():
-            if progress.next_index <= last_index and progress.is_connected:
+            waits = progress.is_spare and self._spares_wait
+            if progress.next_index <= last_index and progress.is_connected and not waits:
                 return True
         return False
 
@@ -204,6 +247,8 @@ class Replication:
             told = progress.commit_told
             if told >= self._commit_index or not progress.is_connected:
                 continue
+            if progress.is_spare and progress.next_index <= self._log[-1][1]:
+                continue  # its next entries will tell it
             if told < max(urgent_index, progress.awaited_index):
                 self._heartbeat(peer, progress)
             elif not self._commit_is_due:

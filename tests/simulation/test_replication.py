@@ -1,11 +1,11 @@
-"""When followers learn that an entry is committed, in a cluster without faults."""
+"""When followers get entries, and learn that these are committed."""
 
 from collections.abc import Callable
 from functools import partial
 
 import pytest
 
-from ritornello_cluster.consensus.replication import COMMIT_DELAY_S
+from ritornello_cluster.consensus.replication import CALLERS_S, COMMIT_DELAY_S, SPARE_PERIOD_S
 from ritornello_state import Created, Operation, Result, encode
 from ritornello_state.operations import New, Remove
 from tests.simulation.cluster import Cluster, Plan, simulate
@@ -49,6 +49,33 @@ class Quiet:
         first_s = applied_s[self.leader.name]
         return answers[0], {name: at_s - first_s for name, at_s in applied_s.items()}
 
+    def write_often(self, each: Callable[[int], object] = bool) -> list[float]:
+        """Write through the leader, one write after the other. Returns how long each took.
+
+        `each` is called after each answer, with the number of answers.
+        """
+        world, took_s = self.cluster.world, []
+
+        def answered(begin_s: float, result: Result) -> None:
+            assert isinstance(result, Created)
+            took_s.append(world.now_s - begin_s)
+            each(len(took_s))
+            if len(took_s) < WRITES:
+                world.at(NETWORK_S, write)
+
+        def write() -> None:
+            self.leader.replica.queue.submit(encode(STORED), partial(answered, world.now_s), 5.0)
+
+        write()
+        while len(took_s) < WRITES:
+            self.cluster.run(0.001)
+        return took_s
+
+    def lags(self) -> dict[SimNode, int]:
+        """How many of the leader's entries each follower lacks."""
+        last_index = self.leader.replica.member.log.last_index
+        return {one: last_index - one.replica.member.log.last_index for one in self.followers}
+
     def _note(self, applied_s: dict[str, float], name: str, _: object) -> None:
         applied_s.setdefault(name, self.cluster.world.now_s)
 
@@ -62,27 +89,46 @@ def play(script: Callable[[Quiet], None]) -> None:
     simulate(1, PLAN, script=whole)
 
 
-def test_the_next_entry_tells_what_is_committed() -> None:
-    """So one write after the other costs four messages: to each follower, and back."""
+def test_one_write_after_the_other_costs_two_messages() -> None:
+    """The next entry tells what is committed, and the spare follower gets many entries at once."""
 
     def script(quiet: Quiet) -> None:
-        answers: list[Result] = []
-        replica = quiet.leader.replica
-        assert replica is not None
-
-        def again(result: Result) -> None:
-            answers.append(result)
-            if len(answers) < WRITES:
-                quiet.cluster.world.at(NETWORK_S, write)
-
-        def write() -> None:
-            replica.queue.submit(encode(STORED), again, 5.0)
-
+        quiet.cluster.run(CALLERS_S)
         before = quiet.cluster.network.delivered
-        write()
-        while len(answers) < WRITES:
-            quiet.cluster.run(0.001)
-        assert quiet.cluster.network.delivered - before < 4.2 * WRITES
+        quiet.write_often()
+        assert quiet.cluster.network.delivered - before < 2.3 * WRITES
+        quiet.cluster.run(SPARE_PERIOD_S + 2 * NETWORK_S)
+        assert set(quiet.lags().values()) == {0}
+
+    play(script)
+
+
+@pytest.mark.parametrize("fault", [SimNode.kill, partial(SimNode.pause, pause_s=0.3)])
+def test_the_spare_follower_replaces_one_that_fails(fault: Callable[[SimNode], None]) -> None:
+    def script(quiet: Quiet) -> None:
+        def fail(answers: int) -> None:
+            if answers == 10:
+                lags = quiet.lags()
+                assert max(lags.values()) > 0
+                fault(min(lags, key=lags.get))
+
+        quiet.cluster.run(CALLERS_S)
+        *others, slowest_s = sorted(quiet.write_often(fail))
+        assert max(others) < 10 * NETWORK_S < slowest_s < SPARE_PERIOD_S + 10 * NETWORK_S
+        for node in quiet.followers:
+            if node not in quiet.cluster.up():
+                quiet.cluster.revive(node)
+
+    play(script)
+
+
+def test_followers_with_callers_get_each_entry_at_once() -> None:
+    def script(quiet: Quiet) -> None:
+        for node in quiet.followers:
+            quiet.write(node, STORED)
+        lags = []
+        quiet.write_often(lambda _: lags.extend(quiet.lags().values()))
+        assert max(lags) == 0
 
     play(script)
 
