@@ -243,6 +243,15 @@ def encode_values(values: Iterable[Any]) -> bytes:
     return _pack(tuple(values))
 
 
+encode_value: Callable[[Any], bytes] = _pack
+
+
+def array_header(length: int) -> bytes:
+    """The bytes that make an array of the `length` encoded values after them."""
+    header: bytes = _packer.pack_array_header(length)
+    return header
+
+
 def fingerprint(value: Any) -> bytes:  # noqa: ANN401 - any decoded operation
     """Hash a decoded operation (16 bytes, BLAKE2b, RFC 7693), to recognise a repeated request.
 

@@ -189,6 +189,7 @@ def policy_fields(
 
 _new_hash = blake2b(digest_size=8).copy  # faster than calling blake2b each time
 _int_of = int.from_bytes
+_SESSION_HEAD = codec.array_header(3) + codec.encode_value(SESSION)
 
 
 def _session_fields(session: Session) -> tuple[Any, ...]:
@@ -242,12 +243,12 @@ def digest(record: Record, fields: tuple[Any, ...]) -> int:
     return _hash(codec.encode_values((SESSION, fields, data_digest)))
 
 
-def digest_of_session(fields: tuple[Any, ...], chunks: tuple[bytes, ...]) -> int:
-    """The same as `digest`, from the values of a session's item."""
+def digest_of_session(encoded_fields: bytes, chunks: tuple[bytes, ...]) -> int:
+    """The same as `digest`, from a session's item. Packing needs the encoded fields too."""
     data_digest = 0
     for chunk in chunks:
         data_digest = _hash(data_digest.to_bytes(8, "big") + chunk)
-    return _hash(codec.encode_values((SESSION, fields, data_digest)))
+    return _hash(_SESSION_HEAD + encoded_fields + codec.encode_value(data_digest))
 
 
 def _hash(data: bytes) -> int:

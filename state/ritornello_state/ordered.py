@@ -10,9 +10,12 @@ which would be a second dependency besides msgpack.
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator
 
 _SPLIT_AT = 1024
+# Sorting stops all threads, so only about this many items are sorted in one step.
+_SORTED_ITEMS = 16_384
+_SAMPLES = 32  # for each of these steps
 
 
 class OrderedInts:
@@ -20,13 +23,13 @@ class OrderedInts:
 
     __slots__ = ("_length", "_lists", "_maxes")
 
-    def __init__(self, items: Iterable[int] = ()) -> None:
-        ordered = sorted(items)
-        half = _SPLIT_AT // 2
+    def __init__(self, items: Collection[int] = ()) -> None:
         # Invariant: no list is empty, and _maxes[i] == _lists[i][-1].
-        self._lists = [ordered[start : start + half] for start in range(0, len(ordered), half)]
-        self._maxes = [one[-1] for one in self._lists]
-        self._length = len(ordered)
+        self._lists: list[list[int]] = []
+        self._maxes: list[int] = []
+        self._length = 0
+        if items:
+            self.take_all(list(items))
 
     def __len__(self) -> int:
         return self._length
@@ -75,23 +78,18 @@ class OrderedInts:
             del one[half:]
             maxes.insert(position, one[-1])
 
-    def update(self, items: list[int]) -> None:
-        """Add new items. Much faster than `add` for items that go to the end."""
-        items = sorted(items)
-        inner = bisect_left(items, self._maxes[-1]) if self._maxes else 0
-        for item in items[:inner]:
-            self.add(item)
-        del items[:inner]
-        if not items:
-            return
-        self._length += len(items)
-        if self._lists and len(self._lists[-1]) + len(items) <= _SPLIT_AT:
-            self._lists[-1] += items
-            self._maxes[-1] = items[-1]
-            return
-        others = OrderedInts(items)
-        self._lists += others._lists
-        self._maxes += others._maxes
+    def take_all(self, items: list[int]) -> None:
+        """Move new items from a list to the set. Takes time for the earlier items too."""
+        for one in self._lists:
+            items += one
+        self._length = len(items)
+        half = _SPLIT_AT // 2
+        self._lists = [
+            part[start : start + half]
+            for part in _sorted_parts(items)
+            for start in range(0, len(part), half)
+        ]
+        self._maxes = [one[-1] for one in self._lists]
 
     def remove(self, item: int) -> None:
         """Remove an item. Raises KeyError if it is missing."""
@@ -127,3 +125,21 @@ class OrderedInts:
         del maxes[:emptied]
         self._length -= len(popped)
         return popped
+
+
+def _sorted_parts(items: list[int]) -> Iterator[list[int]]:
+    """Empty a list, and yield its items in ascending order, in parts (a sample sort)."""
+    samples = sorted(items[:: _SORTED_ITEMS // _SAMPLES + 1])
+    runs: list[list[int]] = []
+    while items:
+        runs.append(sorted(items[-_SORTED_ITEMS:]))
+        del items[-_SORTED_ITEMS:]
+    ends: list[int | None] = [*samples[_SAMPLES::_SAMPLES], None]
+    for end in ends:
+        part: list[int] = []
+        for run in runs:
+            count = len(run) if end is None else bisect_left(run, end)
+            part += run[:count]
+            del run[:count]
+        part.sort()
+        yield part

@@ -17,18 +17,21 @@ from ritornello_state.transitions import Phase
 # For larger sessions, packing would save little memory, and each use would copy their data.
 PACKED_MAX_BYTES = 4096
 
+_HEAD = codec.array_header(4)
 _PHASES = tuple(Phase)
 _PHASE = layout.FIELDS[SESSION].index("phase")
 
 
 def pack(session: Session) -> bytes:
     """Pack a session that is not active, and has not changed since the last checkpoint."""
-    return pack_item(layout.fields_of(session), tuple(session.chunks), session.digest)
+    fields = layout.fields_of(session)
+    encoded = codec.encode_value(fields)
+    return pack_item(encoded, tuple(session.chunks), session.digest, fields[_PHASE])
 
 
-def pack_item(fields: tuple[Any, ...], chunks: tuple[bytes, ...], digest: int) -> bytes:
-    """Pack a session from the values of its item."""
-    return codec.encode_values((fields, chunks, digest, fields[_PHASE]))
+def pack_item(encoded_fields: bytes, chunks: tuple[bytes, ...], digest: int, phase: int) -> bytes:
+    """Pack a session from the values of its item, as `[fields, chunks, digest, phase]`."""
+    return _HEAD + encoded_fields + codec.encode_value((chunks, digest, phase))[1:]
 
 
 def phase_of(packed: bytes) -> Phase:

@@ -49,15 +49,19 @@ class Roll:
             self._tail = [session_id]
             self._blocks.append(self._tail)
 
-    def add(self, session_id: int) -> None:
-        """Add a new id in any order, for loading."""
-        tail = self._tail
-        if not tail or session_id > tail[-1]:
-            if len(tail) < _BLOCK_IDS:
-                tail.append(session_id)  # inlined from `append`, for speed
-            else:
-                self.append(session_id)
-            return
+    def add_all(self, ids: list[int]) -> None:
+        """Add new ids in any order, for loading."""
+        ids = sorted(ids)
+        start = bisect_left(ids, self._tail[-1]) if self._tail else 0
+        for session_id in ids[:start]:
+            self._insert(session_id)
+        while start < len(ids):
+            self.append(ids[start])
+            end = start + 1 + _BLOCK_IDS - len(self._tail)
+            self._tail += ids[start + 1 : end]
+            start = end
+
+    def _insert(self, session_id: int) -> None:
         length, blocks = len(self), self._blocks
         position = bisect_right(blocks, session_id, key=_last)
         block = blocks[position]

@@ -6,7 +6,7 @@ million entries. So a large `Shards` consists of many dicts, which become full a
 The order of the entries differs between processes, so no result may depend on it.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Generic, TypeVar
 
 K = TypeVar("K")
@@ -46,10 +46,25 @@ class Shards(Generic[K, V]):
             return False
         self.size += 1
         if size >= _SPLIT_AT and len(parts) == 1:
-            self.parts = parts = [{} for _ in range(_PARTS)]
-            for one, its_value in part.items():
-                parts[(hash(one) >> _RUN_BITS) % _PARTS][one] = its_value
+            self._split()
         return True
+
+    def add_all(self, keys: Iterable[K], values: Iterable[V]) -> K | None:
+        """Add new keys with different values. Stops at a key that is not new, and returns it."""
+        parts, count = self.parts, len(self.parts)
+        for key, value in zip(keys, values, strict=True):
+            if parts[(hash(key) >> _RUN_BITS) % count].setdefault(key, value) is not value:
+                return key
+            self.size += 1
+        if self.size > _SPLIT_AT and count == 1:
+            self._split()
+        return None
+
+    def _split(self) -> None:
+        (whole,) = self.parts
+        self.parts = [{} for _ in range(_PARTS)]
+        for key, value in whole.items():
+            self.parts[(hash(key) >> _RUN_BITS) % _PARTS][key] = value
 
     def pop(self, key: K) -> V | None:
         """Remove a key, and return its value. Returns None if the key is missing."""

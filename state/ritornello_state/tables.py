@@ -240,7 +240,7 @@ class Tables:
                 self.sleeping.add(place)
         theme.counts[session.phase] += 1
         if theme.grouped.size:
-            self._enter_group(session)
+            self.enter_group(session)
 
     def leave(self, session: Session) -> None:
         """Remove a session from the index of its phase. Call this before its fields change."""
@@ -262,7 +262,7 @@ class Tables:
             else:
                 self.sleeping.remove(place)
 
-    def _enter_group(self, session: Session) -> None:
+    def enter_group(self, session: Session) -> None:
         """Add a session to its group, if it has one."""
         theme, group = session.theme, session.group
         if group and session.phase is ACTIVE:
@@ -384,7 +384,7 @@ class Tables:
                 self.resize(session, -one.size_bytes)
 
     def add_group(self, session: Session, name: str) -> SessionGroup:
-        """Add a session to a group. The session must not be in the index of its phase."""
+        """Add a session to a group. Call `enter` or `enter_group` afterwards."""
         group = SessionGroup(session.session_id, session.theme, name)
         session.theme.grouped.put(session.session_id, group)
         return group

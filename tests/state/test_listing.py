@@ -1,6 +1,5 @@
 """Lists the sessions of a theme in pages, while sessions are created and removed."""
 
-from bisect import insort
 from collections.abc import Iterable
 from random import Random
 
@@ -79,12 +78,12 @@ class RollMachine(RuleBasedStateMachine):
             self.roll.append(self.last)
             self.known.append(self.last)
 
-    @rule(item=st.integers(1, 60))
-    def add(self, item: int) -> None:
-        if item not in self.gone and item not in self.known:
-            self.roll.add(item)
-            insort(self.known, item)
-            self.last = max(self.last, item)
+    @rule(items=st.lists(st.integers(1, 60), unique=True, max_size=12))
+    def add_all(self, items: list[int]) -> None:
+        new = [item for item in items if item not in self.gone and item not in self.known]
+        self.roll.add_all(new)
+        self.known = sorted(self.known + new)
+        self.last = max([self.last, *new])
 
     @rule(data=st.data(), count=st.integers(1, 8))
     @precondition(lambda self: self.known)

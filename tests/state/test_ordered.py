@@ -142,3 +142,16 @@ def assert_sound(ints: OrderedInts) -> None:
     assert all(0 < len(one) <= SPLIT_AT for one in lists)
     assert maxes == [one[-1] for one in lists]
     assert sum(map(len, lists)) == len(ints)
+
+
+@pytest.mark.parametrize("order", ["rising", "falling", "random"])
+def test_many_items_are_sorted_in_steps(order: str) -> None:
+    new = [one for one in range(100_000) if one % 1000]
+    if order == "falling":
+        new.reverse()
+    elif order == "random":
+        Random(1).shuffle(new)
+    ints = OrderedInts(range(0, 100_000, 1000))
+    ints.take_all(new)
+    assert (new, len(ints), list(ints)) == ([], 100_000, list(range(100_000)))
+    assert [ints.first_from(one) for one in range(0, 100_000, 7)] == list(range(0, 100_000, 7))

@@ -26,22 +26,20 @@ import os
 import sqlite3
 import stat
 import time
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from itertools import chain, groupby
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
 from ritornello_cluster.storage.errors import ClosedError, DamagedError, DiskError, StorageError
+from ritornello_cluster.storage.state_loading import load_state
 from ritornello_cluster.storage.state_reading import (
     check_pages,
     chunk_tables,
     connect,
-    count_records,
     has_table,
     identify,
-    load_pieces,
-    read_items,
     sqlite_errors,
 )
 from ritornello_cluster.storage.state_schema import (
@@ -128,7 +126,7 @@ class StateFile:
         self.applied_index = 0
         self.applied_term = 0
         self.digest = 0
-        self.loaded_percent = 0  # progress of the last `load`; any thread may read it
+        self.loaded_percent = 0  # progress of `load_machine`; any thread may read it
         self._cache_bytes = cache_bytes
         self._file_path = path  # current name of the file
         self._connection: sqlite3.Connection | None = None
@@ -208,29 +206,20 @@ class StateFile:
 
     # Reading
 
-    def load(self) -> Generator[list[Item], None, None]:
-        """Read the last checkpoint in pieces, in the order that `Loader` needs.
-
-        Do not write to the file meanwhile. Raises `StorageError`.
-        """
-        if self._is_writing or not self.is_committed:
-            raise RuntimeError("cannot load while a checkpoint is being written")
-        with self._guard("read") as connection:
-            count = count_records(connection)
-            done = 0
-            for piece in read_items(connection, self.path, self.digest, self.applied_index):
-                yield piece
-                done += len(piece)
-                self.loaded_percent = min(done * 100 // count, 100)
-
-    def load_machine(self, between: Callable[[], None] | None = None) -> StateMachine:
+    def load_machine(self, between: Callable[[], None] = lambda: None) -> StateMachine:
         """Load the state from the last checkpoint, and check its digest. Raises `StorageError`.
 
         `between` is called after each piece, and can raise an exception to stop loading.
         """
+        if self._is_writing or not self.is_committed:
+            raise RuntimeError("cannot load while a checkpoint is being written")
+
+        def on_piece(percent: int) -> None:
+            self.loaded_percent = percent
+            between()
+
         with self._guard("read") as connection:
-            has_groups = has_table(connection, GROUPS)
-        return load_pieces(self.path, self.load(), between, has_groups=has_groups)
+            return load_state(connection, self.path, self.digest, self.applied_index, on_piece)
 
     # Writing
 
@@ -534,7 +523,7 @@ def verify(path: str, cluster_id: str) -> Summary:
 
 
 def receive(
-    path: str, cluster_id: str | None = None, between: Callable[[], None] | None = None
+    path: str, cluster_id: str | None = None, between: Callable[[], None] = lambda: None
 ) -> tuple[StateMachine, Summary]:
     """Load a copy or backup, which also checks it completely. Raises `StorageError`.
 
@@ -550,9 +539,7 @@ def receive(
         ):
             found_id, _, index, term, digest, _ = identify(connection, path, cluster_id)
             check_pages(connection, path)
-            items = read_items(connection, path, digest, index)
-            has_groups = has_table(connection, GROUPS)
-            machine = load_pieces(path, items, between, has_groups=has_groups)
+            machine = load_state(connection, path, digest, index, lambda _: between())
         size_bytes = Path(path).stat().st_size
     except OSError as error:
         raise DiskError.of(path, "read", error) from error

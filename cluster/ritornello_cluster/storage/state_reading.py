@@ -7,15 +7,12 @@ record, and finally the digest of all records.
 
 import contextlib
 import errno
-import gc
 import os
 import sqlite3
-from collections.abc import Callable, Generator, Iterator, Sequence
-from functools import partial
+from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 from urllib.parse import quote
 
-from ritornello_cluster.reasons import reason_of
 from ritornello_cluster.storage.errors import (
     DamagedError,
     DiskError,
@@ -33,21 +30,20 @@ from ritornello_cluster.storage.state_schema import (
     MESSAGES_VERSION,
     OLDEST_VERSION,
     SCHEMAS,
-    TABLES,
     Row,
     Table,
     seal_of,
     unsigned,
 )
-from ritornello_state import FIELDS, DamagedStateError, Item, Loader, StateMachine
-from ritornello_state.records import ANSWERS, CHECK, MESSAGE, SESSION
+from ritornello_state import FIELDS, Item
+from ritornello_state.records import ANSWERS, MESSAGE, SESSION
 
 SQLITE_OLDEST = (3, 15, 0)  # first version with row values, as in `(a, b) IN (VALUES (?, ?))`
 
 BUSY_TIMEOUT_S = 1.0  # another process may have the file open for a moment
 
 # Size of the pieces that are loaded at a time, large enough to hide the cost of the callbacks.
-PIECE_ITEMS = 256
+PIECE_ITEMS = 1024
 PIECE_BYTES = 1 << 20
 
 _PROBLEMS_MAX = 3  # maximum number that an integrity check reports
@@ -182,83 +178,14 @@ def _refusal(path: str) -> int:
     return 0 if may_write else errno.EACCES
 
 
-# Loading
+# Records
 
 _NO_CHUNK = (None, None, b"")
 
-_item: Callable[[Row], Item] = partial(tuple.__new__, Item)  # twice as fast as `Item(...)`
+Span = tuple[int | None, int | None]  # stored ids from the first to before the second; None: all
 
 
-def load_pieces(
-    path: str,
-    pieces: Generator[list[Item], None, None],
-    between: Callable[[], None] | None,
-    *,
-    has_groups: bool,
-) -> StateMachine:
-    """Build the state from the items of `read_items`. Raises `DamagedError`.
-
-    `has_groups`: whether the file has the table for groups.
-    """
-    loader = Loader(has_groups=has_groups)
-    with _no_collection():
-        try:
-            for piece in pieces:
-                loader.feed(piece)
-                if between is not None:
-                    between()
-            return loader.finish()
-        except DamagedStateError as error:
-            raise DamagedError(path, str(error)) from error
-        finally:
-            pieces.close()  # or a stored traceback would keep the cursors and the lock
-
-
-@contextlib.contextmanager
-def _no_collection() -> Iterator[None]:
-    """Disable the garbage collector while millions of objects are created.
-
-    Each collection would stop all threads, for up to a second. Afterwards, the new objects are
-    frozen, so that the collector never scans them.
-    """
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-        gc.freeze()
-    finally:
-        if was_enabled:
-            gc.enable()
-
-
-def _tables(connection: sqlite3.Connection) -> list[Table]:
-    return [table for table in TABLES if has_table(connection, table.name)]
-
-
-def count_records(connection: sqlite3.Connection) -> int:
-    """Return the number of items that `read_items` yields."""
-    tables = _tables(connection)
-    counts = ", ".join(f"(SELECT count(*) FROM {table.name})" for table in tables)  # noqa: S608
-    return sum(connection.execute(f"SELECT {counts}").fetchone()) + 1  # CHECK
-
-
-def read_items(
-    connection: sqlite3.Connection, path: str, digest: int, applied_index: int
-) -> Generator[list[Item], None, None]:
-    """Yield all records of the file as items, in pieces."""
-    try:
-        for table in _tables(connection):
-            pieces = _sessions if table.kind == SESSION else _records
-            yield from pieces(connection, table)
-    except (MemoryError, sqlite3.Error):
-        raise
-    except Exception as error:
-        # Damaged rows can raise any exception.
-        raise DamagedError(path, f"cannot read a record: {reason_of(error)}") from error
-    yield [Item(CHECK, 0, (digest, applied_index))]
-
-
-def _records(connection: sqlite3.Connection, table: Table) -> Iterator[list[Item]]:
+def read_records(connection: sqlite3.Connection, table: Table) -> Generator[list[Item], None, None]:
     """Yield the records of a table, in pieces."""
     piece: list[Item] = []
     size_bytes = 0
@@ -277,15 +204,15 @@ def _records(connection: sqlite3.Connection, table: Table) -> Iterator[list[Item
     yield piece
 
 
-def _sessions(connection: sqlite3.Connection, table: Table) -> Iterator[list[Item]]:
-    """Yield the sessions with their chunks, in pieces. Reads both tables in the same order."""
+def read_sessions(connection: sqlite3.Connection, span: Span) -> Generator[list[Row], None, None]:
+    """Yield the values of the items of sessions, in pieces. Reads two tables in the same order."""
     names = ("session_id", "position", "data")
-    piece: list[Item] = []
+    piece: list[Row] = []
     size_bytes = 0
     with (
         _reading_histories(connection),
-        _rows(connection, FIELDS[SESSION], table.name, table.key) as rows,
-        _rows(connection, names, "chunks", names[:2]) as chunk_rows,
+        _rows(connection, FIELDS[SESSION], "sessions", names[:1], span) as rows,
+        _rows(connection, names, "chunks", names[:2], span) as chunk_rows,
     ):
         for row in rows:
             stored_id, count = row[0], row[-1]
@@ -299,7 +226,7 @@ def _sessions(connection: sqlite3.Connection, table: Table) -> Iterator[list[Ite
                 chunks = tuple([_chunk(chunk_rows, stored_id, one) for one in range(count)])
                 size_bytes += sum(map(len, chunks))
             fields = row if stored_id >= 0 else (unsigned(stored_id), *row[1:])
-            piece.append(_item((SESSION, fields[0], fields, 0, chunks)))
+            piece.append((SESSION, fields[0], fields, 0, chunks))
             if len(piece) >= PIECE_ITEMS or size_bytes >= PIECE_BYTES:
                 yield piece
                 piece = []
@@ -331,8 +258,16 @@ def _chunk(rows: Iterator[Row], stored_id: int, expected: int) -> bytes:
 
 
 def _rows(
-    connection: sqlite3.Connection, columns: Sequence[str], table: str, key: Sequence[str]
+    connection: sqlite3.Connection,
+    columns: Sequence[str],
+    table: str,
+    key: Sequence[str],
+    span: Span = (None, None),
 ) -> "contextlib.closing[sqlite3.Cursor]":
-    order = f" ORDER BY {', '.join(key)}" if key else ""
-    sql = f"SELECT {', '.join(columns)} FROM {table}{order}"  # noqa: S608 - constant names
-    return contextlib.closing(connection.execute(sql))
+    ends = {test: end for test, end in zip((">=", "<"), span, strict=True) if end is not None}
+    sql = f"SELECT {', '.join(columns)} FROM {table}"  # noqa: S608 - constant names
+    if ends:
+        sql += " WHERE " + " AND ".join(f"session_id {test} ?" for test in ends)
+    if key:
+        sql += f" ORDER BY {', '.join(key)}"
+    return contextlib.closing(connection.execute(sql, list(ends.values())))

@@ -7,8 +7,11 @@ from random import Random
 from tempfile import TemporaryDirectory
 
 from ritornello_cluster.storage.state_file import StateFile
+from ritornello_cluster.storage.state_reading import has_table, read_records, read_sessions
+from ritornello_cluster.storage.state_schema import TABLES
 from ritornello_state import Capture, Item, StateMachine, encode, encode_batch
 from ritornello_state.operations import Append, New, Operation, Remove, Replace, Store
+from ritornello_state.records import CHECK, SESSION
 
 CLUSTER = "cluster-1"
 SMALL_CACHE_BYTES = 256 << 10  # so small that SQLite writes pages before the commit
@@ -61,7 +64,16 @@ def listing(items: Iterable[Item]) -> list[str]:
 
 
 def listing_of(file: StateFile) -> list[str]:
-    return listing(item for piece in file.load() for item in piece)
+    """The `listing` of a file's items, even if they are not a valid state."""
+    connection = file._opened()  # noqa: SLF001 - no other connection can read the file
+    items = [Item(CHECK, 0, (file.digest, file.applied_index))]
+    for table in TABLES:
+        if table.kind == SESSION:
+            pieces = read_sessions(connection, (None, None))
+        else:
+            pieces = read_records(connection, table) if has_table(connection, table.name) else ()
+        items += [Item(*item) for piece in pieces for item in piece]
+    return listing(items)
 
 
 def torn_copy(path: Path, target: Path) -> None:

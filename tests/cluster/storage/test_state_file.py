@@ -344,7 +344,7 @@ def test_there_is_no_checkpoint_before_the_first_commit(path: Path) -> None:
         with pytest.raises(RuntimeError):
             file.copy(str(path) + ".copy")
         with pytest.raises(RuntimeError):
-            list(file.load())
+            file.load_machine()
     assert names(path.parent) == set()
     assert StateFile.open(str(path), CLUSTER) is None
 
@@ -408,7 +408,7 @@ def test_calls_in_the_wrong_order_are_refused(path: Path) -> None:
     with pytest.raises(ClosedError):
         file.put(items)
     with pytest.raises(ClosedError):
-        list(file.load())
+        file.load_machine()
 
 
 def test_a_session_without_all_its_chunks_is_not_written(path: Path) -> None:
