@@ -130,6 +130,10 @@ class Clock:
         """Whether a new Tick is due."""
         return self._host.time() - self._ticked_s >= self._period_s
 
+    def hurry(self) -> None:
+        """Make the next Tick due now."""
+        self._ticked_s = float("-inf")
+
     def next_tick_ms(self) -> int:
         """The replicated time for a Tick. Call this only when the Tick is sent."""
         self._ticked_s = self._host.time()

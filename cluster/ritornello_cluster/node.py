@@ -10,7 +10,6 @@ when this node has applied all operations that any node has acknowledged before 
 
 import asyncio
 import contextlib
-import gc
 import logging
 import os
 import random
@@ -22,6 +21,7 @@ from types import TracebackType
 from typing import Any, Protocol, Self
 
 from ritornello_cluster import reports
+from ritornello_cluster.collector import Collector
 from ritornello_cluster.consensus import messages
 from ritornello_cluster.consensus.log import Log, Recovered
 from ritornello_cluster.consensus.messages import MalformedMessageError
@@ -69,9 +69,6 @@ _log = logging.getLogger(__name__)
 
 _RELAY_BUFFER_BYTES = 1 << 20  # with more unsent data, relays would delay replication
 
-# Young collections are rare, because a busy node keeps few new objects. While the state grows, the
-# second generation is collected often, so that no collection has more than 30,000 objects.
-_COLLECTOR_THRESHOLDS = (10_000, 1, 10_000)
 
 _CONNECTIONS = "its connections"
 _POLL_S = 0.02
@@ -115,6 +112,7 @@ class Node(Greeter):
         self._stop_task: asyncio.Task[None] | None = None
         self._is_copying = False
         self._loading: StateFile | None = None
+        self._collector: Collector | None = None
         self._compared: list[str] = []  # the members when they were last compared with the settings
         self._disk_is_new = False
         self._is_given_up = False  # the start was cancelled or has failed, so stop loading
@@ -171,9 +169,7 @@ class Node(Greeter):
         )
         self._checkpoint = checkpoint = CheckpointThread(found.state_file, loop)
         if settings.tunes_collector:
-            gc.set_threshold(*_COLLECTOR_THRESHOLDS)
-            gc.collect(1)  # what the imports have left
-            _freeze()
+            self._collector = Collector()
         self._disk_is_new = found.disk.is_new
         others = settings.others
         network: Transport | _NoNetwork = _NoNetwork()
@@ -220,6 +216,9 @@ class Node(Greeter):
         if self._transport is not None:
             replica.membership.why_unreached = self._transport.problem
         replica.checkpoints.on_written = self._checkpoint_written
+        if (collector := self._collector) is not None:
+            applying = replica.apply_s
+            replica.on_pulse = lambda: collector.check(applying.total)
         self._follow_members()
         if self._transport is not None:
             try:
@@ -734,15 +733,15 @@ class Node(Greeter):
             self._listener.on_leader(leader)
 
     def on_installed(self) -> None:
-        if self.settings.tunes_collector:
-            _freeze()
+        if self._collector is not None:
+            self._collector.freeze()
         if self._listener is not None:
             self._listener.on_installed()
 
     def _checkpoint_written(self) -> None:
         self.replica.checkpoint_written()
-        if self.settings.tunes_collector:
-            _freeze()
+        if self._collector is not None:
+            self._collector.freeze()
 
     def on_failure(self, error: Exception) -> None:
         if isinstance(error, RemovedError):
@@ -777,17 +776,6 @@ class _NoNetwork:
 
     def is_connected(self, _peer: str) -> bool:
         return False
-
-
-def _freeze() -> None:
-    """Exclude all current objects from garbage collection.
-
-    Frozen garbage would stay for ever, so collect the newest objects first. The older objects are
-    nearly all records. If many sessions were created, collecting these again would stop the event
-    loop for 30 ms.
-    """
-    gc.collect(0)
-    gc.freeze()
 
 
 def _set_once(future: "asyncio.Future[Any]", result: object) -> None:

@@ -75,6 +75,9 @@ _log = logging.getLogger(__name__)
 _AWAITED = frozenset((EventKind.PARKED, EventKind.REMOVED, EventKind.DONE, EventKind.MESSAGE))
 _kind = itemgetter(0)
 _HANDOVER_S = 10.0  # timeout for the leadership transfer before a leader is removed
+# The limit `tick_page` of a new cluster. Its default must stay, because old logs depend on it.
+NEW_TICK_PAGE = 1024
+_TICK_PAUSE_S = 10e-6  # between two full Ticks, for each session of a page
 _LATE_HALF_LIFE_S = 5.0  # of the usual delay of Ticks, see `_check_tick_delay`
 
 
@@ -234,6 +237,7 @@ class Replica:
         self._pulse_timer: Timer | None = None
         self._pulse_s = 0.0
         self._ticked_ms = machine.now_ms  # time of the last applied Tick
+        self._tick_is_due = False  # whether `_tick_early` is scheduled
         self._late_ms, self._late_s = 0.0, 0.0  # the usual delay of Ticks, and when it was updated
         self._open_s = 0.0  # when this node last accepted batches as the leader
         self._must_release = True  # whether earlier consumers may still hold sessions
@@ -245,6 +249,7 @@ class Replica:
         # If set, called with each batch of another node that is added to the log. The batch is not
         # committed yet.
         self.on_logged: Callable[[bytes], object] | None = None
+        self.on_pulse: Callable[[], object] = lambda: None  # set by `Node`
         self.on_relayed: Callable[[bytes], object] = lambda _: None  # must not raise
         self._logged_index = 0  # last entry that `on_logged` has seen
         self.describe: Callable[[], Condition] = lambda: UNKNOWN  # set by `Node`
@@ -560,6 +565,7 @@ class Replica:
                     if machine.now_ms != self._ticked_ms:
                         self._ticked_ms = machine.now_ms
                         self._check_tick_delay()
+                        self._plan_next_tick()
                     if index in self._committed:
                         queue.applied(self._committed.pop(index), applied)
                     self.on_applied(applied)
@@ -610,6 +616,19 @@ class Replica:
         # Add only half of the increase, so that a single stall does not set the usual delay.
         self._late_ms, self._late_s = usual_ms + max(late_ms - usual_ms, 0.0) / 2, now_s
 
+    def _plan_next_tick(self) -> None:
+        """Send the next Tick early if the last one has left work. Others get time in between."""
+        if self.is_leader and not self._tick_is_due and self.machine.is_behind_time:
+            self._tick_is_due = True
+            pause_s = max(self.machine.limits.tick_page * _TICK_PAUSE_S, 0.001)
+            self._host.call_later(pause_s, self._tick_early)
+
+    def _tick_early(self) -> None:
+        self._tick_is_due = False
+        if self.is_leader:
+            self.clock.hurry()
+            self.queue.flush()
+
     def _check_ready(self) -> None:
         """Start to send batches if this node is ready from now on, see above.
 
@@ -636,13 +655,15 @@ class Replica:
         """Limit the state's size by this node's memory, unless an operator has set the limit.
 
         In a new cluster, the limit is in the first batch, after the first Tick and before the
-        operations of clients, because a client may set another limit.
+        operations of clients, because a client may set another limit. So is `NEW_TICK_PAGE`.
         """
         self._chosen = []
         chosen, machine = self._state_bytes, self.machine
         now = machine.limits.state_bytes
-        if chosen and chosen != now and may_replace(now, is_new=machine.now_ms == 0):
-            self._chosen = [encode(SetLimits((("state_bytes", chosen),)))]
+        is_new = machine.now_ms == 0
+        if chosen and chosen != now and may_replace(now, is_new=is_new):
+            page = (("tick_page", NEW_TICK_PAGE),) if is_new else ()
+            self._chosen = [encode(SetLimits((("state_bytes", chosen), *page)))]
             self.queue.flush()
             _log.info(
                 "%s limits the state to %d MiB, derived from its memory",
@@ -744,6 +765,7 @@ class Replica:
         self.membership.check(leads=self.is_leader)
         self.snapshots.check()
         self.checkpoints.check()
+        self.on_pulse()
         if self.checkpoints.pending_bytes or self.queue.no_room is not None:
             self._check_room()  # more often than every `COMPARE_S`, because the disk fills
         if not self.checkpoints.is_writing:

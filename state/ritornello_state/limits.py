@@ -152,7 +152,7 @@ class Limits:
         1,
         65_536,
         """Sessions that become ready, leases that are checked, and idempotency keys that expire in
-        one Tick. The next Tick continues with the rest.""",
+        one Tick. The next Tick continues with the rest. A new cluster sets 1024.""",
     )
     state_bytes: int = bounded(
         4 * GIB,

@@ -550,6 +550,15 @@ class StateMachine:
         )
         return min((time_ms for time_ms in times_ms if time_ms is not None), default=None)
 
+    @property
+    def is_behind_time(self) -> bool:
+        """Whether the last Tick has left due sessions or expired receipts to the next one."""
+        now_ms, due_ms = self._tables.now_ms, self.next_due_ms
+        if due_ms is not None and due_ms <= now_ms:
+            return True
+        receipt = self._tables.first_to_expire()
+        return receipt is not None and receipt.expires_ms <= now_ms
+
     # Checkpoints
 
     def digest(self) -> int:
