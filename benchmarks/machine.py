@@ -11,6 +11,7 @@ import subprocess
 import sys
 import sysconfig
 import time
+from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
 
@@ -33,9 +34,15 @@ def describe(directory: Path | None = None) -> str:
     cores = len(os.sched_getaffinity(0))
     text = (
         f"Python {' '.join(sys.version.split())}, {build}. "
+        f"The server is {'compiled' if _is_compiled() else 'not compiled'}. "
         f"{cores} cores of {_processor()}, {memory:.0f} GiB of memory."
     )
     return text if directory is None else f"{text} An fsync takes {_fsync_ms(directory):.2f} ms."
+
+
+def _is_compiled() -> bool:
+    found = find_spec("ritornello_state.machine")
+    return found is not None and not str(found.origin).endswith(".py")
 
 
 def _processor() -> str:

@@ -1,6 +1,7 @@
 """Replicates the state machine, so that no acknowledged operation is ever lost.
 
     node, settings, failures       the public interface: start, submit, read, stop
+    collector                      keeps the pauses of the garbage collector short
     reports, meters                status and metrics of a node
     replica                        one node without sockets, disks and clocks; connects the parts
     beginning, membership          the first list of members, and its changes
