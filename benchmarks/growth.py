@@ -91,6 +91,7 @@ class Run:
     async def _phase(self, name: str) -> AsyncIterator[None]:
         """Report the longest turns of a block, and the latencies of another caller."""
         print(f"{self._sessions:,} sessions: {name} ...", file=sys.stderr)
+        await asyncio.sleep(0.01)  # the turn in which the last phase was evaluated does not count
         self._turns.take(0)
         latencies_ms: list[float] = []
         writing = asyncio.create_task(self._write(latencies_ms))

@@ -24,7 +24,7 @@ class Collector:
 
     def check(self, applied_s: float) -> None:
         """Collect if it is due. `applied_s` is the time that all batches so far have taken."""
-        if applied_s >= self._collected_s + _WORK_S:
+        if applied_s >= self._collected_s + _WORK_S and gc.isenabled():  # not while a state loads
             self._collected_s = applied_s
             gc.collect(1)
 

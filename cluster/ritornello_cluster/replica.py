@@ -157,7 +157,8 @@ class Replica:
     ) -> None:
         """`machine` must have the state at the base of `log`, or at a later entry.
 
-        `state_bytes` is the limit for the state's size that this node sets as the leader; 0: none.
+        `state_bytes` is the limit for the state's size that this node sets as the leader. With
+        0, it sets no limits.
         `disk` is the id of this node's disk. `is_new` says that this disk has no vote until a list
         of members names it.
         """
@@ -241,7 +242,7 @@ class Replica:
         self._late_ms, self._late_s = 0.0, 0.0  # the usual delay of Ticks, and when it was updated
         self._open_s = 0.0  # when this node last accepted batches as the leader
         self._must_release = True  # whether earlier consumers may still hold sessions
-        self._chosen: list[bytes] = []  # a SetLimits for the next batch, see `_limit_state`
+        self._chosen: list[bytes] = []  # a SetLimits for the next batch, see `_choose_limits`
         self._is_installing = False
         self.is_stopped = False
         # Called for each applied batch, which can come from any node. Set by `Node`.
@@ -625,9 +626,13 @@ class Replica:
 
     def _tick_early(self) -> None:
         self._tick_is_due = False
-        if self.is_leader:
-            self.clock.hurry()
+        if not self.is_leader:
+            return
+        self.clock.hurry()
+        try:
             self.queue.flush()
+        except Exception as error:  # noqa: BLE001 - see `_apply`
+            self.on_failure(error)
 
     def _check_ready(self) -> None:
         """Start to send batches if this node is ready from now on, see above.
@@ -647,11 +652,11 @@ class Replica:
             self.reaper.give_grace(away_ms)
             self._late_ms = 0.0
             self._open_s = self._host.time()
-            self._limit_state()
+            self._choose_limits()
             _log.info("%s leads in term %d", self.node_id, member.term)
         self.queue.restart()
 
-    def _limit_state(self) -> None:
+    def _choose_limits(self) -> None:
         """Limit the state's size by this node's memory, unless an operator has set the limit.
 
         In a new cluster, the limit is in the first batch, after the first Tick and before the
@@ -659,17 +664,20 @@ class Replica:
         """
         self._chosen = []
         chosen, machine = self._state_bytes, self.machine
-        now = machine.limits.state_bytes
-        is_new = machine.now_ms == 0
-        if chosen and chosen != now and may_replace(now, is_new=is_new):
-            page = (("tick_page", NEW_TICK_PAGE),) if is_new else ()
-            self._chosen = [encode(SetLimits((("state_bytes", chosen), *page)))]
-            self.queue.flush()
+        if not chosen:
+            return
+        now, is_new = machine.limits.state_bytes, machine.now_ms == 0
+        limits = [("tick_page", NEW_TICK_PAGE)] if is_new else []
+        if chosen != now and may_replace(now, is_new=is_new):
+            limits.append(("state_bytes", chosen))
             _log.info(
                 "%s limits the state to %d MiB, derived from its memory",
                 self.node_id,
                 chosen // MIB,
             )
+        if limits:
+            self._chosen = [encode(SetLimits(tuple(limits)))]
+            self.queue.flush()
 
     def _earlier_consumers(self) -> Iterator[bytes]:
         """The consumers of this node's earlier incarnations that still hold sessions."""

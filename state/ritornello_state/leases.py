@@ -78,6 +78,11 @@ class LeaseCalendar:
         number = self._numbers.first()
         return None if number is None else number * BUCKET_MS
 
+    def is_due(self, now_ms: int) -> bool:
+        """Whether `sweep` has entries to check."""
+        number = self._numbers.first()
+        return number is not None and number * BUCKET_MS <= now_ms
+
     def sweep(self, now_ms: int, count: int) -> None:
         """Check up to `count` entries whose bucket is due."""
         while count > 0:

@@ -552,9 +552,9 @@ class StateMachine:
 
     @property
     def is_behind_time(self) -> bool:
-        """Whether the last Tick has left due sessions or expired receipts to the next one."""
+        """Whether the last Tick has left due sessions, leases or receipts to the next one."""
         now_ms, due_ms = self._tables.now_ms, self.next_due_ms
-        if due_ms is not None and due_ms <= now_ms:
+        if (due_ms is not None and due_ms <= now_ms) or self._tables.leases.is_due(now_ms):
             return True
         receipt = self._tables.first_to_expire()
         return receipt is not None and receipt.expires_ms <= now_ms

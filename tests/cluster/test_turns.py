@@ -8,14 +8,16 @@ from pathlib import Path
 import pytest
 
 from ritornello_cluster import Node, NodeSettings
-from ritornello_cluster.collector import Collector
 from ritornello_cluster.replica import NEW_TICK_PAGE, ReplicaSettings
 from ritornello_state import Phase
+from ritornello_state.limits import GIB
 from ritornello_state.operations import New, SetLimits
+from tests.cluster.test_node import until
 
 
-def settings(directory: Path) -> NodeSettings:
-    return NodeSettings(directory, replica=ReplicaSettings(pulse_ms=1000), tunes_collector=False)
+def settings(directory: Path, state_bytes: int = GIB + 1) -> NodeSettings:
+    replica = ReplicaSettings(pulse_ms=1000)
+    return NodeSettings(directory, replica=replica, state_bytes=state_bytes, tunes_collector=False)
 
 
 async def test_only_a_new_cluster_gets_small_ticks(tmp_path: Path) -> None:
@@ -23,34 +25,41 @@ async def test_only_a_new_cluster_gets_small_ticks(tmp_path: Path) -> None:
         await node.submit(New(1))
         assert node.machine.limits.tick_page == NEW_TICK_PAGE
         await node.submit(SetLimits((("tick_page", 4096),)))
-    async with Node(settings(tmp_path)) as node:
+    async with Node(settings(tmp_path, 2 * GIB + 1)) as node:
         await node.submit(New(1))
-        assert node.machine.limits.tick_page == 4096
+        limits = node.machine.limits
+        assert (limits.state_bytes, limits.tick_page) == (2 * GIB + 1, 4096)
 
 
 async def test_a_full_tick_is_followed_by_the_next(tmp_path: Path) -> None:
     async with Node(settings(tmp_path)) as node:
         await node.submit(SetLimits((("tick_page", 1),)))
-        await asyncio.gather(*(node.submit(New(1, repeat_after_ms=1)) for _ in range(100)))
-        async with asyncio.timeout(30):  # one Tick for each pulse would take 100 s
-            while node.machine.theme(1).counts[Phase.STORED]:  # noqa: ASYNC110 - there is no event
-                await asyncio.sleep(0.01)
-        assert node.machine.theme(1).counts[Phase.READY] == 100
+        await asyncio.gather(*(node.submit(New(1, repeat_after_ms=1)) for _ in range(200)))
+        # One Tick for each pulse would take 200 s.
+        await until(lambda: not node.machine.theme(1).counts[Phase.STORED])
+        assert node.machine.theme(1).counts[Phase.READY] == 200
 
 
 @pytest.fixture
-def collector() -> Iterator[Collector]:
+def collections() -> Iterator[list[int]]:
+    """The generations of the collections during a test."""
+    found = []
     thresholds = gc.get_threshold()
-    yield Collector()
+    gc.callbacks.append(lambda _, info: found.append(info["generation"]))
+    yield found
+    gc.callbacks.pop()
     gc.unfreeze()
     gc.set_threshold(*thresholds)
 
 
-def test_work_without_new_objects_causes_collections(collector: Collector) -> None:
-    def collections() -> int:
-        return sum(one["collections"] for one in gc.get_stats())
-
-    before = collections()
-    for step in range(1, 101):
-        collector.check(step * 0.03)
-    assert collections() - before == 25
+async def test_work_without_new_objects_causes_a_collection(
+    tmp_path: Path, collections: list[int]
+) -> None:
+    async with Node(NodeSettings(tmp_path)) as node:
+        await node.submit(New(1))
+        gc.set_threshold(10**9)
+        collections.clear()
+        await asyncio.sleep(0.25)
+        assert 1 not in collections
+        node.replica.apply_s.observe(0.2)
+        await until(lambda: 1 in collections)

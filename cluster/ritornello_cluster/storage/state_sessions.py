@@ -6,6 +6,7 @@ node reads that span itself. So helpers only save time: all errors come from the
 """
 
 import contextlib
+import fcntl
 import gc
 import logging
 import os
@@ -16,6 +17,7 @@ import sys
 from collections.abc import Generator, Iterator, Sequence
 from itertools import cycle, islice, pairwise
 from pathlib import Path
+from typing import BinaryIO
 
 from ritornello_cluster.storage import state_reading
 from ritornello_cluster.storage.state_reading import Span, connect, read_sessions
@@ -34,8 +36,6 @@ _PIECES_MAX = 8
 # A helper must run the same code as the node, even if the package was upgraded since its start.
 _CODE = [Path(one.__file__ or "").stat().st_mtime_ns for one in (packing, preparing, state_reading)]
 
-_Helper = subprocess.Popen[bytes]
-
 
 def prepared_sessions(
     connection: sqlite3.Connection, path: str, bounds: Bounds
@@ -47,10 +47,7 @@ def prepared_sessions(
         yield from _prepared(connection, (None, None), bounds)
         return
     with contextlib.ExitStack() as stack:
-        helpers = [
-            stack.enter_context(_helper(path, spans[first::count], bounds))
-            for first in range(count)
-        ]
+        helpers = [_start_helper(stack, path, spans[one::count], bounds) for one in range(count)]
         for span, results in zip(spans, cycle(helpers)):
             yield from next(results, None) or _prepared(connection, span, bounds)
 
@@ -78,54 +75,60 @@ def _prepared(
             yield prepare(piece, bounds)
 
 
-@contextlib.contextmanager
-def _helper(path: str, spans: Sequence[Span], bounds: Bounds) -> Iterator[Iterator[list[Prepared]]]:
-    """Run a helper, and iterate over its results. They end early if the helper fails."""
+def _start_helper(
+    stack: contextlib.ExitStack, path: str, spans: Sequence[Span], bounds: Bounds
+) -> Iterator[list[Prepared]]:
+    """Run a helper until `stack` is closed. Its results end early if it fails."""
     try:
-        process = subprocess.Popen(  # noqa: S603 - this module
-            [sys.executable, "-P", "-m", __name__],
-            env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            pipesize=_PIPE_BYTES,
-        )
-    except OSError as error:
+        # Not its standard output, to which `sitecustomize` or a library may write.
+        reading, writing = os.pipe()
+        results = stack.enter_context(os.fdopen(reading, "rb"))
+        with os.fdopen(writing, "wb"):
+            if sys.platform == "linux":
+                with contextlib.suppress(OSError):  # a small pipe is only slower
+                    fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
+            process = subprocess.Popen(  # noqa: S603 - this module
+                [sys.executable, "-P", "-m", __name__],
+                env={**os.environ, "PYTHONPATH": os.pathsep.join(map(str, sys.path))},
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                pass_fds=[writing],
+            )
+        stack.enter_context(process)
+        stack.callback(process.kill)
+        if process.stdin is not None:
+            with process.stdin:
+                pickle.dump((_CODE, writing, path, spans, bounds), process.stdin)
+    except Exception as error:  # noqa: BLE001 - it must not count as damage of the file
         _log.info("loading %s takes longer, because a helper cannot start: %s", path, error)
-        yield iter(())
-        return
-    with process:
-        try:
-            if process.stdin is not None:
-                with contextlib.suppress(OSError), process.stdin:
-                    pickle.dump((_CODE, path, spans, bounds), process.stdin)
-            yield _results(process, path)
-        finally:
-            process.kill()
+        return iter(())
+    return _read_results(results, path)
 
 
-def _results(process: _Helper, path: str) -> Iterator[list[Prepared]]:
+def _read_results(results: BinaryIO, path: str) -> Iterator[list[Prepared]]:
     try:
-        while process.stdout is not None:
-            yield pickle.load(process.stdout)  # noqa: S301 - from `_help`
-    except (EOFError, pickle.UnpicklingError):
+        while True:
+            yield pickle.load(results)  # noqa: S301 - from `_help`
+    except Exception:  # noqa: BLE001 - see `_start_helper`
         _log.info("loading %s takes longer, because a helper has ended early", path)
 
 
 def _help() -> None:
     """Prepare the spans that the node asks for."""
     gc.disable()
-    code, path, spans, bounds = pickle.load(sys.stdin.buffer)  # noqa: S301 - from `_helper`
+    code, descriptor, path, spans, bounds = pickle.load(sys.stdin.buffer)  # noqa: S301 - the node's
     if code != _CODE:
         return
     connection = connect(path, "mode=ro&immutable=1")  # the node has the lock
-    pickler = pickle.Pickler(sys.stdout.buffer)
-    pickler.fast = True  # no value is shared, so do not remember each
-    for span in spans:
-        with contextlib.closing(_prepared(connection, span, bounds)) as prepared:
-            pieces = list(islice(prepared, _PIECES_MAX + 1))
-        pickler.dump(pieces if len(pieces) <= _PIECES_MAX else [])
-        sys.stdout.buffer.flush()
+    with os.fdopen(descriptor, "wb") as results:
+        pickler = pickle.Pickler(results)
+        pickler.fast = True  # no value is shared, so do not remember each
+        for span in spans:
+            with contextlib.closing(_prepared(connection, span, bounds)) as prepared:
+                pieces = list(islice(prepared, _PIECES_MAX + 1))
+            pickler.dump(pieces if len(pieces) <= _PIECES_MAX else [])
+            results.flush()
 
 
 if __name__ == "__main__":

@@ -73,7 +73,11 @@ def assert_loads(path: Path, machine: StateMachine) -> None:
     assert (loaded.size_bytes, loaded.next_due_ms) == (machine.size_bytes, machine.next_due_ms)
 
 
-def test_helpers_read_all_sessions(tmp_path: Path, helpers: list, own_spans: list) -> None:
+def test_helpers_read_all_sessions(
+    tmp_path: Path, helpers: list, own_spans: list, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "sitecustomize.py").write_text("print('Instrumentation loaded', flush=True)")
+    monkeypatch.setattr(sys, "path", [tmp_path, *sys.path])
     assert_loads(tmp_path / "state.db", write(tmp_path / "state.db"))
     assert own_spans == []
     assert [one.returncode is not None for one in helpers] == [True, True]
