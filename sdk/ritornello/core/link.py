@@ -51,7 +51,7 @@ _LEFT = 4000  # close code after which the server keeps the sessions for this cl
 class Socket:
     """An open WebSocket to a node."""
 
-    __slots__ = ("_transport", "is_sending", "url", "ws")
+    __slots__ = ("_is_tls", "_transport", "is_sending", "url", "ws")
 
     def __init__(self, url: str, ws: ClientWebSocketResponse) -> None:
         self.url = url
@@ -59,6 +59,7 @@ class Socket:
         # Saved now, because a closed WebSocket has no transport. aiohttp has no public attribute
         # for it.
         self._transport = ws._writer.transport  # noqa: SLF001
+        self._is_tls = ws.get_extra_info("sslcontext") is not None
         self.is_sending = False
 
     def break_off(self) -> None:
@@ -73,7 +74,8 @@ class Socket:
         except (aiohttp.ClientError, OSError):  # includes TimeoutError
             pass
         finally:
-            if self._transport.get_write_buffer_size():  # the node does not read
+            # TLS would wait for the node again, perhaps until after the end of the event loop.
+            if self._is_tls or self._transport.get_write_buffer_size():  # or the node does not read
                 self.break_off()
 
 
