@@ -110,8 +110,9 @@ class CheckpointSettings:
     packed_records: int = 32  # a piece, when sessions are packed
     # With this many changed records, or with a large log, checkpoints are behind. They then make no
     # pauses, and their pieces are `behind_factor` times as large. Otherwise, a busy node would
-    # change more records in each turn than a piece has, and never catch up.
-    behind_records: int = 65_536
+    # change more records in each turn than a piece has, and never catch up. This many changes also
+    # begin a checkpoint: the dicts of changed records stop the loop while they grow.
+    behind_records: int = 32_768
     behind_factor: int = 64
     chunk_bytes: int = 256 * 1024  # a snapshot is sent in chunks of this size
     chunks_in_flight: int = 4
@@ -194,8 +195,10 @@ class Checkpoints:
     def _is_due(self) -> bool:
         waited_ms = (self._host.time() - self._last_s) * 1000
         is_time = waited_ms >= self._settings.interval_ms * self._spread
-        is_large = self.pending_bytes >= self._settings.log_bytes
-        return self._owner.machine.applied_index > self.index and (is_time or is_large)
+        machine, settings = self._owner.machine, self._settings
+        is_large = self.pending_bytes >= settings.log_bytes
+        is_many = machine.change_count >= settings.behind_records
+        return machine.applied_index > self.index and (is_time or is_large or is_many)
 
     def begin(self) -> None:
         """Begin a checkpoint now, unless one is being written."""

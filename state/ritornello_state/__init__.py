@@ -13,7 +13,8 @@ all nodes that apply the same log have the same state. The only dependency is ms
     leases                               finds expired leases
     groups                               limits the active sessions of each group
     execution, upkeep, machine           apply operations
-    ledger, layout, loading, events      track changes, write and read checkpoints
+    ledger, layout, events               track changes, and write checkpoints
+    loading, preparing, damage           read and check checkpoints
 
 Why not ...
 

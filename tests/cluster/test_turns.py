@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 
 from ritornello_cluster import Node, NodeSettings
+from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.replica import NEW_TICK_PAGE, ReplicaSettings
 from ritornello_state import Phase
-from ritornello_state.limits import GIB
+from ritornello_state.limits import GIB, HOUR_MS
 from ritornello_state.operations import New, SetLimits
 from tests.cluster.test_node import until
 
@@ -38,6 +39,20 @@ async def test_a_full_tick_is_followed_by_the_next(tmp_path: Path) -> None:
         # One Tick for each pulse would take 200 s.
         await until(lambda: not node.machine.theme(1).counts[Phase.STORED])
         assert node.machine.theme(1).counts[Phase.READY] == 200
+
+
+async def test_checkpoints_keep_up_with_many_changes(tmp_path: Path) -> None:
+    """With its usual pieces and its interval, this node would write far fewer checkpoints."""
+    checkpoint = CheckpointSettings(
+        interval_ms=HOUR_MS, piece_bytes=1, behind_records=100, behind_factor=1 << 20
+    )
+    replica = ReplicaSettings(checkpoint=checkpoint, pulse_ms=10)
+    async with Node(NodeSettings(tmp_path, replica=replica, tunes_collector=False)) as node:
+        for _ in range(300):
+            await asyncio.gather(*(node.submit(New(1)) for _ in range(100)))
+            if node.replica.checkpoints.written >= 3:
+                break
+        assert node.replica.checkpoints.written >= 3
 
 
 @pytest.fixture

@@ -108,7 +108,7 @@ async def test_the_status_of_a_single_node(caller: Client) -> None:
 async def test_limits_are_read_and_changed(caller: Client) -> None:
     limits = (await caller.get(LIMITS)).json["limits"]
     defaults = {name: one.default for name, one in LIMIT_RANGES.items()}
-    assert limits == {**defaults, "state_bytes": derived_limit()}
+    assert limits == {**defaults, "state_bytes": derived_limit(), "tick_page": 1024}
     changed = await caller.patch(LIMITS, json={"chunk_bytes": 10, "key_bytes": 3})
     assert changed.json["limits"] == {**limits, "chunk_bytes": 10, "key_bytes": 3}
     assert (await caller.post(NEW, bytes(11))).problem == (422, "limit_exceeded")
