@@ -156,8 +156,8 @@ def main() -> int:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--bursts", type=int, default=25, help="bursts of each load (default: 25)")
-    parser.add_argument("--seconds", type=float, default=0.3, help="of each burst (default: 0.3)")
+    parser.add_argument("--bursts", type=int, default=11, help="bursts of each load (default: 11)")
+    parser.add_argument("--seconds", type=float, default=1.0, help="of each burst (default: 1)")
     parser.add_argument(
         "--only",
         action="append",

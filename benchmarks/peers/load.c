@@ -10,8 +10,9 @@
  * Two parts of requests are replaced: {{key---------}} by 16 digits that are different in each
  * repetition, and {{tag}} by the name of the work that the server has given to the caller.
  *
- * The program prints one JSON object. It exits with 1 after any unexpected answer. If no repetition
- * ends in time, it waits for the first.
+ * After SECONDS, each caller finishes its repetition. Otherwise, the unfinished ones would lower the
+ * rate of a system with long latencies. The program then prints one JSON object. It exits with 1
+ * after any unexpected answer.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -61,8 +62,8 @@ struct caller {
     text tag;
 };
 
-static int step_count;
-static uint64_t next_key, begin_ns, total, *latencies_ns;
+static int step_count, finished_callers;
+static uint64_t next_key, begin_ns, end_ns = UINT64_MAX, total, *latencies_ns;
 static size_t done;
 
 static void fail(const char *format, ...) {
@@ -163,6 +164,10 @@ static void answered(caller *me) {
                 latencies_ns = realloc(latencies_ns, 2 * (done + 1) * sizeof *latencies_ns);
             if (!latencies_ns) fail("out of memory");
             latencies_ns[done++] = now_ns() - me->begin_ns;
+        }
+        if (now_ns() >= end_ns) {
+            finished_callers++;
+            return;
         }
     }
     send_step(me);
@@ -424,8 +429,8 @@ int main(int count, char **values) {
     }
     for (int i = 0; i < connection_count; i++) flush(&links[i]);
 
-    uint64_t now = now_ns(), end_ns = UINT64_MAX;
-    for (; now < end_ns || !done; now = now_ns()) {
+    uint64_t now = now_ns();
+    for (; finished_callers < caller_count; now = now_ns()) {
         struct epoll_event found[64];
         int ready = epoll_wait(events, found, 64, 20);
         for (int i = 0; i < ready; i++) open_count += receive(found[i].data.ptr, caller_count);
