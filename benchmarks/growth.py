@@ -2,7 +2,7 @@
 
 A single node without HTTP is filled, killed, and started again. Each session has a key of 16 bytes
 and 256 bytes of data. Every tenth session is a result that expires. Another tenth have one group
-each. Another caller writes all the time. Ten million sessions need about half an hour and 8 GiB.
+each. Another caller writes all the time. Ten million sessions need about 20 minutes and 8 GiB.
 
 Exits with 1 if a turn of the event loop took longer than 100 ms.
 """

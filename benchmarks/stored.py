@@ -31,6 +31,7 @@ DATA = b"x" * 256
 PER_FRAME = 256
 CONNECTIONS = 8
 LONE_WRITES = 500
+STARTS = 3
 YEAR_S = 365 * 24 * 3600.0
 SETTLE_S = 10.0  # for checkpoints
 READY_S = 600.0
@@ -156,13 +157,13 @@ async def run(directory: Path, sessions: int, due: int) -> None:
         print(row("One write, before and after", f"{empty_ms:.1f} ms, {full_ms:.1f} ms"))
 
         follower = next(name for name in cluster.nodes if name != leader)
-        await cluster.stop_node(follower)
-        stopped_s = await start_s(cluster, follower)
-        await cluster.kill(follower)
-        killed_s = await start_s(cluster, follower)
-        print(
-            row("Starting a node that was stopped, killed", f"{stopped_s:.0f} s, {killed_s:.0f} s")
-        )
+        for how, end in (("stopped", cluster.stop_node), ("killed", cluster.kill)):
+            times_s = []
+            for _ in range(STARTS):
+                await end(follower)
+                times_s.append(await start_s(cluster, follower))
+            took = ", ".join(f"{one:.1f} s" for one in sorted(times_s))
+            print(row(f"Starting a node that was {how}", took), flush=True)
         await replace_disk(cluster, follower)
 
         # Connect again: the client did not answer pings during the restarts.
