@@ -152,7 +152,7 @@ BENCHMARKS ?= peers failovers front_end client functions operators stored
 # COMPILED=0 measures pure Python instead of the server of `make wheel` and the Docker image.
 COMPILED ?= 1
 .PHONY: bench
-bench: $(VENV)-bench/.installed ## Measure the figures of docs/performance.md (25 minutes)
+bench: $(VENV)-bench/.installed ## Measure the figures of docs/performance.md (30 minutes)
 	$(if $(filter 1 yes true,$(COMPILED)),HATCH_BUILD_HOOKS_ENABLE=1) \
 		$(VENV)-bench/bin/python -m pip install --no-deps --force-reinstall .
 	@status=0; \

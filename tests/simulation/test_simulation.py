@@ -32,7 +32,7 @@ QUICK = {
     "batches_stay_in_order": 9,
     "reads_wait_for_barrier": 0,
     "disks_are_known": 25,
-    "leases_get_grace": 86,
+    "leases_get_grace": 102,
 }
 QUICK_MORE = 200
 SLOW = {
