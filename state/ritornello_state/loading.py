@@ -212,9 +212,8 @@ def _tables(fields: tuple[Any, ...]) -> Tables:
     tables.term = checked_int(term, SEQUENCE_MAX)
     tables.now_ms = checked_int(now_ms, TIME_MAX_MS)
     horizon_ms, horizon_id = horizon
-    tables.horizon = checked_int(horizon_ms, tables.now_ms) << ID_BITS | checked_int(
-        horizon_id, ID_MASK
-    )
+    checked_int(horizon_ms, tables.now_ms)
+    tables.horizon = horizon_ms << ID_BITS | checked_int(horizon_id, ID_MASK)
     tables.last_session_id = checked_int(last_session_id, COUNTER_MAX)
     tables.key_epoch = checked_int(key_epoch, SEQUENCE_MAX)
     tables.turn = checked_int(turn, SEQUENCE_MAX)

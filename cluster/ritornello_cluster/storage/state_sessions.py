@@ -40,7 +40,7 @@ _CODE = [Path(one.__file__ or "").stat().st_mtime_ns for one in (packing, prepar
 def prepared_sessions(
     connection: sqlite3.Connection, path: str, bounds: Bounds
 ) -> Generator[Prepared, None, None]:
-    """Yield all sessions of a checkpoint, in pieces. Nobody may write to the file meanwhile."""
+    """Yield all sessions of a checkpoint, in pieces. Do not write to the file meanwhile."""
     spans = _spans(connection)
     count = min(_cores(), HELPERS_MAX)
     if count == 1 or len(spans) < HELPED_SPANS:

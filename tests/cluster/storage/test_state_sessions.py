@@ -23,7 +23,7 @@ SPAN_SESSIONS = 7
 
 @pytest.fixture
 def helpers(monkeypatch: pytest.MonkeyPatch) -> list[subprocess.Popen]:
-    """Makes two helpers load even a small file. Returns those that have started."""
+    """Makes two helpers load even a small file. Returns the started processes."""
     started = []
 
     class Recorded(subprocess.Popen):
