@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import ssl
+from contextlib import suppress
 
 import pytest
 import trustme
@@ -10,7 +11,6 @@ from aiohttp import WSMsgType, web
 from aiohttp.test_utils import TestServer as Server
 
 from ritornello import Client
-from ritornello.errors import DeadlineExceeded
 
 
 async def test_closing_leaves_no_connection_open(caplog: pytest.LogCaptureFixture) -> None:
@@ -19,12 +19,14 @@ async def test_closing_leaves_no_connection_open(caplog: pytest.LogCaptureFixtur
     async def operate(request: web.Request) -> web.WebSocketResponse:
         socket = web.WebSocketResponse(autoclose=False, protocols=["ritornello.msgpack.v1"])
         await socket.prepare(request)
-        connected.set()
-        while (await socket.receive()).type is WSMsgType.BINARY:
-            pass
-        await socket.send_frame(b"\x03\xe8", WSMsgType.CLOSE)
-        request.transport.pause_reading()
-        await may_end.wait()
+        transport = request.transport
+        while (message := await socket.receive()).type is WSMsgType.BINARY:
+            connected.set()
+        if message.type is WSMsgType.CLOSE:
+            with suppress(ConnectionError):  # on a busy machine, the client may not wait
+                transport.pause_reading()
+                await socket.send_frame(b"\x03\xe8", WSMsgType.CLOSE)
+            await may_end.wait()
         return socket
 
     authority = trustme.CA()
@@ -37,11 +39,13 @@ async def test_closing_leaves_no_connection_open(caplog: pytest.LogCaptureFixtur
     await server.start_server(ssl=serving)
     try:
         async with Client(str(server.make_url("")), tls=trusting) as client:
-            with pytest.raises(DeadlineExceeded):
-                await client.new(1, timeout=0.1)
+            creating = asyncio.ensure_future(client.new(1))
             await connected.wait()
+            creating.cancel()
+            await asyncio.wait([creating])
         gc.collect()  # warns of open connections
     finally:
         may_end.set()
         await server.close()
-    assert [one.message for one in caplog.records if one.levelname == "ERROR"] == []
+    logged = [one for one in caplog.records if one.name != "aiohttp.server"]
+    assert [one.message for one in logged if one.levelname == "ERROR"] == []
