@@ -659,8 +659,8 @@ class Replica:
     def _choose_limits(self) -> None:
         """Limit the state's size by this node's memory, unless an operator has set the limit.
 
-        In a new cluster, the limit is in the first batch, after the first Tick and before the
-        operations of clients, because a client may set another limit. So is `NEW_TICK_PAGE`.
+        A new cluster also gets `NEW_TICK_PAGE`. Its first batch has both limits, after the first
+        Tick and before the operations of clients, because a client may set other limits.
         """
         self._chosen = []
         chosen, machine = self._state_bytes, self.machine

@@ -243,6 +243,7 @@ def encode_values(values: Iterable[Any]) -> bytes:
     return _pack(tuple(values))
 
 
+# Encodes one plain value as it is. `encode_values` makes an array of several.
 encode_value: Callable[[Any], bytes] = _pack
 
 

@@ -90,7 +90,7 @@ def play(script: Callable[[Quiet], None]) -> None:
 
 
 def test_one_write_after_the_other_costs_two_messages() -> None:
-    """The next entry tells what is committed, and the spare follower gets many entries at once."""
+    """The commit index travels with the next entry. The spare follower gets entries in bulk."""
 
     def script(quiet: Quiet) -> None:
         quiet.cluster.run(CALLERS_S)

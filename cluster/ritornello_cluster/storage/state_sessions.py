@@ -43,7 +43,8 @@ def prepared_sessions(
     """Yield all sessions of a checkpoint, in pieces. Do not write to the file meanwhile."""
     spans = _spans(connection)
     count = min(_cores(), HELPERS_MAX)
-    if count == 1 or len(spans) < HELPED_SPANS:
+    are_large = Path(path).stat().st_size > len(spans) * _PIECES_MAX * state_reading.PIECE_BYTES
+    if count == 1 or len(spans) < HELPED_SPANS or are_large:
         yield from _prepared(connection, (None, None), bounds)
         return
     with contextlib.ExitStack() as stack:

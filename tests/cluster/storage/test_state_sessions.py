@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ritornello_cluster.storage import state_sessions
+from ritornello_cluster.storage import state_reading, state_sessions
 from ritornello_cluster.storage.errors import ClosedError, DamagedError
 from ritornello_cluster.storage.state_file import receive
 from ritornello_state import StateMachine
@@ -95,6 +95,14 @@ def test_the_node_reads_large_sessions_itself(
         checkpoint(file, driver.machine)
     assert_loads(tmp_path / "state.db", driver.machine)
     assert own_spans == [(21, 41)]
+
+
+def test_no_helper_starts_if_most_sessions_are_large(
+    tmp_path: Path, helpers: list, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(state_reading, "PIECE_BYTES", 1)
+    assert_loads(tmp_path / "state.db", write(tmp_path / "state.db"))
+    assert helpers == []
 
 
 @pytest.mark.usefixtures("helpers")
