@@ -15,7 +15,7 @@ from ritornello_cluster.introduction import NOBODY, Introduction
 from ritornello_cluster.recovery import align
 from ritornello_cluster.replica import Replica, ReplicaSettings
 from ritornello_cluster.storage.errors import StorageError
-from ritornello_cluster.storage.journal import LOOP_SYNC_S, JournalFiles, JournalSettings
+from ritornello_cluster.storage.journal import JournalFiles, JournalSettings
 from ritornello_cluster.storage.records import Identity, Incarnation, Record
 from ritornello_state import Applied, StateMachine
 from ritornello_state.members import LEVEL
@@ -213,13 +213,6 @@ class SimNode:
             return
         takes_s = self.speed.draw(self.world.random)
         takes_s = max(takes_s, self._hangs_until_s - self.world.now_s)
-        if len(waiting) == 1:
-            # Here, the event loop waits for the disk, and otherwise the thread, as `Journal` does.
-            # All other calls are delayed.
-            self.host.pause(min(takes_s, LOOP_SYNC_S))
-            if takes_s <= LOOP_SYNC_S:
-                self.host.run(self._sync, waiting)  # the first call after the pause
-                return
         self.host.call_later(takes_s, self._sync, waiting)
 
     def _sync(self, waiting: list[tuple[list[Record], object]]) -> None:

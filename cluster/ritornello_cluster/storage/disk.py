@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Protocol, Self
 
 from ritornello_cluster.storage.errors import ClosedError, DiskError, LockedError
-from ritornello_cluster.storage.timed_sync import TimedSync
+from ritornello_cluster.storage.kernel_sync import KernelSync
 
 Buffer = bytes | bytearray | memoryview
 
@@ -61,8 +61,11 @@ class File(Protocol):
     def sync(self) -> None:
         """Make all written data durable."""
 
-    def sync_within(self, timeout_s: float) -> bool:
-        """Like `sync`, but wait for at most this time. If it returns False, call `sync` next."""
+    def begin_sync(self, bell: int) -> bool:
+        """Begin a sync that signals the eventfd `bell` at its end. Call `sync` next.
+
+        Returns False if that is not possible.
+        """
 
     def close(self) -> None:
         """Close the file. Closing twice does nothing."""
@@ -96,16 +99,16 @@ class Directory(Protocol):
 
 
 class OsFile:
-    __slots__ = ("_descriptor", "_timed_sync", "path", "size_bytes")
+    __slots__ = ("_descriptor", "_kernel_sync", "path", "size_bytes")
 
     def __init__(
-        self, path: str, descriptor: int, size_bytes: int, timed_sync: TimedSync | None = None
+        self, path: str, descriptor: int, size_bytes: int, kernel_sync: KernelSync | None = None
     ) -> None:
-        """Without `timed_sync`, `sync_within` does nothing, and returns False."""
+        """Without `kernel_sync`, `begin_sync` does nothing, and returns False."""
         self.path = path
         self.size_bytes = size_bytes
         self._descriptor = descriptor
-        self._timed_sync = timed_sync
+        self._kernel_sync = kernel_sync
 
     def read(self, offset: int, size_bytes: int) -> bytes:
         if self._descriptor < 0:
@@ -132,25 +135,16 @@ class OsFile:
         if self._descriptor < 0:
             raise ClosedError(self.path)
         try:
-            timed = self._timed_sync
-            if timed is not None and timed.descriptor == self._descriptor:
-                # Only this sync reports its errors: another one might succeed.
-                while not timed.sync(self._descriptor, None):
-                    pass
+            begun = self._kernel_sync
+            if begun is not None and begun.descriptor == self._descriptor:
+                begun.end()  # only this sync reports its errors: another one might succeed
             else:
                 os.fdatasync(self._descriptor)
         except OSError as error:
             raise DiskError.of(self.path, "sync", error) from error
 
-    def sync_within(self, timeout_s: float) -> bool:
-        if self._descriptor < 0:
-            raise ClosedError(self.path)
-        if self._timed_sync is None:
-            return False
-        try:
-            return self._timed_sync.sync(self._descriptor, timeout_s)
-        except OSError as error:
-            raise DiskError.of(self.path, "sync", error) from error
+    def begin_sync(self, bell: int) -> bool:
+        return self._kernel_sync is not None and self._kernel_sync.begin(self._descriptor, bell)
 
     def close(self) -> None:
         descriptor, self._descriptor = self._descriptor, -1
@@ -174,7 +168,7 @@ class OsDirectory:
         self.path = path
         self._access = os.O_RDONLY if is_read_only else os.O_RDWR
         self._aborts_gentle_create = False  # read by the thread in `create`
-        self._timed_sync = TimedSync()
+        self._kernel_sync = KernelSync()
         try:
             self._descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         except OSError as error:
@@ -211,7 +205,7 @@ class OsDirectory:
         except OSError as error:
             os.close(descriptor)
             raise DiskError.of(path, "open", error) from error
-        return OsFile(path, descriptor, status.st_size, self._timed_sync)
+        return OsFile(path, descriptor, status.st_size, self._kernel_sync)
 
     def create(self, name: str, size_bytes: int, *, gently: bool = False) -> OsFile:
         path = self._path(name)
@@ -235,7 +229,7 @@ class OsDirectory:
             if isinstance(error, ClosedError):
                 raise
             raise DiskError.of(path, "create", error) from error
-        return OsFile(path, descriptor, size_bytes, self._timed_sync)
+        return OsFile(path, descriptor, size_bytes, self._kernel_sync)
 
     def abort_gentle_create(self) -> None:
         """Abort a gentle `create`, which then raises `ClosedError`.
@@ -266,7 +260,7 @@ class OsDirectory:
         """Close and unlock the directory. Closing twice does nothing."""
         if self._descriptor < 0:
             return
-        self._timed_sync.close()
+        self._kernel_sync.close()
         os.close(self._lock)
         os.close(self._descriptor)
         self._lock = self._descriptor = -1

@@ -26,11 +26,10 @@ There is one fsync at a time. Writes that arrive meanwhile share the next frame,
 larger frames, not a longer queue.
 
 The event loop writes frames of up to `LOOP_MAX_BYTES`, because waking a thread costs more than the
-write. The kernel syncs (`timed_sync.py`) while the messages to the followers leave. Then the event
-loop waits for the rest of the sync, but for at most `LOOP_SYNC_S`. If the disk is slower or hangs,
-a thread goes on to wait, and writes all frames of the next `SLOW_DISK_S`. So a slow disk takes at
-most 2 % of the event loop's time. Only the copy to the page cache has no limit: the kernel may
-delay it if too many pages wait for the disk.
+write. The kernel syncs (`kernel_sync.py`) while the event loop goes on, so a slow or hanging disk
+does not stop it. Only the copy to the page cache can: the kernel may delay it if too many pages
+wait for the disk. If a copy takes longer than `LOOP_WRITE_S`, or the kernel cannot sync by itself,
+a thread syncs, and writes all frames of the next `SLOW_DISK_S`.
 
 The thread also writes larger frames, and frames that need a new segment. Creating a segment would
 delay the writes, so a second thread does it.
@@ -43,6 +42,8 @@ acknowledged operation is lost.
 
 import asyncio
 import logging
+import os
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -89,9 +90,9 @@ FSYNC_BUCKETS_S = (
 JOIN_MAX_BYTES = 8 << 20
 # The event loop writes frames up to about this size.
 LOOP_MAX_BYTES = 128 << 10
-# How long the event loop waits for the disk, and how long it writes nothing if that was too short.
-LOOP_SYNC_S = 0.002
-SLOW_DISK_S = 0.1
+# If a write blocks the event loop for this long, it writes nothing for `SLOW_DISK_S`.
+LOOP_WRITE_S = 0.005
+SLOW_DISK_S = 0.25
 # Wait this long after a failure to create a spare segment.
 UPKEEP_RETRY_S = 10.0
 # Wait this long before the next attempt to write to a full disk.
@@ -144,6 +145,10 @@ class Journal:
         self._postponed: _Write | None = None
         self._waiting: list[_Write] = []  # for the next frame of the event loop
         self._syncing: list[_Write] = []  # in the last frame of the event loop
+        self._bell = -1  # becomes readable when that frame is durable
+        if sys.platform == "linux":
+            self._bell = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+            self._loop.add_reader(self._bell, self._end)
         self._in_thread = 0  # number of unanswered writes that the thread has
         self._thread_until_s = 0.0  # the thread has all writes before this time
         self._begun_s = 0.0  # when the sync of the last frame began, until that frame is durable
@@ -226,8 +231,7 @@ class Journal:
             return
         self._waiting.append(write)
         if len(self._waiting) == 1 and not self._syncing:
-            # The messages of this turn leave at the end of the event loop's next iteration.
-            self._loop.call_soon(self._loop.call_soon, self._begin)
+            self._loop.call_soon(self._begin)  # after the messages of this turn have left
 
     async def flush(self) -> None:
         """Wait until all earlier writes are durable. Raises an error if a write has failed."""
@@ -240,6 +244,7 @@ class Journal:
         """
         if self._closed is None:
             self._closed = self._ask(is_last=True)
+            self._closed.add_done_callback(self._close_bell)
             self._is_closing.set()
         # A cancelled caller must not cancel the others.
         try:
@@ -247,6 +252,11 @@ class Journal:
         finally:
             if self._closed.done():
                 self._threads[0].join()  # does not block: the thread ends after its last answer
+
+    def _close_bell(self, _closed: object) -> None:
+        if self._bell >= 0:
+            self._loop.remove_reader(self._bell)
+            os.close(self._bell)
 
     def _ask(self, *, is_last: bool) -> asyncio.Future[None]:
         future: asyncio.Future[None] = self._loop.create_future()
@@ -290,27 +300,26 @@ class Journal:
         ):
             self._hand_over(writes)
             return
-        self._syncing = writes
-        if self._write_frames([records], 0.0):
-            self._end()
+        begin_s = time.perf_counter()
+        self._attempt(self._append, records)
+        if self._failure is not None:
+            self._call_back(writes, self._failure)
+        elif self._begun_s - begin_s < LOOP_WRITE_S and self._files.begin_sync(self._bell):
+            self._syncing = writes
         else:
-            self._loop.call_soon(self._loop.call_soon, self._wait)
-
-    def _wait(self) -> None:
-        """Wait for the sync. If the disk is slow, let the thread wait."""
-        if self._write_frames([()], LOOP_SYNC_S):
-            self._end()
-            return
-        self._thread_until_s = time.monotonic() + SLOW_DISK_S
-        written = [write._replace(records=()) for write in self._syncing]
-        waiting, self._waiting, self._syncing = self._waiting, [], []
-        self._hand_over([*written, *waiting])
+            self._thread_until_s = time.monotonic() + SLOW_DISK_S
+            self._hand_over([write._replace(records=()) for write in writes])
 
     def _end(self) -> None:
+        """Answer the writes whose frame the kernel has synced."""
+        if sys.platform == "linux":
+            os.eventfd_read(self._bell)
+        self._attempt(self._sync)
         writes, self._syncing = self._syncing, []
-        if self._waiting:
-            self._loop.call_soon(self._loop.call_soon, self._begin)
+        has_more = bool(self._waiting)  # otherwise the next write schedules `_begin`
         self._call_back(writes, self._failure)
+        if has_more:
+            self._loop.call_soon(self._begin)
 
     def _hand_over(self, writes: Sequence[_Write]) -> None:
         self._in_thread += len(writes)
@@ -323,36 +332,34 @@ class Journal:
 
     # In the journal's thread, or in the event loop while the thread has nothing to do
 
-    def _write_frames(
-        self, frames: Sequence[Sequence[Record]], timeout_s: float | None = None
-    ) -> bool:
-        """Write frames, unless an earlier write has failed. Without records, only sync the last.
-
-        Returns False if a frame is not durable after `timeout_s`.
-        """
-        files, counters = self._files, self.counters
+    def _attempt(self, step: Callable[..., None], *arguments: object) -> None:
+        """Do a step, unless an earlier one has failed. Remembers its failure."""
+        if self._failure is not None:
+            return
         try:
-            for records in frames if self._failure is None else ():
-                if records:
-                    files.append(records)
-                    self._begun_s = time.perf_counter()
-                    if self._full_error is not None:
-                        self._full_error = None
-                        _log.warning("the disk has space again, so the journal continues")
-                if not files.sync(timeout_s):
-                    return False
-                counters.fsync_s.observe(time.perf_counter() - self._begun_s)
-                self._begun_s = 0.0
-                counters.frames = files.frames
-                counters.bytes = files.written_bytes
-                counters.fsyncs += 1
-                self._ask_for_upkeep()
+            step(*arguments)
         except StorageError as error:
             self._failure = error
         except Exception as error:  # noqa: BLE001 - all waiting writes get it
             self._failure = StorageError(f"the journal failed: {error!r}")
             self._failure.__cause__ = error
-        return True
+
+    def _append(self, records: Sequence[Record]) -> None:
+        self._files.append(records)
+        self._begun_s = time.perf_counter()
+        if self._full_error is not None:
+            self._full_error = None
+            _log.warning("the disk has space again, so the journal continues")
+
+    def _sync(self) -> None:
+        files, counters = self._files, self.counters
+        files.sync()
+        counters.fsync_s.observe(time.perf_counter() - self._begun_s)
+        self._begun_s = 0.0
+        counters.frames = files.frames
+        counters.bytes = files.written_bytes
+        counters.fsyncs += 1
+        self._ask_for_upkeep()
 
     # In the journal's thread
 
@@ -361,7 +368,10 @@ class Journal:
         while not is_last:
             writes, frames = self._next_writes()
             is_last = writes[-1].is_last
-            self._write_frames(frames)
+            for records in frames:
+                if records:
+                    self._attempt(self._append, records)
+                self._attempt(self._sync)
             if is_last:
                 self._failure = self._close_files() or self._failure
             try:
@@ -375,7 +385,7 @@ class Journal:
         """Wait for a write. Returns the waiting writes that share a frame, and the frame's records.
 
         A write that is too large for one frame gets several frames. A flush gets none. The first
-        frame is without records if the event loop has written it, and has not waited for its sync.
+        frame is without records if the event loop has written it, and has not synced it.
         """
         held, self._postponed = self._postponed, None
         first = held or self._queue.get()

@@ -298,27 +298,23 @@ class JournalFiles:
         needed_bytes = FRAME_BYTES + size_bytes + SECTOR_BYTES
         return needed_bytes <= current.free_bytes and current.header.version == VERSION
 
-    def sync(self, timeout_s: float | None = None) -> bool:
-        """Make the appended frame durable.
+    def begin_sync(self, bell: int) -> bool:
+        """Begin to sync the appended frame, as in `File.begin_sync`."""
+        return self._current.file.begin_sync(bell)
 
-        Returns False if that takes longer than `timeout_s`. The next call then waits for the rest.
-        """
+    def sync(self) -> None:
+        """Make the appended frame durable."""
         if self._failure is not None:
             raise self._failure
         if self._is_durable:
-            return True
-        file = self._current.file
+            return
         try:
-            if timeout_s is None:
-                file.sync()
-            elif not file.sync_within(timeout_s):
-                return False
+            self._current.file.sync()
         except StorageError as error:
             self._failure = error
             raise
         self._is_durable = True
         self._durable_base_index = self._outline.base_index
-        return True
 
     def reclaim(self) -> None:
         """Recycle or remove segments that are below the durable base, and create spares.

@@ -22,8 +22,8 @@ from ritornello_cluster.condition import Condition
 from ritornello_cluster.copies import StateCopy
 from ritornello_cluster.network.certificates import Validity
 from ritornello_cluster.network.settings import TlsFiles
+from ritornello_cluster.storage.disk import OsFile
 from ritornello_cluster.storage.errors import DiskError
-from ritornello_cluster.storage.journal_files import JournalFiles
 from ritornello_state.limits import DAY_MS, HOUR_MS, MINUTE_MS
 from ritornello_state.policy import DEFAULT_POLICY
 from tests.api.http.client import Client, client
@@ -140,17 +140,16 @@ async def test_a_backup_from_any_node_makes_up_for_a_failed_one(
 async def test_a_slow_disk_is_listed_and_counted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sync = JournalFiles.sync
+    sync = OsFile.sync
 
-    def sync_slowly(files: JournalFiles, timeout_s: float | None = None) -> bool:
-        if timeout_s is not None:
-            return False  # the event loop does not wait for a slow disk
+    def sync_slowly(file: OsFile) -> None:
         time.sleep(0.15)  # blocks only the journal's thread
-        return sync(files)
+        sync(file)
 
     async with server(tmp_path) as node, client(node) as caller:
         monkeypatch.setattr(warning_list, "_LOOK_S", 0.5)
-        monkeypatch.setattr(JournalFiles, "sync", sync_slowly)
+        monkeypatch.setattr(OsFile, "begin_sync", lambda *_: False)
+        monkeypatch.setattr(OsFile, "sync", sync_slowly)
         for _ in range(15):
             await caller.stored()
         await eventually(lambda: listed(caller, "disk_slow"), [("disk_slow", "node-1")])

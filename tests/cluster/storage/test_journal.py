@@ -328,7 +328,7 @@ async def test_an_unexpected_error_in_the_thread_fails_all_writes(
     def fail(_: object) -> None:
         raise ZeroDivisionError
 
-    monkeypatch.setattr(rig.files, "sync", fail)
+    monkeypatch.setattr(rig.gate, "sync", fail)
     rig.write(1)
     await rig.answers.wait(1)
     error = rig.answers.got[0][1]

@@ -2,12 +2,15 @@
 
 import asyncio
 import errno
+import os
+import threading
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
-from ritornello_cluster.storage import journal, timed_sync
+from ritornello_cluster.storage import journal, kernel_sync
 from ritornello_cluster.storage.disk import OsDirectory
 from ritornello_cluster.storage.errors import DiskError
 from ritornello_cluster.storage.journal import Journal, JournalFiles
@@ -27,22 +30,28 @@ rig = test_journal.rig
 
 
 class QuickDisk:
-    """Lets the event loop sync, until the gate is closed."""
+    """Syncs like the kernel, in a thread of its own, so that the gate can delay it."""
 
     def __init__(self, gate: Gate, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.waits = 0  # how often the event loop has waited for the disk
+        self.begun = 0  # syncs that the event loop has begun
+        self.in_thread = 0  # syncs of the journal's thread
         self.gate = gate
-        self.gate.sync_count = 0  # how often the thread has
-        self.fault: OSError | None = None
-        monkeypatch.setattr(GatedFile, "sync_within", self.sync_within)
+        monkeypatch.setattr(journal, "LOOP_WRITE_S", 3600.0)  # a busy machine is no slow disk
+        monkeypatch.setattr(GatedFile, "begin_sync", self.begin_sync)
+        monkeypatch.setattr(gate, "sync", self.sync)
 
-    def sync_within(self, timeout_s: float) -> bool:
-        if not timeout_s:
-            return False  # it has only begun
-        self.waits += 1
-        if self.fault is not None:
-            raise DiskError.of("the journal", "sync", self.fault)
-        return self.gate.syncs.is_set()
+    def begin_sync(self, bell: int) -> bool:
+        def ring() -> None:
+            self.gate.syncs.wait(60)
+            os.eventfd_write(bell, 1)
+
+        self.begun += 1
+        threading.Thread(target=ring).start()
+        return True
+
+    def sync(self, path: str) -> None:
+        self.in_thread += threading.current_thread().name == "journal"
+        Gate.sync(self.gate, path)
 
 
 @pytest.fixture
@@ -55,7 +64,7 @@ async def test_a_write_needs_no_thread(rig: JournalRig, disk: QuickDisk) -> None
         rig.write(number)
         assert rig.answers.got[number:] == []
         await rig.answers.wait(number + 1)
-    assert (disk.waits, rig.gate.sync_count) == (20, 0)
+    assert (disk.begun, disk.in_thread) == (20, 0)
     assert rig.answers.got == [(number, None) for number in range(20)]
     counters = rig.journal.counters
     assert counters.writes == counters.frames == counters.fsyncs == 20
@@ -66,15 +75,16 @@ async def test_a_write_needs_no_thread(rig: JournalRig, disk: QuickDisk) -> None
 
 
 async def test_writes_share_the_next_frame(rig: JournalRig, disk: QuickDisk) -> None:
-    frames = rig.files.frames
+    rig.gate.syncs.clear()
     for number in range(10):
         rig.write(number)
-    await until(lambda: rig.files.frames > frames)
+    await until(lambda: disk.begun == 1)
     for number in range(10, 20):  # during the sync
         rig.write(number)
+    rig.gate.open()
     await rig.answers.wait(20)
     assert rig.answers.got == [(number, None) for number in range(20)]
-    assert (disk.waits, rig.gate.sync_count) == (2, 0)
+    assert (disk.begun, disk.in_thread) == (2, 0)
     assert rig.journal.counters.frames == 2
 
 
@@ -86,7 +96,7 @@ async def test_flush_and_close_wait_for_earlier_writes(rig: JournalRig, disk: Qu
     await rig.journal.close()
     assert rig.answers.got == [(1, None), (2, None)]
     assert rig.recovered() == [10, 10]
-    assert disk.waits == 1, "the thread seals the journal"
+    assert disk.begun == 1, "the thread seals the journal"
 
 
 async def test_the_thread_has_large_writes_and_those_that_need_a_new_segment(
@@ -94,22 +104,21 @@ async def test_the_thread_has_large_writes_and_those_that_need_a_new_segment(
 ) -> None:
     rig.write(0, size_bytes=journal.LOOP_MAX_BYTES)
     await rig.answers.wait(1)
-    assert disk.waits == 0
+    assert disk.begun == 0
     for number in range(1, 140):  # a segment has room for less than 128 frames
         rig.write(number)
         await rig.answers.wait(number + 1)
-    assert 130 < disk.waits < 139
-    assert rig.gate.sync_count > 1
+    assert 130 < disk.begun < 139
+    assert disk.in_thread > 1
     assert rig.answers.got == [(number, None) for number in range(140)]
 
 
 async def test_a_hanging_disk_does_not_stop_the_event_loop(
-    rig: JournalRig, disk: QuickDisk, monkeypatch: pytest.MonkeyPatch
+    rig: JournalRig, disk: QuickDisk
 ) -> None:
-    monkeypatch.setattr(journal, "SLOW_DISK_S", 3600.0)
     rig.gate.syncs.clear()
     rig.write(1)
-    await until(lambda: rig.gate.sync_count > 0)  # the thread waits now
+    await until(lambda: disk.begun == 1)
     rig.write(2)
     flushed = asyncio.ensure_future(rig.journal.flush())
     await asyncio.sleep(0.05)
@@ -121,35 +130,47 @@ async def test_a_hanging_disk_does_not_stop_the_event_loop(
     await flushed
     assert rig.answers.got == [(1, None), (2, None)]
     assert rig.journal.counters.frames == rig.journal.counters.fsyncs == 2
-    rig.write(3)
-    await rig.answers.wait(3)
-    assert disk.waits == 1, "the disk was slow, so the thread has the next writes"
+    assert (disk.begun, disk.in_thread) == (2, 0)
+
+
+async def test_the_thread_takes_over_after_a_write_has_blocked_the_event_loop(
+    rig: JournalRig, disk: QuickDisk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(journal, "SLOW_DISK_S", 3600.0)
+    with monkeypatch.context() as slow:
+        write = GatedFile.write
+        slow.setattr(journal, "LOOP_WRITE_S", 0.005)
+        slow.setattr(GatedFile, "write", lambda *all_: time.sleep(0.01) or write(*all_))
+        rig.write(1)
+        await rig.answers.wait(1)
+    rig.write(2)
+    await rig.answers.wait(2)
+    assert (disk.begun, disk.in_thread) == (0, 2)
 
     monkeypatch.setattr(rig.journal, "_thread_until_s", 0.0)  # as after `SLOW_DISK_S`
-    rig.write(4)
-    await rig.answers.wait(4)
-    assert disk.waits == 2
+    rig.write(3)
+    await rig.answers.wait(3)
+    assert (disk.begun, disk.in_thread) == (1, 2)
     await rig.journal.close()
-    assert rig.recovered() == [10] * 4
+    assert rig.recovered() == [10] * 3
 
 
-@pytest.mark.parametrize("is_slow", [False, True])
-async def test_a_failed_sync_fails_all_later_writes(
-    rig: JournalRig, disk: QuickDisk, *, is_slow: bool
+@pytest.mark.parametrize("step", ["write", "sync"])
+async def test_a_failure_fails_all_later_writes(
+    rig: JournalRig, disk: QuickDisk, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    fault = OSError(errno.EIO, "Input/output error")
-    if is_slow:
+    def fail(*_: object) -> None:
+        broken.undo()  # the disk recovers at once
+        raise DiskError.of("the journal", step, OSError(errno.EIO, "Input/output error"))
+
+    with monkeypatch.context() as broken:
+        broken.setattr(GatedFile, step, fail)
         rig.gate.syncs.clear()
-        rig.gate.fault = fault
-    else:
-        disk.fault = fault
-    rig.write(1)
-    await until(lambda: disk.waits == 1)
-    rig.write(2)
-    rig.gate.open()
-    await rig.answers.wait(2)
-    disk.fault = rig.gate.fault = None
-    count = rig.gate.sync_count
+        rig.write(1)
+        await until(lambda: disk.begun == 1 or bool(rig.answers.got))
+        rig.write(2)
+        rig.gate.open()
+        await rig.answers.wait(2)
     rig.write(3)
     await rig.answers.wait(3)
     for _, error in rig.answers.got:
@@ -159,17 +180,17 @@ async def test_a_failed_sync_fails_all_later_writes(
         await rig.journal.flush()
     with pytest.raises(DiskError):
         await rig.journal.close()
-    assert (disk.waits, rig.gate.sync_count) == (1, count)
+    assert (disk.begun, disk.in_thread) == (int(step == "sync"), 0)
 
 
-@pytest.fixture(params=[5.0, 0.0, None], ids=["quick", "slow", "not supported"])
+@pytest.fixture(params=[3600.0, 0.0, None], ids=["quick", "slow", "not supported"])
 async def real(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[tuple[Journal, OsDirectory]]:
-    """A journal whose event loop waits for a real disk, as long as the parameter says."""
+    """A journal on a real disk. The parameter says how long a write may take in the event loop."""
     if request.param is None:
-        monkeypatch.setattr(timed_sync, "_CALLS", {})
-    monkeypatch.setattr(journal, "LOOP_SYNC_S", request.param or 0.0)
+        monkeypatch.setattr(kernel_sync, "_CALLS", {})
+    monkeypatch.setattr(journal, "LOOP_WRITE_S", 3600.0 if request.param is None else request.param)
     monkeypatch.setattr(journal, "SLOW_DISK_S", 0.0)
     with OsDirectory(str(tmp_path)) as directory:
         files, _ = JournalFiles.open(directory, IDENTITY, SETTINGS)

@@ -1,8 +1,8 @@
-"""A sync that the caller can stop waiting for.
+"""A sync that the kernel does while the caller goes on.
 
 `os.fdatasync` blocks until the disk has answered. An event loop that calls it hangs with the disk,
 and a thread that calls it for the event loop costs several context switches. With Linux's
-asynchronous I/O (`man 2 io_submit`), the kernel syncs, and the caller decides how long it waits.
+asynchronous I/O (`man 2 io_submit`), the kernel syncs, and then signals an eventfd: the *bell*.
 Python has no functions for it, so this module makes the system calls itself.
 """
 
@@ -16,18 +16,18 @@ import sys
 # The numbers of io_setup, io_destroy, io_submit and io_getevents.
 _CALLS = {"x86_64": (206, 207, 209, 208), "aarch64": (0, 1, 2, 4)}
 
-# From linux/aio_abi.h, for little-endian machines. `iocb`: data, key, flags, operation, priority,
-# file descriptor, and six fields that a sync does not use.
-_IOCB = struct.Struct("=QIiHhI40x")
-_IO_EVENT = struct.Struct("=QQqq")  # data, request, result, second result
-_TIMESPEC = struct.Struct("=qq")  # seconds, nanoseconds
+# From linux/aio_abi.h, for little-endian machines. `iocb`: the operation, the file's descriptor,
+# flags and the eventfd. A sync does not use the fields in between.
+_IOCB = struct.Struct("=16xH2xI32xII")
+_IO_EVENT = struct.Struct("=16xq8x")  # the result
 _FDSYNC = 3
+_WITH_EVENTFD = 1
 
 _call = ctypes.CDLL(None, use_errno=True).syscall
 _call.restype = ctypes.c_long
 
 
-class TimedSync:
+class KernelSync:
     """Syncs one file at a time."""
 
     def __init__(self) -> None:
@@ -39,32 +39,25 @@ class TimedSync:
         self._submit: tuple[object, ...] = ()
         self._get: tuple[object, ...] = ()
 
-    def sync(self, descriptor: int, timeout_s: float | None) -> bool:
-        """Sync a file, or continue to wait for its sync. Raises its `OSError`.
-
-        Returns False if that takes longer than `timeout_s`. It also does if the system does not
-        support this, but then `descriptor` has not changed.
-        """
-        if self.descriptor != descriptor:
-            if not self._submit and not self._create():
-                return False
-            _IOCB.pack_into(self._request, 0, 0, 0, 0, _FDSYNC, 0, descriptor)
-            if _call(*self._submit) != 1:
-                return False
-            self.descriptor = descriptor
-        time = None
-        if timeout_s is not None:
-            time = _TIMESPEC.pack(int(timeout_s), int(timeout_s % 1 * 1e9))
-        count = _call(*self._get, time)
-        if count < 0 and ctypes.get_errno() != errno.EINTR:
-            raise OSError(ctypes.get_errno(), "The kernel does not answer")
-        if count != 1:
+    def begin(self, descriptor: int, bell: int) -> bool:
+        """Begin to sync a file. Returns False if the system does not support this."""
+        if not self._submit and not self._create():
             return False
+        _IOCB.pack_into(self._request, 0, _FDSYNC, descriptor, _WITH_EVENTFD, bell)
+        if _call(*self._submit) != 1:
+            return False
+        self.descriptor = descriptor
+        return True
+
+    def end(self) -> None:
+        """Wait for the sync that has begun, unless its bell has rung. Raises its `OSError`."""
+        while (count := _call(*self._get)) != 1:
+            if count < 0 and ctypes.get_errno() != errno.EINTR:
+                raise OSError(ctypes.get_errno(), "The kernel does not answer")
         self.descriptor = -1
-        _, _, result, _ = _IO_EVENT.unpack(self._answer)
+        (result,) = _IO_EVENT.unpack(self._answer)
         if result < 0:
             raise OSError(-result, os.strerror(-result))
-        return True
 
     def close(self) -> None:
         """Free the kernel's memory. No sync may be under way."""
@@ -81,5 +74,5 @@ class TimedSync:
             return False  # for example in a container that forbids it
         requests = (ctypes.c_void_p * 1)(ctypes.addressof(self._request))
         self._submit = (submit, self._context, one, requests)
-        self._get = (get, self._context, one, one, self._answer)
+        self._get = (get, self._context, one, one, self._answer, None)
         return True
