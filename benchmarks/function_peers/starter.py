@@ -22,6 +22,7 @@ AHEAD_MAX = 2_000  # maximum number of functions that were started but are not d
 PATIENCE_S = 60.0  # longest time without a finished function
 
 _POLL_S = 0.001
+_AHEAD_S = 0.02  # a pause while far ahead; with a short one, polling would be most of the work
 
 
 class Lost(Exception):
@@ -51,14 +52,14 @@ class Starter:
             while not is_over():
                 number = next(self._numbers)
                 while is_far_ahead(number):
-                    time.sleep(_POLL_S)
+                    time.sleep(_AHEAD_S)
                 self._start(number, steps=steps)
 
         async def in_task() -> None:
             while not is_over():
                 number = next(self._numbers)
                 while is_far_ahead(number):  # noqa: ASYNC110 - workers are other processes
-                    await asyncio.sleep(_POLL_S)
+                    await asyncio.sleep(_AHEAD_S)
                 await self._start(number, steps=steps)
 
         async def in_tasks() -> None:
