@@ -12,7 +12,7 @@ from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.replica import NEW_TICK_PAGE, ReplicaSettings
 from ritornello_state import Phase
 from ritornello_state.limits import GIB, HOUR_MS
-from ritornello_state.operations import New, SetLimits
+from ritornello_state.operations import Idempotent, New, SetLimits
 from tests.cluster.test_node import until
 
 
@@ -39,6 +39,15 @@ async def test_a_full_tick_is_followed_by_the_next(tmp_path: Path) -> None:
         # One Tick for each pulse would take 200 s.
         await until(lambda: not node.machine.theme(1).counts[Phase.STORED])
         assert node.machine.theme(1).counts[Phase.READY] == 200
+
+
+async def test_a_tick_that_leaves_expired_keys_is_followed_by_the_next(tmp_path: Path) -> None:
+    keys = [b"%d" % number for number in range(200)]
+    async with Node(settings(tmp_path)) as node:
+        await node.submit(SetLimits((("tick_page", 1),)))
+        stored = New(1, repeat_after_ms=HOUR_MS)
+        await asyncio.gather(*(node.submit(Idempotent(key, 1, stored)) for key in keys))
+        await until(lambda: not any(map(node.machine.has_receipt, keys)))
 
 
 async def test_checkpoints_keep_up_with_many_changes(tmp_path: Path) -> None:
