@@ -27,6 +27,7 @@ def problems_in(module: ast.Module) -> Iterator[Problem]:
             yield from _problems_in_class(node)
         elif isinstance(node, ast.FunctionDef):
             yield from _narrowed(node)
+            yield from _cycles(node)
 
 
 def _problems_in_class(node: ast.ClassDef) -> Iterator[Problem]:
@@ -60,6 +61,19 @@ def _narrowed(function: ast.FunctionDef) -> Iterator[Problem]:
             line = emptied.get(name := ast.unparse(node))
             if line is not None and called > line:
                 yield node.lineno, f"compiled code expects that {name} is as line {line} has set it"
+
+
+def _cycles(function: ast.FunctionDef) -> Iterator[Problem]:
+    """Nested functions that other nested functions use. Compiled, they are in a reference cycle.
+
+    The garbage collector never frees a cycle that a node has frozen.
+    """
+    inner = [one for one in ast.walk(function) if isinstance(one, ast.FunctionDef | ast.Lambda)][1:]
+    names = {one.name for one in inner if isinstance(one, ast.FunctionDef)}
+    for nested in inner:
+        for node in ast.walk(nested):
+            if isinstance(node, ast.Name) and node.id in names:
+                yield node.lineno, f"a nested function that uses {node.id} is in a reference cycle"
 
 
 def inherited(compiled: set[str], module: ast.Module) -> Iterator[Problem]:

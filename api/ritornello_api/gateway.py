@@ -48,6 +48,7 @@ from ritornello_state.operations import Target
 from ritornello_state.policy import DEFAULT_POLICY
 from ritornello_state.records import Message, Theme
 from ritornello_state.results import Acquired, Created, Done
+from ritornello_state.transitions import ACTIVE
 
 # Events that neither end a session, nor move it, nor make work available.
 _WRITES = frozenset((EventKind.CREATED, EventKind.APPENDED, EventKind.REPLACED))
@@ -180,7 +181,7 @@ class Gateway:
         session = self._machine.session(acquired.session_id)
         if session is None:
             return SessionNotFound()
-        if session.phase is not Phase.ACTIVE or session.epoch != acquired.epoch:
+        if session.phase is not ACTIVE or session.epoch != acquired.epoch:
             return LeaseLost(acquired.session_id, acquired.epoch, session.epoch)
         return self._view_of(session)
 
@@ -297,7 +298,7 @@ class Gateway:
     def epoch(self, session_id: int) -> int:
         """The epoch of a session; 0 if it is not active."""
         session = self._machine.session(session_id)
-        is_active = session is not None and session.phase is Phase.ACTIVE
+        is_active = session is not None and session.phase is ACTIVE
         return session.epoch if is_active and session is not None else 0
 
     def session_id(self, target: Target) -> int:
@@ -312,14 +313,13 @@ class Gateway:
     def holder(self, session_id: int, epoch: int) -> bytes | None:
         """The consumer that holds a session in this epoch; None if no consumer does."""
         session = self._machine.session(session_id)
-        if session is None or session.phase is not Phase.ACTIVE or session.epoch != epoch:
+        if session is None or session.phase is not ACTIVE or session.epoch != epoch:
             return None
         return None if session.consumer is None else session.consumer.consumer_id
 
     def is_held(self, session_id: int, epoch: int, consumer: bytes | None) -> bool:
         """Whether a session is active in this epoch, and held by this consumer, or by none."""
-        is_active = self.epoch(session_id) == epoch
-        return is_active and self.holder(session_id, epoch) == consumer
+        return _is_held(self._machine.session(session_id), epoch, consumer)
 
     def theme_of(self, session_id: int) -> int | None:
         """The theme of a session; None if the session does not exist."""
@@ -339,7 +339,8 @@ class Gateway:
 
     def held_ms(self, session_id: int, epoch: int, consumer: bytes | None) -> int:
         """The lease of a session, if `is_held`; otherwise 0."""
-        return self.lease_ms(session_id) if self.is_held(session_id, epoch, consumer) else 0
+        session = self._machine.session(session_id)
+        return session.lease_ms if session and _is_held(session, epoch, consumer) else 0
 
     def answer(self, result: Result, consumer: bytes | None, seq: Seq = UNSET) -> Answer:
         """The answer to an operation, with the leases of sessions that this consumer now holds."""
@@ -604,3 +605,9 @@ class Gateway:
     def on_installed(self) -> None:
         for one in (*self.watchers, *self.work_watchers):
             one.on_installed()
+
+
+def _is_held(session: Session | None, epoch: int, consumer: bytes | None) -> bool:
+    if session is None or session.phase is not ACTIVE or session.epoch != epoch:
+        return False
+    return (None if session.consumer is None else session.consumer.consumer_id) == consumer

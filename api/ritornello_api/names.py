@@ -7,7 +7,7 @@ name for each number, and refuses other names with the same number.
 
 import logging
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from ritornello_api.gateway import Gateway
 from ritornello_api.security import Principal, Scope
@@ -20,8 +20,10 @@ from ritornello_state.operations import NameTheme
 
 # Requests that `Names.resolve` must always check. Other requests are only checked if their theme is
 # a name.
-ALWAYS_RESOLVED = frozenset((ask.Acquire, ask.Credit, ask.Name, ask.Txn))
-TOLD_MAX = 4096  # maximum number of names in each set of `Names`
+ALWAYS_RESOLVED: Final = frozenset((ask.Acquire, ask.Credit, ask.Name, ask.Txn))
+TOLD_MAX: Final = 4096  # maximum number of names in each set of `Names`
+_WITH_THEMES: Final = (ask.Acquire, ask.Credit, ask.Name)
+_READING: Final = (ask.Get, ask.Follow)
 
 _log = logging.getLogger(__name__)
 
@@ -75,11 +77,11 @@ class Names:
         if isinstance(request, ask.Txn):
             for one in request.operations:
                 self._resolve_one(user, one)
-        elif isinstance(request, ask.Acquire | ask.Credit | ask.Name):
+        elif isinstance(request, _WITH_THEMES):
             themes: list[Any] = request.themes
             request.themes = [self.number(one, user) if type(one) is str else one for one in themes]
         else:
-            self._resolve_one(None if isinstance(request, ask.Get | ask.Follow) else user, request)
+            self._resolve_one(None if isinstance(request, _READING) else user, request)
 
     def _resolve_one(self, user: Principal | None, request: Any) -> None:  # noqa: ANN401
         if type(request.theme) is str:

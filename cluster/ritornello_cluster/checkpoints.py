@@ -103,17 +103,17 @@ class CheckpointSettings:
         "Beyond this size, or an 8th of the disk if that is less, the log is truncated even if "
         "followers need it. Such followers then get a snapshot.",
     )
-    piece_bytes: int = 8 * 1024  # captured in one turn of the event loop, in a few ms at most
+    piece_bytes: int = 32 * 1024  # captured in one turn of the event loop, in a few ms at most
     # The pause after each piece, as a multiple of the piece's duration, because batches have
     # priority: without pauses, a checkpoint delayed them by 0.3 s.
     pause_factor: int = 3
-    packed_records: int = 32  # a piece, when sessions are packed
+    packed_records: int = 128  # a piece, when sessions are packed
     # With this many changed records, or with a large log, checkpoints are behind. They then make no
     # pauses, and their pieces are `behind_factor` times as large. Otherwise, a busy node would
     # change more records in each turn than a piece has, and never catch up. This many changes also
     # begin a checkpoint: the dicts of changed records stop the loop while they grow.
     behind_records: int = 32_768
-    behind_factor: int = 64
+    behind_factor: int = 16
     chunk_bytes: int = 256 * 1024  # a snapshot is sent in chunks of this size
     chunks_in_flight: int = 4
     transfer_timeout_ms: int = 30_000  # a transfer without progress for this long is ended

@@ -8,13 +8,13 @@ in between.
 """
 
 import asyncio
-from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from heapq import nlargest
 from time import perf_counter
 from typing import NamedTuple
 
+from ritornello_cluster.histogram import Histogram, HistogramValues  # noqa: F401 - its old place
 from ritornello_state import StateMachine
 from ritornello_state.records import Theme
 from ritornello_state.transitions import ACTIVE, DONE, PARKED, READY
@@ -46,38 +46,6 @@ COUNT_BUCKETS = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048, 4096)
 SIZE_BUCKETS_BYTES = tuple(1 << shift for shift in range(7, 24, 2))  # 128 bytes to 8 MiB
 
 _TURN_S = 0.002  # how long `survey` may read themes before it lets the event loop run
-
-
-@dataclass(frozen=True, slots=True)
-class HistogramValues:
-    """The values of a histogram at one moment."""
-
-    bounds: Sequence[float]
-    buckets: Sequence[int]  # not cumulative; has one item more than `bounds`
-    total: float  # sum of all values
-
-    @property
-    def count(self) -> int:
-        return sum(self.buckets)
-
-
-class Histogram:
-    """Counts values in buckets. Takes about 0.2 us per value."""
-
-    __slots__ = ("bounds", "buckets", "total")
-
-    def __init__(self, bounds: Sequence[float]) -> None:
-        self.bounds = bounds
-        self.buckets = [0] * (len(bounds) + 1)
-        self.total = 0.0
-
-    def observe(self, value: float, times: int = 1) -> None:
-        """Count a value. A value equal to an upper bound belongs to that bucket."""
-        self.buckets[bisect_left(self.bounds, value)] += times
-        self.total += value * times
-
-    def values(self) -> HistogramValues:
-        return HistogramValues(self.bounds, tuple(self.buckets), self.total)
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from operator import attrgetter
 from time import perf_counter
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from ritornello_cluster.consensus.guards import ALL_GUARDS, Guards
 from ritornello_cluster.consensus.host import Host
@@ -34,12 +34,8 @@ from ritornello_cluster.failures import (
     TimedOut,
     TooLarge,
 )
-from ritornello_cluster.meters import (
-    COUNT_BUCKETS,
-    LATENCY_BUCKETS_S,
-    SIZE_BUCKETS_BYTES,
-    Histogram,
-)
+from ritornello_cluster.histogram import Histogram
+from ritornello_cluster.meters import COUNT_BUCKETS, LATENCY_BUCKETS_S, SIZE_BUCKETS_BYTES
 from ritornello_cluster.room import needs_room
 from ritornello_state import Applied, Failure, Limits, Result, StateMachine, encode, encode_batch
 from ritornello_state.errors import Skipped
@@ -51,14 +47,14 @@ _log = logging.getLogger(__name__)
 Callback = Callable[[Result], object]
 
 # Upper bound for a batch without its operations: version, proposer, numbers, and array length.
-ENVELOPE_BYTES = 512
+ENVELOPE_BYTES: Final = 512
 # Upper bound for one item of `Behind`: the position of an operation, and the batch and position of
 # the operation that it depends on.
-_PLACE_BYTES = 20
+_PLACE_BYTES: Final = 20
 
-_BARRIER = encode(Barrier())
-_SKIPPED = Skipped()
-_encoded = attrgetter("encoded")
+_BARRIER: Final = encode(Barrier())
+_SKIPPED: Final = Skipped()
+_encoded: Final = attrgetter("encoded")
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +128,7 @@ class Waiting:
         return self.deadline_s <= now_s and (self.asker is None or not self.asker.has_left)
 
 
-OPEN = object()  # marks an operation without a result
+OPEN: Final = object()  # marks an operation without a result
 
 
 class Batch:

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from operator import itemgetter
 from random import Random
 from time import perf_counter
-from typing import Protocol
+from typing import Final, Protocol
 
 from ritornello_cluster.checkpoints import Checkpoints, CheckpointSettings, Store
 from ritornello_cluster.clock import COMPARE_S, Clock
@@ -43,10 +43,11 @@ from ritornello_cluster.consensus.messages import (
 )
 from ritornello_cluster.failures import RemovedError
 from ritornello_cluster.handovers import Handovers
+from ritornello_cluster.histogram import Histogram
 from ritornello_cluster.introduction import NOBODY, Introduction
 from ritornello_cluster.membership import Membership
 from ritornello_cluster.memory import may_replace
-from ritornello_cluster.meters import DURATION_BUCKETS_S, LATENCY_BUCKETS_S, Histogram
+from ritornello_cluster.meters import DURATION_BUCKETS_S, LATENCY_BUCKETS_S
 from ritornello_cluster.outage import Outage
 from ritornello_cluster.queues import Batch, Callback, DoubleQueue, QueueSettings
 from ritornello_cluster.reaper import Reaper
@@ -72,13 +73,15 @@ from ritornello_state.operations import ForgetProposer, SetLimits, Tick
 _log = logging.getLogger(__name__)
 
 # Events that clients wait for, also at other nodes: the end of a session, and messages.
-_AWAITED = frozenset((EventKind.PARKED, EventKind.REMOVED, EventKind.DONE, EventKind.MESSAGE))
-_kind = itemgetter(0)
-_HANDOVER_S = 10.0  # timeout for the leadership transfer before a leader is removed
+_AWAITED: Final = frozenset(
+    (EventKind.PARKED, EventKind.REMOVED, EventKind.DONE, EventKind.MESSAGE)
+)
+_kind: Final = itemgetter(0)
+_HANDOVER_S: Final = 10.0  # timeout for the leadership transfer before a leader is removed
 # The limit `tick_page` of a new cluster. Its default must stay, because old logs depend on it.
-NEW_TICK_PAGE = 1024
-_TICK_PAUSE_S = 10e-6  # between two full Ticks, for each session of a page
-_LATE_HALF_LIFE_S = 5.0  # of the usual delay of Ticks, see `_check_tick_delay`
+NEW_TICK_PAGE: Final = 1024
+_TICK_PAUSE_S: Final = 10e-6  # between two full Ticks, for each session of a page
+_LATE_HALF_LIFE_S: Final = 5.0  # of the usual delay of Ticks, see `_check_tick_delay`
 
 
 @dataclass(frozen=True, slots=True)

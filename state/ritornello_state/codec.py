@@ -13,12 +13,12 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
 from ritornello_state.errors import LimitExceeded, Malformed, Refused, UnsupportedVersion
-from ritornello_state.limits import LIMIT_RANGES, PROPOSER_CHARS_MAX, SEQUENCE_MAX, Limits
+from ritornello_state.limits import KIB, LIMIT_RANGES, PROPOSER_CHARS_MAX, SEQUENCE_MAX, Limits
 from ritornello_state.operations import (
     GROWN,
     OPERATIONS,
@@ -28,14 +28,15 @@ from ritornello_state.operations import (
     Txn,
     field_names,
 )
+from ritornello_state.results import make
 
-BATCH_VERSION = 1
+BATCH_VERSION: Final = 1
 
 # How `New` begins, with or without a `group`, if its theme has a name: these numbers have 32 bits
-_NEW = re.compile(rb"[\x99\x9a]\x01\xce([\x80-\xff].{3})", re.DOTALL)
+_NEW: Final = re.compile(rb"[\x99\x9a]\x01\xce([\x80-\xff].{3})", re.DOTALL)
 
 # The deepest valid nesting: batch, operations, Idempotent, Txn, operation, settings, setting.
-_DEPTH_MAX = 8
+_DEPTH_MAX: Final = 8
 
 if msgpack.Unpacker.__module__ == "msgpack.fallback":
     # The pure Python version is slow, and has a different limit for nesting, so nodes would
@@ -43,20 +44,23 @@ if msgpack.Unpacker.__module__ == "msgpack.fallback":
     raise ImportError("msgpack is installed without its compiled extension")
 
 # Enough for any header: a proposer ID of 64 characters with 4 bytes each, and five numbers.
-_HEADER_BYTES = 512
+_HEADER_BYTES: Final = 512
 
-_ARRAY_LENGTH_MAX = LIMIT_RANGES["batch_operations"].maximum
+# Such a batch needs little memory. Decoding all of it is faster than making an `Unpacker` as well.
+_SMALL_BYTES: Final = 64 * KIB
 
-_FIXARRAY_6 = 0x96
-_PREFIX = bytes((_FIXARRAY_6, BATCH_VERSION))
-_UINT64_END = 2**64
+_ARRAY_LENGTH_MAX: Final = LIMIT_RANGES["batch_operations"].maximum
+
+_FIXARRAY_6: Final = 0x96
+_PREFIX: Final = bytes((_FIXARRAY_6, BATCH_VERSION))
+_UINT64_END: Final = 2**64
 
 
 def _refuse(*_: object) -> None:
     raise ValueError("no operation has maps or extensions")
 
 
-_STRICT: dict[str, Any] = {
+_STRICT: Final[dict[str, Any]] = {
     "raw": False,
     "use_list": False,
     "object_hook": _refuse,
@@ -76,8 +80,8 @@ class Header(NamedTuple):
     operation_count: int
 
 
-_packer = msgpack.Packer(use_bin_type=True, strict_types=False)
-_pack: Callable[[Any], bytes] = _packer.pack
+_packer: Final = msgpack.Packer(use_bin_type=True, strict_types=False)
+_pack: Final[Callable[[Any], bytes]] = _packer.pack
 
 
 def _readers() -> dict[type[Operation], Callable[[Operation], tuple[Any, ...]]]:
@@ -103,10 +107,12 @@ def _without_empty_end(
     return fields if fields[-1] else fields[:-1]
 
 
-_read_fields = _readers()
+_read_fields: Final = _readers()
 # The index of `consumer` in an encoded New; `trace` follows it. Index 0 has the operation's code.
-_CALLER_PLACE = field_names(New).index("consumer") + 1
-_NESTING = frozenset((Txn, Idempotent))  # contain operations; other types have only plain values
+_CALLER_PLACE: Final = field_names(New).index("consumer") + 1
+_NESTING: Final = frozenset(
+    (Txn, Idempotent)
+)  # contain operations; other types have only plain values
 
 
 def plain(operation: Operation) -> tuple[Any, ...]:
@@ -153,6 +159,21 @@ def encode_batch(
     )
 
 
+def decode_batch(data: bytes) -> tuple[Header, tuple[Any, ...] | None]:
+    """Decode the header of a batch, and its operations too if it is small. Raises `Refused`.
+
+    If the operations are None, call `check_size` and `decode_operations`.
+    """
+    if len(data) <= _SMALL_BYTES and data.startswith(_PREFIX):
+        try:
+            _, proposer, incarnation, sequence, term, operations = decode(data)
+            if type(operations) is tuple:
+                return _header(proposer, incarnation, sequence, term, len(operations)), operations
+        except Refused:
+            pass  # the failure must not depend on the size of the batch
+    return decode_header(data), None
+
+
 def decode_header(data: bytes) -> Header:
     """Decode the header of a batch. Raises `Refused`."""
     if data[:2] != _PREFIX:
@@ -167,15 +188,26 @@ def decode_header(data: bytes) -> Header:
         raise  # `Refused` is a result, which must not depend on this node's free memory
     except Exception as error:
         raise Refused(Malformed("the header of the batch is not msgpack")) from error
-    if (type(proposer), type(incarnation), type(sequence), type(term)) != (str, int, int, int):
+    return _header(proposer, incarnation, sequence, term, operation_count)
+
+
+def _header(
+    proposer: object, incarnation: object, sequence: object, term: object, operation_count: int
+) -> Header:
+    if not (
+        type(proposer) is str
+        and type(incarnation) is int
+        and type(sequence) is int
+        and type(term) is int
+    ):
         raise Refused(Malformed("a field of the header has the wrong type"))
     if not proposer:
         raise Refused(Malformed("the proposer has no name"))
     if len(proposer) > PROPOSER_CHARS_MAX:
         raise Refused(LimitExceeded("proposer_chars", len(proposer), PROPOSER_CHARS_MAX))
-    if not max(incarnation, sequence, term) <= SEQUENCE_MAX or min(incarnation, sequence, term) < 0:
+    if not 0 <= incarnation | sequence | term <= SEQUENCE_MAX:
         raise Refused(Malformed("a number of the header is out of range"))
-    return Header(proposer, incarnation, sequence, term, operation_count)
+    return make(Header, (proposer, incarnation, sequence, term, operation_count))
 
 
 def check_size(data: bytes, header: Header, limits: Limits) -> LimitExceeded | None:
@@ -235,7 +267,7 @@ def decode(data: bytes) -> Any:  # noqa: ANN401 - any decoded value
 
 
 # Faster than `decode`, for what `encode_values` has returned in this process.
-decode_values: Callable[[bytes], Any] = partial(msgpack.unpackb, use_list=False)
+decode_values: Final[Callable[[bytes], Any]] = partial(msgpack.unpackb, use_list=False)
 
 
 def encode_values(values: Iterable[Any]) -> bytes:
@@ -244,7 +276,7 @@ def encode_values(values: Iterable[Any]) -> bytes:
 
 
 # Encodes one plain value as it is. `encode_values` makes an array of several.
-encode_value: Callable[[Any], bytes] = _pack
+encode_value: Final[Callable[[Any], bytes]] = _pack
 
 
 def array_header(length: int) -> bytes:

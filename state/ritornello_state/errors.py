@@ -341,3 +341,7 @@ class Refused(Exception):
 
 class DamagedStateError(Exception):
     """A checkpoint is damaged or incomplete, so its state cannot be used."""
+
+
+class ImpossibleMoveError(RuntimeError):
+    """A bug in the state machine: it tried a transition that is not in the table."""

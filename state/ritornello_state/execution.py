@@ -11,7 +11,7 @@ types inside lists (`operations.shapes`). Empty data does not add a chunk.
 
 from heapq import nsmallest
 from itertools import chain
-from typing import Any, Never
+from typing import Any, Final, Never
 
 from ritornello_state.errors import (
     KeyConflict,
@@ -42,7 +42,7 @@ from ritornello_state.limits import (
 from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL
 from ritornello_state.operations import Cause, New, OnConflict
 from ritornello_state.records import ID_MASK, Consumer, HistoryEntry, Session, Theme
-from ritornello_state.results import Acquired, Created, Sent, Stored
+from ritornello_state.results import Acquired, Created, Sent, Stored, make
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import (
     ACTIVE,
@@ -58,26 +58,36 @@ from ritornello_state.transitions import (
     Rule,
 )
 
-_NEW = RULES[Act.NEW]
-_APPEND = RULES[Act.APPEND]
-_REPLACE = RULES[Act.REPLACE]
-_REMOVE = RULES[Act.REMOVE]
-_STORE = RULES[Act.STORE]
-_ACQUIRE = RULES[Act.ACQUIRE]
-_ACQUIRE_SESSION = RULES[Act.ACQUIRE_SESSION]
-_TOUCH = RULES[Act.TOUCH]
-_CLAIM = RULES[Act.CLAIM]
-_PARK = RULES[Act.PARK]
-_UNPARK = RULES[Act.UNPARK]
-_FINISH = RULES[Act.FINISH]
-_SEND = RULES[Act.SEND]
-_AWAIT = RULES[Act.AWAIT]
-_REAP = RULES[Act.REAP]
-_CREATED, _APPENDED, _REPLACED, _ACQUIRED, _STORED, _READY, _PARKED, _REMOVED, *_ = EventKind
-_DONE, _MESSAGE = EventKind.DONE, EventKind.MESSAGE
-_STORE_CAUSES = {int(one): one for one in Cause if one not in {Cause.PARKED, Cause.REPEATED}}
-_RELEASE_CAUSES = {int(one): one for one in (Cause.FAILED, Cause.DISCONNECTED, Cause.SHUTDOWN)}
-_CONFLICTS = frozenset(OnConflict)
+_NEW: Final = RULES[Act.NEW]
+_APPEND: Final = RULES[Act.APPEND]
+_REPLACE: Final = RULES[Act.REPLACE]
+_REMOVE: Final = RULES[Act.REMOVE]
+_STORE: Final = RULES[Act.STORE]
+_ACQUIRE: Final = RULES[Act.ACQUIRE]
+_ACQUIRE_SESSION: Final = RULES[Act.ACQUIRE_SESSION]
+_TOUCH: Final = RULES[Act.TOUCH]
+_CLAIM: Final = RULES[Act.CLAIM]
+_PARK: Final = RULES[Act.PARK]
+_UNPARK: Final = RULES[Act.UNPARK]
+_FINISH: Final = RULES[Act.FINISH]
+_SEND: Final = RULES[Act.SEND]
+_AWAIT: Final = RULES[Act.AWAIT]
+_REAP: Final = RULES[Act.REAP]
+_CREATED: Final = EventKind.CREATED
+_APPENDED: Final = EventKind.APPENDED
+_REPLACED: Final = EventKind.REPLACED
+_ACQUIRED: Final = EventKind.ACQUIRED
+_STORED: Final = EventKind.STORED
+_READY: Final = EventKind.READY
+_PARKED: Final = EventKind.PARKED
+_REMOVED: Final = EventKind.REMOVED
+_DONE: Final = EventKind.DONE
+_MESSAGE: Final = EventKind.MESSAGE
+_STORE_CAUSES: Final = {int(one): one for one in Cause if one not in {Cause.PARKED, Cause.REPEATED}}
+_RELEASE_CAUSES: Final = {
+    int(one): one for one in (Cause.FAILED, Cause.DISCONNECTED, Cause.SHUTDOWN)
+}
+_CONFLICTS: Final = frozenset(OnConflict)
 
 
 def _exceeded(limit: str, value: int, bound: int) -> Never:
@@ -176,7 +186,7 @@ class Executor:
         if session.phase is READY:
             self.events.append((_READY, session_id, theme_id, key, 1))
         epoch = session.epoch if session.phase is ACTIVE else 0
-        return Created(session_id, epoch, 1, True)  # noqa: FBT003 - a field of a tuple
+        return make(Created, (session_id, epoch, 1, True))
 
     def _new_with_held_key(self, holder: Session, data: bytes, on_conflict: int) -> Created:
         if on_conflict == OnConflict.RETURN_EXISTING:
@@ -203,9 +213,9 @@ class Executor:
         _, theme_ids, count, consumer_id = operation
         tables = self._tables
         limits = tables.limits
-        if {type(one) for one in theme_ids} != {int}:
+        if not theme_ids or any(type(one) is not int for one in theme_ids):
             raise Refused(Malformed("themes are not ints, or there are none"))
-        if min(theme_ids) < 0 or max(theme_ids) > THEME_MAX:
+        if any(not 0 <= one <= THEME_MAX for one in theme_ids):
             raise Refused(Malformed("theme is not a uint32"))
         if len(theme_ids) > limits.acquire_themes:
             _exceeded("acquire_themes", len(theme_ids), limits.acquire_themes)
@@ -217,12 +227,13 @@ class Executor:
             consumer = tables.open_consumer(consumer_id)
         elif consumer_id is not None:
             tables.check_consumer(consumer_id)
-        known = map(tables.themes.get, dict.fromkeys(theme_ids))
+        known = [tables.themes.get(one) for one in theme_ids]
         queue = [theme for theme in known if theme is not None and theme.can_serve]
         if not queue:
             return ()
-        # Least recently served themes come first. In each round, every theme gives one session.
-        queue.sort(key=_by_turn)
+        if len(queue) > 1:
+            # Least recently served themes come first. In each round, every theme gives one session.
+            queue = sorted(set(queue), key=_by_turn)
         room = limits.batch_acquired - self.handed_out
         if room < count:
             count = room
@@ -698,7 +709,7 @@ class Executor:
         session.progress_ms = policy.progress_ms
         self._tables.enter(session)
         self._emit(_ACQUIRED, session)
-        return Acquired(session.session_id, session.epoch, session.revision)
+        return make(Acquired, (session.session_id, session.epoch, session.revision))
 
     def _deactivate(
         self, session: Session, rule: Rule, phase: Phase, cause: Cause, reason: str

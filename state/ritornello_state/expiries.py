@@ -4,9 +4,11 @@ Most keys are removed before they expire, and many expire at about the same time
 bucket for each second, and sorts only the bucket that expires next.
 """
 
+from typing import Final
+
 from ritornello_state.ordered import OrderedInts
 
-_BUCKET_MS = 1000
+_BUCKET_MS: Final = 1000
 
 Expiry = tuple[int, bytes]  # (expires_ms, key)
 

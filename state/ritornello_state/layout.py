@@ -5,7 +5,7 @@ columns. Derived data is not stored. META has the version of the layout.
 """
 
 from hashlib import blake2b
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ritornello_state import codec
 from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL
@@ -35,16 +35,18 @@ from ritornello_state.records import (
     ThemeName,
     Window,
 )
-from ritornello_state.results import pack_result
+from ritornello_state.results import make, pack_result
 from ritornello_state.transitions import READY, STORED
 
-LAYOUT_VERSION = 4
-FUNCTIONS_VERSION = 5  # from level 3 on; adds messages, names of themes, and two phases
-DEFAULTS_VERSION = 6  # from level 5 on; adds defaults of policies, and a cause
+LAYOUT_VERSION: Final = 4
+FUNCTIONS_VERSION: Final = 5  # from level 3 on; adds messages, names of themes, and two phases
+DEFAULTS_VERSION: Final = 6  # from level 5 on; adds defaults of policies, and a cause
 
-DIGEST_MASK = 2**60 - 1  # such an int has two digits of 30 bits in CPython, and needs 32 bytes
+DIGEST_MASK: Final = (
+    2**60 - 1
+)  # such an int has two digits of 30 bits in CPython, and needs 32 bytes
 
-FIELDS: dict[int, tuple[str, ...]] = {
+FIELDS: Final[dict[int, tuple[str, ...]]] = {
     META: (
         "version",
         "applied_index",
@@ -87,10 +89,10 @@ FIELDS: dict[int, tuple[str, ...]] = {
     CHECK: ("digest", "applied_index"),
 }
 
-_ITEM_BYTES = 200
+_ITEM_BYTES: Final = 200
 
 # Up to this size, hashing all chunks of a session again is cheaper than storing their hash.
-_REHASH_MAX_BYTES = 4096
+_REHASH_MAX_BYTES: Final = 4096
 
 
 class Item(NamedTuple):
@@ -132,26 +134,29 @@ def deletion(record: Record) -> Item:
 def item(record: Record, fields: tuple[Any, ...], first_chunk: int) -> Item:
     """The item that writes a record. `fields` is what `fields_of` returns for the record."""
     if isinstance(record, Session):
-        chunks = tuple(record.chunks[first_chunk:])
-        return Item(SESSION, record.session_id, fields, first_chunk, chunks)
+        chunks = tuple(record.chunks[first_chunk:] if first_chunk else record.chunks)
+        return make(Item, (SESSION, record.session_id, fields, first_chunk, chunks))
     return Item(record.kind, record.identity, fields)
 
 
 def item_bytes(one: Item) -> int:
     """The approximate size of an item."""
-    size_bytes = _ITEM_BYTES + sum(map(len, one.chunks))
-    if one.kind == ANSWERS and one.fields is not None:
-        size_bytes += len(one.fields[2])
-    elif one.kind == MESSAGE and one.fields is not None:
-        size_bytes += len(one.fields[3])
+    kind, _, fields, _, chunks = one
+    size_bytes = _ITEM_BYTES
+    for chunk in chunks:
+        size_bytes += len(chunk)
+    if kind == ANSWERS and fields is not None:
+        size_bytes += len(fields[2])
+    elif kind == MESSAGE and fields is not None:
+        size_bytes += len(fields[3])
     return size_bytes
 
 
 def fields_of(record: Record) -> tuple[Any, ...]:
     """The fields of a record in the order of `FIELDS`."""
+    if isinstance(record, Session):  # the most frequent; `match` is slower
+        return _session_fields(record)
     match record:
-        case Session():
-            return _session_fields(record)
         case Theme():
             policy = policy_fields(record.policy, record.started_us, record.defaults)
             return (record.theme_id, policy, record.paused, record.served)
@@ -187,9 +192,10 @@ def policy_fields(
     return (*values, started_us) if any(values[older:]) else values[:older]
 
 
-_new_hash = blake2b(digest_size=8).copy  # faster than calling blake2b each time
-_int_of = int.from_bytes
-_SESSION_HEAD = codec.array_header(3) + codec.encode_value(SESSION)
+_new_hash: Final = blake2b(digest_size=8).copy  # faster than calling blake2b each time
+_STORED: Final = int(STORED)
+_int_of: Final = int.from_bytes
+_SESSION_HEAD: Final = codec.array_header(3) + codec.encode_value(SESSION)
 
 
 def _session_fields(session: Session) -> tuple[Any, ...]:
@@ -198,7 +204,7 @@ def _session_fields(session: Session) -> tuple[Any, ...]:
         session.theme.theme_id,
         session.key,
         # READY is derived from `due_ms` and the horizon.
-        int(STORED if session.phase is READY else session.phase),
+        _STORED if session.phase is READY else int(session.phase),
         session.priority,
         session.epoch,
         session.revision,
@@ -240,7 +246,7 @@ def digest(record: Record, fields: tuple[Any, ...]) -> int:
     if record.size_bytes > _REHASH_MAX_BYTES:
         record.data_digest = data_digest
         record.digested_chunks = len(record.chunks)
-    return _hash(codec.encode_values((SESSION, fields, data_digest)))
+    return _hash(codec.encode_value((SESSION, fields, data_digest)))
 
 
 def digest_of_session(encoded_fields: bytes, chunks: tuple[bytes, ...]) -> int:

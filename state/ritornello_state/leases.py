@@ -12,11 +12,12 @@ When the reaper's Store is applied, `Session.deadline_ms` decides whether the le
 
 from collections.abc import Callable, Iterator
 from itertools import islice
+from typing import Final
 
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.records import Consumer, Session
 
-BUCKET_MS = 128
+BUCKET_MS: Final = 128
 
 Entry = int | tuple[bytes, int]  # a session id, or (consumer_id, lease_ms) for a group
 

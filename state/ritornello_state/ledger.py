@@ -21,13 +21,13 @@ The state's digest is the sum of the digests of its records (a multiset hash, Be
 """
 
 from collections.abc import Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ritornello_state import layout
 from ritornello_state.layout import DIGEST_MASK, Item
 from ritornello_state.records import CHECK, NEVER, SESSION, Record, Session
 
-PIECE_BYTES = 1 << 20
+PIECE_BYTES: Final = 1 << 20
 
 
 class Undo(NamedTuple):

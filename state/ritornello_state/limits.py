@@ -10,38 +10,38 @@ value and the limit.
 """
 
 from dataclasses import Field, dataclass, field, fields
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-KIB = 1024
-MIB = 1024 * KIB
-GIB = 1024 * MIB
+KIB: Final = 1024
+MIB: Final = 1024 * KIB
+GIB: Final = 1024 * MIB
 
-SECOND_MS = 1000
-MINUTE_MS = 60 * SECOND_MS
-HOUR_MS = 60 * MINUTE_MS
-DAY_MS = 24 * HOUR_MS
-YEAR_MS = 365 * DAY_MS
+SECOND_MS: Final = 1000
+MINUTE_MS: Final = 60 * SECOND_MS
+HOUR_MS: Final = 60 * MINUTE_MS
+DAY_MS: Final = 24 * HOUR_MS
+YEAR_MS: Final = 365 * DAY_MS
 
 # Fixed by the formats and ids, so these are not settings.
-THEME_MAX = 2**32 - 1
-PRIORITY_MAX = 2**16 - 1
-PRIORITY_DEFAULT = 128  # a cached int of CPython; larger ones need 32 bytes per session
-SEQUENCE_MAX = 2**63 - 1
-TIME_MAX_MS = 2**48 - 1  # the year 10889; sums still fit in 64 bits
-GROUP_SHIFT = 48
-COUNTER_MAX = 2**GROUP_SHIFT - 1
-PROPOSER_CHARS_MAX = 64
-NAME_CHARS_MAX = 100  # for names of themes, messages and groups
-TRACE_BYTES_MAX = 568  # W3C Trace Context, 3.2 and 3.3: 55 + 512, and a separator
+THEME_MAX: Final = 2**32 - 1
+PRIORITY_MAX: Final = 2**16 - 1
+PRIORITY_DEFAULT: Final = 128  # a cached int of CPython; larger ones need 32 bytes per session
+SEQUENCE_MAX: Final = 2**63 - 1
+TIME_MAX_MS: Final = 2**48 - 1  # the year 10889; sums still fit in 64 bits
+GROUP_SHIFT: Final = 48
+COUNTER_MAX: Final = 2**GROUP_SHIFT - 1
+PROPOSER_CHARS_MAX: Final = 64
+NAME_CHARS_MAX: Final = 100  # for names of themes, messages and groups
+TRACE_BYTES_MAX: Final = 568  # W3C Trace Context, 3.2 and 3.3: 55 + 512, and a separator
 
 # Overheads that are added to the bytes of data, keys, traces and reasons. They are constants, not
 # measurements, because nodes with different Python versions must get the same size.
-SESSION_OVERHEAD_BYTES = 700
-CHUNK_OVERHEAD_BYTES = 64
-HISTORY_OVERHEAD_BYTES = 200
-MESSAGE_OVERHEAD_BYTES = 300
-GROUP_OVERHEAD_BYTES = 300  # for each session that has a group
-RECEIPT_OVERHEAD_BYTES = 500  # for each result in the receipt
+SESSION_OVERHEAD_BYTES: Final = 700
+CHUNK_OVERHEAD_BYTES: Final = 64
+HISTORY_OVERHEAD_BYTES: Final = 200
+MESSAGE_OVERHEAD_BYTES: Final = 300
+GROUP_OVERHEAD_BYTES: Final = 300  # for each session that has a group
+RECEIPT_OVERHEAD_BYTES: Final = 500  # for each result in the receipt
 
 
 class Range(NamedTuple):
@@ -190,6 +190,6 @@ class NodeLimits:
     )
 
 
-LIMITS = Limits()
-LIMIT_RANGES = ranges(Limits)
-NODE_LIMIT_RANGES = ranges(NodeLimits)
+LIMITS: Final = Limits()
+LIMIT_RANGES: Final = ranges(Limits)
+NODE_LIMIT_RANGES: Final = ranges(NodeLimits)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
-from typing import Any
+from typing import Any, Final
 
 from ritornello_state import codec, layout
 from ritornello_state.errors import (
@@ -80,7 +80,8 @@ from ritornello_state.tables import Tables
 from ritornello_state.transitions import Phase
 from ritornello_state.upkeep import Upkeep
 
-_FLAGS = frozenset((0, 1))
+_FLAGS: Final = frozenset((0, 1))
+_BEHIND: Final = (Behind.code,)
 
 Handler = Callable[[tuple[Any, ...]], Result]
 
@@ -89,22 +90,40 @@ Handler = Callable[[tuple[Any, ...]], Result]
 Handlers = dict[type, dict[tuple[type, ...], dict[int, Handler]]]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(init=False, slots=True, unsafe_hash=True)
 class Applied:
     """The results of one batch."""
 
     index: int
     results: tuple[Result, ...]
     """One result for each operation, in order; empty if the whole batch was refused."""
-    failure: Failure | None = None
+    failure: Failure | None
     """Why the whole batch was refused."""
-    duplicate: bool = False
+    duplicate: bool
     """The batch was applied before. These are the recorded results, and nothing changed."""
-    awake: tuple[int, ...] = ()
+    awake: tuple[int, ...]
     """Ids of themes, ascending, that may have new sessions to hand out."""
-    raw_events: tuple[RawEvent, ...] = ()
-    moved: tuple[int, ...] = ()
+    raw_events: tuple[RawEvent, ...]
+    moved: tuple[int, ...]
     """Active sessions that moved to another consumer."""
+
+    def __init__(  # a generated one would not be compiled
+        self,
+        index: int,
+        results: tuple[Result, ...],
+        failure: Failure | None = None,
+        duplicate: bool = False,  # noqa: FBT001, FBT002
+        awake: tuple[int, ...] = (),
+        raw_events: tuple[RawEvent, ...] = (),
+        moved: tuple[int, ...] = (),
+    ) -> None:
+        self.index = index
+        self.results = results
+        self.failure = failure
+        self.duplicate = duplicate
+        self.awake = awake
+        self.raw_events = raw_events
+        self.moved = moved
 
     def events(self) -> Iterator[Event]:
         """The changes, in order."""
@@ -184,7 +203,7 @@ class StateMachine:
         if is_members(batch):
             return self._apply_members(index, batch)
         try:
-            header = codec.decode_header(batch)
+            header, operations = codec.decode_batch(batch)
             window = tables.windows.get(header.proposer)
             if window is not None and header.incarnation < window.incarnation:
                 superseded = IncarnationSuperseded(header.incarnation, window.incarnation)
@@ -198,7 +217,8 @@ class StateMachine:
                 if header.sequence <= window.floor:
                     return Applied(index, (), SequenceExpired(header.sequence, window.floor))
             failure = codec.check_size(batch, header, tables.limits)
-            operations = () if failure else codec.decode_operations(batch)
+            if operations is None:
+                operations = () if failure else codec.decode_operations(batch)
             if window is None:
                 window = self._open_window(header.proposer, header.incarnation)
         except Refused as refused:
@@ -220,21 +240,20 @@ class StateMachine:
         upkeep.index = index
         upkeep.proposer = header.proposer
         results: list[Result] = []
-        add = results.append
         handlers = self._handlers
         todo: Iterable[Any] = operations
-        if operations and type(operations[0]) is tuple and operations[0][:1] == (Behind.code,):
+        if operations and type(operations[0]) is tuple and operations[0][:1] == _BEHIND:
             todo = _skip_failed(operations, results, header.sequence, window)
         for operation in todo:
             try:
                 handler = handlers[type(operation)][tuple(map(type, operation))][operation[0]]
             except KeyError:
-                add(self._why_invalid(operation, handlers))
+                results.append(self._why_invalid(operation, handlers))
                 continue
             try:
-                add(handler(operation))
+                results.append(handler(operation))
             except Refused as refused:
-                add(refused.failure)
+                results.append(refused.failure)
         answers = tuple(results)
         tables.answer(window, header.sequence, answers)
         awake = tables.end_batch()

@@ -5,21 +5,21 @@ bytes distinguish a list from a batch, so consensus can find lists without decod
 """
 
 from collections.abc import Iterator
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ritornello_state import codec
 from ritornello_state.errors import Malformed, Refused
 
-LEVEL = 5  # highest level that this release supports; clusters without a list have level 1
-FUNCTIONS_LEVEL = 3  # adds messages, results and names of themes
+LEVEL: Final = 5  # highest level that this release supports; clusters without a list have level 1
+FUNCTIONS_LEVEL: Final = 3  # adds messages, results and names of themes
 # Adds groups, paces and more to clusters that lack them: see `Tables.level`.
-LIMITS_LEVEL = 4
-DEFAULTS_LEVEL = 5  # adds defaults of policies and pauses of groups; its nodes relay output
+LIMITS_LEVEL: Final = 4
+DEFAULTS_LEVEL: Final = 5  # adds defaults of policies and pauses of groups; its nodes relay output
 
-_NAME = "members"
-_PREFIX = b"\x95\xa7members"
-_REMOVED_MAX = 1000
-_FIELDS = (str, str, int, bool)
+_NAME: Final = "members"
+_PREFIX: Final = b"\x95\xa7members"
+_REMOVED_MAX: Final = 1000
+_FIELDS: Final = (str, str, int, bool)
 
 
 class Listed(NamedTuple):

@@ -11,11 +11,12 @@ which would be a second dependency besides msgpack.
 
 from bisect import bisect_left, insort
 from collections.abc import Collection, Iterator
+from typing import Final
 
-_SPLIT_AT = 1024
+_SPLIT_AT: Final = 1024
 # Sorting stops all threads, so only about this many items are sorted in one step.
-_SORTED_ITEMS = 16_384
-_SAMPLES = 32  # for each of these steps
+_SORTED_ITEMS: Final = 16_384
+_SAMPLES: Final = 32  # for each of these steps
 
 
 class OrderedInts:

@@ -7,7 +7,7 @@ A packed session has the same values as its item in the checkpoint, and its dige
 in memory, so nodes may pack different sessions, and this format may change in any release.
 """
 
-from typing import Any
+from typing import Any, Final
 
 from ritornello_state import codec, layout
 from ritornello_state.limits import CHUNK_OVERHEAD_BYTES, SESSION_OVERHEAD_BYTES
@@ -15,22 +15,21 @@ from ritornello_state.records import ID_BITS, SESSION, HistoryEntry, Session, Th
 from ritornello_state.transitions import Phase
 
 # For larger sessions, packing would save little memory, and each use would copy their data.
-PACKED_MAX_BYTES = 4096
+PACKED_MAX_BYTES: Final = 4096
 
-_HEAD = codec.array_header(4)
-_PHASES = tuple(Phase)
-_PHASE = layout.FIELDS[SESSION].index("phase")
+_HEAD: Final = codec.array_header(4)
+_PHASES: Final = tuple(Phase)
+_PHASE: Final = layout.FIELDS[SESSION].index("phase")
 
 
 def pack(session: Session) -> bytes:
     """Pack a session that is not active, and has not changed since the last checkpoint."""
     fields = layout.fields_of(session)
-    encoded = codec.encode_value(fields)
-    return pack_item(encoded, tuple(session.chunks), session.digest, fields[_PHASE])
+    return codec.encode_value((fields, session.chunks, session.digest, fields[_PHASE]))
 
 
 def pack_item(encoded_fields: bytes, chunks: tuple[bytes, ...], digest: int, phase: int) -> bytes:
-    """Pack a session from the values of its item, as `[fields, chunks, digest, phase]`."""
+    """The same as `pack`, from the values of a session's item."""
     return _HEAD + encoded_fields + codec.encode_value((chunks, digest, phase))[1:]
 
 

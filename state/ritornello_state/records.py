@@ -6,7 +6,7 @@ its theme and its consumer, and these know sessions only by id.
 `tables` has the indexes of the records, `layout` their format in checkpoints.
 """
 
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, Final, NamedTuple
 
 from ritornello_state.errors import Failure
 from ritornello_state.groups import Groups
@@ -24,17 +24,29 @@ from ritornello_state.policy import DEFAULT_POLICY, Defaults, Policy
 from ritornello_state.results import Result, weight
 from ritornello_state.roll import Roll
 from ritornello_state.shards import Shards
-from ritornello_state.transitions import NOTHING, Phase
+from ritornello_state.transitions import ACTIVE, DONE, NOTHING, READY, STORED, WAITING, Phase
 
 # The kinds of records, in the order of a checkpoint: records refer only to earlier ones.
-META, THEME, CONSUMER, WINDOW, ANSWERS, RECEIPT, SESSION, MESSAGE, NAME, GROUP, CHECK = range(11)
+META: Final = 0
+THEME: Final = 1
+CONSUMER: Final = 2
+WINDOW: Final = 3
+ANSWERS: Final = 4
+RECEIPT: Final = 5
+SESSION: Final = 6
+MESSAGE: Final = 7
+NAME: Final = 8
+GROUP: Final = 9
+CHECK: Final = 10
 
-NEVER = -1
+NEVER: Final = -1
 
-ID_BITS = 64  # a session's place in an index is an int with the session's id in its lowest bits
-ID_MASK = (1 << ID_BITS) - 1
-PRIORITY_SHIFT = 2 * ID_BITS  # in a queue, the priority is in the bits above due time and id
-PRIORITIES_LOOKED_AT = 256
+ID_BITS: Final = (
+    64  # a session's place in an index is an int with the session's id in its lowest bits
+)
+ID_MASK: Final = (1 << ID_BITS) - 1
+PRIORITY_SHIFT: Final = 2 * ID_BITS  # in a queue, the priority is in the bits above due time and id
+PRIORITIES_LOOKED_AT: Final = 256
 
 
 Identity = int | bytes | str | tuple[str, int] | tuple[int, int]
@@ -128,7 +140,7 @@ class Theme(Record):
     @property
     def has_room(self) -> bool:
         """Whether one more session may become active."""
-        return not self.policy.max_active or self.counts[Phase.ACTIVE] < self.policy.max_active
+        return not self.policy.max_active or self.counts[ACTIVE] < self.policy.max_active
 
     @property
     def can_serve(self) -> bool:
@@ -157,11 +169,11 @@ class Theme(Record):
     def available_count(self) -> int:
         """About how many sessions Acquire can hand out now. May be too high with groups."""
         policy = self.policy
-        count = self.counts[Phase.READY]
+        count = self.counts[READY]
         if not self.can_serve:
             return 0
         if policy.max_active:
-            count = min(count, policy.max_active - self.counts[Phase.ACTIVE])
+            count = min(count, policy.max_active - self.counts[ACTIVE])
         if policy.max_active_per_group and self.grouped.size:
             count = min(count, policy.max_active_per_group * len(self.ready))
         if policy.max_starts_per_minute:
@@ -176,12 +188,12 @@ class Theme(Record):
     @property
     def stored(self) -> int:
         """The number of the theme's sessions that wait for their due time or a message."""
-        return self.counts[Phase.STORED] + self.counts[Phase.WAITING]
+        return self.counts[STORED] + self.counts[WAITING]
 
     @property
     def unfinished(self) -> int:
         """The number of the theme's sessions that are not done."""
-        return sum(self.counts) - self.counts[Phase.DONE]
+        return sum(self.counts) - self.counts[DONE]
 
     @property
     def is_idle(self) -> bool:
@@ -245,7 +257,10 @@ class Answers(Record):
         results: tuple[Result, ...],
         failure: Failure | None,
     ) -> None:
-        super().__init__()
+        self.mark = 0
+        self.digest = 0
+        self.captured = 0
+        self.saved = NEVER
         self.proposer = proposer
         self.sequence = sequence
         self.results = results

@@ -6,9 +6,12 @@ and can read the data from its own state. Windows and receipts store encoded res
 a tag, so that it can be decoded.
 """
 
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ritornello_state.errors import FAILURE_BY_CODE, FAILURE_FIELDS, Failure
+
+# `make(Created, fields)` is `Created(*fields)`, in half the time.
+make: Final = tuple.__new__
 
 
 class Created(NamedTuple):
@@ -66,13 +69,13 @@ def weight(results: tuple[Result, ...]) -> int:
     return count
 
 
-_NAMED: dict[int, type[Created | Stored | Acquired | Sent]] = {
+_NAMED: Final[dict[int, type[Created | Stored | Acquired | Sent]]] = {
     1: Created,
     2: Stored,
     3: Acquired,
     7: Sent,
 }
-_TAG: dict[type, int] = {named: tag for tag, named in _NAMED.items()}
+_TAG: Final[dict[type, int]] = {named: tag for tag, named in _NAMED.items()}
 _DONE, _SEVERAL, _FAILURE = 4, 5, 6
 
 

@@ -8,13 +8,14 @@ few blocks. The total cost is in proportion to the number of removed sessions.
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable
 from operator import itemgetter
+from typing import Final
 
 _BLOCK_IDS = 1024
 _SPARE_IDS = 64  # a theme may keep this many ids of removed sessions, even if it has no others
 # Blocks to clear per call. This frees about two thirds of their ids, more than a batch can remove.
 _TIDY_BLOCKS = 8
 
-_last = itemgetter(-1)
+_last: Final = itemgetter(-1)
 
 
 class Roll:

@@ -7,15 +7,15 @@ The order of the entries differs between processes, so no result may depend on i
 """
 
 from collections.abc import Iterable, Iterator
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")
 
-_SPLIT_AT = 8192  # most tables stay smaller, and need only one dict
-_PARTS = 251  # a prime, so that the ids of one part differ in their low bits
+_SPLIT_AT: Final = 8192  # most tables stay smaller, and need only one dict
+_PARTS: Final = 251  # a prime, so that the ids of one part differ in their low bits
 # Consecutive ids go to the same part. Otherwise, one batch could fill all parts at once.
-_RUN_BITS = 12
+_RUN_BITS: Final = 12
 
 
 class Shards(Generic[K, V]):

@@ -19,6 +19,7 @@ Call `Ledger.will_change` before methods that change a session or theme, such as
 from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import chain
+from typing import Final
 
 from ritornello_state import packing
 from ritornello_state.errors import Failure, LimitExceeded, Malformed, Refused
@@ -70,10 +71,11 @@ from ritornello_state.transitions import (
     Phase,
 )
 
-_TICK = RULES[Act.TICK]
-_READY, _REMOVED = EventKind.READY, EventKind.REMOVED
-_THEME_BITS = 32
-_PART_SESSIONS = 1024
+_TICK: Final = RULES[Act.TICK]
+_READY: Final = EventKind.READY
+_REMOVED: Final = EventKind.REMOVED
+_THEME_BITS: Final = 32
+_PART_SESSIONS: Final = 1024
 
 
 class Tables:
@@ -528,7 +530,9 @@ class Tables:
         ):
             if window.mark != self.ledger.mark:
                 self.ledger.will_change(window)
-            window.floor = min(window.answers)
+            window.floor += 1
+            if window.floor not in window.answers:  # sequences can have gaps
+                window.floor = min(window.answers)
             oldest = window.answers.pop(window.floor)
             window.result_count -= oldest.weight
             self.ledger.removed(oldest)
@@ -604,6 +608,20 @@ class Tables:
 
     def end_batch(self) -> tuple[int, ...]:
         """End a batch: drop empty records. Returns themes that may have sessions to hand out."""
+        if self.idle or self.to_tidy:
+            self._drop_idle()
+        if self.unneeded:
+            self._forget_messages()
+        if self.ungrouped:
+            self._forget_groups()
+        if not self.awake:
+            return ()
+        awake = sorted([theme.theme_id for theme in self.awake if theme.can_serve])
+        self.awake.clear()
+        return tuple(awake)
+
+    def _drop_idle(self) -> None:
+        """Drop themes and consumers without sessions, and some ids of removed sessions."""
         to_tidy, self.to_tidy = self.to_tidy, {}
         for record in self.idle:
             if isinstance(record, Theme):
@@ -622,15 +640,6 @@ class Tables:
         for theme in to_tidy:
             if theme.roll.tidy(theme.population, self.has_session):
                 self.to_tidy[theme] = None  # continue after the next batch
-        if self.unneeded:
-            self._forget_messages()
-        if self.ungrouped:
-            self._forget_groups()
-        if not self.awake:
-            return ()
-        awake = sorted(theme.theme_id for theme in self.awake if theme.can_serve)
-        self.awake.clear()
-        return tuple(awake)
 
     def _forget_messages(self) -> None:
         """Drop the messages of done or removed sessions. No rollback can restore these now."""

@@ -14,7 +14,9 @@ Release has no rows, because it is a Store for each session of a disconnected co
 """
 
 from enum import IntEnum, StrEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+from ritornello_state.errors import ImpossibleMoveError
 
 
 class Phase(IntEnum):
@@ -58,7 +60,13 @@ class Act(StrEnum):
     TICK = "Tick"
 
 
-NOTHING, STORED, READY, ACTIVE, PARKED, DONE, WAITING = Phase
+NOTHING: Final = Phase.NOTHING
+STORED: Final = Phase.STORED
+READY: Final = Phase.READY
+ACTIVE: Final = Phase.ACTIVE
+PARKED: Final = Phase.PARKED
+DONE: Final = Phase.DONE
+WAITING: Final = Phase.WAITING
 
 
 class Transition(NamedTuple):
@@ -73,7 +81,7 @@ class Transition(NamedTuple):
 
 _OPERATOR, _PRODUCER, _CLUSTER = Actor.OPERATOR, Actor.PRODUCER, Actor.CLUSTER
 
-TRANSITIONS: tuple[Transition, ...] = (
+TRANSITIONS: Final[tuple[Transition, ...]] = (
     Transition(NOTHING, Act.NEW, _PRODUCER, ACTIVE, "no repeat_after"),
     Transition(NOTHING, Act.NEW, _PRODUCER, STORED, "repeat_after given"),
     Transition(NOTHING, Act.NEW, _PRODUCER, READY, "repeat_after is 0"),
@@ -143,10 +151,6 @@ def permitted(act: Act, actor: Actor) -> frozenset[Phase]:
     return frozenset(row.source for row in TRANSITIONS if (row.act, row.actor) == (act, actor))
 
 
-class ImpossibleMoveError(RuntimeError):
-    """A bug in the state machine: it tried a transition that is not in the table."""
-
-
 class Rule:
     """The rows of one act, as tuples by phase for fast checks."""
 
@@ -176,4 +180,4 @@ class Rule:
             raise ImpossibleMoveError(f"{self.act} from {source.name} to {target.name}")
 
 
-RULES = {act: Rule(act) for act in Act}
+RULES: Final = {act: Rule(act) for act in Act}

@@ -12,7 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ritornello_cluster import Node, OperationError, meters
-from ritornello_cluster.meters import Histogram, NodeMeters, ThemeMeters, survey
+from ritornello_cluster.histogram import Histogram
+from ritornello_cluster.meters import NodeMeters, ThemeMeters, survey
 from ritornello_cluster.queues import QueueSettings
 from ritornello_state import Acquired, Created, Phase, StateMachine, encode, encode_batch
 from ritornello_state.operations import (

@@ -38,7 +38,7 @@ from ritornello_cluster.storage.errors import (
 )
 from ritornello_cluster.storage.journal_files import JournalSettings
 from ritornello_cluster.storage.state_file import StateFile
-from ritornello_state import Acquired, Applied, Created, Phase, StateMachine
+from ritornello_state import Acquired, Created, Phase
 from ritornello_state.limits import LIMIT_RANGES
 from ritornello_state.operations import (
     Acquire,
@@ -52,6 +52,7 @@ from ritornello_state.operations import (
     Txn,
 )
 from tests.cluster.storage.test_journal import slow_upkeep
+from tests.state.driver import add_defect
 
 JOURNAL = JournalSettings(segment_bytes=64 * 1024)
 FAST = ReplicaSettings(
@@ -267,21 +268,12 @@ async def test_a_node_can_be_stopped_while_it_starts(tmp_path: Path) -> None:
         await again.wait_until_ready()
 
 
-async def test_a_partly_applied_state_is_not_saved(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_partly_applied_state_is_not_saved(tmp_path: Path) -> None:
     async with Node(single_node(tmp_path)) as node:
         await node.submit(New(7, b"first"))
-        apply = StateMachine.apply
-
-        def fail(self: StateMachine, index: int, batch: bytes) -> Applied:
-            apply(self, index, batch)
-            raise RuntimeError("a defect after some changes")
-
-        with monkeypatch.context() as patched:
-            patched.setattr(StateMachine, "apply", fail)
-            with pytest.raises(OperationError, match="stopping"):
-                await node.submit(New(7, b"second"))
+        add_defect(node.machine)
+        with pytest.raises(OperationError, match="stopping"):
+            await node.submit(New(7, b"second"))
         assert isinstance(await node.failure(), RuntimeError)
         assert not node.is_leader
     async with Node(single_node(tmp_path)) as node:

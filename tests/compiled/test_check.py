@@ -28,8 +28,19 @@ REFUSED = {
             self.ask()
             return self.leader
     """: "6: compiled code expects that self.leader is as line 4 has set it",
+    """
+    def resume(self):
+        def answered(): ...
+        self.check(lambda: answered())
+    """: "4: a nested function that uses answered is in a reference cycle",
 }
 ACCEPTED = [
+    """
+    def resume(self):
+        def answered(): ...
+        def known(then): then()
+        self.check(partial(known, answered))
+    """,
     """
     @dataclass
     class Limits:

@@ -120,7 +120,7 @@ async def test_a_fleet_survives_dropped_connections(cluster: LocalCluster) -> No
 def cut_off(node: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """Drop all traffic between this node and the other members."""
     inside = node.front.gateway._node  # noqa: SLF001 - the only way to its network
-    monkeypatch.setattr(inside.replica, "receive", lambda *_: None)
+    monkeypatch.setattr(inside, "on_payload", lambda *_: None)
     monkeypatch.setattr(inside._transport, "send", lambda *_: True)  # noqa: SLF001
 
 

@@ -16,12 +16,10 @@ from ritornello_cluster.consensus.member import ConsensusSettings
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.errors import StorageError
 from ritornello_state import (
-    Applied,
     Created,
     Failure,
     Phase,
     Result,
-    StateMachine,
     encode,
     encode_batch,
 )
@@ -34,6 +32,7 @@ from tests.simulation.cluster import WAN, Cluster, Outcome, Plan, simulate
 from tests.simulation.disk import Operation
 from tests.simulation.node import DiskSpeed, SimNode
 from tests.simulation.store import VirtualArrival, VirtualStore
+from tests.state.driver import add_defect
 
 PLAN = Plan(
     settings=ReplicaSettings(
@@ -719,23 +718,12 @@ def test_a_crash_after_a_snapshot_was_installed_loses_nothing(
     assert crashes
 
 
-def test_a_state_machine_that_raises_stops_only_its_node(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    apply = StateMachine.apply
-
+def test_a_state_machine_that_raises_stops_only_its_node() -> None:
     def script(cluster: Cluster) -> None:
         victim = follower_of(cluster)
         cluster.may_fail = {victim.name}
         assert victim.replica is not None
-        broken = victim.replica.machine
-
-        def fail(self: StateMachine, index: int, batch: bytes) -> Applied:
-            if self is broken:
-                raise RuntimeError("a defect")
-            return apply(self, index, batch)
-
-        monkeypatch.setattr(StateMachine, "apply", fail)
+        add_defect(victim.replica.machine)
         before = cluster.acknowledged
         cluster.run(5)
         assert isinstance(cluster.failed[victim.name], RuntimeError)

@@ -1,6 +1,7 @@
 """Drives one state machine through its public interface: operations in, results out."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
 from ritornello_state import (
@@ -204,3 +205,14 @@ def replay(batches: Iterable[bytes], limits: Limits = LIMITS) -> StateMachine:
     for index, batch in enumerate(batches, start=1):
         machine.apply(index, batch)
     return machine
+
+
+def add_defect(machine: StateMachine) -> None:
+    """Let each operation raise RuntimeError after its changes, also in a compiled machine."""
+
+    def fail(handler: Callable[..., object], operation: object) -> None:
+        handler(operation)
+        raise RuntimeError("a defect after some changes")
+
+    for by_code in machine._handlers[tuple].values():  # noqa: SLF001
+        by_code.update({code: partial(fail, handler) for code, handler in by_code.items()})

@@ -37,6 +37,7 @@ from ritornello_state.codec import (
     Header,
     check_size,
     decode,
+    decode_batch,
     decode_header,
     decode_operations,
     encode_values,
@@ -332,6 +333,26 @@ def test_golden_batches_are_still_accepted(name: str) -> None:
     assert applied.failure is None
     assert len(applied.results) == len(asked)
     assert not any(isinstance(one, Failure) for one in applied.results)
+
+
+def test_a_small_batch_is_decoded_like_a_large_one() -> None:
+    """Otherwise nodes of different releases would give different answers to damaged bytes."""
+
+    def outcome(read: Callable[[bytes], tuple[Header, Any]], data: bytes) -> object:
+        try:
+            header, found = read(data)
+            return header, decode_operations(data) if found is None else found
+        except Refused as refused:
+            return refused.failure
+
+    samples = [encode_batch(name, 2**63 - 1, 5, 300, [b"\x91\x05"]) for name in ("a", "a" * 600)]
+    for whole in samples:
+        for place in [*range(min(len(whole), 24)), *range(len(whole) - 16, len(whole))]:
+            changed = [whole[:place] + bytes((byte,)) + whole[place + 1 :] for byte in range(256)]
+            for data in (whole[:place], whole + b"\0", *changed):
+                expected = outcome(lambda one: (decode_header(one), None), data)
+                assert outcome(decode_batch, data) == expected, data
+    assert decode_batch(samples[0])[1] == ((5,),)
 
 
 @pytest.mark.parametrize("name", [*RESULT_SAMPLES, *FAILURE_SAMPLES])

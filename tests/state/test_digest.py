@@ -8,6 +8,7 @@ import pytest
 
 from ritornello_state import (
     Operation,
+    Phase,
     Session,
     encode,
     encode_batch,
@@ -138,7 +139,7 @@ RECORD_CHANGES: dict[type, dict[str, Callable[[Any], None]]] = {
     Session: {
         "theme": _set("theme", Theme(7, 0)),
         "key": _set("key", b"another"),
-        "phase": _set("phase", 4),
+        "phase": _set("phase", Phase.PARKED),
         "priority": _set("priority", 5),
         "epoch": _set("epoch", 9),
         "revision": _set("revision", 9),

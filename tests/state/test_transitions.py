@@ -5,7 +5,7 @@ from functools import cache
 import pytest
 
 from ritornello_state import TRANSITIONS, Act, Actor, Cause, Failure, OnConflict, Operation, Phase
-from ritornello_state.errors import LeaseLost, SessionNotFound
+from ritornello_state.errors import ImpossibleMoveError, LeaseLost, SessionNotFound
 from ritornello_state.operations import (
     OPERATIONS,
     Acquire,
@@ -26,7 +26,7 @@ from ritornello_state.operations import (
     Unpark,
     field_names,
 )
-from ritornello_state.transitions import RULES, ImpossibleMoveError
+from ritornello_state.transitions import RULES
 from tests.state.driver import LEVEL_3, Driver, contents
 
 THEME, KEY = 7, b"key"

@@ -6,13 +6,14 @@ When the budget is spent, the node exits, so that its supervisor can replace it.
 """
 
 from collections.abc import Callable
+from typing import Final
 
 from ritornello_state import Failure
 
 # Failures that are counted: the cluster did not answer in time.
-_OWN = frozenset({"timed_out"})
+_OWN: Final = frozenset({"timed_out"})
 # Failures that leave the count as it is: the node itself refused the operation.
-_SILENT = frozenset({"no_leader", "overloaded", "skipped", "stopping", "too_large"})
+_SILENT: Final = frozenset({"no_leader", "overloaded", "skipped", "stopping", "too_large"})
 
 
 class ErrorBudget:

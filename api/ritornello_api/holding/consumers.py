@@ -23,7 +23,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from enum import Enum, auto
 from functools import partial
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from ritornello_api.gateway import Gateway
 from ritornello_api.holding.budget import ErrorBudget
@@ -44,19 +44,21 @@ from ritornello_state import (
 from ritornello_state.errors import LimitExceeded, Skipped
 from ritornello_state.operations import Heartbeat, Release, Store, Target
 
-BEATS_PER_LEASE = 4
-PERIOD_MIN_S = 0.025
-SILENT_PERIODS = BEATS_PER_LEASE + 1
+BEATS_PER_LEASE: Final = 4
+PERIOD_MIN_S: Final = 0.025
+SILENT_PERIODS: Final = BEATS_PER_LEASE + 1
 # Delay before the node stores sessions that the client does not know. The client can repeat its
 # request until then.
-SPARE_S = 10.0
-RELEASE_PAGE = 1024
+SPARE_S: Final = 10.0
+RELEASE_PAGE: Final = 1024
 
-RESUMED = "resumed"  # reported if another connection resumed a session; no history contains it
+RESUMED: Final = (
+    "resumed"  # reported if another connection resumed a session; no history contains it
+)
 
-_SKIPPED = Skipped()
+_SKIPPED: Final = Skipped()
 # Kinds of events after which a session may no longer be active.
-_ENDS = frozenset((EventKind.STORED, EventKind.PARKED, EventKind.REMOVED, EventKind.DONE))
+_ENDS: Final = frozenset((EventKind.STORED, EventKind.PARKED, EventKind.REMOVED, EventKind.DONE))
 
 _log = logging.getLogger(__name__)
 
@@ -162,18 +164,16 @@ class Consumer:
             answered(_SKIPPED)
             return
         last = self._last
-        behind: dict[Waiting, None] = {}
-        if last:
-            for one in about:
-                if one in last:
-                    behind[last[one]] = None
+        behind: tuple[Waiting, ...] = ()
+        if last and (found := [last[one] for one in about if one in last]):
+            behind = tuple(dict.fromkeys(found))
         said = self._gateway.submit(
             encoded,
             answered,
             weight=weight,
             is_ending=is_ending,
             late=late,
-            behind=tuple(behind),
+            behind=behind,
             asker=self,
         )
         if said is not None and said.result is OPEN:
@@ -205,15 +205,17 @@ class Consumer:
         """
         missed: list[Held] = []
         for one in sessions:
-            if not self._gateway.is_held(*one, self.name):
+            session_id, epoch = one
+            lease_ms = self._gateway.held_ms(session_id, epoch, self.name)
+            if not lease_ms:
                 missed.append(one)
             elif not self.is_gone:
-                self._hold(*one)
+                self._hold(session_id, epoch, lease_ms)
             elif not (is_known or self.has_left):  # `leave` stores its sessions
                 self._consumers.give_back((one,), self.name)
         return [] if self.is_gone else missed
 
-    def _hold(self, session_id: int, epoch: int) -> None:
+    def _hold(self, session_id: int, epoch: int, lease_ms: int) -> None:
         before = self._consumers.holders.get(session_id)
         if before is not None and before is not self:
             before.lose(session_id, RESUMED)
@@ -221,8 +223,7 @@ class Consumer:
             self._failed.pop(session_id, None)
         self._consumers.holders[session_id] = self
         self.held[session_id] = epoch
-        lease_s = self._gateway.lease_ms(session_id) / 1000
-        period_s = max(lease_s / BEATS_PER_LEASE, PERIOD_MIN_S)
+        period_s = max(lease_ms / 1000 / BEATS_PER_LEASE, PERIOD_MIN_S)
         if period_s < self._period_s:
             self._period_s = period_s
             self._silent_periods = 0

@@ -18,6 +18,7 @@ import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from ritornello_api.gateway import Gateway
 from ritornello_api.words.answers import SessionView
@@ -27,12 +28,12 @@ from ritornello_state.errors import LimitExceeded
 from ritornello_state.limits import HOUR_MS
 from ritornello_state.operations import Acquire
 
-_CHECK_S = 1.0  # interval of the check for due sessions that no batch has reported
-_IN_VAIN_S = 1.0  # after an empty answer, a theme has no early Acquires for this time
+_CHECK_S: Final = 1.0  # interval of the check for due sessions that no batch has reported
+_IN_VAIN_S: Final = 1.0  # after an empty answer, a theme has no early Acquires for this time
 _CHECKED_THEMES = 4096  # themes that are checked in one turn of the loop
 PLACES_MAX = 262_144  # places in the queues of all themes; a waiter takes one for each theme
 CONSUMER_PLACES_MAX = PLACES_MAX // 8  # places of one consumer, to leave room for others
-_RETRY_AFTER_MS = 1000
+_RETRY_AFTER_MS: Final = 1000
 
 Found = Callable[["Waiter", list[SessionView] | Failure], object]
 

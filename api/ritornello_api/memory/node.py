@@ -17,10 +17,10 @@ from ritornello_api.words.problems import refusal
 from ritornello_cluster import Address, MembersError, MemberStatus, Status
 from ritornello_cluster.condition import Condition, version
 from ritornello_cluster.failures import ClusterError, OperationError
+from ritornello_cluster.histogram import Histogram
 from ritornello_cluster.meters import (
     DURATION_BUCKETS_S,
     LATENCY_BUCKETS_S,
-    Histogram,
     NodeMeters,
     Survey,
     survey,

@@ -9,7 +9,8 @@ from dataclasses import dataclass, field
 from time import perf_counter
 
 from ritornello_api.words.problems import STATUSES
-from ritornello_cluster.meters import REQUEST_BUCKETS_S, Histogram, HistogramValues
+from ritornello_cluster.histogram import Histogram, HistogramValues
+from ritornello_cluster.meters import REQUEST_BUCKETS_S
 
 LAG_PERIOD_S = 0.1
 LAG_BUCKETS_S = (0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)

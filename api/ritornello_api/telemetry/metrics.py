@@ -36,11 +36,8 @@ from ritornello_api.security.files import Watched
 from ritornello_api.telemetry.meters import LAG_PERIOD_S, OTHER, HttpMeter, LoopLag, RefusalMeter
 from ritornello_api.words.answers import PhaseName
 from ritornello_api.words.requests import op_name
-from ritornello_cluster.meters import (
-    HistogramValues,
-    NodeMeters,
-    Survey,
-)
+from ritornello_cluster.histogram import HistogramValues
+from ritornello_cluster.meters import NodeMeters, Survey
 
 if TYPE_CHECKING:
     from ritornello_api.frontend import FrontEnd

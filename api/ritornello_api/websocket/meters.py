@@ -5,7 +5,8 @@ from typing import get_args
 
 from ritornello_api.websocket.frames import InvalidRequest
 from ritornello_api.words import requests as ask
-from ritornello_cluster.meters import REQUEST_BUCKETS_S, Histogram
+from ritornello_cluster.histogram import Histogram
+from ritornello_cluster.meters import REQUEST_BUCKETS_S
 
 REQUESTS: tuple[type, ...] = (*get_args(ask.WebSocketRequest), InvalidRequest)
 

@@ -31,7 +31,7 @@ from ritornello_api.websocket.frames import (
 )
 from ritornello_api.websocket.meters import WebSocketMeters
 from ritornello_api.words.answers import OutputAnswer, SessionAnswer, SessionsAnswer
-from ritornello_cluster.meters import Histogram
+from ritornello_cluster.histogram import Histogram
 
 _ROOM_BYTES = 256 * 1024  # size of the transport's buffer above which messages wait here
 _TOGETHER_BYTES = 64 * 1024  # maximum total size of sessions that share a frame
@@ -99,7 +99,10 @@ class Outbox:
         if self.trace is not None:
             code = answer.error["code"] if isinstance(answer, ErrorAnswer) else None
             self.trace.answered(answer.seq, code)
-        self.push(answer)
+        self._out.append(answer)
+        if not self._is_due:
+            self._is_due = True
+            self._loop.call_soon(self.flush)
 
     def answer_session(self, answer: SessionAnswer | SessionsAnswer | OutputAnswer) -> None:
         """Answer a request with sessions or their live output, which may be large."""
@@ -312,11 +315,11 @@ def _session_bytes(out: Any) -> int:  # noqa: ANN401 - whatever is said
     match out:
         case SessionAnswer() | SessionPush():
             return out.session.size_bytes
+        case SessionsAnswer():
+            return sum([one.size_bytes for one in out.sessions])
         case MessagePush():
             return len(out.data)
         case OutputAnswer() if out.output:
             return _OUTPUT_BYTES
-        case SessionsAnswer():
-            return sum(one.size_bytes for one in out.sessions)
         case _:
             return 0

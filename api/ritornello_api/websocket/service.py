@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from time import perf_counter
-from typing import Any, ClassVar
+from typing import Any, Final
 
 import msgspec
 
@@ -72,9 +72,9 @@ from ritornello_state.errors import LeaseLost, LimitExceeded, SessionNotFound
 
 _log = logging.getLogger(__name__)
 
-_READERS_MAX = 1024  # requests of one connection that wait for live output
-_NOT_FOUND = SessionNotFound()
-_OPEN_TO_ALL = frozenset((ask.Name, InvalidRequest))  # requests that require no permission
+_READERS_MAX: Final = 1024  # requests of one connection that wait for live output
+_NOT_FOUND: Final = SessionNotFound()
+_OPEN_TO_ALL: Final = frozenset((ask.Name, InvalidRequest))  # requests that require no permission
 
 
 class Service:
@@ -132,7 +132,7 @@ class Service:
             if type(request.theme) is str or kind in ALWAYS_RESOLVED:
                 self._front.names.resolve(self._principal, request)
             if self._is_free or kind in _OPEN_TO_ALL:
-                self._handlers[kind](self, request)
+                _HANDLERS[kind](self, request)
             else:
                 self._authorize(request)
         except Exception as error:  # noqa: BLE001 - see `_failed`
@@ -156,7 +156,7 @@ class Service:
                 self._refuse(request.seq, refused.problem)
             elif not self._consumer.is_gone:  # otherwise its sessions may be stored already
                 try:
-                    self._handlers[kind](self, request)
+                    _HANDLERS[kind](self, request)
                 except Exception as error:  # noqa: BLE001 - see `_failed`
                     self._failed(request.seq, error)
             self._on_checked()
@@ -406,20 +406,21 @@ class Service:
         if request.was is not None and self._gateway.knows_claims:
             was = tuple(one.encode() for one in request.was)
 
-        def known(place: int, refused: Refusal | None) -> None:
-            held = asked[place]
+        def known(
+            held: Held, answer: Callable[[Result | Refusal], None], refused: Refusal | None
+        ) -> None:
             if refused is not None:
-                answered(place, refused)
+                answer(refused)
             elif not self._consumer.is_gone:  # otherwise another connection may hold the session
                 touch: op.Operation = op.Touch(*held, name)
                 late: Callback = partial(self._resumed_late, held)
                 if was is not None:
                     touch, late = op.Claim(*held, name, was), self._consumer.store_unknown_later
-                answer = partial(answered, place)
                 self._gateway.submit(encode(touch), answer, is_ending=True, late=late)
 
         for place, held in enumerate(asked):
-            self._front.check_targets(self._principal, (held.session_id,), partial(known, place))
+            then = partial(known, held, partial(answered, place))
+            self._front.check_targets(self._principal, (held.session_id,), then)
 
     def _resumed(self, text: str, held: Held, result: Any) -> Resumed | NotResumed:  # noqa: ANN401 - a result, or a refusal
         """The answer for one resumed session, with its current state."""
@@ -701,31 +702,37 @@ class Service:
         self._hold_and_answer(handed_out(result), push)
         self._front.websockets.pushed += len(result)
 
-    # One table for all connections. A `Service` with its own methods in a table would be in a cycle
-    # of references.
-    _handlers: ClassVar[dict[type, Callable[[Any, Any], None]]] = {
-        ask.New: _new,
-        ask.Append: _change,
-        ask.Replace: _change,
-        ask.Remove: _change,
-        ask.Store: _change,
-        ask.Finish: _change,
-        ask.Park: _change,
-        ask.Send: _transact,
-        ask.Touch: _transact,
-        ask.Unpark: _transact,
-        ask.Take: _take,
-        ask.Acquire: _acquire,
-        ask.Txn: _transact,
-        ask.Get: _get,
-        ask.Resume: _resume,
-        ask.Credit: _give_credit,
-        ask.Name: _named,
-        ask.Heartbeat: _beat,
-        ask.Emit: _emit,
-        ask.Follow: _follow,
-        InvalidRequest: _refuse_invalid,
-    }
+    @staticmethod
+    def handlers() -> dict[type, Callable[[Any, Any], None]]:
+        """The method for each kind of request."""
+        return {
+            ask.New: Service._new,
+            ask.Append: Service._change,
+            ask.Replace: Service._change,
+            ask.Remove: Service._change,
+            ask.Store: Service._change,
+            ask.Finish: Service._change,
+            ask.Park: Service._change,
+            ask.Send: Service._transact,
+            ask.Touch: Service._transact,
+            ask.Unpark: Service._transact,
+            ask.Take: Service._take,
+            ask.Acquire: Service._acquire,
+            ask.Txn: Service._transact,
+            ask.Get: Service._get,
+            ask.Resume: Service._resume,
+            ask.Credit: Service._give_credit,
+            ask.Name: Service._named,
+            ask.Heartbeat: Service._beat,
+            ask.Emit: Service._emit,
+            ask.Follow: Service._follow,
+            InvalidRequest: Service._refuse_invalid,
+        }
+
+
+# One table for all connections. A `Service` with its own methods in a table would be in a cycle of
+# references.
+_HANDLERS: Final = Service.handlers()
 
 
 def _is_free(principal: Principal) -> bool:

@@ -9,25 +9,27 @@ hashed to get the theme's number, so any program can compute the number.
 import re
 from functools import lru_cache
 from hashlib import sha256
+from typing import Final
 
 from ritornello_state.limits import THEME_MAX
 
-SESSION_TEXT_MAX = 16  # characters
-SESSION_TEXT_PATTERN = "^[1-9a-f][0-9a-f]{0,15}$"
+SESSION_TEXT_MAX: Final = 16  # characters
+SESSION_TEXT_PATTERN: Final = "^[1-9a-f][0-9a-f]{0,15}$"
 
-THEME_PATTERN = "^([A-Za-z_][A-Za-z0-9_.-]{0,99}|[0-9]{1,10})$"
-A_THEME = (
+THEME_PATTERN: Final = "^([A-Za-z_][A-Za-z0-9_.-]{0,99}|[0-9]{1,10})$"
+A_THEME: Final = (
     f"a theme is a number up to {THEME_MAX}, or a name: a letter or '_', then up to 99 letters, "
     "digits, '_', '.' and '-'"
 )
-NAMED_THEMES = 2**31  # lowest number for a theme with a name
+NAMED_THEMES: Final = 2**31  # lowest number for a theme with a name
 
-_THEME_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,99}")
+_hexadecimal: Final = "%x".__mod__
+_THEME_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,99}")
 
 
 def session_text(session_id: int) -> str:
     """A session's id as clients see it."""
-    return f"{session_id:x}"
+    return _hexadecimal(session_id)
 
 
 def session_number(text: str) -> int | None:
@@ -40,7 +42,7 @@ def session_number(text: str) -> int | None:
         return None
     # `int` also accepts other spellings, such as `0x2F`. Comparing the text is faster than a
     # regular expression.
-    return number if number > 0 and f"{number:x}" == text else None
+    return number if number > 0 and _hexadecimal(number) == text else None
 
 
 def whole_number(text: str, most: int) -> int | None:

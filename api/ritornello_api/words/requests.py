@@ -8,7 +8,6 @@ texts such as `5m`. A session is named by its `id`, or by `theme` and `key`.
 Requests do not contain the name of the consumer; the caller of `encoded` adds it.
 """
 
-from itertools import product
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 
 from msgspec import Meta, Struct
@@ -139,18 +138,20 @@ class Request(
         remember_ms = max(seconds_to_ms(self.remember_for), 1)
         if remember_ms > _REMEMBER_MAX_MS:
             raise bad_request("`remember_for` can be at most 7 days")
-        for one, name in product(
-            (self, *getattr(self, "operations", ())), ("repeat_after", "keep")
-        ):
-            said = getattr(one, name, None)
+        self.refuse_dates()
+        key, until_used = key_of(self.idempotency_key), int(getattr(self, "until_used", False))
+        inner = (self.becomes.code, *fields)
+        return encode_fields(op.Idempotent, (key, remember_ms, inner, until_used))
+
+    def refuse_dates(self) -> None:
+        """Raise `Refusal` if a time is a date, which an idempotency key does not allow."""
+        for name in ("repeat_after", "keep"):
+            said = getattr(self, name, None)
             if isinstance(said, str) and is_date(said):
                 raise bad_request(
                     f"`{name}` cannot be a date in a request with an idempotency key, because a "
                     "repeated request would differ: write seconds, or a duration such as 5m"
                 )
-        key, until_used = key_of(self.idempotency_key), int(getattr(self, "until_used", False))
-        inner = (self.becomes.code, *fields)
-        return encode_fields(op.Idempotent, (key, remember_ms, inner, until_used))
 
 
 class Targeted(Request, kw_only=True):
@@ -409,6 +410,10 @@ class Txn(Request, tag="txn", kw_only=True):
     @property
     def targets(self) -> tuple[Target, ...]:
         return tuple([one.target for one in self.operations if isinstance(one, Targeted)])
+
+    def refuse_dates(self) -> None:
+        for one in self.operations:
+            one.refuse_dates()
 
     def fields(self, consumer: bytes | None) -> Fields:
         for position, one in enumerate(self.operations):

@@ -7,14 +7,16 @@ newer terms.
 
 from collections.abc import Callable
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
-MESSAGE_NUMBER_MAX = 2**63 - 1
+from ritornello_state.results import make
+
+MESSAGE_NUMBER_MAX: Final = 2**63 - 1
 # Enough for a thousand elections a second for 8,000 years. Nodes never go back to a lower term, so
 # accepting a term near the largest number would leave no room for elections.
-TERM_MAX = 2**48
+TERM_MAX: Final = 2**48
 
 
 class MalformedMessageError(Exception):
@@ -261,7 +263,7 @@ Message = (
     | Relay
 )
 
-_BY_CODE: dict[int, type[Message]] = {
+_BY_CODE: Final[dict[int, type[Message]]] = {
     Code.APPEND: Append,
     Code.APPENDED: Appended,
     Code.CONFLICT: Conflict,
@@ -285,7 +287,7 @@ _BY_CODE: dict[int, type[Message]] = {
     Code.REPORT: Report,
     Code.RELAY: Relay,
 }
-_CODES: dict[type[Message], int] = {kind: int(code) for code, kind in _BY_CODE.items()}
+_CODES: Final[dict[type[Message], int]] = {kind: int(code) for code, kind in _BY_CODE.items()}
 
 
 def _shape(kind: type[Message]) -> tuple[type, ...]:
@@ -297,9 +299,10 @@ def _shape(kind: type[Message]) -> tuple[type, ...]:
     return (int, *(hints.get(name, int) for name in kind._fields))
 
 
-_SHAPES = {code: _shape(kind) for code, kind in _BY_CODE.items()}
+_SHAPES: Final = {code: _shape(kind) for code, kind in _BY_CODE.items()}
+_ENTRY: Final = (int, bytes)
 
-_pack: Callable[[Any], bytes] = msgpack.Packer(use_bin_type=True, autoreset=True).pack
+_pack: Final[Callable[[Any], bytes]] = msgpack.Packer(use_bin_type=True, autoreset=True).pack
 
 
 def encode(message: Message) -> bytes:
@@ -323,7 +326,7 @@ def decode(data: bytes | memoryview) -> Message:
         raise MalformedMessageError("not msgpack") from error
     if type(values) is not tuple or not values or type(values[0]) is not int:
         raise MalformedMessageError("not a message")
-    code, *fields = values
+    code, fields = values[0], values[1:]
     if code not in _BY_CODE:
         raise MalformedMessageError(f"unknown message code {code}")
     kind = _BY_CODE[code]
@@ -332,7 +335,7 @@ def decode(data: bytes | memoryview) -> Message:
     for value in fields:
         if type(value) is int and not 0 <= value <= MESSAGE_NUMBER_MAX:
             raise MalformedMessageError(f"a number of {kind.__name__} is out of range")
-    message: Message = kind(*fields)
+    message: Message = make(kind, fields)
     if message.term > TERM_MAX:
         raise MalformedMessageError(f"term {message.term} is above the maximum of {TERM_MAX}")
     if isinstance(message, Append):
@@ -342,8 +345,9 @@ def decode(data: bytes | memoryview) -> Message:
 
 def _check_entries(message: Append) -> None:
     term_before = message.previous_term
-    for entry in message.entries:
-        if type(entry) is not tuple or tuple(map(type, entry)) != (int, bytes):
+    entries: Any = message.entries  # compiled code would raise TypeError for the wrong type
+    for entry in entries:
+        if type(entry) is not tuple or tuple(map(type, entry)) != _ENTRY:
             raise MalformedMessageError("an entry is not a term and a command")
         if not term_before <= entry[0] <= message.term:
             raise MalformedMessageError("the terms of the entries decrease, or exceed the leader's")

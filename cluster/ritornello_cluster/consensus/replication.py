@@ -15,6 +15,7 @@ of the period, and takes its place.
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
+from typing import Final
 
 from ritornello_cluster.consensus.host import Host, Network
 from ritornello_cluster.consensus.log import Log, LogEntry
@@ -22,10 +23,10 @@ from ritornello_cluster.consensus.messages import Append, encode
 
 # How long a new commit index may wait for the next entry, which also tells it to the followers. A
 # caller that sends one write after the other needs less time than this between two writes.
-COMMIT_DELAY_S = 0.002
-SPARE_PERIOD_S = 0.02
+COMMIT_DELAY_S: Final = 0.002
+SPARE_PERIOD_S: Final = 0.02
 # A follower counts as having callers for this long after it has forwarded a batch.
-CALLERS_S = 1.0
+CALLERS_S: Final = 1.0
 
 
 class Progress:

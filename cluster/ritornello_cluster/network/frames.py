@@ -8,17 +8,18 @@ a large frame.
 
 from collections.abc import Callable
 from struct import Struct
+from typing import Final
 
 from crc32c import crc32c
 
 from ritornello_cluster.network.errors import FrameError, OversizedError
 
-_HEADER = Struct(">II")
-_pack = _HEADER.pack
-_unpack_from = _HEADER.unpack_from
+_HEADER: Final = Struct(">II")
+_pack: Final = _HEADER.pack
+_unpack_from: Final = _HEADER.unpack_from
 
-HEADER_BYTES = _HEADER.size
-PING = _pack(0, 0)
+HEADER_BYTES: Final = _HEADER.size
+PING: Final = _pack(0, 0)
 
 
 def header(payload: bytes) -> bytes:
@@ -70,6 +71,9 @@ class FrameReader:
     def space(self) -> memoryview:
         """Memory for the next bytes, never empty. Do not call this after an error in `received`."""
         if self._large is None:
+            if self._start == self._end and len(self._buffer) >= self._buffer_bytes:
+                self._start = self._end = 0  # the usual case: all frames were complete
+                return self._buffer
             self._make_room()
         large = self._large
         return self._buffer[self._end :] if large is None else large[self._large_end :]

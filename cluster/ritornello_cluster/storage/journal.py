@@ -51,7 +51,7 @@ from dataclasses import dataclass, field
 from queue import Empty, SimpleQueue
 from typing import NamedTuple
 
-from ritornello_cluster.meters import Histogram
+from ritornello_cluster.histogram import Histogram
 from ritornello_cluster.storage.errors import (
     ClosedError,
     DiskError,

@@ -19,10 +19,10 @@ A vote is a u8 (0: none, 1: given) and a text (empty if none).
 
 import struct
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-TEXT_MAX_BYTES = 1024  # of a cluster id or a node id
-INTEGER_MAX = 2**63 - 1  # of all counters, so that they fit into signed 64-bit integers
+TEXT_MAX_BYTES: Final = 1024  # of a cluster id or a node id
+INTEGER_MAX: Final = 2**63 - 1  # of all counters, so that they fit into signed 64-bit integers
 
 
 class Identity(NamedTuple):
@@ -106,18 +106,24 @@ class State(NamedTuple):
     last_term: int
 
 
-STATE, ENTRY, TRUNCATE, VOTE, COMMIT, BASE, INCARNATION = range(1, 8)
+STATE: Final = 1
+ENTRY: Final = 2
+TRUNCATE: Final = 3
+VOTE: Final = 4
+COMMIT: Final = 5
+BASE: Final = 6
+INCARNATION: Final = 7
 
-_ENTRY = struct.Struct("<BQQI")
-_ONE = struct.Struct("<BQ")
-_BASE = struct.Struct("<BQQB")
-_NUMBERS = struct.Struct("<QQ")
-_LAST = struct.Struct("<QQQQQ")
-_U16 = struct.Struct("<H")
+_ENTRY: Final = struct.Struct("<BQQI")
+_ONE: Final = struct.Struct("<BQ")
+_BASE: Final = struct.Struct("<BQQB")
+_NUMBERS: Final = struct.Struct("<QQ")
+_LAST: Final = struct.Struct("<QQQQQ")
+_U16: Final = struct.Struct("<H")
 
-ENTRY_OVERHEAD_BYTES = _ENTRY.size
+ENTRY_OVERHEAD_BYTES: Final = _ENTRY.size
 # Copying a command up to this size is cheaper than passing one more buffer to the kernel.
-_COPY_MAX_BYTES = 4096
+_COPY_MAX_BYTES: Final = 4096
 
 
 class MalformedError(ValueError):

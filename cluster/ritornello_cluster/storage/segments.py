@@ -39,7 +39,7 @@ overwrite: https://www.sqlite.org/psow.html
 
 import struct
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from crc32c import crc32c
 
@@ -49,23 +49,23 @@ from ritornello_cluster.storage.errors import DamagedError, OtherVersionError
 # Raise VERSION also when the format or effect of an entry's operations changes. In version 4,
 # entries can be lists of members. A journal of version 3 keeps that version until its first list of
 # members, so that the release that created the journal can still open it.
-VERSION = 4
-OLDEST_VERSION = 3
-MAGIC = b"RtnlJrnl"
-TAG_BYTES = 8
-SECTOR_BYTES = 512
-PAGE_BYTES = 4096
+VERSION: Final = 4
+OLDEST_VERSION: Final = 3
+MAGIC: Final = b"RtnlJrnl"
+TAG_BYTES: Final = 8
+SECTOR_BYTES: Final = 512
+PAGE_BYTES: Final = 4096
 
-_START = struct.Struct("<8sII")
-_HEADER = struct.Struct("<QQQ8s")
-_CRC = struct.Struct("<I")
-_FRAME = struct.Struct("<8sQII")
-_FRAME_CHECKED = struct.Struct("<8sQI")  # part of a frame's head that its checksum covers
+_START: Final = struct.Struct("<8sII")
+_HEADER: Final = struct.Struct("<QQQ8s")
+_CRC: Final = struct.Struct("<I")
+_FRAME: Final = struct.Struct("<8sQII")
+_FRAME_CHECKED: Final = struct.Struct("<8sQI")  # part of a frame's head that its checksum covers
 
-HEADER_BYTES = _START.size + _HEADER.size + _CRC.size
-FRAME_BYTES = _FRAME.size
+HEADER_BYTES: Final = _START.size + _HEADER.size + _CRC.size
+FRAME_BYTES: Final = _FRAME.size
 
-_ZEROS = memoryview(bytes(PAGE_BYTES))
+_ZEROS: Final = memoryview(bytes(PAGE_BYTES))
 
 
 def pages(size_bytes: int) -> int:

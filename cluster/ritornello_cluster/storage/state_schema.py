@@ -21,7 +21,7 @@ Why not ...
 
 import json
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import crc32c
 import msgpack
@@ -189,8 +189,10 @@ MIGRATIONS: dict[int, tuple[str, ...]] = {
 SHORT_CHUNK_BYTES = 4_000
 
 # SQLite's integers are signed, but ids are unsigned. So ids from 2**63 on are stored as negative.
-_SIGNED_END = 2**63
+_SIGNED_END: Final = 2**63
 _ID_END = 2**64
+
+_PACKED_BYTES = 64  # the initial size of a buffer; the default is 256 KiB
 
 Row = tuple[Any, ...]
 
@@ -244,12 +246,11 @@ def _unchanged(row: Row) -> Row:
     return row
 
 
-def _json(value: object) -> str:
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False)
+_json: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
 
 
 def _packed(value: object) -> bytes | None:
-    return None if value is None else msgpack.packb(value)
+    return None if value is None else msgpack.packb(value, buf_size=_PACKED_BYTES)  # type: ignore[call-arg]
 
 
 def _unpacked(data: bytes | None) -> Any:  # noqa: ANN401 - any msgpack value
@@ -337,8 +338,10 @@ def _receipt_fields(row: Row) -> Row:
 
 
 def _session_row(fields: Row) -> Row:
-    history, chunk_count = fields[-2:]
-    return (signed(fields[0]), *fields[1:-2], _json(history) if history else "[]", chunk_count)
+    row = list(fields)
+    row[0] = signed(row[0])
+    row[-2] = _json(row[-2]) if row[-2] else "[]"  # the history
+    return tuple(row)
 
 
 def _session_fields(row: Row) -> Row:

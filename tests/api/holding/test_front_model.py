@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from ritornello_api.holding import consumers
 from ritornello_api.holding.consumers import Consumer, Consumers
 from ritornello_cluster.queues import DoubleQueue
 from ritornello_state.operations import Claim
@@ -74,6 +75,8 @@ MISTAKES: dict[str, tuple[type, str, Callable[..., Any] | bool]] = {
 
 @pytest.mark.parametrize("mistake", MISTAKES)
 def test_the_model_detects_each_mistake(mistake: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    if MISTAKES[mistake][0] in {Consumer, Consumers} and consumers.__file__.endswith(".so"):
+        pytest.skip("compiled methods stay as they are")
     monkeypatch.setattr(*MISTAKES[mistake])
     with pytest.raises(AssertionError):
         for seed in range(SEEDS):

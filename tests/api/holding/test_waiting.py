@@ -264,7 +264,7 @@ def test_many_themes_are_checked_in_several_turns(
 ) -> None:
     monkeypatch.setattr(waiting, "_CHECKED_THEMES", 3)
     waiting_for = [at.wait(theme)[1] for theme in range(1, 11)]
-    monkeypatch.setattr(at.waiters, "on_applied", lambda _: None)  # no hint comes
+    at.node.work_watchers.remove(at.waiters)  # no hint comes
     for theme in range(1, 11):
         at.store(theme=theme)
     at.cluster.loop.advance(2)

@@ -152,7 +152,7 @@ async def test_a_session_that_is_given_after_the_timeout_is_returned(
     path = REQUESTS[name].split()[1]
     given: Any = {"json": {"operations": [{"op": "new", "theme": 7}]}} if name == "txn" else {}
     with monkeypatch.context() as patch:
-        patch.setattr(replica, "_schedule_apply", lambda: None)
+        patch.setattr(replica, "_is_installing", True)  # it applies nothing
         headers = {**MINE, "Ritornello-Timeout": "0.2"}
         answer = await caller.post(path, headers=headers, **given)
         assert (answer.problem[0], answer.json["outcome"]) == (504, "unknown")
@@ -175,7 +175,7 @@ async def test_a_session_that_is_given_late_stays_with_a_consumer_that_touched_i
 
     replica = gateway._node.replica  # noqa: SLF001 - like a slow disk
     with monkeypatch.context() as patch:
-        patch.setattr(replica, "_schedule_apply", lambda: None)
+        patch.setattr(replica, "_is_installing", True)  # it applies nothing
         patch.setattr(gateway, "submit", slow)
         headers = {**MINE, "Ritornello-Timeout": "0.2"}
         assert (await caller.post(NEW, b"a", headers=headers)).problem[0] == 504
@@ -193,7 +193,7 @@ async def test_a_session_is_returned_if_its_verdict_is_refused_after_the_timeout
     replica = running.front.gateway._node.replica  # noqa: SLF001 - like a slow disk
     headers = {"If-Match": '"9"', "Ritornello-Timeout": "0.2"}
     with monkeypatch.context() as patch:
-        patch.setattr(replica, "_schedule_apply", lambda: None)
+        patch.setattr(replica, "_is_installing", True)  # it applies nothing
         answer = await caller.delete("/v1/sessions/1", headers=headers, epoch=1)
         assert (answer.problem[0], answer.json["outcome"]) == (504, "unknown")
     async with asyncio.timeout(60):
