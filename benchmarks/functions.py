@@ -67,7 +67,7 @@ class Found(NamedTuple):
     latencies_s: list[float]
 
 
-HEADS = f"{'':<32}{'/s':>8} {'per core':>8} {'workers':>8} {'servers':>8} {'starter':>8}"
+HEADS = f"{'':<44}{'/s':>8} {'per core':>8} {'workers':>8} {'servers':>8} {'starter':>8}"
 
 
 async def ask(starter: Process, do: str, **plan: Any) -> Any:  # noqa: ANN401 - JSON
@@ -126,8 +126,8 @@ def summary(rounds: list[Found]) -> tuple[dict[str, Figures], float]:
 
 def show(name: str, found: Found) -> None:
     for kind, one in found.figures.items():
-        print(f"{name + ', ' + kind:<32}{one}", file=sys.stderr)
-    print(f"{'':<32}latency {median(found.latencies_s) * 1000:.1f} ms", file=sys.stderr)
+        print(f"{name + ', ' + kind:<44}{one}", file=sys.stderr)
+    print(f"{'':<44}latency {median(found.latencies_s) * 1000:.1f} ms", file=sys.stderr)
 
 
 async def run(arguments: argparse.Namespace, directory: Path) -> None:

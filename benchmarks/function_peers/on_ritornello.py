@@ -1,9 +1,13 @@
 """Functions of Ritornello."""
 
+import os
+
 import ritornello
 from benchmarks.function_peers.marks import leave
 
-app = ritornello.App()
+app = ritornello.App(
+    options=ritornello.Options(prefer="leader") if os.environ.get("PREFER_LEADER") else None
+)
 
 
 @app.function

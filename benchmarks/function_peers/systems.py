@@ -62,15 +62,15 @@ async def _until_it_listens(process: Process, port: int, log: Path) -> None:
 # Servers
 
 
-def _ritornello(nodes: int) -> Callable[[Path], AbstractAsyncContextManager[Server]]:
+def _ritornello(name: str, nodes: int, **environment: str) -> System:
     @asynccontextmanager
     async def serve(directory: Path) -> AsyncIterator[Server]:
         async with LocalCluster(directory, nodes=nodes, http_port=0, restarts=False) as cluster:
             await cluster.wait_until_ready()
             processes = [one.process.pid for one in cluster.nodes.values() if one.process]
-            yield Server(processes, {"RITORNELLO_URL": ",".join(cluster.urls)})
+            yield Server(processes, {"RITORNELLO_URL": ",".join(cluster.urls), **environment})
 
-    return serve
+    return System(f"Ritornello, {name}", f"{_PEERS}.on_ritornello", serve, _ritornello_workers)
 
 
 def _redis(fsync: str) -> Callable[[Path], AbstractAsyncContextManager[Server]]:
@@ -140,8 +140,9 @@ def _on_redis(name: str, fsync: str, workers: Callable[[int, int], list[list[str
 
 
 SYSTEMS = (
-    System("Ritornello, 1 node", f"{_PEERS}.on_ritornello", _ritornello(1), _ritornello_workers),
-    System("Ritornello, 3 nodes", f"{_PEERS}.on_ritornello", _ritornello(3), _ritornello_workers),
+    _ritornello("1 node", 1),
+    _ritornello("3 nodes", 3),
+    _ritornello("3 nodes, at the leader", 3, PREFER_LEADER="1"),
     _on_redis("Celery", "always", _celery_workers),
     _on_redis("Celery", "everysec", _celery_workers),
     _on_redis("Dramatiq", "always", _dramatiq_workers),
