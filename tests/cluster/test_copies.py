@@ -3,17 +3,20 @@
 import asyncio
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from ritornello_cluster import ClusterError, Node, OperationError
-from ritornello_cluster.checkpoints import Checkpoints
+from ritornello_cluster.checkpoints import Checkpoints, CheckpointSettings
 from ritornello_cluster.copies import CopyInUseError, CopyLateError, StateCopy, copied
+from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.errors import DiskError, StorageError
 from ritornello_cluster.storage.state_file import StateFile, receive
 from ritornello_state import StateMachine
+from ritornello_state.limits import HOUR_MS
 from ritornello_state.operations import New
 from tests.cluster.test_node import running, single_node, three_nodes, until
 
@@ -124,8 +127,8 @@ async def test_a_cancelled_copy_leaves_no_file(
 async def test_a_copy_fails_if_no_checkpoint_is_written_in_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Checkpoints, "check", lambda _: None)
-    async with running([single_node(tmp_path)]) as (node,):
+    rarely = ReplicaSettings(checkpoint=CheckpointSettings(interval_ms=HOUR_MS))
+    async with running([replace(single_node(tmp_path), replica=rarely)]) as (node,):
         await node.submit(New(7, repeat_after_ms=0))
         with monkeypatch.context() as patch:
             patch.setattr(Checkpoints, "begin", lambda _: None)

@@ -9,6 +9,7 @@ import pytest
 from ritornello_cluster import Node
 from ritornello_cluster import node as node_module
 from ritornello_cluster.network import transport
+from ritornello_state.operations import New
 from tests.cluster.test_node import running, three_nodes, until
 
 
@@ -33,5 +34,6 @@ async def test_it_names_one_reason_and_keeps_its_clients(
             behind_ms = 0
             await again.wait_until_ready()
             assert again.consumer(b"client") != client
-            monkeypatch.setattr(type(again.machine), "consumers", lambda _: [client])
+            await again.submit(New(7, consumer=client))
+            assert client in again.machine.consumers()
             assert not list(again.replica._earlier_consumers())  # noqa: SLF001 - else it loses its work

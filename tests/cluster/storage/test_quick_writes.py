@@ -1,6 +1,7 @@
 """Writes that the event loop makes without the journal's thread."""
 
 import asyncio
+import ctypes
 import errno
 import os
 import threading
@@ -195,6 +196,21 @@ async def real(
     with OsDirectory(str(tmp_path)) as directory:
         files, _ = JournalFiles.open(directory, IDENTITY, SETTINGS)
         yield Journal(files, abort_gentle_create=directory.abort_gentle_create), directory
+
+
+def test_the_kernel_syncs_and_rings_the_bell(tmp_path: Path) -> None:
+    with OsDirectory(str(tmp_path)) as directory:
+        file, bell = directory.create("file", 4096), os.eventfd(0)
+        file.write(0, [b"data"])
+        try:
+            if not file.begin_sync(bell):
+                assert ctypes.get_errno() in {errno.ENOSYS, errno.EPERM, errno.EAGAIN}
+                pytest.skip("this machine allows no asynchronous I/O")
+            assert os.eventfd_read(bell) == 1
+            file.sync()
+        finally:
+            file.close()
+            os.close(bell)
 
 
 async def test_writes_on_a_real_disk(real: tuple[Journal, OsDirectory]) -> None:
