@@ -46,7 +46,7 @@ if msgpack.Unpacker.__module__ == "msgpack.fallback":
 # Enough for any header: a proposer ID of 64 characters with 4 bytes each, and five numbers.
 _HEADER_BYTES: Final = 512
 
-# Such a batch needs little memory. Decoding all of it is faster than making an `Unpacker` as well.
+# Such a batch needs little memory. Decoding it once is faster than using an `Unpacker` first.
 _SMALL_BYTES: Final = 64 * KIB
 
 _ARRAY_LENGTH_MAX: Final = LIMIT_RANGES["batch_operations"].maximum
