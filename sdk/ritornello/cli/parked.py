@@ -168,11 +168,13 @@ class Parked:
 
         try:
             with bar, ThreadPoolExecutor(1) as pool:
-                changing = pool.submit(
-                    change, self._theme, where=lambda one: one.id in self._found, progress=progress
-                )
-                try:
-                    changing.result()
+                try:  # the changes can begin before `submit` returns
+                    pool.submit(
+                        change,
+                        self._theme,
+                        where=lambda one: one.id in self._found,
+                        progress=progress,
+                    ).result()
                 finally:
                     is_over = True
         finally:
