@@ -28,7 +28,7 @@ from ritornello_state.operations import (
     Txn,
     field_names,
 )
-from ritornello_state.results import make
+from ritornello_state.results import make_tuple
 
 BATCH_VERSION: Final = 1
 
@@ -110,9 +110,8 @@ def _without_empty_end(
 _read_fields: Final = _readers()
 # The index of `consumer` in an encoded New; `trace` follows it. Index 0 has the operation's code.
 _CALLER_PLACE: Final = field_names(New).index("consumer") + 1
-_NESTING: Final = frozenset(
-    (Txn, Idempotent)
-)  # contain operations; other types have only plain values
+# These contain operations. Other types have only plain values.
+_NESTING: Final = frozenset((Txn, Idempotent))
 
 
 def plain(operation: Operation) -> tuple[Any, ...]:
@@ -162,7 +161,7 @@ def encode_batch(
 def decode_batch(data: bytes) -> tuple[Header, tuple[Any, ...] | None]:
     """Decode the header of a batch, and its operations too if it is small. Raises `Refused`.
 
-    If the operations are None, call `check_size` and `decode_operations`.
+    Call `check_size` in any case, and then `decode_operations` if the operations are None.
     """
     if len(data) <= _SMALL_BYTES and data.startswith(_PREFIX):
         try:
@@ -205,9 +204,9 @@ def _header(
         raise Refused(Malformed("the proposer has no name"))
     if len(proposer) > PROPOSER_CHARS_MAX:
         raise Refused(LimitExceeded("proposer_chars", len(proposer), PROPOSER_CHARS_MAX))
-    if not 0 <= incarnation | sequence | term <= SEQUENCE_MAX:
+    if not 0 <= incarnation | sequence | term <= SEQUENCE_MAX:  # the bound has all bits set
         raise Refused(Malformed("a number of the header is out of range"))
-    return make(Header, (proposer, incarnation, sequence, term, operation_count))
+    return make_tuple(Header, (proposer, incarnation, sequence, term, operation_count))
 
 
 def check_size(data: bytes, header: Header, limits: Limits) -> LimitExceeded | None:

@@ -42,7 +42,7 @@ from ritornello_state.limits import (
 from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL
 from ritornello_state.operations import Cause, New, OnConflict
 from ritornello_state.records import ID_MASK, Consumer, HistoryEntry, Session, Theme
-from ritornello_state.results import Acquired, Created, Sent, Stored, make
+from ritornello_state.results import Acquired, Created, Sent, Stored, make_tuple
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import (
     ACTIVE,
@@ -186,7 +186,7 @@ class Executor:
         if session.phase is READY:
             self.events.append((_READY, session_id, theme_id, key, 1))
         epoch = session.epoch if session.phase is ACTIVE else 0
-        return make(Created, (session_id, epoch, 1, True))
+        return make_tuple(Created, (session_id, epoch, 1, True))
 
     def _new_with_held_key(self, holder: Session, data: bytes, on_conflict: int) -> Created:
         if on_conflict == OnConflict.RETURN_EXISTING:
@@ -709,7 +709,7 @@ class Executor:
         session.progress_ms = policy.progress_ms
         self._tables.enter(session)
         self._emit(_ACQUIRED, session)
-        return make(Acquired, (session.session_id, session.epoch, session.revision))
+        return make_tuple(Acquired, (session.session_id, session.epoch, session.revision))
 
     def _deactivate(
         self, session: Session, rule: Rule, phase: Phase, cause: Cause, reason: str

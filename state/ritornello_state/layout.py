@@ -35,16 +35,15 @@ from ritornello_state.records import (
     ThemeName,
     Window,
 )
-from ritornello_state.results import make, pack_result
+from ritornello_state.results import make_tuple, pack_result
 from ritornello_state.transitions import READY, STORED
 
 LAYOUT_VERSION: Final = 4
 FUNCTIONS_VERSION: Final = 5  # from level 3 on; adds messages, names of themes, and two phases
 DEFAULTS_VERSION: Final = 6  # from level 5 on; adds defaults of policies, and a cause
 
-DIGEST_MASK: Final = (
-    2**60 - 1
-)  # such an int has two digits of 30 bits in CPython, and needs 32 bytes
+# Such an int has two digits of 30 bits in CPython, and needs 32 bytes.
+DIGEST_MASK: Final = 2**60 - 1
 
 FIELDS: Final[dict[int, tuple[str, ...]]] = {
     META: (
@@ -135,7 +134,7 @@ def item(record: Record, fields: tuple[Any, ...], first_chunk: int) -> Item:
     """The item that writes a record. `fields` is what `fields_of` returns for the record."""
     if isinstance(record, Session):
         chunks = tuple(record.chunks[first_chunk:] if first_chunk else record.chunks)
-        return make(Item, (SESSION, record.session_id, fields, first_chunk, chunks))
+        return make_tuple(Item, (SESSION, record.session_id, fields, first_chunk, chunks))
     return Item(record.kind, record.identity, fields)
 
 

@@ -41,9 +41,8 @@ CHECK: Final = 10
 
 NEVER: Final = -1
 
-ID_BITS: Final = (
-    64  # a session's place in an index is an int with the session's id in its lowest bits
-)
+# A session's place in an index is an int with the session's id in its lowest bits.
+ID_BITS: Final = 64
 ID_MASK: Final = (1 << ID_BITS) - 1
 PRIORITY_SHIFT: Final = 2 * ID_BITS  # in a queue, the priority is in the bits above due time and id
 PRIORITIES_LOOKED_AT: Final = 256

@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple
 
 from ritornello_state.errors import FAILURE_BY_CODE, FAILURE_FIELDS, Failure
 
-# `make(Created, fields)` is `Created(*fields)`, in half the time.
-make: Final = tuple.__new__
+# `make_tuple(Created, fields)` is `Created(*fields)`, but faster: it does not count the fields.
+make_tuple: Final = tuple.__new__
 
 
 class Created(NamedTuple):

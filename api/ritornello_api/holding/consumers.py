@@ -52,9 +52,8 @@ SILENT_PERIODS: Final = BEATS_PER_LEASE + 1
 SPARE_S: Final = 10.0
 RELEASE_PAGE: Final = 1024
 
-RESUMED: Final = (
-    "resumed"  # reported if another connection resumed a session; no history contains it
-)
+# The cause if another connection has resumed a session. No history contains it.
+RESUMED: Final = "resumed"
 
 _SKIPPED: Final = Skipped()
 # Kinds of events after which a session may no longer be active.

@@ -99,7 +99,7 @@ class Outbox:
         if self.trace is not None:
             code = answer.error["code"] if isinstance(answer, ErrorAnswer) else None
             self.trace.answered(answer.seq, code)
-        self._out.append(answer)
+        self._out.append(answer)  # as in `push`, without a call for each answer
         if not self._is_due:
             self._is_due = True
             self._loop.call_soon(self.flush)

@@ -704,7 +704,7 @@ class Service:
 
     @staticmethod
     def handlers() -> dict[type, Callable[[Any, Any], None]]:
-        """The method for each kind of request."""
+        """The method for each kind of request. A compiled class cannot have this in its body."""
         return {
             ask.New: Service._new,
             ask.Append: Service._change,

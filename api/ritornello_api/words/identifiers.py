@@ -23,7 +23,7 @@ A_THEME: Final = (
 )
 NAMED_THEMES: Final = 2**31  # lowest number for a theme with a name
 
-_hexadecimal: Final = "%x".__mod__
+_hexadecimal: Final = "%x".__mod__  # compiled f-strings with a format are slow
 _THEME_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,99}")
 
 

@@ -31,7 +31,6 @@ LIBRARY_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cf
 # The first byte of an entry is its type for the library: 0, 2 (members) and 3 (version) are
 # unpickled, and 1 is "no operation". The library ignores entries of other types.
 FIRST_BYTE_MIN = 0x10
-_FIRST_MIN = bytes((FIRST_BYTE_MIN,))
 
 _NEVER_S = 1e12
 
@@ -63,7 +62,7 @@ def check_library() -> None:
 
 def check_command(command: bytes) -> bool:
     """Whether the library accepts these bytes without decoding them."""
-    return command >= _FIRST_MIN or command == NO_OP
+    return command[:1] >= bytes((FIRST_BYTE_MIN,)) or command == NO_OP
 
 
 @contextmanager

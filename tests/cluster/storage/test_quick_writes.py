@@ -4,9 +4,11 @@ import asyncio
 import ctypes
 import errno
 import os
+import struct
 import threading
 import time
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -156,10 +158,13 @@ async def test_the_thread_takes_over_after_a_write_has_blocked_the_event_loop(
     assert rig.recovered() == [10] * 3
 
 
-@pytest.mark.parametrize("step", ["write", "sync"])
+@pytest.mark.parametrize(("step", "is_slow"), [("write", False), ("sync", False), ("sync", True)])
 async def test_a_failure_fails_all_later_writes(
-    rig: JournalRig, disk: QuickDisk, monkeypatch: pytest.MonkeyPatch, step: str
+    rig: JournalRig, disk: QuickDisk, monkeypatch: pytest.MonkeyPatch, step: str, *, is_slow: bool
 ) -> None:
+    if is_slow:  # the event loop writes, and the thread syncs
+        monkeypatch.setattr(journal, "LOOP_WRITE_S", 0.0)
+
     def fail(*_: object) -> None:
         broken.undo()  # the disk recovers at once
         raise DiskError.of("the journal", step, OSError(errno.EIO, "Input/output error"))
@@ -181,7 +186,7 @@ async def test_a_failure_fails_all_later_writes(
         await rig.journal.flush()
     with pytest.raises(DiskError):
         await rig.journal.close()
-    assert (disk.begun, disk.in_thread) == (int(step == "sync"), 0)
+    assert (disk.begun, disk.in_thread) == (int(step == "sync" and not is_slow), 0)
 
 
 @pytest.fixture(params=[3600.0, 0.0, None], ids=["quick", "slow", "not supported"])
@@ -198,7 +203,17 @@ async def real(
         yield Journal(files, abort_gentle_create=directory.abort_gentle_create), directory
 
 
-def test_the_kernel_syncs_and_rings_the_bell(tmp_path: Path) -> None:
+@pytest.mark.parametrize("fails", [False, True])
+def test_the_kernel_syncs_and_rings_the_bell(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, fails: bool
+) -> None:
+    call = kernel_sync._call  # noqa: SLF001 - no real disk fails on request
+
+    def report_error(*arguments: object) -> int:
+        count = call(*arguments)
+        struct.pack_into("=q", arguments[4], 16, -errno.EIO)  # `res` of the `io_event`
+        return count
+
     with OsDirectory(str(tmp_path)) as directory:
         file, bell = directory.create("file", 4096), os.eventfd(0)
         file.write(0, [b"data"])
@@ -207,7 +222,10 @@ def test_the_kernel_syncs_and_rings_the_bell(tmp_path: Path) -> None:
                 assert ctypes.get_errno() in {errno.ENOSYS, errno.EPERM, errno.EAGAIN}
                 pytest.skip("this machine allows no asynchronous I/O")
             assert os.eventfd_read(bell) == 1
-            file.sync()
+            expected = pytest.raises(DiskError, match="Input/output") if fails else nullcontext()
+            with monkeypatch.context() as patch, expected:
+                patch.setattr(kernel_sync, "_call", report_error if fails else call)
+                file.sync()
         finally:
             file.close()
             os.close(bell)
