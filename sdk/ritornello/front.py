@@ -66,7 +66,7 @@ class LoopFront:
             mailbox: Mailbox = mailbox,
         ) -> None:
             try:  # noqa: SIM105 - faster, and this runs for every request
-                mailbox.post(settle, (future, request, result))
+                self.core.reply(mailbox, settle, (future, request, result))
             except RuntimeError:  # the loop is closed
                 pass
 

@@ -213,18 +213,6 @@ class WorkerBase(Generic[Handle, Around]):
         `is_told`: the handler was told to stop. `is_forgotten`: the handler gave no verdict.
         """
         is_lost = session.is_lost and not session.is_overdue
-        handled = Handled(
-            session_id=session.id,
-            theme=session.theme,
-            epoch=session.epoch,
-            attempts=session.attempts,
-            duration_s=duration_s,
-            verdict=verdict,
-            error=error,
-            is_lost=is_lost,
-            key=session.key,
-            theme_name=session.theme_name,
-        )
         failure = None if is_lost or is_told else error
         if isinstance(error, NotAVerdict) or (is_forgotten and error is None):
             self._log_no_verdict(session, error)
@@ -247,6 +235,18 @@ class WorkerBase(Generic[Handle, Around]):
         if too_many is not None and self._error is None:
             self._error = too_many
         for _, hook in self._hooks:
+            handled = Handled(
+                session_id=session.id,
+                theme=session.theme,
+                epoch=session.epoch,
+                attempts=session.attempts,
+                duration_s=duration_s,
+                verdict=verdict,
+                error=error,
+                is_lost=is_lost,
+                key=session.key,
+                theme_name=session.theme_name,
+            )
             try:
                 hook(handled)
             except Exception:  # noqa: BLE001 - the user's code

@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
 from ritornello import fields as say
-from ritornello.core.requests import Held, Stage
+from ritornello.core.requests import Held
 from ritornello.errors import LeaseLost
 from ritornello.fields import Data, Seconds, StoreCause
 from ritornello.front import LoopFront
@@ -108,8 +108,9 @@ class Session(HeldSession):
         trace: TracebackType | None,
     ) -> None:
         task, self._task = self._task, None
-        if self._watching is not None and self._held.stage is not Stage.OVER:
+        if self._watching is not None:
             self._held.unwatch(self._watching)
+            self._watching = None  # it refers to this object
         if self._was_cancelled and task is not None and await self._take_back(task, error):
             return  # the task was also cancelled for another reason
         if self._was_cancelled and isinstance(error, asyncio.CancelledError):

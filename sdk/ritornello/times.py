@@ -19,7 +19,7 @@ def seconds_of(
 
     `now_s`, in seconds since 1970, replaces the clock of this machine.
     """
-    found = _read(said, name)
+    found = said if type(said) is float or type(said) is int else _read(said, name)
     if isinstance(found, datetime):
         if found.tzinfo is None:
             raise ValueError(f"{name} is {said}, which has no time zone: write it like 09:00+01:00")

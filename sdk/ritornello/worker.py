@@ -116,7 +116,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         core = self._client.core
 
         def given(held: Held, view: SessionView) -> None:
-            mailbox.post(self._begin, (held, view))
+            core.reply(mailbox, self._begin, (held, view))
 
         def refused(error: RitornelloError) -> None:
             with suppress(RuntimeError):  # the loop may be closed

@@ -59,6 +59,45 @@ OnSession = Callable[[Held, SessionView], None]
 class Conversation:
     """The requests and sessions of one consumer."""
 
+    # Without slots, Python needs longer for each use of an object with more than 30 attributes.
+    __slots__ = (
+        "_begun_s",
+        "_bounding_s",
+        "_chance",
+        "_connections",
+        "_credit",
+        "_expiring_s",
+        "_frame_bytes",
+        "_frame_requests",
+        "_in_flight",
+        "_is_closed",
+        "_later",
+        "_laters",
+        "_leases",
+        "_log_refusals_s",
+        "_must_reconnect",
+        "_naming",
+        "_now",
+        "_open",
+        "_options",
+        "_ready",
+        "_sent",
+        "_seqs",
+        "_soonest_s",
+        "_turns",
+        "_urgent",
+        "_wake",
+        "_window",
+        "held",
+        "is_awaited",
+        "is_connected",
+        "is_draining",
+        "node",
+        "on_connected",
+        "on_session",
+        "trouble",
+    )
+
     def __init__(
         self,
         options: Options,

@@ -24,7 +24,7 @@ from ritornello.core.outage import Outage
 from ritornello.core.requests import Held, Home, Request, Slot
 from ritornello.core.resolver import new_resolver
 from ritornello.core.rest import Ask, EventStream, Rest, check
-from ritornello.core.thread import CoreThread, run_in_thread
+from ritornello.core.thread import CoreThread, Mailbox, run_in_thread
 from ritornello.errors import ClientClosed, NotConnected, Outcome, RitornelloError
 from ritornello.limits import Options
 from ritornello.models import SessionView
@@ -258,6 +258,7 @@ class Core:
             find_leader=self._rest.leader,
             chance=self._chance,
             outage=self._outage,
+            on_several=self._thread.mailbox.watch,
         )
         link.conversation.on_connected = partial(
             process.connected, next(process.links), ",".join(self.urls)
@@ -286,10 +287,13 @@ class Core:
         call: Callable[[Any], object],
         argument: Any,  # noqa: ANN401 - of any type
         here: asyncio.AbstractEventLoop | None = None,
+        *,
+        is_urgent: bool = False,
     ) -> None:
         """Call a function in the core's thread. Raises `ClientClosed`.
 
-        With `here`, the caller's event loop, this may happen after the current turn of that loop.
+        With `here`, the caller's event loop, this may happen after the current turn of that loop:
+        see `Mailbox.post_soon`.
         """
         self._check_process()
         mailbox = self._thread.mailbox
@@ -297,9 +301,19 @@ class Core:
             if here is None:
                 mailbox.post(call, argument)
             else:
-                mailbox.post_soon(call, argument, here)
+                mailbox.post_soon(call, argument, here, is_urgent=is_urgent)
         except RuntimeError as error:
             raise ClientClosed("the client is closed") from error
+
+    def reply(self, mailbox: Mailbox, call: Callable[[Any], object], argument: Any) -> None:  # noqa: ANN401 - of any type
+        """Call a function in a user's event loop, from the core's thread. Raises RuntimeError.
+
+        The loop is woken after this turn: until then, it would only compete for the interpreter.
+        """
+        if self._is_closed:  # there may be no next turn
+            mailbox.post(call, argument)
+        else:
+            mailbox.post_soon(call, argument, self._thread.loop)
 
     def run(
         self, call: Callable[[], Awaitable[T]], outcome: Outcome = Outcome.NOT_APPLIED
@@ -345,8 +359,8 @@ class Core:
             raise ClientClosed("the client is closed")
         if home is None:
             self.post(self._ask, request, here)
-        else:  # at once, because the work may be repeated if the program dies before
-            self.post(home.ask, request)
+        else:  # the work may be repeated if the program dies before the request is sent
+            self.post(home.ask, request, here, is_urgent=True)
 
     def _ask(self, request: Request) -> None:
         self._main.start()

@@ -137,7 +137,8 @@ class Turns:
             one.waiting.popleft()
             one.current = request
         self._host.queue(request)
-        self._send_ahead(held)
+        if held.waiting:
+            self._send_ahead(held)
 
     def _send_ahead(self, held: Held) -> None:
         """Send more changes before the first one is answered."""
@@ -248,6 +249,8 @@ class Turns:
 
     def _fail_all(self, held: Held) -> None:
         """Fail all requests of an ended session, and skip the requests that wait for them."""
+        if held.current is None and not held.waiting and not held.ahead:
+            return
         self._recall(held, is_doubtful=True)
         theirs = [*held.waiting] if held.current is None else [held.current, *held.waiting]
         held.current = None

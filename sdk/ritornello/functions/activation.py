@@ -14,7 +14,6 @@ import os
 import sys
 import time
 from abc import ABC, abstractmethod
-from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from inspect import isawaitable
@@ -88,6 +87,51 @@ C = TypeVar("C", bound=Coroutine[Any, Any, Any])
 class Activation(ABC):
     """One execution of a function, from the top."""
 
+    # Without slots, Python needs longer for each use of an object with more than 30 attributes.
+    __slots__ = (
+        "_added",
+        "_anew",
+        "_begun_s",
+        "_behind_ms",
+        "_blocked",
+        "_emitter",
+        "_empty_polls",
+        "_in_progress",
+        "_is_killed",
+        "_is_told",
+        "_loaded",
+        "_messages",
+        "_named_blocked",
+        "_names",
+        "_patches",
+        "_position",
+        "_room",
+        "_sleeping",
+        "_unrecorded",
+        "_worker",
+        "_worker_name",
+        "answer",
+        "app",
+        "awaits",
+        "branches",
+        "can_undo",
+        "end",
+        "failed_step",
+        "failure",
+        "final",
+        "has_tasks",
+        "is_cancelled",
+        "is_over",
+        "journal",
+        "known",
+        "large",
+        "outer_error",
+        "questions",
+        "rehearsal",
+        "running",
+        "session",
+    )
+
     def __init__(self, session: HeldSession, worker: WorkerBase[Any, Any]) -> None:
         self.session = session
         self._worker = worker
@@ -117,7 +161,7 @@ class Activation(ABC):
         # written before the next record.
         self._unrecorded: list[Record] = []
         # Short receives without a message since the last written record, by the message's name
-        self._empty_polls: Counter[str] = Counter()
+        self._empty_polls: dict[str, int] = {}
         self.has_tasks = False  # whether the function has started other tasks
         self._position = 0  # position of the next record
         self._room = _ROOM
@@ -619,7 +663,7 @@ class Activation(ABC):
         Returns the message's number. In a loop that finds nothing, each round takes longer, up to a
         second. Otherwise, the loop would overload the cluster.
         """
-        rounds = self._empty_polls[name]
+        rounds = self._empty_polls.get(name, 0)
         if rounds and rounds == max(self._empty_polls.values()):  # this call begins a new round
             if self._worker.is_stopping and not self._in_progress:
                 self.stop(Store(0, "its worker is stopping", "shutdown"))
@@ -633,7 +677,7 @@ class Activation(ABC):
             if number is not None:
                 return number
             if left_s <= 0:
-                self._empty_polls[name] += 1
+                self._empty_polls[name] = self._empty_polls.get(name, 0) + 1
                 return None
             with self._doing(branch, "receive"):
                 await self.pause(min(pause_s, left_s))

@@ -368,11 +368,14 @@ class Journal:
             raise Diverged(f"{_place(first)} was {first}, and is missing now")
 
 
+_decode_call = msgspec.json.Decoder(Call).decode
+_decode_record = msgspec.json.Decoder(Record).decode
+
+
 def decoded(chunks: Sequence[bytes]) -> tuple[Call, list[Record]]:
     """Decode the call and the records of a run. Raises TypeError if the session is not a run."""
     try:
-        call = msgspec.json.decode(chunks[0], type=Call)
-        return call, [msgspec.json.decode(one, type=Record) for one in chunks[1:]]
+        return _decode_call(chunks[0]), list(map(_decode_record, chunks[1:]))
     except (IndexError, msgspec.MsgspecError) as error:
         raise TypeError(
             "the session is not a run of a function: start one with `start`, or create a session "

@@ -93,6 +93,17 @@ def _settle(ended: asyncio.Future[None], _: object) -> None:
 class TaskActivation(Activation):
     """An activation of an `async def`."""
 
+    __slots__ = (
+        "_asked",
+        "_catching_up",
+        "_idle",
+        "_loop",
+        "_main",
+        "_order",
+        "_reporting",
+        "_writing",
+    )
+
     def __init__(self, session: HeldSession, worker: WorkerBase[Any, Any]) -> None:
         super().__init__(session, worker)
         self._main: asyncio.Task[Any] | None = None
@@ -111,20 +122,23 @@ class TaskActivation(Activation):
         self.branches.add(branch)
         context.run(current.set, branch)
         # In its own task, so that `leave` can cancel the function.
-        self._main = asyncio.create_task(_call(function), context=context)
-        ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._main.add_done_callback(partial(_settle, ended))
+        self._main = main = self._loop.create_task(_call(function), context=context)
+        ended: asyncio.Future[None] = self._loop.create_future()
+        main.add_done_callback(partial(_settle, ended))
         try:
-            # If `_main` were awaited here, a cancellation would reach it before `is_over` is set.
+            # If `main` were awaited here, a cancellation would reach it before `is_over` is set.
             await ended
         except asyncio.CancelledError:  # the worker is stopping, or has lost the run
             self.is_over = True
-            self._main.cancel()
-            await asyncio.wait((self._main,))
+            main.cancel()
+            await asyncio.wait((main,))
             raise
-        if self._main.cancelled() and self.end is not None:
+        # Both refer to this object, so the run's data would stay until the next garbage collection.
+        self._main = None
+        self.branches.discard(branch)
+        if main.cancelled() and self.end is not None:
             return None
-        answer = self._main.result()
+        answer = main.result()
         self._check_awaited()
         return answer
 

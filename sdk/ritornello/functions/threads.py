@@ -34,6 +34,8 @@ def check_thread() -> None:
 class ThreadActivation(Activation):
     """An activation of a `def`."""
 
+    __slots__ = ("_thread",)
+
     def __init__(self, session: HeldSession, worker: WorkerBase[Any, Any]) -> None:
         super().__init__(session, worker)
         self._thread = threading.get_ident()

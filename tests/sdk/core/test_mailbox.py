@@ -1,6 +1,8 @@
 """Calls between threads wake the other thread once for many tasks."""
 
 import asyncio
+from collections.abc import Callable
+from unittest.mock import Mock
 
 import ritornello
 from ritornello.core.thread import Mailbox
@@ -12,6 +14,11 @@ class Loop:
 
     def __init__(self) -> None:
         self.woken = 0
+        self.timers: list[Mock] = []
+
+    def call_later(self, _delay_s: float, call: Callable[[], None]) -> Mock:
+        self.timers.append(Mock(fire=call))
+        return self.timers[-1]
 
     def call_soon_threadsafe(self, _: object) -> None:
         self.woken += 1
@@ -42,6 +49,20 @@ async def test_an_urgent_call_takes_earlier_ones_along() -> None:
     assert loop.woken == 1
     mailbox.run_calls()
     assert done == [1, 2]
+
+
+async def test_an_urgent_call_waits_only_while_a_timer_would_find_it() -> None:
+    loop, done, here = Loop(), list[int](), asyncio.get_running_loop()
+    mailbox = Mailbox(loop)
+    mailbox.watch()
+    mailbox.post_soon(done.append, 1, here, is_urgent=True)
+    mailbox.watch()  # does not postpone the call
+    (timer,) = loop.timers
+    timer.cancel.assert_not_called()
+    timer.fire()  # while this loop is blocked
+    assert (loop.woken, done) == (0, [1])
+    mailbox.post_soon(done.append, 2, here, is_urgent=True)
+    assert loop.woken == 1
 
 
 async def test_a_request_before_close_is_done(ritornello_server: LocalServer) -> None:

@@ -1,18 +1,22 @@
 """Durable functions as users write them."""
 
 import asyncio
+import gc
 import logging
 import subprocess
 import sys
 import time
+import weakref
 from contextlib import suppress
 from dataclasses import dataclass
 
 import pytest
 
 import ritornello
+import ritornello.sync
+from ritornello.core import thread
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound, WrongPhase
-from ritornello.functions.asking import within
+from ritornello.functions.asking import current, within
 from ritornello.testing import LocalServer
 from ritornello_state.operations import Finish
 from tests.sdk.functions.working import ended, parked, stored, until, working
@@ -977,3 +981,52 @@ async def test_a_run_that_ends_with_a_final_error_is_parked(app: ritornello.App)
     async with working(app):
         view = await parked(app, await pay.start())
     assert view.history[-1].reason == "Expired: no funds"
+
+
+async def test_a_blocking_step_does_not_keep_back_the_records_of_other_runs(
+    app: ritornello.App, ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(thread, "WATCH_S", 0.3)  # also on a busy machine, the steps come earlier
+    begun, recorded = list[int](), list[int]()
+
+    def block_as_the_last(number: int) -> None:
+        begun.append(number)
+        if len(begun) == len(runs):
+            with ritornello.sync.Client(ritornello_server.url) as client:
+                end_s = time.monotonic() + 20
+                for other in begun[:-1]:
+                    while len(client.get(runs[other].id).chunks) == 1 and time.monotonic() < end_s:
+                        time.sleep(0.01)
+                    recorded.append(len(client.get(runs[other].id).chunks) - 1)
+
+    @app.function
+    async def ship(number: int) -> None:
+        await app.step(block_as_the_last, number)
+
+    runs = await ship.start_many([(number,) for number in range(3)])
+    async with working(app):
+        for run in runs:
+            await run.result()
+    assert recorded == [1, 1]
+
+
+async def test_a_finished_run_is_freed_without_the_garbage_collector(app: ritornello.App) -> None:
+    kept: list[weakref.ref[object]] = []
+
+    def print_label() -> Label:
+        return Label("large")
+
+    @app.function
+    async def ship() -> Label:
+        label = await app.step(print_label)
+        kept.extend((weakref.ref(label), weakref.ref(current.get().activation.session)))
+        return label
+
+    gc.disable()
+    try:
+        async with working(app):
+            await (await ship.start()).result()
+    finally:
+        alive = [one() for one in kept]
+        gc.enable()
+    assert alive == [None, None]

@@ -16,6 +16,7 @@ from unittest.mock import patch
 import msgspec
 
 from ritornello.core.requests import Held, Request
+from ritornello.core.thread import Mailbox
 from ritornello.errors import RequestError
 from ritornello.functions.activation import Activation
 from ritornello.functions.journal import Diverged
@@ -72,6 +73,9 @@ class Core:
         self.world = world
         self._open: set[Request] = set()
         self._last_response_s = 0.0
+
+    def reply(self, mailbox: Mailbox, call: Any, argument: object) -> None:
+        mailbox.post(call, argument)
 
     def ask(self, request: Request, *_: object) -> None:
         own = life.get()
