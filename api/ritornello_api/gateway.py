@@ -16,17 +16,8 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from msgspec import UNSET
 
-from ritornello_api.words.answers import (
-    Answer,
-    MessageView,
-    Seq,
-    SessionView,
-    TxnAnswer,
-    answer_of,
-    cause_name,
-    message_view,
-    view_of,
-)
+from ritornello_api.words.answers import Answer, MessageView, Seq, SessionView, TxnAnswer
+from ritornello_api.words.views import answer_of, cause_name, message_view, view_of
 from ritornello_cluster import Address, MemberStatus, Node, NodeSettings, Status
 from ritornello_cluster.meters import NodeMeters, Survey
 from ritornello_cluster.network.tls import TlsSource
@@ -128,7 +119,9 @@ class Gateway:
 
     async def start(self) -> None:
         """Start the node. Raises what `Node.start` raises."""
-        await self._node.start()
+        await self._node.start(self._started)
+
+    def _started(self) -> None:
         self._listen()
         self.is_started = True
         self.on_installed()

@@ -16,8 +16,9 @@ from heapq import heapify, heappop, heapreplace
 from typing import NamedTuple
 
 from ritornello_api.gateway import Gateway
-from ritornello_api.words.answers import SessionView, view_of
+from ritornello_api.words.answers import SessionView
 from ritornello_api.words.identifiers import key_text
+from ritornello_api.words.views import view_of
 from ritornello_state import Phase, Session, StateMachine, Theme
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.records import ID_MASK

@@ -131,8 +131,10 @@ class Node(Greeter):
     ) -> None:
         await self.stop()
 
-    async def start(self) -> None:
+    async def start(self, on_started: Callable[[], object] | None = None) -> None:
         """Recover the data on disk, and join the cluster.
+
+        `on_started` is called before the first entry is applied. This method may return later.
 
         Raises `StorageError` or `MisalignedError` if the data is damaged or incomplete, and
         `NetworkError` if the node cannot listen. After an error, all files and sockets are closed.
@@ -141,7 +143,7 @@ class Node(Greeter):
             raise RuntimeError("a node can be started only once")
         self._loop = asyncio.get_running_loop()
         self._failed = self._loop.create_future()
-        self._start_task = asyncio.ensure_future(self._start())
+        self._start_task = asyncio.ensure_future(self._start(on_started))
         try:
             await asyncio.shield(self._start_task)
         except BaseException:
@@ -161,7 +163,7 @@ class Node(Greeter):
         if self._is_given_up:
             raise ClusterError("the start was given up")
 
-    async def _start(self) -> None:
+    async def _start(self, on_started: Callable[[], object] | None) -> None:
         settings, loop = self.settings, self._loop
         found = await loop.run_in_executor(None, self._recover)
         self._journal = journal = Journal(
@@ -229,6 +231,8 @@ class Node(Greeter):
                 _log.warning("no other node can join %s: %s", settings.node_id, error)
         self._submit = replica.queue.submit
         replica.start()
+        if on_started is not None:
+            on_started()
 
     @property
     def _may_be_joined(self) -> bool:
@@ -435,7 +439,7 @@ class Node(Greeter):
         for peer in transport.connected_peers:
             knows_it = transport.introduction(peer).level >= DEFAULTS_LEVEL
             if knows_it and transport.buffered_bytes(peer) <= _RELAY_BUFFER_BYTES:
-                transport.send(peer, payload)
+                transport.send(peer, payload, may_wait=True)
 
     def submit_encoded(
         self,

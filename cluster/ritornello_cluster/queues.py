@@ -468,12 +468,17 @@ class DoubleQueue:
         nothing.
         """
         self.pump()
-        if self._had_no_room and self._intake and self._may_send:
-            self._send_next([])
+        if self._had_no_room:
+            self.hurry()
         if self._may_send:
             leading = self._sender.leading_operations()
             if leading:
                 self._send_next(leading)
+
+    def hurry(self) -> None:
+        """Send the operations in the intake now, even if a batch is in flight."""
+        if self._intake and self._may_send:
+            self._send_next([])
 
     @property
     def _may_send(self) -> bool:

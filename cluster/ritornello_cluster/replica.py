@@ -487,13 +487,16 @@ class Replica:
         if not (self.is_leader and self._accepts_batches and self._may_propose(peer)):
             self.member.send(peer, Declined(self.member.term, message.stream, message.position))
             return
-        if self.clock.is_late:
+        needs_tick = self.clock.is_late
+        if needs_tick:
             # Send a new Tick first. Otherwise the batch would be applied with an old time.
             self.queue.flush()
         if self.member.propose(message.batch, peer):
             self._streams[peer] = (stream, position + 1)
             if self.on_logged is not None:
                 self.on_logged(message.batch)
+                if needs_tick:  # the caller's operations must not wait for the Tick's commit
+                    self.queue.hurry()
 
     def _may_propose(self, peer: str) -> bool:
         """Whether a node is a member, or a removed member that finishes its work.

@@ -743,7 +743,7 @@ class Executor:
             merged = HistoryEntry(int(cause), reason, last.times + 1, last.first_ms, now_ms)
             session.history = (*history[:-1], merged)
             return
-        added = [*history, HistoryEntry(int(cause), reason, 1, now_ms, now_ms)]
+        added = [*history, make_tuple(HistoryEntry, (int(cause), reason, 1, now_ms, now_ms))]
         # Enough for one entry per attempt until the session is parked. Shutdowns are dropped first.
         bound = max(self._tables.limits.history_entries, 2 * session.theme.policy.max_attempts)
         while len(added) > bound:

@@ -135,7 +135,7 @@ def item(record: Record, fields: tuple[Any, ...], first_chunk: int) -> Item:
     if isinstance(record, Session):
         chunks = tuple(record.chunks[first_chunk:] if first_chunk else record.chunks)
         return make_tuple(Item, (SESSION, record.session_id, fields, first_chunk, chunks))
-    return Item(record.kind, record.identity, fields)
+    return make_tuple(Item, (record.kind, record.identity, fields, 0, ()))
 
 
 def item_bytes(one: Item) -> int:

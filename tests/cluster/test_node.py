@@ -38,7 +38,7 @@ from ritornello_cluster.storage.errors import (
 )
 from ritornello_cluster.storage.journal_files import JournalSettings
 from ritornello_cluster.storage.state_file import StateFile
-from ritornello_state import Acquired, Created, Phase
+from ritornello_state import Acquired, Created, Phase, encode
 from ritornello_state.limits import LIMIT_RANGES
 from ritornello_state.operations import (
     Acquire,
@@ -140,6 +140,19 @@ async def test_answered_operations_survive_a_kill(tmp_path: Path) -> None:
     async with Node(settings) as again:
         await again.wait_until_ready()
         assert again.machine.session((7, b"a")) is not None
+
+
+async def test_the_start_is_reported_before_any_entry_is_applied(tmp_path: Path) -> None:
+    settings = replace(single_node(tmp_path), replica=ReplicaSettings())  # no early checkpoint
+    async with Node(settings) as node:
+        await node.submit(New(7))
+        await node.submit(New(7))  # also writes that the first one is committed
+        node.replica.stop()
+    again, counts = Node(settings), list[int]()
+    await again.start(lambda: counts.append(again.machine.session_count))
+    counts.append(again.machine.session_count)
+    await again.stop()
+    assert counts[0] == 0 < counts[1]
 
 
 async def test_a_checkpoint_is_written_and_the_log_is_truncated(tmp_path: Path) -> None:
@@ -435,6 +448,26 @@ async def test_a_read_sees_what_another_node_acknowledged(tmp_path: Path) -> Non
             reader = nodes[(number + 1) % 3]
             await reader.read()
             assert reader.machine.session((7, key)) is not None
+
+
+async def test_an_operation_follows_a_forwarded_one_before_the_tick_is_committed(
+    tmp_path: Path,
+) -> None:
+    async with running(three_nodes(tmp_path)) as nodes:
+        (leader,) = (one for one in nodes if one.is_leader)
+        follower = next(one for one in nodes if one is not leader)
+        queue, waiting, acquired = leader.replica.queue, list[int](), list[object]()
+
+        def acquire(_: bytes) -> None:
+            leader.submit_encoded(encode(Acquire((7,), 1)), acquired.append)
+            asyncio.get_running_loop().call_soon(lambda: waiting.append(queue.depth))
+
+        leader.replica.on_logged = acquire
+        await until(lambda: queue.is_empty and leader.replica.clock.is_late)
+        created = await follower.submit(New(7, repeat_after_ms=0))
+        await until(lambda: bool(acquired))
+        assert waiting == [0]
+        assert acquired == [(Acquired(created.session_id, 1, 2),)]
 
 
 async def test_leadership_moves_under_load_and_nothing_is_lost(tmp_path: Path) -> None:

@@ -38,19 +38,21 @@ _RETRY_AFTER_MS: Final = 1000
 Found = Callable[["Waiter", list[SessionView] | Failure], object]
 
 
-@dataclass(eq=False, slots=True)
 class Waiter:
     """A request that waits for sessions."""
 
-    themes: tuple[int, ...]
-    count: int
-    consumer: bytes | None
-    found: Found
-    asks: bool = False  # its Acquire is in flight
-    is_leaving: bool = False  # its caller has given up, but its Acquire is still in flight
-    is_late: bool = False  # see `Waiters.limit`
-    is_over: bool = False
-    timer: asyncio.TimerHandle | None = None
+    def __init__(
+        self, themes: tuple[int, ...], count: int, consumer: bytes | None, found: Found
+    ) -> None:
+        self.themes = themes
+        self.count = count
+        self.consumer = consumer
+        self.found = found
+        self.asks = False  # its Acquire is in flight
+        self.is_leaving = False  # its caller has given up, but its Acquire is still in flight
+        self.is_late = False  # see `Waiters.limit`
+        self.is_over = False
+        self.timer: asyncio.TimerHandle | None = None
 
     def answer(self, result: list[SessionView] | Failure) -> None:
         """Give the result to the caller."""
@@ -88,6 +90,8 @@ class Waiters:
         self._is_stopped = False
         self._expected: dict[int, int] = {}  # new sessions in this turn of the loop, by theme
         self._waiters: dict[Waiter, None] = {}
+        # The end and the timeout of waiters that get their timer with the next check: see `limit`.
+        self._untimed: dict[Waiter, tuple[float, int]] = {}
         self._places = 0  # in use
         self._places_of: dict[bytes, int] = {}  # by consumer; entries that reach 0 are removed
         self.acquires = 0  # number of Acquires sent to the cluster since the start
@@ -183,19 +187,23 @@ class Waiters:
         twice, and `is_late` is set: first with an empty list, later with the result. Its sessions
         must then be stored again.
         """
+        if waiter.is_over:
+            return
+        if wait_ms / 1000 > _CHECK_S:  # timers are expensive, and most busy waiters need none
+            self._untimed[waiter] = self._loop.time() + wait_ms / 1000, timeout_ms
+        else:
+            waiter.timer = self._loop.call_later(wait_ms / 1000, self._end, waiter, timeout_ms)
 
-        def end() -> None:
-            if self.leave(waiter):
-                waiter.answer([])
-            else:
-                waiter.timer = self._loop.call_later(timeout_ms / 1000, waiter.give_up)
-
-        if not waiter.is_over:
-            waiter.timer = self._loop.call_later(wait_ms / 1000, end)
+    def _end(self, waiter: Waiter, timeout_ms: int) -> None:
+        if self.leave(waiter):
+            waiter.answer([])
+        else:
+            waiter.timer = self._loop.call_later(timeout_ms / 1000, waiter.give_up)
 
     def leave(self, waiter: Waiter) -> bool:
         """Stop waiting. Returns False if an Acquire is in flight: `found` still gets its answer."""
         waiter.stop_timer()
+        self._untimed.pop(waiter, None)
         if waiter.is_over:
             return True
         if waiter.asks:
@@ -216,6 +224,7 @@ class Waiters:
     def _forget(self, waiter: Waiter) -> None:
         waiter.is_over = True
         del self._waiters[waiter]
+        self._untimed.pop(waiter, None)
         if not self._waiters:
             self._gateway.watch_log(None)
         self._take_places(waiter, -1)
@@ -284,8 +293,11 @@ class Waiters:
                 self._acquire(waiter, early)
 
     def _check_all(self) -> None:
-        """Check all themes for due sessions that no batch has reported."""
+        """Start timers, and check all themes for due sessions that no batch has reported."""
         self._timer = None
+        untimed, self._untimed, now_s = self._untimed, {}, self._loop.time()
+        for waiter, (end_s, timeout_ms) in untimed.items():
+            waiter.timer = self._loop.call_later(end_s - now_s, self._end, waiter, timeout_ms)
         if self._lines:
             self._timer = self._loop.call_later(_CHECK_S, self._check_all)
             self._check(list(self._lines))

@@ -8,11 +8,12 @@ from msgspec import Struct
 from ritornello_api import listing
 from ritornello_api.http.calls import APPLIED_INDEX, Call, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
-from ritornello_api.words.answers import PhaseName, SessionView, phases_of
+from ritornello_api.words.answers import PhaseName, SessionView
 from ritornello_api.words.identifiers import key_bytes
 from ritornello_api.words.problems import bad_request
 from ritornello_api.words.requests import key_of
 from ritornello_api.words.times import duration_ms
+from ritornello_api.words.views import phases_of
 from ritornello_state import Phase
 
 SessionOrder = Literal["newest"]

@@ -79,11 +79,12 @@ class MemoryNode:
 
     # Start and stop
 
-    async def start(self) -> None:
+    async def start(self, on_started: Callable[[], object]) -> None:
         """Start, as the leader."""
         self.reaper.give_grace(0)
         self._timer = self._loop.call_later(_PULSE_S, self._pulse)
         await self._submit_and_wait([encode(Tick(self.clock.time_for_tick()))])
+        on_started()
 
     async def stop(self) -> None:
         """Refuse new operations, and apply the pending ones."""

@@ -52,7 +52,6 @@ from ritornello_api.words.answers import (
     SessionAnswer,
     SessionsAnswer,
     SessionView,
-    answer_of,
 )
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import (
@@ -64,11 +63,13 @@ from ritornello_api.words.problems import (
     of_failure,
     refusal,
 )
+from ritornello_api.words.views import answer_of
 from ritornello_cluster.failures import Overloaded
 from ritornello_cluster.queues import Callback
 from ritornello_state import Acquired, Created, Done, Failure, Result, encode
 from ritornello_state import operations as op
 from ritornello_state.errors import LeaseLost, LimitExceeded, SessionNotFound
+from ritornello_state.results import make_tuple
 
 _log = logging.getLogger(__name__)
 
@@ -345,11 +346,10 @@ class Service:
             answer = SessionAnswer(seq=seq, session=result[0])
         sessions = handed_out(result)
         answered = partial(self._out.answer_session, answer)
-        tell = partial(self._hold_and_answer, sessions, answered, is_known=is_keyed)
         if is_keyed:
-            self._claim(sessions, tell)
+            self._claim(sessions, partial(self._hold_and_answer, sessions, answered, is_known=True))
         else:
-            tell()
+            self._hold_and_answer(sessions, answered)
 
     def _acquire(self, request: ask.Acquire) -> None:
         _without_key(request)
@@ -458,7 +458,7 @@ class Service:
         session = target if type(target) is int else self._session(target, request.epoch)
         ended = session if ends and isinstance(session, int) else 0
         if ended:
-            late = partial(self._consumer.late_verdict, Held(ended, request.epoch))
+            late = partial(self._consumer.late_verdict, make_tuple(Held, (ended, request.epoch)))
         heard = None if request.heard is None else {session: request.heard}
         changed = partial(self._changed, request.seq, ended)
         self._consumer.submit(encoded, changed, (session,), is_ending=ends, late=late, heard=heard)

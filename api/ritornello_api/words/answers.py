@@ -4,15 +4,9 @@
 1970, by the cluster's clock.
 """
 
-from collections.abc import Sequence
 from typing import Annotated, Any, Literal
 
 from msgspec import UNSET, Meta, Struct, UnsetType, defstruct, structs
-
-from ritornello_api.words import tracecontext
-from ritornello_api.words.identifiers import key_text, session_text
-from ritornello_state import Acquired, Cause, Created, Phase, Result, Sent, Session, Stored
-from ritornello_state.records import Message
 
 Seq = int | UnsetType
 
@@ -174,120 +168,3 @@ class TxnAnswer(Struct, kw_only=True):
 
 
 Answer = Any  # any of the answers above
-
-_PHASES: dict[Phase, PhaseName] = {
-    Phase.STORED: "stored",
-    Phase.READY: "ready",
-    Phase.ACTIVE: "active",
-    Phase.PARKED: "parked",
-    Phase.DONE: "done",
-    Phase.WAITING: "stored",  # stored until the session is due, or gets a message
-}
-_CAUSES = {int(one): one.name.lower() for one in Cause} | {
-    int(Cause.REPEATED): "requested",
-    int(Cause.PAUSES_GROUP): "requested",
-}
-
-
-def answer_of(result: Result, seq: Seq = UNSET) -> Answer:
-    """The answer to a successful operation; for transactions, see `Gateway.answer`."""
-    match result:
-        case int():
-            return RevisionAnswer(seq=seq, revision=result)
-        case Created():
-            return CreatedAnswer(
-                seq=seq,
-                id=session_text(result.session_id),
-                epoch=result.epoch,
-                revision=result.revision,
-                created=result.created,
-            )
-        case Stored():
-            return StoredAnswer(
-                seq=seq,
-                id=session_text(result.session_id),
-                revision=result.revision,
-                due_ms=result.due_ms,
-                parked=result.parked,
-            )
-        case Acquired():
-            return AcquiredAnswer(
-                seq=seq,
-                id=session_text(result.session_id),
-                epoch=result.epoch,
-                revision=result.revision,
-            )
-        case Sent():
-            return SentAnswer(
-                seq=seq,
-                id=session_text(result.session_id),
-                number=result.number,
-                created=result.created,
-            )
-        case None:
-            return DoneAnswer(seq=seq)
-        case _:
-            raise TypeError(f"{result!r} has no answer of its own")
-
-
-def phases_of(name: str) -> frozenset[Phase]:
-    """The state machine's phases that clients see under this name; empty for an unknown name."""
-    return frozenset(phase for phase, known in _PHASES.items() if known == name)
-
-
-def cause_name(cause: int) -> str:
-    """A cause as clients see it."""
-    return _CAUSES[cause]
-
-
-def message_view(message: Message) -> MessageView:
-    """A message as clients see it."""
-    return MessageView(number=message.number, name=message.name, data=message.data)
-
-
-def view_of(
-    session: Session,
-    theme_name: str = "",
-    messages: Sequence[Message] = (),
-    *,
-    with_chunks: bool = True,
-) -> SessionView:
-    """A session as clients see it; `theme_name` is empty if the theme has no name."""
-    phase = session.phase
-    is_active = phase is Phase.ACTIVE
-    traceparent, tracestate = tracecontext.unpack(session.trace)
-    return SessionView(
-        id=session_text(session.session_id),
-        theme=session.theme.theme_id,
-        theme_name=theme_name or UNSET,
-        key=None if session.key is None else key_text(session.key),
-        group=session.group or UNSET,
-        phase=_PHASES[phase],
-        epoch=session.epoch,
-        revision=session.revision,
-        attempts=session.attempts,
-        priority=session.priority,
-        created_ms=session.created_ms,
-        updated_ms=session.updated_ms,
-        due_ms=session.due_ms if phase in _WAITING else None,
-        lease_ms=session.lease_ms if is_active else None,
-        deadline_ms=session.deadline_ms if is_active else None,
-        size_bytes=session.data_bytes,
-        traceparent=traceparent or UNSET,
-        tracestate=tracestate or UNSET,
-        history=[
-            CauseView(
-                cause=cause_name(one.cause),
-                reason=one.reason,
-                times=one.times,
-                first_ms=one.first_ms,
-                last_ms=one.last_ms,
-            )
-            for one in session.history
-        ],
-        chunks=list(session.chunks) if with_chunks else UNSET,
-        messages=[message_view(one) for one in messages] if messages else UNSET,
-    )
-
-
-_WAITING = frozenset((Phase.STORED, Phase.READY, Phase.WAITING))

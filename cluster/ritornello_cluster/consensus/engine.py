@@ -33,6 +33,8 @@ LIBRARY_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cf
 FIRST_BYTE_MIN = 0x10
 
 _NEVER_S = 1e12
+# Replaces methods that each tick calls. It returns False, and has no Python code.
+_NOTHING = bool
 
 # The library's own clock is a function in Python.
 syncobj.monotonicTime = time.monotonic
@@ -93,16 +95,18 @@ class _Raft(syncobj.SyncObj):  # type: ignore[misc]  # the library has no types
         # The library's own timer never expires, because `elections` has a timer instead.
         return _NEVER_S
 
-    def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
-        # `replica` applies entries. The library would unpickle them, and if that fails, it would
-        # retry for ever.
-        return False
+    def _SyncObj__sendNextNodeIdx(self, *_: object, **__: object) -> None:  # noqa: N802
+        """Do nothing: `Member` sends this ack, once the entries are durable."""
 
-    def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802
-        """Do nothing: `checkpoints` replaces this. The library would fork, or block."""
-
-    def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
-        """Do nothing: `replication` sends. The library would resend acknowledged entries."""
+    # `replica` applies entries. The library would unpickle them, and if that fails, it would retry
+    # for ever.
+    _SyncObj__applyLogEntries = _NOTHING
+    # `checkpoints` replaces this. The library would fork, or block.
+    _SyncObj__tryLogCompaction = _NOTHING
+    # `replication` sends. The library would resend acknowledged entries.
+    _SyncObj__sendAppendEntries = _NOTHING
+    # `Member.propose` appends, so the library's queue is always empty.
+    _checkCommandsToApply = _NOTHING  # noqa: N815
 
 
 class _Member(Node):  # type: ignore[misc]
@@ -186,8 +190,7 @@ class Engine:
             )
         finally:
             syncobj.createJournal = create_journal
-        # There are no sockets to poll. Any function will do, and `bool` has no Python code.
-        self._raft._poller = SimpleNamespace(poll=bool)  # noqa: SLF001
+        self._raft._poller = SimpleNamespace(poll=_NOTHING)  # noqa: SLF001 - there are no sockets
         # Updates the commit index, and steps down without a quorum.
         self.tick: Callable[[], object] = partial(self._raft.doTick, 0)
         self.set_voters(voters)

@@ -5,8 +5,10 @@ listener reads payloads there. With a `Protocol`, each read would be a new `byte
 frames that span several reads would have to be copied together. The streams of asyncio would add a
 copy and a task switch for each frame.
 
-Payloads that are sent in one turn of the loop form a *burst*, and are written with one call. While
-the peer reads too slowly, bursts wait here, not in the loop's transport, which would copy them.
+A payload is written at once, because a commit may wait for it, and most turns of the loop have only
+one. Payloads that may wait form a *burst*, which is written with one call at the end of the turn.
+While the peer reads too slowly, bursts wait here, not in the loop's transport, which would copy
+them.
 """
 
 import asyncio
@@ -207,8 +209,8 @@ class Connection(asyncio.BufferedProtocol):
 
     # Called by the hub
 
-    def send(self, payload: bytes) -> bool:
-        """Send a payload at the end of this turn. Returns False if the connection is closed."""
+    def send(self, payload: bytes, *, may_wait: bool = False) -> bool:
+        """Send a payload, see `Transport.send`. Returns False if the connection is closed."""
         limit_bytes = self._settings.frame_bytes
         if not 1 <= len(payload) <= limit_bytes:
             raise PayloadSizeError(len(payload), limit_bytes)
@@ -221,9 +223,12 @@ class Connection(asyncio.BufferedProtocol):
             self.drop(Ending.OVERFLOW, f"the send buffer is full: {waiting_bytes} bytes")
             return False
         self._counters.frames_out += 1
+        if not (may_wait or waiting_bytes or self._is_paused):
+            self._write([header(payload), payload], size)
+            return True
         self._burst += (header(payload), payload)
         self._burst_bytes += size
-        if self._burst_bytes >= self._settings.flush_bytes:
+        if self._burst_bytes >= self._settings.flush_bytes or not (may_wait or self._is_paused):
             self._flush()
         elif not self._flush_is_due and not self._is_paused:
             self._flush_is_due = True
@@ -382,7 +387,7 @@ class Connection(asyncio.BufferedProtocol):
             self._burst, self._burst_bytes = [], 0
 
     def _write(self, burst: list[bytes], size: int) -> None:
-        if self.transport is None:
+        if self.transport is None or self.transport.is_closing():  # asyncio would log each write
             return
         self._was_sent = True
         self._counters.writes += 1

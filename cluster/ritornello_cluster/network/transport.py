@@ -251,15 +251,15 @@ class Transport:
                 link.is_wanted = False
                 self._forget(link)
 
-    def send(self, peer: str, payload: bytes) -> bool:
-        """Send a payload. Raises `PayloadSizeError`.
+    def send(self, peer: str, payload: bytes, *, may_wait: bool = False) -> bool:
+        """Send a payload; with `may_wait`, at the end of this turn. Raises `PayloadSizeError`.
 
         Returns False if the peer is not connected, or if its send buffer is full. A full buffer
         also closes the connection. True does not promise delivery, only that no later payload
         arrives without this one.
         """
         connection = self._connection_of(peer)
-        return connection is not None and connection.send(payload)
+        return connection is not None and connection.send(payload, may_wait=may_wait)
 
     @property
     def connected_peers(self) -> list[str]:

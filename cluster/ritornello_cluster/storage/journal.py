@@ -231,7 +231,7 @@ class Journal:
             return
         self._waiting.append(write)
         if len(self._waiting) == 1 and not self._syncing:
-            self._loop.call_soon(self._begin)  # after the messages of this turn have left
+            self._begin()
 
     async def flush(self) -> None:
         """Wait until all earlier writes are durable. Raises an error if a write has failed."""
@@ -303,7 +303,7 @@ class Journal:
         begin_s = time.perf_counter()
         self._attempt(self._append, records)
         if self._failure is not None:
-            self._call_back(writes, self._failure)
+            self._hand_over(writes)  # which answers later, and in order
         elif self._begun_s - begin_s < LOOP_WRITE_S and self._files.begin_sync(self._bell):
             self._syncing = writes
         else:

@@ -21,6 +21,7 @@ Why not ...
 
 import json
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 import crc32c
@@ -247,6 +248,9 @@ def _unchanged(row: Row) -> Row:
 
 
 _json: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
+_history_json: Final = lru_cache(16)(
+    _json
+)  # sessions that end in the same Tick often have the same
 
 
 def _packed(value: object) -> bytes | None:
@@ -340,7 +344,7 @@ def _receipt_fields(row: Row) -> Row:
 def _session_row(fields: Row) -> Row:
     row = list(fields)
     row[0] = signed(row[0])
-    row[-2] = _json(row[-2]) if row[-2] else "[]"  # the history
+    row[-2] = _history_json(row[-2]) if row[-2] else "[]"
     return tuple(row)
 
 

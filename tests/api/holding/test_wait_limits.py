@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from ritornello_api.holding.waiting import Waiter, Waiters
 from ritornello_state import operations as op
 from tests.api.fakes import FakeCluster
@@ -12,20 +14,21 @@ WAIT_MS, TIMEOUT_MS = 5000, 1000
 class Waiting:
     """A request that waits, and its answers."""
 
-    def __init__(self) -> None:
+    def __init__(self, wait_ms: int = WAIT_MS) -> None:
         self.cluster = FakeCluster()
         self.node = self.cluster.node("a")
         self.answers: list[Any] = []
-        waiters = Waiters(self.node, self.cluster.loop)
+        self.waiters = waiters = Waiters(self.node, self.cluster.loop)
         self.waiter: Waiter = waiters.ask((7,), 1, None, lambda _, one: self.answers.append(one))
-        waiters.limit(self.waiter, WAIT_MS, TIMEOUT_MS)
+        waiters.limit(self.waiter, wait_ms, TIMEOUT_MS)
 
 
-def test_a_request_gets_an_empty_answer_when_its_time_is_over() -> None:
-    at = Waiting()
-    at.cluster.loop.advance(4.9)
+@pytest.mark.parametrize("wait_ms", [250, 1000, 1250, WAIT_MS])
+def test_a_request_gets_an_empty_answer_when_its_time_is_over(wait_ms: int) -> None:
+    at = Waiting(wait_ms)
+    at.cluster.loop.advance(wait_ms / 1000 - 0.125)
     assert at.answers == []
-    at.cluster.loop.advance(0.1)
+    at.cluster.loop.advance(0.125)
     assert at.answers == [[]]
     at.cluster.do(op.New(7, repeat_after_ms=0))
     assert at.node.submitted == 0
@@ -51,3 +54,19 @@ def test_a_result_after_all_limits_is_late() -> None:
     assert at.waiter.is_late
     at.node.commit()
     assert [one.id for one in at.answers[1]] == ["1"]
+
+
+def test_a_request_that_was_answered_early_gets_no_second_answer() -> None:
+    at = Waiting()
+    at.cluster.do(op.New(7, repeat_after_ms=0))
+    at.node.commit()
+    at.cluster.loop.advance(60)
+    assert [len(one) for one in at.answers] == [1]
+
+
+def test_a_request_that_has_left_has_no_time_limit() -> None:
+    at = Waiting()
+    at.cluster.do(op.New(7, repeat_after_ms=0))
+    assert not at.waiters.leave(at.waiter), "its Acquire is in flight"
+    at.cluster.loop.advance(60)
+    assert at.answers == []

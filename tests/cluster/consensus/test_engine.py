@@ -30,6 +30,8 @@ PRIVATE_METHODS = (
     "_SyncObj__applyLogEntries",
     "_SyncObj__tryLogCompaction",
     "_SyncObj__sendAppendEntries",
+    "_SyncObj__sendNextNodeIdx",
+    "_checkCommandsToApply",
 )
 
 

@@ -60,6 +60,9 @@ class Wire(asyncio.Transport):
     def get_extra_info(self, name: str, default: Any = None) -> Any:  # noqa: ARG002
         return default
 
+    def is_closing(self) -> bool:
+        return bool(self.end)
+
     def abort(self) -> None:
         self.end = "aborted"
 
@@ -158,8 +161,8 @@ class Side:
         side.shake()
         return side
 
-    def send(self, payload: bytes) -> bool:
-        return self.transport.send(self.peer, payload)
+    def send(self, payload: bytes, *, may_wait: bool = False) -> bool:
+        return self.transport.send(self.peer, payload, may_wait=may_wait)
 
 
 def feed(connection: Connection, stream: bytes, reads: list[int] | None = None) -> None:
@@ -176,10 +179,26 @@ def feed(connection: Connection, stream: bytes, reads: list[int] | None = None) 
 # Writing
 
 
-def test_payloads_of_one_turn_are_written_in_one_call() -> None:
+def test_a_payload_is_written_at_once() -> None:
+    side = Side.opened()
+    assert side.send(b"ack")
+    assert side.wire.calls == [frame(b"ack")]
+    assert LOOP.turn() == 0
+
+
+def test_a_payload_takes_waiting_ones_along() -> None:
+    side = Side.opened()
+    assert side.send(b"relay", may_wait=True)
+    assert side.send(b"ack")
+    assert side.wire.calls == [frame(b"relay") + frame(b"ack")]
+    LOOP.turn()
+    assert len(side.wire.calls) == 1
+
+
+def test_payloads_that_may_wait_are_written_in_one_call() -> None:
     side = Side.opened()
     payloads = [b"%d" % i for i in range(100)]
-    assert all(side.send(one) for one in payloads)
+    assert all(side.send(one, may_wait=True) for one in payloads)
     assert side.wire.calls == []
     assert LOOP.turn() == 1
     assert side.wire.calls == [b"".join(map(frame, payloads))]
@@ -189,7 +208,7 @@ def test_payloads_of_one_turn_are_written_in_one_call() -> None:
 def test_a_large_burst_is_written_at_once() -> None:
     side = Side.opened(settings_with(flush_bytes=10_000))
     for _ in range(25):
-        side.send(bytes(1000))
+        side.send(bytes(1000), may_wait=True)
     assert [len(one) for one in side.wire.calls] == [10_080, 10_080]
     LOOP.turn()
     assert b"".join(side.wire.calls) == frame(bytes(1000)) * 25
@@ -199,9 +218,11 @@ def test_a_large_burst_is_written_at_once() -> None:
 def test_large_payloads_are_written_without_a_copy() -> None:
     side = Side.opened()
     for _ in range(3):
-        side.send(bytes(20_000))
+        side.send(bytes(20_000), may_wait=True)
+    side.send(bytes(20_000))
+    side.send(bytes(20_000))
     LOOP.turn()
-    assert side.wire.parts == [6]
+    assert side.wire.parts == [8, 2]
 
 
 def test_payloads_wait_in_order_while_the_transport_is_full() -> None:
@@ -209,7 +230,7 @@ def test_payloads_wait_in_order_while_the_transport_is_full() -> None:
     side.wire.room_bytes = 6000
     payloads = [b"%04d" % i * 250 for i in range(20)]
     for one in payloads:
-        assert side.send(one)
+        assert side.send(one, may_wait=True)
     sent = b"".join(map(frame, payloads))
     LOOP.turn()
     # The second write overfilled the transport's buffer, so the transport paused writing.

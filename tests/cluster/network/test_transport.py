@@ -79,9 +79,21 @@ async def test_a_burst_is_one_write() -> None:
     async with pair() as (a, b):
         before = a.counters["writes"]
         for i in range(500):
-            a.transport.send("b", b"%d" % i)
+            a.transport.send("b", b"%d" % i, may_wait=True)
         await b.wait_for_payloads(500)
         assert a.counters["writes"] == before + 1
+
+
+async def test_sending_over_a_broken_connection_is_quiet(caplog: pytest.LogCaptureFixture) -> None:
+    async with pair() as (a, b):
+        wire = a.transport._connection_of("b").transport  # noqa: SLF001
+        with socket.socket(fileno=os.dup(wire.get_extra_info("socket").fileno())) as raw:
+            raw.shutdown(socket.SHUT_WR)  # so the next write fails
+        for _ in range(10):  # before the loop has reported the loss
+            a.transport.send("b", b"lost")
+        await until(lambda: a.counters["lost"] == 1)
+        assert b.listener.payloads == []
+    assert [one.message for one in caplog.records if one.name == "asyncio"] == []
 
 
 async def test_a_listener_can_send_from_its_callback() -> None:

@@ -65,7 +65,7 @@ def disk(rig: JournalRig, monkeypatch: pytest.MonkeyPatch) -> QuickDisk:
 async def test_a_write_needs_no_thread(rig: JournalRig, disk: QuickDisk) -> None:
     for number in range(20):
         rig.write(number)
-        assert rig.answers.got[number:] == []
+        assert (disk.begun, rig.answers.got[number:]) == (number + 1, [])
         await rig.answers.wait(number + 1)
     assert (disk.begun, disk.in_thread) == (20, 0)
     assert rig.answers.got == [(number, None) for number in range(20)]
@@ -96,10 +96,11 @@ async def test_flush_and_close_wait_for_earlier_writes(rig: JournalRig, disk: Qu
     await rig.journal.flush()
     assert rig.answers.got == [(1, None)]
     rig.write(2)
+    rig.write(3)
     await rig.journal.close()
-    assert rig.answers.got == [(1, None), (2, None)]
-    assert rig.recovered() == [10, 10]
-    assert disk.begun == 1, "the thread seals the journal"
+    assert rig.answers.got == [(1, None), (2, None), (3, None)]
+    assert rig.recovered() == [10, 10, 10]
+    assert disk.begun == 2, "the thread has the last write, and seals the journal"
 
 
 async def test_the_thread_has_large_writes_and_those_that_need_a_new_segment(
