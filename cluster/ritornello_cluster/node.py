@@ -231,7 +231,7 @@ class Node(Greeter):
                 _log.warning("no other node can join %s: %s", settings.node_id, error)
         self._submit = replica.queue.submit
         replica.start()
-        if on_started is not None:
+        if on_started is not None and not self._is_given_up:
             on_started()
 
     @property

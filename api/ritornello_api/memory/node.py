@@ -80,7 +80,7 @@ class MemoryNode:
     # Start and stop
 
     async def start(self, on_started: Callable[[], object]) -> None:
-        """Start, as the leader."""
+        """Start, as the leader. `on_started` is called once the state has a time."""
         self.reaper.give_grace(0)
         self._timer = self._loop.call_later(_PULSE_S, self._pulse)
         await self._submit_and_wait([encode(Tick(self.clock.time_for_tick()))])

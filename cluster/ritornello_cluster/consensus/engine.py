@@ -142,7 +142,7 @@ class _Outlet(Transport):  # type: ignore[misc]
             case "response_vote":
                 self._send_vote(node.id, message["term"])
             case _:
-                pass  # "next_node_idx" is an ack, which `Member` sends once the entries are durable
+                pass
         return True
 
 

@@ -126,7 +126,7 @@ class TransportSettings:
         256 * KIB,
         4 * KIB,
         64 * MIB,
-        "A burst is written at the end of the loop's turn, or when it has this size.",
+        "Payloads that wait are written together, in bursts of about this size.",
     )
     send_buffer_bytes: int = bounded(
         384 * MIB,

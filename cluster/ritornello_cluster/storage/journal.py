@@ -213,9 +213,9 @@ class Journal:
     def write(self, records: Sequence[Record], then: Then, *, is_last: bool = False) -> None:
         """Write records. `then` is called on the event loop when the records are durable.
 
-        Never blocks. Writes are answered in order. A large write may need several frames, so a
-        crash may leave its first records without the rest. The caller must not change `records`
-        later. Only `close` sets `is_last`.
+        Does not wait for a sync. Writes are answered in order. A large write may need several
+        frames, so a crash may leave its first records without the rest. The caller must not change
+        `records` later. Only `close` sets `is_last`.
         """
         if self._closed is not None:
             self._loop.call_soon(then, ClosedError("the journal"))
@@ -316,7 +316,7 @@ class Journal:
             os.eventfd_read(self._bell)
         self._attempt(self._sync)
         writes, self._syncing = self._syncing, []
-        has_more = bool(self._waiting)  # otherwise the next write schedules `_begin`
+        has_more = bool(self._waiting)  # otherwise the next write calls `_begin`
         self._call_back(writes, self._failure)
         if has_more:
             self._loop.call_soon(self._begin)

@@ -268,6 +268,7 @@ class Core:
 
     async def close_link(self, link: Link, within_s: float) -> None:
         """Give idle sessions back, and close their connection. Runs in the core's thread."""
+        self._thread.mailbox.run_calls()  # a verdict may still wait there
         link.conversation.give_back_idle()
         try:
             await link.close(within_s)
@@ -310,7 +311,7 @@ class Core:
 
         The loop is woken after this turn: until then, it would only compete for the interpreter.
         """
-        if self._is_closed:  # there may be no next turn
+        if self._is_closed or mailbox.loop.is_closed():  # no next turn, or an error to raise
             mailbox.post(call, argument)
         else:
             mailbox.post_soon(call, argument, self._thread.loop)

@@ -2,10 +2,16 @@
 
 import asyncio
 from collections.abc import Callable
+from queue import SimpleQueue
 from unittest.mock import Mock
 
+import pytest
+
 import ritornello
+from ritornello.core import thread
+from ritornello.core.requests import Held
 from ritornello.core.thread import Mailbox
+from ritornello.models import SessionView
 from ritornello.testing import LocalServer
 
 
@@ -72,3 +78,22 @@ async def test_a_request_before_close_is_done(ritornello_server: LocalServer) ->
     await asyncio.sleep(0)
     await client.close()
     assert (await creating).created
+
+
+async def test_a_verdict_is_not_overtaken_by_the_end_of_its_connection(
+    ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(thread, "WATCH_S", 60.0)
+    async with ritornello_server.client() as client:
+        for _ in range(2):
+            await client.new(7, after=0)
+        given = SimpleQueue[tuple[Held, SessionView]]()
+        intake = client.core.intake(lambda *pushed: given.put(pushed), Mock())
+        intake.subscribe([7], 2)
+        sessions = [ritornello.Session(client.front, *given.get(timeout=60)) for _ in range(2)]
+        await client.themes()  # until the client's thread has finished its turn
+        removing = asyncio.gather(*(one.remove() for one in sessions))
+        await asyncio.sleep(0)
+        intake.close(60).result()  # blocks this loop before it wakes the client's thread
+        await removing
+        assert await client.acquire(7) is None

@@ -987,7 +987,8 @@ async def test_a_blocking_step_does_not_keep_back_the_records_of_other_runs(
     app: ritornello.App, ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(thread, "WATCH_S", 0.3)  # also on a busy machine, the steps come earlier
-    begun, recorded = list[int](), list[int]()
+    begun, recorded, watches, watch = list[int](), list[int](), list[None](), thread.Mailbox.watch
+    monkeypatch.setattr(thread.Mailbox, "watch", lambda mailbox: watches.append(watch(mailbox)))
 
     def block_as_the_last(number: int) -> None:
         begun.append(number)
@@ -1008,6 +1009,7 @@ async def test_a_blocking_step_does_not_keep_back_the_records_of_other_runs(
         for run in runs:
             await run.result()
     assert recorded == [1, 1]
+    assert watches
 
 
 async def test_a_finished_run_is_freed_without_the_garbage_collector(app: ritornello.App) -> None:
