@@ -2,7 +2,7 @@ apiVersion: v2
 name: ritornello
 description: A replicated store of sessions, pieces of work that must finish
 type: application
-version: 0.5.0
-appVersion: 0.5.0
+version: 0.6.0
+appVersion: 0.6.0
 kubeVersion: ">=1.25.0-0"
 keywords: [durable, queue, raft, scheduler, session]
