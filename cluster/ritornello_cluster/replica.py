@@ -495,7 +495,7 @@ class Replica:
             self._streams[peer] = (stream, position + 1)
             if self.on_logged is not None:
                 self.on_logged(message.batch)
-                if needs_tick:  # the caller's operations must not wait for the Tick's commit
+                if needs_tick:  # an Acquire for this batch need not wait for the Tick's commit
                     self.queue.hurry()
 
     def _may_propose(self, peer: str) -> bool:

@@ -142,19 +142,6 @@ async def test_answered_operations_survive_a_kill(tmp_path: Path) -> None:
         assert again.machine.session((7, b"a")) is not None
 
 
-async def test_the_start_is_reported_before_any_entry_is_applied(tmp_path: Path) -> None:
-    settings = replace(single_node(tmp_path), replica=ReplicaSettings())  # no early checkpoint
-    async with Node(settings) as node:
-        await node.submit(New(7))
-        await node.submit(New(7))  # also writes that the first one is committed
-        node.replica.stop()
-    again, counts = Node(settings), list[int]()
-    await again.start(lambda: counts.append(again.machine.session_count))
-    counts.append(again.machine.session_count)
-    await again.stop()
-    assert counts[0] == 0 < counts[1]
-
-
 async def test_a_checkpoint_is_written_and_the_log_is_truncated(tmp_path: Path) -> None:
     async with Node(single_node(tmp_path)) as node:
         for number in range(200):

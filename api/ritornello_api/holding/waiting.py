@@ -41,7 +41,19 @@ Found = Callable[["Waiter", list[SessionView] | Failure], object]
 class Waiter:
     """A request that waits for sessions."""
 
-    def __init__(
+    __slots__ = (
+        "asks",
+        "consumer",
+        "count",
+        "found",
+        "is_late",
+        "is_leaving",
+        "is_over",
+        "themes",
+        "timer",
+    )
+
+    def __init__(  # that of a dataclass would not be compiled
         self, themes: tuple[int, ...], count: int, consumer: bytes | None, found: Found
     ) -> None:
         self.themes = themes

@@ -248,9 +248,8 @@ def _unchanged(row: Row) -> Row:
 
 
 _json: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
-_history_json: Final = lru_cache(16)(
-    _json
-)  # sessions that end in the same Tick often have the same
+# Sessions that end between two Ticks often have the same history.
+_history_json: Final = lru_cache(16)(_json)
 
 
 def _packed(value: object) -> bytes | None:

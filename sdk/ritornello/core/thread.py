@@ -48,10 +48,7 @@ class Mailbox:
         if self._is_closed:
             self._refuse(one)
         elif not self._is_woken:
-            try:
-                self._wake()
-            except RuntimeError:
-                self._refuse(one)
+            self._wake_for(one)
 
     def post_soon(
         self,
@@ -73,10 +70,7 @@ class Mailbox:
         elif self._is_woken:
             pass
         elif is_urgent and self._watch is None:  # read after the call was added: see `_watched`
-            try:
-                self._wake()
-            except RuntimeError:
-                self._refuse(one)
+            self._wake_for(one)
         elif self._waker is not here:
             self._waker = here
             here.call_soon(self._wake_late)
@@ -93,6 +87,12 @@ class Mailbox:
     def _watched(self) -> None:
         self._watch = None  # reset this first, so that no call is missed
         self.run_calls()
+
+    def _wake_for(self, one: tuple[Callable[..., object], Any]) -> None:
+        try:
+            self._wake()
+        except RuntimeError:
+            self._refuse(one)
 
     def _wake_late(self) -> None:
         self._waker = None

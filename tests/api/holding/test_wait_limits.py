@@ -26,9 +26,9 @@ class Waiting:
 @pytest.mark.parametrize("wait_ms", [250, 1000, 1250, WAIT_MS])
 def test_a_request_gets_an_empty_answer_when_its_time_is_over(wait_ms: int) -> None:
     at = Waiting(wait_ms)
-    at.cluster.loop.advance(wait_ms / 1000 - 0.125)
+    at.cluster.loop.advance(wait_ms / 1000 - 0.0625)
     assert at.answers == []
-    at.cluster.loop.advance(0.125)
+    at.cluster.loop.advance(0.0625)
     assert at.answers == [[]]
     at.cluster.do(op.New(7, repeat_after_ms=0))
     assert at.node.submitted == 0
