@@ -29,7 +29,7 @@ from ritornello.core.core import Core, Token, process
 from ritornello.core.frames import Message
 from ritornello.core.nodes import node_urls
 from ritornello.core.requests import Done, Held, Request
-from ritornello.core.rest import Ask
+from ritornello.core.rest import Ask, EventStream
 from ritornello.errors import (
     ClientClosed,
     RevisionMismatch,
@@ -278,10 +278,12 @@ class Client(ClientBase[LoopFront, Session]):
         core = self._open_core
         if core is None:
             return
+        closing = asyncio.wrap_future(core.close())
         try:
-            await asyncio.shield(asyncio.wrap_future(core.close()))
+            await asyncio.shield(closing)
         finally:
             core.stop()
+            closing.cancel()  # if this task was cancelled, nobody would get the error
 
     # Sessions that you will hold
 
@@ -668,14 +670,15 @@ class Client(ClientBase[LoopFront, Session]):
         """
         query = rest.events_query(themes, kinds)
         front, core = self.front, self.core
-        stream = await front.wait(core.follow(query, after))
+        stream = core.follow(query, after)
         try:
+            await front.wait(core.run(stream.begin))
             while True:
                 for event in await front.wait(core.run(stream.read)):
                     yield event
         finally:
             with contextlib.suppress(ClientClosed):
-                core.post(lambda _: stream.close(), None)
+                core.post(EventStream.end, stream)
 
     async def cluster(self, *, timeout: Seconds | None = None) -> ClusterView:
         """The cluster, as seen by the node that answers."""

@@ -158,7 +158,7 @@ class Core:
         self._outage = Outage()
         self._thread.start()
         process.add(self)
-        self._thread.run(self._begin()).result(_START_S)
+        self._thread.run(self._begin).result(_START_S)
 
     # Start and end
 
@@ -190,7 +190,7 @@ class Core:
         """
         self._is_closed = True
         if self._closing is None:
-            self._closing = self._thread.run(self._end())
+            self._closing = self._thread.run(self._end)
         return self._closing
 
     def close_soon(self) -> None:
@@ -306,6 +306,10 @@ class Core:
         except RuntimeError as error:
             raise ClientClosed("the client is closed") from error
 
+    def wake(self) -> None:
+        """Run the posted calls, even if a signal handler has interrupted the last wake-up."""
+        self._thread.mailbox.wake()
+
     def reply(self, mailbox: Mailbox, call: Callable[[Any], object], argument: Any) -> None:  # noqa: ANN401 - of any type
         """Call a function in a user's event loop, from the core's thread. Raises RuntimeError.
 
@@ -322,19 +326,15 @@ class Core:
         """Await a call in the core's thread. Raises `ClientClosed`.
 
         If the client is closed meanwhile, the future fails with `ClientClosed` and this `outcome`.
-        If the future is cancelled early, the call is not made, so no coroutine is left over.
         """
         self._check_process()
-        return self._thread.run(self._guarded(call, outcome))
+        return self._thread.run(partial(self._guarded, call, outcome))
 
     async def _guarded(self, call: Callable[[], Awaitable[T]], outcome: Outcome) -> T:
         try:
             return await call()
         except (asyncio.CancelledError, RuntimeError) as error:  # aiohttp raises RuntimeError
             if self._is_closed:  # cancelled by `close`, not by the caller
-                task = asyncio.current_task()
-                if task is not None:  # avoids a warning if the caller has just left
-                    task.add_done_callback(asyncio.Task.exception)
                 raise ClientClosed("the client was closed", outcome=outcome) from error
             raise
 
@@ -400,9 +400,9 @@ class Core:
         outcome = Outcome.NOT_APPLIED if ask.method == "GET" else Outcome.UNKNOWN
         return self.run(lambda: self._rest.call(ask, kind, timeout_s), outcome)
 
-    def follow(self, query: dict[str, str], place: str | int | None) -> "Future[EventStream]":
-        """Open a stream of events."""
-        return self.run(lambda: self._rest.follow(query, None if place is None else str(place)))
+    def follow(self, query: dict[str, str], place: str | int | None) -> EventStream:
+        """Create a stream of events. Call its methods in the core's thread."""
+        return EventStream(self._rest, query, None if place is None else str(place))
 
     def intake(
         self,

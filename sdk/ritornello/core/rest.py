@@ -198,21 +198,6 @@ class Rest:
                 task.cancel()
         return None
 
-    async def follow(self, query: Mapping[str, str], place: str | None) -> "EventStream":
-        """Open a stream of the events after `place`, or of new events. Raises `RitornelloError`."""
-        stream = EventStream(self, query, place)
-        timeout_s = self._options.timeout_s
-        try:
-            async with asyncio.timeout(timeout_s):
-                await stream.open(timeout_s)
-        except TimeoutError as error:
-            self._nodes.avoid(stream.url)
-            raise DeadlineExceeded(f"no answer in time; {stream.url}: no answer yet") from error
-        finally:
-            if not stream.is_open:
-                self.outage.over(stream)
-        return stream
-
 
 class _Leading(msgspec.Struct):
     node: str
@@ -240,12 +225,34 @@ class EventStream:
         self._buffer = b""
         self._begun_s = 0.0  # when the current connection was opened
         self._failures = 0  # number of short connections in a row
+        self._task: asyncio.Task[Any] | None = None  # the last caller of `begin` or `read`
+        self._is_ended = False
 
-    @property
-    def is_open(self) -> bool:
-        return self._response is not None
+    async def begin(self) -> None:
+        """Connect for the first time. Raises `RitornelloError`."""
+        self._enter()
+        timeout_s = self._rest._options.timeout_s  # noqa: SLF001 - of one module
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._open(timeout_s)
+        except TimeoutError as error:
+            self._rest._nodes.avoid(self.url)  # noqa: SLF001
+            raise DeadlineExceeded(f"no answer in time; {self.url}: no answer yet") from error
 
-    async def open(self, within_s: float | None = None) -> None:
+    def end(self) -> None:
+        """Close the stream. Also cancels a call whose caller was interrupted before it waited."""
+        self._is_ended = True
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()
+        self._close()
+
+    def _enter(self) -> None:
+        if self._is_ended:
+            raise asyncio.CancelledError
+        self._task = asyncio.current_task()
+
+    async def _open(self, within_s: float | None = None) -> None:
         """Connect to any node. Without `within_s`, try for ever.
 
         Raises `RitornelloError` after a permanent refusal, or at the deadline.
@@ -254,7 +261,7 @@ class EventStream:
         end_s = None if within_s is None else time.monotonic() + within_s
         failures = 0
         while True:
-            url = self.url = rest._nodes.first  # noqa: SLF001 - of one module
+            url = self.url = rest._nodes.first  # noqa: SLF001
             try:
                 self._response = await self._ask(url)
             except RitornelloError as error:
@@ -296,10 +303,11 @@ class EventStream:
 
     async def read(self) -> list[Event]:
         """Wait for the next events. Continues at another node if the connection is lost."""
+        self._enter()
         while True:
             response = self._response
             if response is None:
-                await self.open()
+                await self._open()
                 continue
             try:
                 data = await response.content.readany()
@@ -316,7 +324,7 @@ class EventStream:
     async def _lost(self) -> None:
         """Close a lost connection. Pause before the next connection if this one was short."""
         rest = self._rest
-        self.close()
+        self._close()
         rest._nodes.avoid(self.url)  # noqa: SLF001
         if time.monotonic() - self._begun_s >= limits.STEADY_S:
             self._failures = 0
@@ -355,7 +363,7 @@ class EventStream:
             revision=found.revision,
         )
 
-    def close(self) -> None:
+    def _close(self) -> None:
         """Close the connection."""
         self._rest.outage.over(self)
         response, self._response = self._response, None

@@ -12,8 +12,9 @@ import signal
 import sys
 import threading
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import Future, InvalidStateError
+from functools import partial
 from typing import Any, TypeVar
 
 from ritornello.errors import ClientClosed
@@ -96,7 +97,12 @@ class Mailbox:
 
     def _wake_late(self) -> None:
         self._waker = None
-        if self._calls and not self._is_woken:
+        if not self._is_woken:
+            self.wake()
+
+    def wake(self) -> None:
+        """Wake the loop if calls are waiting, even if another wake-up has begun."""
+        if self._calls:
             with contextlib.suppress(RuntimeError):  # `close` runs the calls
                 self._wake()
 
@@ -216,11 +222,9 @@ class CoreThread:
         self._last = last
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._is_stopped = False
-        # Protects `_is_over` and `_waiting`. Reentrant, because a signal handler may interrupt
-        # `run`.
-        self._lock = threading.RLock()
-        self._is_over = False
-        self._waiting: dict[Future[Any], Coroutine[Any, Any, Any]] = {}
+        self._waiting: set[Future[Any]] = set()
+        # Only the loop refers to tasks. If a caller freed one, its finalizer could swallow Ctrl-C.
+        self._tasks: dict[Future[Any], asyncio.Task[Any]] = {}
 
     def start(self) -> None:
         """Create the loop just before the thread, so that no fork can share the loop."""
@@ -235,13 +239,12 @@ class CoreThread:
             self.loop.run_forever()
         except BaseException:  # noqa: BLE001 - a bug or an interrupt
             _log.exception("the client's thread ended unexpectedly; the client is closed")
+        self._is_stopped = True
         try:
             self._end_tasks()
         except BaseException:  # noqa: BLE001 - callers still need an answer
             _log.exception("the client's thread failed to end its tasks")
         finally:
-            with self._lock:
-                self._is_over = True
             self.mailbox.close()
             self.loop.close()
             self._fail_waiting()
@@ -259,26 +262,61 @@ class CoreThread:
         self.loop.run_until_complete(asyncio.sleep(_LAST_TURNS_S))
 
     def _fail_waiting(self) -> None:
-        """Fail the coroutines that the loop did not start before it stopped."""
-        for future, coroutine in list(self._waiting.items()):
-            with contextlib.suppress(RuntimeError, ValueError):
-                coroutine.close()
+        """Fail the calls that the loop did not start before it stopped."""
+        for future in list(self._waiting):
             with contextlib.suppress(InvalidStateError):
                 future.set_exception(ClientClosed("the client was closed"))
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-        """Run a coroutine in the loop. Raises `ClientClosed`."""
-        with self._lock:
-            if self._is_stopped or self._is_over:
-                coroutine.close()
-                raise ClientClosed("the client is closed")
-            future = asyncio.run_coroutine_threadsafe(coroutine, self.loop)
-            self._waiting[future] = coroutine
+    def run(self, call: Callable[[], Awaitable[T]]) -> Future[T]:
+        """Await a call in the loop. Raises `ClientClosed`. Cancel the future to cancel the call.
+
+        This takes a function, because after Ctrl-C a coroutine might never be awaited.
+        """
+        future: Future[T] = Future()
         future.add_done_callback(self._waited)
-        return future
+        try:
+            self._waiting.add(future)  # before the check, so that `_fail_waiting` cannot miss it
+            if not self._is_stopped:
+                self.loop.call_soon_threadsafe(self._begin, call, future)
+                return future
+        except BaseException as error:
+            if not (isinstance(error, RuntimeError) and self._is_stopped):  # not a closed loop
+                future.cancel()
+                raise
+        future.cancel()
+        raise ClientClosed("the client is closed")
+
+    def _begin(self, call: Callable[[], Awaitable[T]], future: Future[T]) -> None:
+        if self._is_stopped or future.cancelled():
+            return
+
+        async def run() -> T:
+            return await call()
+
+        self._tasks[future] = self.loop.create_task(run())
+        self._tasks[future].add_done_callback(partial(self._report, future))
+
+    def _report(self, future: Future[T], task: asyncio.Task[T]) -> None:
+        del self._tasks[future]
+        error = None if task.cancelled() else task.exception()
+        if task.cancelled():
+            future.cancel()
+        if not future.set_running_or_notify_cancel():
+            return
+        if error is None:
+            future.set_result(task.result())
+        else:
+            future.set_exception(error)
 
     def _waited(self, future: Future[Any]) -> None:
-        self._waiting.pop(future, None)
+        self._waiting.discard(future)
+        if future.cancelled():
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self.loop.call_soon_threadsafe(self._cancel, future)
+
+    def _cancel(self, future: Future[Any]) -> None:
+        if future in self._tasks:
+            self._tasks[future].cancel()
 
     def end(self) -> None:
         """Tell the thread to end, without waiting for it."""

@@ -38,6 +38,7 @@ class ThreadFront:
             try:
                 found = answer.get(timeout=LOOK_S)
             except Empty:
+                self.core.wake()  # this may be a signal handler, inside another request
                 found = _get(answer)
         except BaseException:
             self.core.cancel(request, home)

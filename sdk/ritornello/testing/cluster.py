@@ -17,7 +17,8 @@ import signal
 import tempfile
 import time
 import urllib.request
-from collections.abc import Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from types import TracebackType
@@ -106,7 +107,7 @@ class Cluster:
             if self._directory is None:
                 self._temporary = tempfile.TemporaryDirectory(prefix="ritornello-")
                 self._directory = Path(self._temporary.name)
-            self._run(self._start(self._directory))
+            self._run(partial(self._start, self._directory))
         except BaseException:
             self.stop()
             raise
@@ -148,10 +149,9 @@ class Cluster:
         for proxy in self._proxies:
             await proxy.stop()
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine in the thread of the nodes and proxies. Raises `NodeFailed`."""
+    def _run(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Await a call in the thread of the nodes and proxies. Raises `NodeFailed`."""
         if self._thread is None:
-            work.close()
             raise RuntimeError(_NOT_STARTED)
         future = self._thread.run(work)
         try:
@@ -205,12 +205,12 @@ class Cluster:
 
     def kill(self, number: int) -> None:
         """Kill a node. Its data stays."""
-        self._run(self._cluster.kill(self._running(number)))
+        self._run(partial(self._cluster.kill, self._running(number)))
 
     def stop_node(self, number: int) -> int:
         """Stop a node with SIGTERM. Returns its exit status."""
         name = self._running(number)
-        status: int = self._run(self._cluster.stop_node(name, END_S))
+        status: int = self._run(partial(self._cluster.stop_node, name, END_S))
         if status == -signal.SIGKILL:
             raise NodeFailed(f"{name} did not stop within {END_S:g} s, and was killed")
         return status
@@ -232,7 +232,7 @@ class Cluster:
             await self._cluster.restart(name)
             await self._cluster.wait_until_ready(name, timeout_s=READY_S)
 
-        self._run(restart())
+        self._run(restart)
 
     @property
     def _nodes(self) -> dict[str, Any]:
@@ -255,7 +255,7 @@ class Cluster:
         async def cut() -> None:
             await asyncio.gather(*(one.cut() for one in self._proxies))
 
-        self._run(cut())
+        self._run(cut)
 
 
 def _end_of(log: Path) -> str:

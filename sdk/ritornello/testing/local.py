@@ -1,9 +1,10 @@
 """An in-memory server in its own thread, with a clock that tests can move."""
 
-from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from concurrent.futures import Future
+from functools import partial
 from types import TracebackType
-from typing import Any, Protocol, Self, TypeVar, overload
+from typing import Protocol, Self, TypeVar, overload
 
 from ritornello.client import Client
 from ritornello.core.thread import CoreThread
@@ -50,7 +51,7 @@ class Clock:
     """
 
     def __init__(
-        self, server: MemoryServer, run: Callable[[Coroutine[Any, Any, Any]], Any]
+        self, server: MemoryServer, run: Callable[[Callable[[], Awaitable[None]]], object]
     ) -> None:
         """Not for users: use a server's `clock`."""
         self._server = server
@@ -74,15 +75,15 @@ class Clock:
         wait=5)`.
         """
         ahead_s = ahead_ms(seconds, "seconds", self.now_ms) / 1000
-        self._run(self._server.advance(ahead_s, heartbeats=heartbeats))
+        self._run(partial(self._server.advance, ahead_s, heartbeats=heartbeats))
 
     def freeze(self) -> None:
         """Stop the clock, so that a test can expect exact times. `advance` still moves it."""
-        self._run(_done(self._server.freeze))
+        self._run(partial(_done, self._server.freeze))
 
     def go_on(self) -> None:
         """Let the clock run again."""
-        self._run(_done(self._server.go_on))
+        self._run(partial(_done, self._server.go_on))
 
 
 class LocalServer:
@@ -126,7 +127,7 @@ class LocalServer:
         self._thread = CoreThread("ritornello-testing")
         self._thread.start()
         try:
-            self._run(self._start())
+            self._run(self._start)
         except BaseException:
             self.stop()
             raise
@@ -144,7 +145,7 @@ class LocalServer:
         if self._thread is not None and not self._is_stopped:
             self._is_stopped = True
             try:
-                self._run(self._stop())
+                self._run(self._stop)
             finally:
                 self._thread.stop()
 
@@ -154,29 +155,26 @@ class LocalServer:
         if self._server is not None:
             await self._server.stop()
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run(self, work: Callable[[], Awaitable[T]]) -> T:
         if self._thread is None:
-            work.close()
             raise RuntimeError(_NOT_STARTED)
         return self._thread.run(work).result(_TIMEOUT_S)
 
-    def _ask(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine in the server's thread. Raises RuntimeError if the server is stopped."""
+    def _ask(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Await a call in the server's thread. Raises RuntimeError if the server is stopped."""
         if self._is_stopped:
-            work.close()
             raise RuntimeError("the server is stopped")
         return self._run(work)
 
-    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        """Start a coroutine in the server's thread. Not for users."""
+    def submit(self, work: Callable[[], Awaitable[T]]) -> Future[T]:
+        """Start a call in the server's thread. Not for users."""
         if self._thread is None:
-            work.close()
             raise RuntimeError(_NOT_STARTED)
         return self._thread.run(work)
 
     def _cut(self) -> None:
         if self._proxy is not None and not self._is_stopped:
-            self._run(self._proxy.cut())
+            self._run(self._proxy.cut)
 
     @property
     def url(self) -> str:

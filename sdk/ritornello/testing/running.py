@@ -2,9 +2,10 @@
 
 import asyncio
 import threading
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import ExitStack
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
@@ -152,24 +153,24 @@ class RunningBase(Generic[A]):
 
     async def settle(self) -> None:
         """Wait until no run is due. Not for users."""
-        await self._wait(self._clock_driver.settle())
+        await self._wait(self._clock_driver.settle)
 
     async def go_on(self, until_ms: int | None) -> bool:
         """Advance the clock until the next run is due, except scheduled runs. Not for users."""
-        return await self._wait(self._clock_driver.go_on(until_ms, KEY))
+        return await self._wait(partial(self._clock_driver.go_on, until_ms, KEY))
 
-    async def _wait(self, work: Coroutine[Any, Any, T]) -> T:
+    async def _wait(self, work: Callable[[], Awaitable[T]]) -> T:
         found: T = await self._client.front.wait(self._server.submit(work))
         return found
 
     async def _advance(self, time: Seconds | None) -> None:
         await self.settle()
         if time is None:
-            await self._wait(self._clock_driver.go_on(None))
+            await self._wait(partial(self._clock_driver.go_on, None))
             return
         now_ms = self.now_ms
         end_ms = now_ms + ahead_ms(time, "time", now_ms)
-        while await self._wait(self._clock_driver.go_on(end_ms)):
+        while await self._wait(partial(self._clock_driver.go_on, end_ms)):
             pass
 
     # Start and stop

@@ -1,9 +1,11 @@
 """The thread of a client, and how it ends."""
 
 import asyncio
+import gc
 import threading
+import time
 from concurrent.futures import CancelledError, Future
-from typing import Any
+from functools import partial
 
 import pytest
 
@@ -72,26 +74,26 @@ def test_no_caller_waits_for_a_thread_that_has_ended(
             super()._end_tasks()
             # Post a call, as another thread might do after the loop has stopped.
             self.mailbox.post(lasts.append, "posted")
-            if ends_unexpectedly:
-                late.append(self.run(asyncio.sleep(0)))
+
+    def end() -> None:
+        late.append(thread.run(partial(asyncio.sleep, 0)))
+        if ends_unexpectedly:
+            _end_the_program()
+        thread.end()
 
     thread = Thread("test", last)
     thread.start()
-    waiting = thread.run(asyncio.sleep(60))
-    assert thread.run(asyncio.sleep(0, "answered")).result(60) == "answered"
-    if ends_unexpectedly:
-        thread.loop.call_soon_threadsafe(_end_the_program)
-    else:
-        thread.stop()
+    waiting = thread.run(partial(asyncio.sleep, 60))
+    assert thread.run(partial(asyncio.sleep, 0, "answered")).result(60) == "answered"
+    thread.loop.call_soon_threadsafe(end)
     with pytest.raises(CancelledError):
         waiting.result(60)
     thread._thread.join(60)  # noqa: SLF001
     assert lasts == ["last", "posted"]
-    for one in late:
-        with pytest.raises(ClientClosed):
-            one.result(60)
     with pytest.raises(ClientClosed):
-        thread.run(asyncio.sleep(0))
+        late[0].result(60)
+    with pytest.raises(ClientClosed):
+        thread.run(partial(asyncio.sleep, 0))
     with pytest.raises(RuntimeError, match="closed"):
         thread.mailbox.post(lasts.append, "too late")
     thread.stop()
@@ -111,21 +113,17 @@ def test_a_mailbox_keeps_no_call_for_a_closed_loop() -> None:
     assert made == [1]
 
 
-def test_a_signal_handler_can_interrupt_a_request(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """A signal handler can run between any two instructions of the main thread."""
-    with LocalServer() as local, local.sync_client() as client:
-        answers: list[object] = []
-        run = asyncio.run_coroutine_threadsafe
-
-        def interrupted(*given: Any) -> Any:
-            monkeypatch.undo()
-            answers.append(client.themes())
-            return run(*given)
-
-        monkeypatch.setattr(asyncio, "run_coroutine_threadsafe", interrupted)
-        thread = threading.Thread(target=lambda: answers.append(client.themes()), daemon=True)
-        thread.start()
-        thread.join(60)
-        assert len(answers) == 2
+async def test_a_cancelled_close_logs_nothing(caplog: pytest.LogCaptureFixture) -> None:
+    gc.collect()  # what other tests have left
+    caplog.clear()
+    client = ritornello.Client("http://127.0.0.1:9")
+    client.core.post(time.sleep, 0.2)  # so that the thread is stopped before it begins to close
+    closing = asyncio.create_task(client.close())
+    await asyncio.sleep(0)
+    closing.cancel()
+    await asyncio.wait([closing])
+    assert not client.core.is_open
+    del client, closing  # asyncio logs an error when its future is freed
+    await asyncio.sleep(0.01)
+    gc.collect()
+    assert caplog.text == ""
