@@ -63,7 +63,8 @@ def interrupt_everywhere(
 
     for point in itertools.count():
         with warnings.catch_warnings(record=True, action="always") as warned:
-            warnings.simplefilter("ignore", NoVerdictWarning)  # right, if `with` had not begun
+            # This warning is correct if the interrupt comes just before a session's `with` block.
+            warnings.simplefilter("ignore", NoVerdictWarning)
             try:
                 with signal_at(point, interrupt) as reached:
                     call()

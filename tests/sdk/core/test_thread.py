@@ -74,6 +74,10 @@ def test_no_caller_waits_for_a_thread_that_has_ended(
             super()._end_tasks()
             # Post a call, as another thread might do after the loop has stopped.
             self.mailbox.post(lasts.append, "posted")
+            try:
+                self.run(last)
+            except ClientClosed:
+                lasts.append("refused")
 
     def end() -> None:
         late.append(thread.run(partial(asyncio.sleep, 0)))
@@ -89,7 +93,7 @@ def test_no_caller_waits_for_a_thread_that_has_ended(
     with pytest.raises(CancelledError):
         waiting.result(60)
     thread._thread.join(60)  # noqa: SLF001
-    assert lasts == ["last", "posted"]
+    assert lasts == ["last", "refused", "posted"]
     with pytest.raises(ClientClosed):
         late[0].result(60)
     with pytest.raises(ClientClosed):
@@ -97,7 +101,28 @@ def test_no_caller_waits_for_a_thread_that_has_ended(
     with pytest.raises(RuntimeError, match="closed"):
         thread.mailbox.post(lasts.append, "too late")
     thread.stop()
-    assert lasts == ["last", "posted"]
+    assert lasts == ["last", "refused", "posted"]
+
+
+def test_cancelling_a_future_cancels_its_call() -> None:
+    begun, cancelled = threading.Event(), threading.Event()
+
+    async def call() -> None:
+        begun.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            cancelled.set()
+
+    thread = CoreThread("test")
+    thread.start()
+    try:
+        future = thread.run(call)
+        assert begun.wait(60)
+        assert future.cancel()
+        assert cancelled.wait(20)
+    finally:
+        thread.stop()
 
 
 def test_a_mailbox_keeps_no_call_for_a_closed_loop() -> None:
