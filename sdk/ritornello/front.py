@@ -8,8 +8,8 @@ from typing import Protocol, TypeVar
 
 from ritornello.core.core import Core
 from ritornello.core.frames import Message
+from ritornello.core.mailbox import Mailbox
 from ritornello.core.requests import Held, Home, Request
-from ritornello.core.thread import Mailbox
 from ritornello.errors import LeaseLost, RitornelloError
 
 T = TypeVar("T")

@@ -24,8 +24,8 @@ from functools import partial
 from typing import Protocol, TypeVar, runtime_checkable
 
 from ritornello.client import Client
+from ritornello.core.mailbox import Mailbox
 from ritornello.core.requests import Held
-from ritornello.core.thread import Mailbox
 from ritornello.errors import LeaseLost, RitornelloError
 from ritornello.fields import Theme
 from ritornello.handlers import WorkerBase, WorkerOptions

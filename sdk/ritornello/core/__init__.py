@@ -9,7 +9,8 @@
                   no socket, thread or clock, so tests can simulate every failure
     nodes, link   which node to connect to next; the connection itself
     rest          requests over HTTP: lists, events, themes, the cluster
-    thread        the thread, and how calls get into it
+    mailbox       how calls get from one thread to another
+    thread        the thread, with its event loop
     core          puts all of this together
 
 With its own thread, the client answers pings and renews leases even while a handler blocks the

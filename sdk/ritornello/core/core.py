@@ -19,12 +19,13 @@ import aiohttp
 from ritornello.core import redirects
 from ritornello.core.clock import now_s
 from ritornello.core.link import Link
+from ritornello.core.mailbox import Mailbox
 from ritornello.core.nodes import Nodes
 from ritornello.core.outage import Outage
 from ritornello.core.requests import Held, Home, Request, Slot
 from ritornello.core.resolver import new_resolver
 from ritornello.core.rest import Ask, EventStream, Rest, check
-from ritornello.core.thread import CoreThread, Mailbox, run_in_thread
+from ritornello.core.thread import CoreThread, run_in_thread
 from ritornello.errors import ClientClosed, NotConnected, Outcome, RitornelloError
 from ritornello.limits import Options
 from ritornello.models import SessionView

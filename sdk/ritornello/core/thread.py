@@ -1,9 +1,4 @@
-"""The client's own thread with its event loop, and the calls between threads.
-
-A `Mailbox` wakes its loop once for all calls that are posted before the loop runs them. So a
-thousand tasks that send requests at the same moment cause one wake-up. Answers are passed back
-through a `Mailbox`, too.
-"""
+"""The client's own thread with its event loop."""
 
 import asyncio
 import contextlib
@@ -11,12 +6,12 @@ import logging
 import signal
 import sys
 import threading
-from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import Future, InvalidStateError
 from functools import partial
 from typing import Any, TypeVar
 
+from ritornello.core.mailbox import Mailbox
 from ritornello.errors import ClientClosed
 
 T = TypeVar("T")
@@ -25,122 +20,6 @@ _log = logging.getLogger("ritornello")
 
 _STOP_S = 10.0
 _LAST_TURNS_S = 0.02
-# A thread that computes delays other threads for this long anyway: see `sys.getswitchinterval`.
-WATCH_S = 0.005
-
-
-class Mailbox:
-    """Runs calls from any thread in an event loop."""
-
-    __slots__ = ("_calls", "_is_closed", "_is_woken", "_waker", "_watch", "loop")
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.loop = loop
-        self._calls: deque[tuple[Callable[..., object], Any]] = deque()
-        self._is_woken = False
-        self._is_closed = False
-        self._waker: asyncio.AbstractEventLoop | None = None  # will call `_wake_late` soon
-        self._watch: asyncio.TimerHandle | None = None  # will run the calls without a wake-up
-
-    def post(self, call: Callable[[Any], object], argument: Any) -> None:  # noqa: ANN401 - of any type
-        """Schedule a call in the loop. Raises RuntimeError if the loop is closed."""
-        one = (call, argument)
-        self._calls.append(one)
-        if self._is_closed:
-            self._refuse(one)
-        elif not self._is_woken:
-            self._wake_for(one)
-
-    def post_soon(
-        self,
-        call: Callable[[Any], object],
-        argument: Any,  # noqa: ANN401 - of any type
-        here: asyncio.AbstractEventLoop,
-        *,
-        is_urgent: bool = False,
-    ) -> None:
-        """Like `post`, but wake the loop after this turn of `here`, the loop of the caller.
-
-        So all tasks that post a call in this turn cause one wake-up. If one of them blocks `here`,
-        the call is late, unless it `is_urgent`: such a call waits only during a `watch`.
-        """
-        one = (call, argument)
-        self._calls.append(one)
-        if self._is_closed:
-            self._refuse(one)
-        elif self._is_woken:
-            pass
-        elif is_urgent and self._watch is None:  # read after the call was added: see `_watched`
-            self._wake_for(one)
-        elif self._waker is not here:
-            self._waker = here
-            here.call_soon(self._wake_late)
-
-    def watch(self) -> None:
-        """Run all calls in `WATCH_S`, even without a wake-up. Called in the loop."""
-        before = self._watch
-        if before is not None:
-            if self._calls:
-                return  # these must not wait longer
-            before.cancel()
-        self._watch = self.loop.call_later(WATCH_S, self._watched)
-
-    def _watched(self) -> None:
-        self._watch = None  # reset this first, so that no call is missed
-        self.run_calls()
-
-    def _wake_for(self, one: tuple[Callable[..., object], Any]) -> None:
-        try:
-            self._wake()
-        except RuntimeError:
-            self._refuse(one)
-
-    def _wake_late(self) -> None:
-        self._waker = None
-        if not self._is_woken:
-            self.wake()
-
-    def wake(self) -> None:
-        """Wake the loop if calls are waiting, even if another wake-up has begun."""
-        if self._calls:
-            with contextlib.suppress(RuntimeError):  # `close` runs the calls
-                self._wake()
-
-    def _wake(self) -> None:
-        self._is_woken = True
-        try:
-            self.loop.call_soon_threadsafe(self.run_calls)
-        except BaseException:  # after an interrupt, the next call must wake the loop
-            self._is_woken = False
-            raise
-
-    def _refuse(self, one: tuple[Callable[..., object], Any]) -> None:
-        with contextlib.suppress(ValueError):  # `close` already ran this call
-            self._calls.remove(one)
-            raise RuntimeError("the loop is closed")
-
-    def close(self) -> None:
-        """Refuse new calls. Run the calls that were posted after the loop had stopped."""
-        self._is_closed = True  # set this first, so that no call is missed
-        while self._calls:
-            call, argument = self._calls.popleft()
-            try:
-                call(argument)
-            except Exception:  # noqa: BLE001 - the other calls must be made
-                _log.debug("a call failed because the loop had stopped", exc_info=True)
-
-    def run_calls(self) -> None:
-        """Run all posted calls. Called in the loop."""
-        self._is_woken = False  # reset this first, so that new calls wake the loop again
-        calls = self._calls
-        try:
-            while calls:
-                call, argument = calls.popleft()
-                call(argument)
-        finally:
-            if calls:  # one call has failed; run the others later
-                self._is_woken = True
-                self.loop.call_soon(self.run_calls)
 
 
 def new_loop() -> asyncio.AbstractEventLoop:

@@ -8,9 +8,8 @@ from unittest.mock import Mock
 import pytest
 
 import ritornello
-from ritornello.core import thread
+from ritornello.core.mailbox import Mailbox
 from ritornello.core.requests import Held
-from ritornello.core.thread import Mailbox
 from ritornello.models import SessionView
 from ritornello.testing import LocalServer
 
@@ -71,6 +70,19 @@ async def test_an_urgent_call_waits_only_while_a_timer_would_find_it() -> None:
     assert loop.woken == 1
 
 
+def test_a_mailbox_keeps_no_call_for_a_closed_loop() -> None:
+    loop = asyncio.new_event_loop()
+    box, made = Mailbox(loop), list[int]()
+    box.post(made.append, 1)
+    loop.run_until_complete(asyncio.sleep(0))
+    loop.close()
+    for _ in range(2):
+        with pytest.raises(RuntimeError):
+            box.post(made.append, 2)
+    box.close()
+    assert made == [1]
+
+
 async def test_a_request_before_close_is_done(ritornello_server: LocalServer) -> None:
     client = ritornello.Client(ritornello_server.url)
     await client.new("ship", after=0)  # connects
@@ -83,7 +95,7 @@ async def test_a_request_before_close_is_done(ritornello_server: LocalServer) ->
 async def test_a_verdict_is_not_overtaken_by_the_end_of_its_connection(
     ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(thread, "WATCH_S", 60.0)
+    monkeypatch.setattr("ritornello.core.mailbox.WATCH_S", 60.0)
     async with ritornello_server.client() as client:
         for _ in range(2):
             await client.new(7, after=0)

@@ -11,7 +11,7 @@ import pytest
 
 import ritornello.sync
 from ritornello import Options
-from ritornello.core.thread import CoreThread, Mailbox, run_in_thread
+from ritornello.core.thread import CoreThread, run_in_thread
 from ritornello.errors import ClientClosed, DeadlineExceeded, RitornelloError
 from ritornello.testing import LocalServer
 
@@ -123,19 +123,6 @@ def test_cancelling_a_future_cancels_its_call() -> None:
         assert cancelled.wait(20)
     finally:
         thread.stop()
-
-
-def test_a_mailbox_keeps_no_call_for_a_closed_loop() -> None:
-    loop = asyncio.new_event_loop()
-    box, made = Mailbox(loop), list[int]()
-    box.post(made.append, 1)
-    loop.run_until_complete(asyncio.sleep(0))
-    loop.close()
-    for _ in range(2):
-        with pytest.raises(RuntimeError):
-            box.post(made.append, 2)
-    box.close()
-    assert made == [1]
 
 
 async def test_a_cancelled_close_logs_nothing(caplog: pytest.LogCaptureFixture) -> None:

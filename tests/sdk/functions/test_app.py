@@ -14,7 +14,7 @@ import pytest
 
 import ritornello
 import ritornello.sync
-from ritornello.core import thread
+from ritornello.core.mailbox import Mailbox
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound, WrongPhase
 from ritornello.functions.asking import current, within
 from ritornello.testing import LocalServer
@@ -986,9 +986,10 @@ async def test_a_run_that_ends_with_a_final_error_is_parked(app: ritornello.App)
 async def test_a_blocking_step_does_not_keep_back_the_records_of_other_runs(
     app: ritornello.App, ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(thread, "WATCH_S", 0.3)  # also on a busy machine, the steps come earlier
-    begun, recorded, watches, watch = list[int](), list[int](), list[None](), thread.Mailbox.watch
-    monkeypatch.setattr(thread.Mailbox, "watch", lambda mailbox: watches.append(watch(mailbox)))
+    # Even on a busy machine, the steps come earlier.
+    monkeypatch.setattr("ritornello.core.mailbox.WATCH_S", 0.3)
+    begun, recorded, watches, watch = list[int](), list[int](), list[None](), Mailbox.watch
+    monkeypatch.setattr(Mailbox, "watch", lambda mailbox: watches.append(watch(mailbox)))
 
     def block_as_the_last(number: int) -> None:
         begun.append(number)

@@ -15,8 +15,8 @@ from unittest.mock import patch
 
 import msgspec
 
+from ritornello.core.mailbox import Mailbox
 from ritornello.core.requests import Held, Request
-from ritornello.core.thread import Mailbox
 from ritornello.errors import RequestError
 from ritornello.functions.activation import Activation
 from ritornello.functions.journal import Diverged
