@@ -138,6 +138,11 @@ class WorkerBase(Generic[Handle, Around]):
         """The current or last node; empty before the first connection."""
         return "" if self._intake is None else self._intake.node
 
+    @property
+    def intake(self) -> Intake | None:
+        """The worker's connection, once the worker runs. Not for users."""
+        return self._intake
+
     def add_slots(self, count: int) -> None:
         """Raise the number of sessions that are handled at a time by `count`. Not for users.
 

@@ -11,6 +11,8 @@ The command `run` uses these:
     finding    finds the app
     runs       a worker for the app, which lists unfinished runs when it stops
     processes  several worker processes, and their parent
+    health     decides whether a worker is live and ready
+    probes     answers /livez and /readyz
     reloading  restarts the command when a source file changes
 
 The other modules are commands.

@@ -3,7 +3,8 @@
 Each worker runs the same command again, and has a socket to its parent. Over this socket, the
 worker tells the parent the name of each connection that it has to the cluster. When the worker
 dies, the parent passes these names to another worker, which stores the sessions that the
-connections hold. The parent stops workers with signals:
+connections hold. With `--health-bind`, the worker also reports its health there, and the parent
+answers the probes. The parent stops workers with signals:
 
     SIGTERM   finish the current runs
     SIGQUIT   return the current runs
@@ -28,12 +29,14 @@ from typing import NoReturn
 
 import msgspec
 
+from ritornello.cli.health import STARTING, Health, Team
 from ritornello.cli.stopping import announce, soon, tell, when_told_to_end
 from ritornello.core.core import process as this_process
 from ritornello.limits import Options, pause_s
 
 _VARIABLE = "RITORNELLO_WORKER"
 _LOADED = b"loaded\n"  # from a worker to its parent: the program is imported
+_HEALTH = b"health "  # from a worker to its parent, followed by JSON
 _QUOTA = Path("/sys/fs/cgroup/cpu.max")  # CPU quota of a container, and its period
 # Timeout for reading the last lines of a dead worker. Without it, the parent could wait for ever,
 # because a child process of the worker may keep the socket open.
@@ -92,6 +95,10 @@ class Place:
         self._tell(_LOADED)
         threading.Thread(target=self._follow, args=(on_loss,), daemon=True).start()
 
+    def report(self, health: Health) -> None:
+        """Tell the parent the health of this worker."""
+        self._tell(_HEALTH + msgspec.json.encode(health) + b"\n")
+
     def _connected(self, link: int, addresses: str, name: str) -> None:
         found = f"{name} {addresses}" if name else ""
         self._tell(f"{link} {found}\n".encode())
@@ -119,13 +126,14 @@ def take_place() -> Place | None:
     return Place(int(number), socket.socket(fileno=int(descriptor)))
 
 
-async def keep_workers(count: int) -> int:
+async def keep_workers(count: int, team: Team) -> int:
     """Run this number of workers until they are stopped. Returns the highest exit status."""
-    return await _Workers().keep(count)
+    return await _Workers(team).keep(count)
 
 
 class _Workers:
-    def __init__(self) -> None:
+    def __init__(self, team: Team) -> None:
+        self._team = team
         self._running: dict[Process, asyncio.StreamWriter] = {}
         # The last worker that died, by its number. It is reported to the worker that replaces it.
         self._losses: dict[int, bytes] = {}
@@ -182,13 +190,14 @@ class _Workers:
             self._signal(process)
         writer.write(self._losses.pop(number, b""))
         consumers: dict[bytes, str] = {}  # names of its current connections, by link
-        listening = asyncio.ensure_future(self._listen(reader, consumers))
+        listening = asyncio.ensure_future(self._listen(number, reader, consumers))
         status = await process.wait()
         del self._running[process]
         with suppress(TimeoutError):
             async with asyncio.timeout(_LAST_S):
                 await listening
         writer.close()
+        self._team.note(number, STARTING)
         if self._times and -status in {signal.SIGTERM, signal.SIGQUIT}:
             return 0  # the worker had no signal handlers yet
         was_told = self._times > (2 if status < 0 else 0)  # the third signal kills it
@@ -197,13 +206,19 @@ class _Workers:
             self._report(number, Loss(list(consumers.values()), f"the worker {_ended(status)}"))
         return status
 
-    async def _listen(self, reader: asyncio.StreamReader, consumers: dict[bytes, str]) -> None:
+    async def _listen(
+        self, number: int, reader: asyncio.StreamReader, consumers: dict[bytes, str]
+    ) -> None:
         """Read what a worker sends, until it ends."""
         with suppress(ConnectionError):
             async for line in reader:
                 if line == _LOADED:
                     self._has_loaded.set()
-                elif line.endswith(b"\n"):  # a truncated name may be that of another connection
+                elif not line.endswith(b"\n"):
+                    break  # a truncated name may be that of another connection
+                elif line.startswith(_HEALTH):
+                    self._team.note(number, msgspec.json.decode(line[len(_HEALTH) :], type=Health))
+                else:
                     link, _, name = line[:-1].partition(b" ")
                     if name:
                         consumers[link] = name.decode()
@@ -224,6 +239,7 @@ class _Workers:
     def _end(self, times: int) -> None:
         self._times = times
         self._is_ending.set()
+        self._team.is_stopping = True
         announce(times)
         for process in self._running:
             self._signal(process)

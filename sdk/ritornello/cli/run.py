@@ -14,6 +14,8 @@ from ritornello.cli.calling import Given
 from ritornello.cli.dead_workers import take_over
 from ritornello.cli.finding import BrokenModuleError, NoAppError, find
 from ritornello.cli.first_process import work_in_a_child
+from ritornello.cli.health import Team, Watch
+from ritornello.cli.probes import Address, health_bind, serve
 from ritornello.cli.processes import cores, keep_workers, take_place
 from ritornello.cli.reloading import Reloader
 from ritornello.cli.runs import Runs
@@ -58,9 +60,17 @@ class Processes(click.IntRange):
     help="Restart when a source file changes. Unfinished runs are returned.",
 )
 @grace
+@health_bind
 @click.pass_obj
 def run(
-    given: Given, *, name: str, concurrency: int, processes: int, reloads: bool, grace_s: float
+    given: Given,
+    *,
+    name: str,
+    concurrency: int,
+    processes: int,
+    reloads: bool,
+    grace_s: float,
+    health_bind: Address | None,
 ) -> int:
     """Run the durable functions of an app, until Ctrl-C.
 
@@ -77,6 +87,7 @@ def run(
       ritornello run shop:app
       ritornello run shop:app --concurrency 20 --processes 4
       ritornello run shop:app --reload
+      ritornello run shop:app --health-bind 7602
     """
     if sys.platform == "win32" and (processes > 1 or reloads):
         raise click.UsageError(
@@ -86,7 +97,15 @@ def run(
     work_in_a_child()
     place = take_place()
     if processes > 1 and place is None:
-        return asyncio.run(keep_workers(processes))
+        team = Team(processes)
+        if health_bind:
+            serve(health_bind, team.health)
+        return asyncio.run(keep_workers(processes, team))
+    watch = Watch("importing the app")
+    if health_bind:
+        if place is None:
+            serve(health_bind, lambda: watch.health)
+        watch.start(place.report if place else None)
     reloader = Reloader() if reloads else None
     try:
         name, app = find(name)
@@ -96,7 +115,9 @@ def run(
         if reloader is None:
             raise
         tell(f"ritornello: {error}; waiting for a change")
+        watch.stage = "the app cannot be imported; waiting for a change"
         reloader.wait_after(error)
+    watch.stage = "waiting for the cluster, to send the limits and schedules of the functions"
     cluster = given.cluster()
     urls = app.join(cluster.urls, given.token(cluster), cluster.tls())
     label = f"worker {place.number}: " if place else ""
@@ -105,7 +126,7 @@ def run(
         tell(f"{name} runs {functions}; cluster: {', '.join(urls)}")
     _log(label)
     options = WorkerOptions(concurrency=concurrency, grace_s=grace_s, failures_max=None)
-    runs = Runs(app, options, label)
+    runs = Runs(app, options, label, watch)
     if sys.platform != "win32":
         signal.signal(signal.SIGQUIT, lambda *_: runs.end(2))
     if place:

@@ -10,6 +10,7 @@ from typing import Any
 
 from ritornello import WorkerOptions, sync
 from ritornello.cli import INTERRUPTED, output
+from ritornello.cli.health import Watch
 from ritornello.cli.loops import new_loop
 from ritornello.cli.stopping import soon, tell
 from ritornello.functions.base import AppBase
@@ -21,11 +22,14 @@ _NAMED_MAX = 10  # maximum of runs in a list; the others are only counted
 class Runs:
     """Runs functions, and knows which ones are running."""
 
-    def __init__(self, app: AppBase, options: WorkerOptions, name: str) -> None:
+    def __init__(self, app: AppBase, options: WorkerOptions, name: str, watch: Watch) -> None:
         """`name` is a prefix for all messages."""
         self._functions = {one.theme: one.name for one in app.definitions}
         self._grace_s = options.grace_s
+        self._concurrency = options.concurrency
         self._name = name
+        self._watch = watch
+        self._has_ended = False
         self._busy: dict[HeldSession, float] = {}  # current runs, and when they began
         self._given_back = 0
         self._times = 0  # number of times that `end` was called
@@ -33,12 +37,13 @@ class Runs:
         self._worker = app.worker(options=options)  # type: ignore[attr-defined] # both kinds of app have it
         self._finish: Callable[[], object] = self._worker.stop
         self._cancel: Callable[[], object] = _interrupt
+        watch.why_stuck = self._why_stuck
 
     def work(self) -> int:
         """Run functions until `end` is called. Returns the exit status."""
         if isinstance(self._worker, sync.FunctionWorker):
             self._worker.prepare = partial(self._prepare, self._sync)
-            with suppress(KeyboardInterrupt):
+            with suppress(KeyboardInterrupt), self._working():
                 self._worker.run()
         else:
             with (
@@ -59,17 +64,38 @@ class Runs:
         self._finish = partial(soon, loop, self._worker.stop)
         self._cancel = partial(soon, loop, task.cancel)
         self._worker.prepare = partial(self._prepare, self._async)
-        await self._worker.run()
+        with self._working():
+            await self._worker.run()
+
+    @contextmanager
+    def _working(self) -> Iterator[None]:
+        try:
+            yield
+        finally:
+            self._has_ended = True
+
+    def _why_stuck(self) -> str:
+        """Why this process can do no more work. Empty if it can. Called in another thread."""
+        if self._has_ended:
+            return "the worker has ended, but a thread or task keeps the process from exiting"
+        busy = self._busy.copy()
+        # A single step can block an event loop, but only one of the threads.
+        enough = self._concurrency if isinstance(self._worker, sync.FunctionWorker) else 1
+        if len(busy) >= enough and all(one.is_overdue for one in busy):
+            return "all runs hang in steps that have exceeded their function's timeout"
+        return ""
 
     def _prepare(self, around: Callable[..., Any], worker: Any) -> None:  # noqa: ANN401 - either kind of worker
         worker.middleware(around)
         self._skip_grace = worker.skip_grace
+        self._watch.worker = worker
 
     def end(self, times: int) -> None:
         """Stop: first let runs finish, then return them, then exit at once. For signal handlers."""
         if times <= self._times:
             return
         self._times = times
+        self._watch.is_stopping = True
         match times:
             case 1:
                 self._finish()  # before `tell`, which a second signal may interrupt

@@ -16,6 +16,8 @@ from ritornello import Finish, Handled, Park, Remove, Session, Store, Verdict, W
 from ritornello.cli import INTERRUPTED, UNREAD, output
 from ritornello.cli.calling import THEME, Given, Seconds
 from ritornello.cli.first_process import work_in_a_child
+from ritornello.cli.health import Watch
+from ritornello.cli.probes import Address, health_bind, serve
 from ritornello.cli.process_groups import OWN_GROUP, end_group
 from ritornello.cli.stopping import grace, soon, tell, when_told_to_end
 
@@ -68,6 +70,7 @@ class Done(msgspec.Struct, frozen=True, kw_only=True):
     help="Time limit for a session. Then the command is stopped, and the session comes back.",
 )
 @grace
+@health_bind
 @click.pass_obj
 def work(
     given: Given,
@@ -78,6 +81,7 @@ def work(
     count: int | None,
     timeout_s: float | None,
     grace_s: float,
+    health_bind: Address | None,
 ) -> int:
     """Run COMMAND for each due session of THEME, until Ctrl-C.
 
@@ -114,7 +118,11 @@ def work(
         failures_max=None,
     )
     work_in_a_child()
-    return asyncio.run(_work(given, theme, command, options, count))
+    watch = Watch("waiting for the cluster")
+    if health_bind:
+        serve(health_bind, lambda: watch.health)
+        watch.start()
+    return asyncio.run(_work(given, theme, command, options, count, watch=watch))
 
 
 async def _work(
@@ -123,6 +131,8 @@ async def _work(
     command: tuple[str, ...],
     options: WorkerOptions,
     count: int | None,
+    *,
+    watch: Watch,
 ) -> int:
     """Run the worker until it is stopped. Returns the exit status."""
     loop = asyncio.get_running_loop()
@@ -130,7 +140,7 @@ async def _work(
     logging.getLogger("ritornello.worker").setLevel(logging.CRITICAL)
     async with given.async_client() as client:
         await client.theme(theme)  # fails if no node answers; a worker would wait
-        worker = Worker(client, options=options)
+        worker = watch.worker = Worker(client, options=options)
         done = 0
         unsaid: OSError | None = None
         is_advised = False

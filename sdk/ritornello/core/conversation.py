@@ -361,6 +361,17 @@ class Conversation:
         sent = self._sent.values()
         return self._credit.is_settled and all(one.until_s > 0 or one.is_own for one in sent)
 
+    @property
+    def why_no_pushes(self) -> str:
+        """Why the cluster may not push sessions at this moment. Empty if it does."""
+        if not self.is_connected:
+            return f"not connected: {self.trouble or 'no answer yet'}"
+        if not self._credit.is_accepted:
+            return f"{self.node} has not accepted the request for work yet"
+        if not self._leases.is_answered:
+            return f"{self.node} does not answer heartbeats: the cluster may have no leader"
+        return ""
+
     # For the connection
 
     def connected(self) -> None:

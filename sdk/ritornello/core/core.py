@@ -101,6 +101,16 @@ class Intake:
         """The current or last node; empty before the first connection."""
         return self._link.conversation.node
 
+    @property
+    def trouble(self) -> str:
+        """Why the cluster may not push sessions at this moment. Empty if it does."""
+        return self._link.conversation.why_no_pushes
+
+    @property
+    def silent_s(self) -> float:
+        """How long the core's thread has not checked this connection."""
+        return now_s() - self._link.timed_s
+
     def subscribe(self, themes: Iterable[int], slots: int, *, messages: bool = False) -> None:
         """Accept sessions of these themes, up to `slots` at a time."""
         self._core.post(self._subscribe, (tuple(themes), slots, messages))

@@ -29,6 +29,7 @@ class Credit:
         self._early = 0  # slots freed by `free_slot_early`, but not yet by `free_slot`
         self._told: tuple[int, ...] = ()  # the themes for which the server has credit
         self._given = 0  # number of sessions that the server may still push
+        self.is_accepted = False  # whether the server has accepted credit over this connection
         self.is_settled = True  # whether no request about credit is pending
         # Number of pending requests that change the themes. Sessions that arrive before the answer
         # use the old credit.
@@ -89,7 +90,7 @@ class Credit:
 
     def end(self) -> None:
         """Reset the credit, because the connection is closed."""
-        self._is_on = False
+        self._is_on = self.is_accepted = False
         self._told = ()
         self._given = self._beginnings = 0
         self._asked = None
@@ -136,6 +137,7 @@ class Credit:
             return  # `pause` has withdrawn the credit
         if isinstance(found, Message):
             self._beginnings -= is_new
+            self.is_accepted = True
             if not self._themes:
                 self._settle()
             else:

@@ -86,6 +86,11 @@ class Leases:
             self._send_first(request)
         return FOREVER if self._beating is not None else self._next_s
 
+    @property
+    def is_answered(self) -> bool:
+        """Whether the cluster has answered the last heartbeat of this connection."""
+        return self._is_on and self._unheard_since_s is None and self._next_s > self._begun_s
+
     def is_unheard(self) -> bool:
         """True if the client should leave the node, because no lease was renewed in time."""
         if self._unheard_since_s is None or not self._held:

@@ -108,6 +108,7 @@ class Link:
         self._changed = asyncio.Event()  # set when there may be requests to send
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
+        self.timed_s = clock.now_s()  # when the timer last fired
         self._running: asyncio.Task[None] | None = None
         self._socket: Socket | None = None  # the current connection
         self._background: set[asyncio.Task[None]] = set()
@@ -171,6 +172,7 @@ class Link:
 
     def _timed(self) -> None:
         self._timer = None  # this timer may fire early, so `_tick` starts a new one
+        self.timed_s = clock.now_s()
         self._tick()
         if self.conversation.is_unheard or self.conversation.has_to_end:
             self._interrupt(self._socket)  # otherwise, only a message would wake the task

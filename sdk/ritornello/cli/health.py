@@ -1,0 +1,111 @@
+"""Decides whether a worker is live and ready.
+
+A worker is ready while the cluster accepts its request for sessions, and answers its heartbeats. It
+is live unless it can do no more work without a restart. A blocked event loop does not count,
+because it looks the same as a long step.
+"""
+
+import threading
+import time
+from collections.abc import Callable
+from math import inf
+from typing import Any
+
+import msgspec
+
+from ritornello.handlers import WorkerBase
+from ritornello.lines import one_line
+
+# A ready worker stays ready for this long without the cluster. That covers a move to another node
+# or an election, and the 10 s after which an idle worker repeats a failed heartbeat.
+OUTAGE_S = 15.0
+STUCK_S = 60.0  # twice the default lease: by then, other workers have the runs of a stuck one
+_LOOK_S = 0.25
+_SILENT_S = 5.0  # the client's thread normally wakes twice a second
+
+
+class Health(msgspec.Struct, frozen=True):
+    """Why a worker is not live, and why it is not ready. Empty texts mean that it is."""
+
+    not_live: str = ""
+    not_ready: str = ""
+    is_working: bool = False  # false during the import and while it stops
+
+
+STARTING = Health(not_ready="starting")
+STOPPING = Health(not_ready="stopping")
+
+
+class Watch:
+    """Watches the worker of this process. The command sets the attributes as it proceeds."""
+
+    def __init__(self, stage: str) -> None:
+        self.stage = stage  # why there is no worker yet
+        self.worker: WorkerBase[Any, Any] | None = None
+        self.is_stopping = False
+        self.why_stuck: Callable[[], str] = str  # a reason that only the command knows
+        self.health = Health(not_ready=stage)
+        self._ready_s = -inf  # when the worker last asked for sessions
+        self._moving_s = time.monotonic()  # when it was last seen not stuck
+
+    def start(self, report: Callable[[Health], object] | None = None) -> None:
+        """Keep `health` current, and report it several times a second."""
+
+        def watch() -> None:
+            while True:
+                self.health = self.look(time.monotonic())
+                if report is not None:
+                    report(self.health)
+                time.sleep(_LOOK_S)
+
+        threading.Thread(target=watch, name="ritornello-health", daemon=True).start()
+
+    def look(self, now_s: float) -> Health:
+        """The worker's health at this time. Short troubles do not count."""
+        if self.is_stopping:
+            return STOPPING
+        stuck = self.why_stuck() or self._why_silent()
+        if not stuck:
+            self._moving_s = now_s
+        not_live = stuck if now_s - self._moving_s >= STUCK_S else ""
+        if self.worker is None or self.worker.intake is None:
+            return Health(not_live, self.stage)
+        if self.worker.is_stopping:  # after an error
+            return Health(not_live, STOPPING.not_ready)
+        trouble = stuck or one_line(self.worker.intake.trouble)
+        if not trouble:
+            self._ready_s = now_s
+        not_ready = trouble if now_s - self._ready_s >= OUTAGE_S else ""
+        return Health(not_live, not_ready, is_working=True)
+
+    def _why_silent(self) -> str:
+        if self.worker is None or self.worker.intake is None or self.worker.is_stopping:
+            return ""
+        return "the client's thread hangs" if self.worker.intake.silent_s > _SILENT_S else ""
+
+
+class Team:
+    """The health of several worker processes. It is live or ready if all of them are."""
+
+    def __init__(self, count: int) -> None:
+        self.is_stopping = False
+        # The last report of each worker and its time, by the worker's number
+        self._reports = dict.fromkeys(range(1, count + 1), (STARTING, 0.0))
+
+    def note(self, number: int, health: Health) -> None:
+        """Record a worker's report."""
+        self._reports[number] = health, time.monotonic()
+
+    def health(self) -> Health:
+        """The first trouble of each kind. Any thread can call this."""
+        if self.is_stopping:
+            return STOPPING
+        not_live = not_ready = ""
+        for number, (reported, at_s) in list(self._reports.items()):
+            health = reported
+            if reported.is_working and (silent_s := time.monotonic() - at_s) >= OUTAGE_S:
+                why = f"no response for {silent_s:.0f} s"
+                health = Health(why if silent_s >= STUCK_S else "", why)
+            not_live = not_live or (health.not_live and f"worker {number}: {health.not_live}")
+            not_ready = not_ready or (health.not_ready and f"worker {number}: {health.not_ready}")
+        return Health(not_live, not_ready)

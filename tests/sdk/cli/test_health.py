@@ -1,0 +1,112 @@
+"""`--health-bind`: whether a worker is live and ready."""
+
+import signal
+import socket
+import time
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+
+from ritornello.sync import Client
+from ritornello.testing.ports import free_ports
+from ritornello_api.security.tokens import new_token
+from tests.api.security.files import entry
+from tests.api.servers import in_a_thread, server
+from tests.sdk.cli.commands import LONG_S, Shell
+from tests.sdk.cli.test_run import WITH_A_LOOP, WITH_THREADS, Program, wait_for_line
+
+SLOW_IMPORT = """
+import pathlib, time
+while not pathlib.Path("imported").exists():
+    time.sleep(0.02)
+"""
+BLOCKING = WITH_A_LOOP.replace("asyncio.sleep", "__import__('time').sleep")
+
+
+@pytest.fixture
+def program(shell: Shell, client: Client, theme: int, tmp_path: Path) -> Program:
+    made = Program(shell, client, theme, tmp_path)
+    made.write()
+    return made
+
+
+@pytest.fixture
+def port() -> int:
+    return free_ports(1)[0]
+
+
+def probe(port: int, path: str) -> str:
+    """The status and the body."""
+    connection = HTTPConnection("127.0.0.1", port, timeout=LONG_S)
+    try:
+        connection.request("GET", path)
+        answer = connection.getresponse()
+        return f"{answer.status} {answer.read().decode().strip()}"
+    except ConnectionError:
+        return "closed"
+    finally:
+        connection.close()
+
+
+def wait_for(port: int, path: str, *parts: str) -> None:
+    """Probe until the answer has all these parts."""
+    end_s = time.monotonic() + LONG_S / 2
+    while not all(one in (found := probe(port, path)) for one in parts):
+        assert time.monotonic() < end_s, found
+        time.sleep(0.02)
+
+
+@pytest.mark.parametrize(
+    ("text", "processes"), [(BLOCKING, 1), (WITH_THREADS, 2)], ids=["loop", "processes"]
+)
+def test_a_worker_is_always_live_and_ready_only_while_it_takes_runs(
+    program: Program, port: int, text: str, processes: int
+) -> None:
+    program.write(text, SLOW_IMPORT)
+    with program.run(f"--health-bind=[::]:{port}", "--processes", processes) as process:
+        wait_for(port, "/readyz", "503", "importing the app")
+        assert probe(port, "/livez") == "200 live"
+        (program.file.parent / "imported").touch()
+        wait_for(port, "/readyz", "200 ready")
+        program.start("order-1", 60)
+        wait_for_line(process, "begun")
+        assert probe(port, "/readyz") == "200 ready"
+        assert probe(port, "/").startswith("404")
+        process.send_signal(signal.SIGTERM)
+        wait_for(port, "/readyz", "503 stopping")
+        assert probe(port, "/livez") == "200 live"
+        while process.poll() is None:
+            time.sleep(0.12)
+            process.send_signal(signal.SIGINT)
+
+
+def test_a_worker_with_a_wrong_token_is_not_ready(
+    program: Program, shell: Shell, port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RITORNELLO_TOKEN", new_token())
+    with in_a_thread(server(tmp_path, tokens=entry(new_token()))) as node:
+        shell.url = node.url
+        with program.run("--health-bind", port):
+            wait_for(port, "/readyz", "503 not connected", "token")
+            assert probe(port, "/livez") == "200 live"
+
+
+def test_work_answers_probes_too(shell: Shell, theme: int, port: int) -> None:
+    with shell.begin("work", theme, "--health-bind", f"localhost:{port}", "--", "true"):
+        wait_for(port, "/readyz", "200 ready")
+
+
+@pytest.mark.parametrize("address", ["", "0", "70000", "host", "::1:7602", "http://a:1"])
+def test_an_invalid_address_is_refused(shell: Shell, address: str) -> None:
+    result = shell("run", "shop", "--health-bind", address)
+    assert result.status == 2
+    assert "is not an address; write a port" in result.errors
+
+
+def test_a_busy_address_is_refused(shell: Shell, port: int) -> None:
+    with socket.create_server(("127.0.0.1", port)):
+        result = shell("run", "shop", "--health-bind", f":{port}")
+    assert result.status == 1
+    assert f"cannot listen at [::]:{port}" in result.errors
+    assert "already in use" in result.errors
