@@ -8,7 +8,6 @@ import pytest
 
 from ritornello_cluster import Node
 from ritornello_cluster import node as node_module
-from ritornello_cluster.network import transport
 from ritornello_state.operations import New
 from tests.cluster.test_node import running, three_nodes, until
 
@@ -16,7 +15,6 @@ from tests.cluster.test_node import running, three_nodes, until
 async def test_it_names_one_reason_and_keeps_its_clients(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(transport, "_ISOLATED_S", 0.05)
     settings = three_nodes(tmp_path)
     async with running(settings) as nodes:
         await nodes[2].stop()
@@ -25,11 +23,12 @@ async def test_it_names_one_reason_and_keeps_its_clients(
         now_ms = node_module._wall_ms  # noqa: SLF001 - the only way to a wrong clock
         monkeypatch.setattr(node_module, "_wall_ms", lambda: now_ms() - behind_ms)
         async with Node(settings[2]) as again:
-            outage, other = again.replica.outage, "may be unable to reach"
-            await until(lambda: "clock is behind" in outage.reason and other not in outage.reason)
+            outage = again.replica.outage
+            await until(lambda: "clock is behind" in outage.reason)
             for _ in range(50):
                 await asyncio.sleep(0.02)
-                assert other not in outage.reason
+                assert "clock is behind" in outage.reason
+                assert "earlier release" not in outage.reason
             client = again.consumer(b"client")
             behind_ms = 0
             await again.wait_until_ready()

@@ -51,9 +51,10 @@ _REFUSALS: Mapping[str, str] = {
         "node.peers, and `ritornello members add`"
     ),
     Reason.DIRECTION: (
-        "it opens the connection between these two nodes, but may be unable to reach this node: "
-        "check this node's name, and its address in the other node's settings"
+        "it runs an earlier release, and must open the connection itself. If it does not, check "
+        "this node's name, and its address in the other node's settings"
     ),
+    Reason.DUPLICATE: "it has another connection to this node",
     Reason.SECRET: "it has a different secret, or only one of the two nodes has one",
     Reason.CERTIFICATE: "this node's certificate is for another name",
     Reason.REMOVED: (
@@ -96,8 +97,8 @@ class Hub(Protocol):
     def vet(self, connection: "Connection", hello: Hello) -> None:
         """Raise `Refused` unless the hello names a peer, and the certificate is for that peer."""
 
-    def admit(self, hello: Hello) -> None:
-        """Raise `Refused` if an authenticated node cannot be a peer."""
+    def admit(self, connection: "Connection", hello: Hello) -> None:
+        """Raise `Refused` if an authenticated node cannot be a peer on this connection."""
 
     def opened(self, connection: "Connection") -> None:
         """Handle a successful handshake. Called before the first payload."""
@@ -142,7 +143,7 @@ class Connection(asyncio.BufferedProtocol):
             hub.identity,
             hub.secret,
             vet=self._vet,
-            admit=hub.admit,
+            admit=self._admit,
             introduction=hub.introduce(),
         )
         hello_bytes = hub.settings.hello_bytes
@@ -240,6 +241,18 @@ class Connection(asyncio.BufferedProtocol):
         """The name of the peer, perhaps not authenticated."""
         hello = self._handshake.peer
         return self.peer or self.dialed or (None if hello is None else hello.node_id)
+
+    @property
+    def is_duplicate(self) -> bool:
+        """Whether either side refused this connection because the nodes have another."""
+        return Reason.DUPLICATE in {self.refused, self.peer_reason}
+
+    def has_sent_proof_to(self, hello: Hello) -> bool:
+        """Whether the process that sent `hello` has opened this connection, or can open it now."""
+        peer = self._handshake.peer
+        if peer is None or self.is_closed or not self._handshake.has_sent_proof:
+            return False
+        return (peer.node_id, peer.incarnation) == (hello.node_id, hello.incarnation)
 
     @property
     def label(self) -> str:
@@ -356,6 +369,9 @@ class Connection(asyncio.BufferedProtocol):
 
     def _vet(self, hello: Hello) -> None:
         self._hub.vet(self, hello)
+
+    def _admit(self, hello: Hello) -> None:
+        self._hub.admit(self, hello)
 
     def _refuse(self, error: Refused) -> None:
         """Send the reason, then close. `close` still writes the reason, `abort` would not."""

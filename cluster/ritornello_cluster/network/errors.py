@@ -76,7 +76,8 @@ class Reason(StrEnum):
     CLUSTER = "cluster"  # a node of another cluster
     ITSELF = "itself"  # the node connected to itself, or to a node with the same name
     UNKNOWN_NODE = "unknown_node"  # not a peer, or not the peer that was dialed
-    DIRECTION = "direction"  # a peer that should wait until this node dials it
+    DIRECTION = "direction"  # only from earlier releases, which refuse calls from larger ids
+    DUPLICATE = "duplicate"  # both nodes have dialed, and the other connection was chosen
     SECRET = "secret"  # noqa: S105 - a different secret, or only one side has a secret
     CERTIFICATE = "certificate"  # valid, but for another node
     INCARNATION = "incarnation"  # the node has connected before with a higher incarnation

@@ -32,7 +32,8 @@ from ritornello_cluster.network.settings import CLUSTER_CHARS_MAX, INCARNATION_M
 from ritornello_state.limits import PROPOSER_CHARS_MAX
 
 MAJOR = 1
-MINOR = 1  # 1: hellos have the wall clock and an introduction
+# 1: hellos have the wall clock and an introduction. 2: either node may dial; `Reason.DUPLICATE`.
+MINOR = 2
 NONCE_BYTES = 32
 
 _VERSION_MAX = 2**32 - 1
@@ -145,6 +146,10 @@ class Handshake:
             introduction._replace(wall_ms=time.time_ns() // 1_000_000),
         )
         self._hellos = {role: encode_hello(hello)}
+
+    @property
+    def has_sent_proof(self) -> bool:
+        return self.is_done or (self.role is Role.DIALER and self.peer is not None)
 
     @property
     def can_send_refusal(self) -> bool:

@@ -208,13 +208,13 @@ class Counters:
     dial_failures: int = 0  # name not resolved, connection refused or timed out
     tls_failures: int = 0  # failed TLS handshakes, as client or as server
     connections: int = 0  # connections that passed the handshake
+    duplicates: int = 0  # handshakes that either side ended because both nodes had dialed
     unauthenticated: int = 0  # connections that ended before they passed the handshake
     refused_malformed: int = 0
     refused_version: int = 0
     refused_cluster: int = 0
     refused_itself: int = 0
     refused_unknown_node: int = 0
-    refused_direction: int = 0
     refused_secret: int = 0
     refused_certificate: int = 0
     refused_removed: int = 0

@@ -1,10 +1,15 @@
 """The transport between the nodes of a cluster: opaque payloads between authenticated peers.
 
-- Each pair of nodes has one connection, for both directions. The node with the smaller id dials,
-  and reconnects with exponential backoff and full jitter. The dialing node resolves the name each
-  time.
-- A new connection of an authenticated peer replaces the old one: the peer has reconnected before
-  this node noticed the failure.
+- Each pair of nodes has one connection, for both directions. While they have none, both dial, with
+  exponential backoff and full jitter, and resolve the name each time. So they connect if either can
+  reach the other.
+- The node with the smaller id chooses the connection: it sends its proof on only one connection to
+  each process of the peer, and refuses others as duplicates. A connection opens only with both
+  proofs, so a duplicate is never reported to a listener.
+- A connection that opens replaces the old one: the peer has restarted or reconnected before this
+  node noticed the failure.
+- Before version 1.2 of the handshake, a node refuses calls from larger ids. It then has to reach
+  the larger id itself.
 - A peer whose incarnation is lower than before is refused. The refusal contains the highest
   incarnation so far. A node that lost its disk takes its incarnation from its clock, which may be
   behind, so it needs this number to choose a higher one.
@@ -63,8 +68,6 @@ from ritornello_cluster.reasons import reason_of
 
 _log = logging.getLogger(__name__)
 
-# If no peer connects for this long after the start, this node dials its peers to learn the reason.
-_ISOLATED_S = 3.0
 _ACCEPT_PAUSE_S = 0.1  # after `accept` has failed, for example without free file descriptors
 # How long to wait before each check whether a lost peer's port is closed. A process that is killed
 # may close its connections before its port.
@@ -282,7 +285,10 @@ class Transport:
     def problem(self, peer: str) -> str:
         """Why the last connection to this peer failed; empty if the peer was never reached."""
         link = self._links.get(peer)
-        return "" if link is None or link.connection is not None else link.problem
+        if link is None or link.connection is not None:
+            return ""
+        # A fixed order, so that the text does not alternate while both nodes dial.
+        return link.call_problem or link.problem
 
     def _connection_of(self, peer: str) -> Connection | None:
         link = self._links.get(peer)
@@ -307,8 +313,6 @@ class Transport:
         if link is None:
             self._greeter.check_unknown(node_id, hello.introduction)
             raise Refused(Reason.UNKNOWN_NODE, f"{node_id!a} is not a peer")
-        if connection.role is Role.ACCEPTOR and self._dials(node_id):
-            raise Refused(Reason.DIRECTION, f"{node_id!a} should wait until this node dials it")
         if self.tls is not None and connection.transport is not None:
             certificate = connection.transport.get_extra_info("peercert") or {}
             if not any(is_for(certificate, node_id, one.host) for one in link.addresses):
@@ -320,9 +324,9 @@ class Transport:
         if connection.role is Role.DIALER:
             # The handshake calls `admit` after the proofs, but then the acceptor expects payloads,
             # and would not understand a refusal. So call it here too.
-            self.admit(hello)
+            self.admit(connection, hello)
 
-    def admit(self, hello: Hello) -> None:
+    def admit(self, connection: Connection, hello: Hello) -> None:
         link = self._links.get(hello.node_id)
         if link is None:
             raise Refused(Reason.UNKNOWN_NODE, f"{hello.node_id!a} is no longer a peer")
@@ -333,11 +337,16 @@ class Transport:
                 f"{hello.node_id!a} has incarnation {hello.incarnation}, but had {seen} before",
                 seen,
             )
+        chooses = self.identity.node_id < hello.node_id
+        others = self._connections - {connection}
+        if chooses and any(one.has_sent_proof_to(hello) for one in others):
+            raise Refused(Reason.DUPLICATE, f"{hello.node_id!a} has another connection")
 
     def opened(self, connection: Connection) -> None:
         link = self._links[connection.peer]
         link.incarnation = connection.incarnation
-        link.problem = ""
+        link.problem = link.call_problem = ""
+        link.opened_s = self.loop.time()
         self.counters.connections += 1
         if link.connection is not None:
             link.connection.drop(Ending.REPLACED, "by a newer connection")
@@ -366,6 +375,9 @@ class Transport:
             connection.drop(Ending.LISTENER)
 
     def closed(self, connection: Connection, ending: Ending, detail: str) -> None:
+        if connection.is_duplicate:
+            self.counters.duplicates += 1
+            return
         link = self._links.get(connection.peer)
         if link is None:
             self.counters.unauthenticated += 1
@@ -381,11 +393,11 @@ class Transport:
             if incarnation is not None:
                 self.identity = replace(self.identity, incarnation=incarnation)
         named = self._links.get(connection.name or "")
-        if named is not None and ending not in _QUIET:
-            # A peer that has dialed this node has already said what is wrong.
-            was_dialed = connection.dialed is None
-            if connection.peer_reason != Reason.DIRECTION or not named.problem_is_from_dialer:
-                named.problem, named.problem_is_from_dialer = detail, was_dialed
+        if named is not None and named.connection is None and ending not in _QUIET:
+            if connection.role is Role.ACCEPTOR and not connection.peer:
+                named.call_problem = detail
+            else:
+                named.problem = detail
         what = ending.value if connection.refused is None else f"refused_{connection.refused}"
         if ending is not Ending.LISTENER:
             setattr(self.counters, what, getattr(self.counters, what) + 1)
@@ -558,28 +570,10 @@ class Transport:
 
     # Dialing
 
-    def _dials(self, peer: str) -> bool:
-        return self.identity.node_id < peer
-
     def _begin_to_dial(self, link: "_Link") -> None:
         if self._is_listening and not self._is_stopping and not link.is_dialed:
             link.is_dialed = True
-            dials = self._dials(link.peer)
-            self._spawn(self._keep_dialing(link) if dials else self._ask_why(link))
-
-    async def _ask_why(self, link: "_Link") -> None:
-        """Dial a peer that should dial this node, as long as no peer has ever connected.
-
-        The peer refuses the connection, and its refusal says why it does not dial. For example, it
-        does not know this node.
-        """
-        while link.is_wanted:
-            await asyncio.sleep(_ISOLATED_S)
-            if any(one.incarnation for one in self._links.values()):
-                break
-            with contextlib.suppress(OSError):
-                await self._dial(link)
-        link.is_dialed = False
+            self._spawn(self._keep_connected(link))
 
     async def _check_port(self, link: "_Link") -> None:
         """Report a lost peer as ended if all its IP addresses refuse connections."""
@@ -601,33 +595,18 @@ class Transport:
                 return False
         return True
 
-    async def _keep_dialing(self, link: "_Link") -> None:
+    async def _keep_connected(self, link: "_Link") -> None:
+        """Dial a peer whenever it has no connection, whichever side opened the last one."""
         settings = self.settings
         failures = 0
         while link.is_wanted:
-            try:
-                lived_s = await self._dial(link)
-            except OSError as error:
-                self.counters.dial_failures += 1
-                lived_s = 0.0
-                self._throttled.log(
-                    logging.WARNING,
-                    (link.peer, "dial"),
-                    f"cannot reach {link.peer} at {link.address}: {reason_of(error)}",
-                )
-            except Exception as error:  # noqa: BLE001 - a defect must not end the attempts
-                self.counters.internal_errors += 1
-                lived_s = 0.0
-                self._throttled.log(
-                    logging.ERROR,
-                    (link.peer, "defect"),
-                    f"unexpected error while dialing {link.peer}",
-                    error,
-                )
-            # After a failure, try the next address, unless the lookup of this one is still pending.
-            if not lived_s and link.lookup is None:
-                link.attempts += 1
-            failures = 0 if lived_s * 1000 >= settings.steady_after_ms else failures + 1
+            if link.connection is None:
+                await self._try_to_dial(link)
+            failures += 1
+            if link.connection is not None:
+                await asyncio.shield(link.connection.has_closed)
+                if (self.loop.time() - link.opened_s) * 1000 >= settings.steady_after_ms:
+                    failures = 0
             # Full jitter, so that nodes that lost their connections together do not all reconnect
             # at once.
             bound_ms = settings.backoff_min_ms * 2.0 ** min(max(failures - 1, 0), 32)
@@ -635,14 +614,39 @@ class Transport:
             await asyncio.sleep(wait_ms / 1000)
         link.is_dialed = False
 
-    async def _dial(self, link: "_Link") -> float:
-        """Connect to the peer, and wait until the connection ends. Returns its duration in seconds.
+    async def _try_to_dial(self, link: "_Link") -> None:
+        """Dial once. After a failure, log it and move on to the peer's next address."""
+        try:
+            await self._dial(link)
+        except OSError as error:
+            self.counters.dial_failures += 1
+            if link.connection is not None:
+                return  # the peer has called meanwhile
+            self._throttled.log(
+                logging.WARNING,
+                (link.peer, "dial"),
+                f"cannot reach {link.peer} at {link.address}: {reason_of(error)}",
+            )
+        except Exception as error:  # noqa: BLE001 - a defect must not end the attempts
+            self.counters.internal_errors += 1
+            self._throttled.log(
+                logging.ERROR,
+                (link.peer, "defect"),
+                f"unexpected error while dialing {link.peer}",
+                error,
+            )
+        else:
+            return
+        if link.lookup is None:  # otherwise, the next attempt waits for this address's lookup
+            link.attempts += 1
 
-        Tries all IP addresses of the name, and raises `OSError` if none leads to the peer.
-        """
+    async def _dial(self, link: "_Link") -> None:
+        """Try all IP addresses of the peer's name. Raises `OSError` if none leads to the peer."""
         problem = "the name has no address"
         host = link.address.host
         for family, kind, protocol, _, address in await self._resolve(link):
+            if link.connection is not None:
+                return  # the peer has called meanwhile
             self.counters.dials += 1
             try:
                 one = await self._open_socket(family, kind, protocol, address)
@@ -651,12 +655,9 @@ class Transport:
                 continue
             connection = self._connection(Role.DIALER, Address(*address[:2]), link.peer)
             await self._shake_hands(one, connection, host)
-            if not connection.has_opened.result():
-                problem = connection.why
-                continue
-            began_s = self.loop.time()
-            await asyncio.shield(connection.has_closed)
-            return self.loop.time() - began_s
+            if connection.has_opened.result() or connection.is_duplicate:
+                return
+            problem = connection.why
         raise ConnectionError(problem)
 
     async def _open_socket(
@@ -696,14 +697,15 @@ class _Link:
         "addresses",
         "announced",
         "attempts",
+        "call_problem",
         "connection",
         "incarnation",
         "is_dialed",
         "is_wanted",
         "lookup",
+        "opened_s",
         "peer",
         "problem",
-        "problem_is_from_dialer",
     )
 
     def __init__(self, peer: str, addresses: Sequence[Address]) -> None:
@@ -713,9 +715,10 @@ class _Link:
         self.is_wanted = True  # false for a former peer
         self.is_dialed = False  # a task dials it, or waits for the end of its connection
         self.incarnation = 0  # the peer's highest incarnation so far
-        self.problem = ""  # why the last handshake failed, or the connection was dropped
-        self.problem_is_from_dialer = False  # whether the peer had opened that connection
+        self.problem = ""  # why this node's last handshake failed, or the connection was dropped
+        self.call_problem = ""  # why the handshake of the peer's last call failed
         self.connection: Connection | None = None  # the open connection
+        self.opened_s = 0.0  # when the last connection was opened
         self.announced: Connection | None = None  # the last connection passed to `on_connected`
         self.lookup: asyncio.Future[list[AddressInfo]] | None = None
 

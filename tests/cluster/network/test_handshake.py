@@ -99,7 +99,7 @@ def test_a_node_refuses_itself() -> None:
 
 
 def test_another_major_version_is_refused_whatever_follows() -> None:
-    with pytest.raises(Refused, match=r"it speaks protocol 2\.7, this node 1\.1") as caught:
+    with pytest.raises(Refused, match=r"it speaks protocol 2\.7, this node 1\.2") as caught:
         acceptor().receive(msgpack.packb([Kind.HELLO, 2, 7, {"all": "new"}]))
     assert caught.value.reason is Reason.VERSION
 

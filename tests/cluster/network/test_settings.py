@@ -85,7 +85,9 @@ def test_every_ending_and_every_reason_has_its_counter() -> None:
     counted = set(Counters().values())
     uncounted = {Ending.REFUSED, Ending.LISTENER, Ending.STOPPED}
     assert {one.value for one in Ending if one not in uncounted} <= counted
-    assert {f"refused_{reason}" for reason in Reason} <= counted
+    # Only earlier releases refuse a direction, and both sides count `duplicates`.
+    reasons = set(Reason) - {Reason.DIRECTION, Reason.DUPLICATE}
+    assert {f"refused_{reason}" for reason in reasons} <= counted
 
 
 def test_an_ipv6_address_is_printed_in_brackets() -> None:

@@ -124,7 +124,7 @@ async def test_the_largest_frame_passes_and_one_byte_more_ends_the_connection() 
 async def test_three_nodes_have_one_connection_for_each_pair() -> None:
     async with contextlib.AsyncExitStack() as stack:
         nodes: dict[str, Node] = {}
-        for node_id in ["c", "b", "a"]:  # start each node before the nodes that dial it
+        for node_id in ["c", "b", "a"]:  # each node can reach only those before it
             peers = {other: NOWHERE for other in "abc" if other < node_id}
             peers |= {other: node.address for other, node in nodes.items()}
             nodes[node_id] = await stack.enter_async_context(Node(node_id, peers))
@@ -395,12 +395,11 @@ class Case:
         Case(Reason.CLUSTER, cluster_id="band"),
         Case(Reason.ITSELF, node_id="c"),
         Case(Reason.UNKNOWN_NODE, node_id="stranger"),
-        Case(Reason.DIRECTION, node_id="d"),
     ],
-    ids=["other secret", "no secret", "cluster", "itself", "unknown", "direction"],
+    ids=["other secret", "no secret", "cluster", "itself", "unknown"],
 )
 async def test_strangers_are_refused(case: Case, caplog: pytest.LogCaptureFixture) -> None:
-    peers = {"b": NOWHERE, "d": NOWHERE}
+    peers = {"b": NOWHERE}
     async with (
         Node("c", peers, settings=settings_with(backoff_min_ms=10_000, backoff_max_ms=10_000)) as c,
         Stranger.dial(c.address) as stranger,
@@ -419,7 +418,7 @@ async def test_another_version_is_refused_and_logged(
     async with Node("b", {"a": NOWHERE}) as b, Stranger.dial(b.address) as stranger:
         stranger.send(msgpack.packb([Kind.HELLO, 3, 4, "orchestra", "a"]))
         await check_refused(b, stranger, "refused_version")
-    assert "it speaks protocol 3.4, this node 1.1" in caplog.text
+    assert "it speaks protocol 3.4, this node 1.2" in caplog.text
 
 
 async def test_a_dialer_refuses_a_node_with_another_id() -> None:
@@ -835,7 +834,8 @@ async def test_the_backoff_grows_up_to_its_limit(monkeypatch: pytest.MonkeyPatch
 
     def uniform(low: float, high: float) -> float:
         assert low == 0
-        bounds.append(high)
+        if high > SETTINGS.backoff_max_ms:  # node b waits for less
+            bounds.append(high)
         return 1
 
     monkeypatch.setattr("ritornello_cluster.network.transport.random.uniform", uniform)
