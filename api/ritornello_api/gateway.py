@@ -560,6 +560,11 @@ class Gateway:
         """Why clients should use another node; otherwise empty. A short election is no reason."""
         return self._node.replica.outage.reason
 
+    @property
+    def awaited_members(self) -> Sequence[str]:
+        """The running members that this node has yet to connect to after its start."""
+        return self._node.replica.startup.awaited
+
     def on_outage(self, call: Callable[[], object]) -> None:
         """Call `call` whenever an outage begins."""
         self._node.replica.outage.on_begin = call

@@ -35,10 +35,11 @@ class Condition(NamedTuple):
     # The notes of the node's front end for other members. Sent only in `Report` messages, not when
     # the nodes connect.
     notes: bytes | None = None
+    connected: tuple[str, ...] | None = None  # the peers that the node is connected to
 
     def without_moment(self) -> "Condition":
         """Return a copy without short-lived values, for a node that is not connected."""
-        return self._replace(is_ready=None, problem=None, lag=None, shortage=None)
+        return self._replace(is_ready=None, problem=None, lag=None, shortage=None, connected=None)
 
 
 UNKNOWN = Condition()
@@ -78,11 +79,16 @@ def unpack(data: bytes) -> Condition:
         disk_bytes=_number(known.get("disk_bytes")),
         shortage=_number(known.get("shortage"), 2),
         notes=_data(known.get("notes")),
+        connected=_names(known.get("connected")),
     )
 
 
 def _text(value: object) -> str | None:
     return value[:_CHARS_MAX] if isinstance(value, str) else None
+
+
+def _names(value: object) -> tuple[str, ...] | None:
+    return tuple(one for one in value if isinstance(one, str)) if isinstance(value, list) else None
 
 
 def _data(value: object) -> bytes | None:

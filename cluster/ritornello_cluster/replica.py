@@ -54,6 +54,7 @@ from ritornello_cluster.reaper import Reaper
 from ritornello_cluster.reasons import reason_of
 from ritornello_cluster.room import refusal_for
 from ritornello_cluster.snapshots import Snapshots
+from ritornello_cluster.startup import Startup
 from ritornello_state import Applied, StateMachine, encode
 from ritornello_state.codec import decode_header
 from ritornello_state.errors import Refused
@@ -258,6 +259,7 @@ class Replica:
         self._logged_index = 0  # last entry that `on_logged` has seen
         self.describe: Callable[[], Condition] = lambda: UNKNOWN  # set by `Node`
         self.conditions: dict[str, Condition] = {}  # by peer, if the peer sends its condition
+        self.startup = Startup(self.member, self.conditions, host)
         self._was_removed = False
         self._forgotten_for: Members | None = None  # the list for which `_forget_removed` is done
         self._seen_leader: tuple[int, str | None] = (0, None)
@@ -347,6 +349,8 @@ class Replica:
         self.conditions.pop(peer, None)  # the peer may now run an earlier release
         if introduction.condition:
             self.conditions[peer] = unpack(introduction.condition)
+            # Before any entries, so that the peer knows whom to wait for when it has caught up.
+            self.member.send(peer, Report(self.member.term, pack(self.describe())))
         self.member.connected(
             peer, incarnation, introduction.disk, has_new_disk=introduction.is_new
         )
@@ -764,6 +768,7 @@ class Replica:
             )
         is_led = self.is_ready and self._may_propose(self.node_id)
         self.outage.check(is_led=is_led, late_s=max(late_ms, 0) / 1000)
+        self.startup.check(is_usable=not self.outage.reason)
         self.queue.expire(is_lagging=self.applied_index < self.member.leader_commit_index)
         if late_ms > self._settings.stall_ms:
             self.stalls += 1

@@ -117,6 +117,9 @@ def condition(
         disk_free_bytes=space.free_bytes,
         disk_bytes=space.total_bytes,
         shortage=shortage,
+        connected=tuple(
+            peer for peer, progress in member.replication.progress.items() if progress.is_connected
+        ),
     )
 
 

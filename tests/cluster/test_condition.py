@@ -8,7 +8,8 @@ FINE = Condition("0.1.0", 1, True, "", 0, 5, 10, 20)  # noqa: FBT003 - a field o
 
 def test_unknown_and_invalid_fields_of_other_releases_are_ignored() -> None:
     assert unpack(pack(FINE)) == FINE
-    later = {**FINE._asdict(), "lag": "none", "disk_bytes": -1, "load": 0.5}
+    assert unpack(pack(FINE._replace(connected=("a", "b")))).connected == ("a", "b")
+    later = {**FINE._asdict(), "lag": "none", "disk_bytes": -1, "connected": 7, "load": 0.5}
     assert unpack(msgpack.packb(later)) == FINE._replace(lag=None, disk_bytes=None)
 
 

@@ -121,7 +121,7 @@ def _find(call: Call, node_id: str) -> MemberStatus:
 
 def _answer(member: MemberStatus) -> ListedMember:
     condition = member.condition._asdict()
-    del condition["shortage"], condition["notes"]  # these are only meant for other nodes
+    del condition["shortage"], condition["notes"], condition["connected"]  # only for other nodes
     return ListedMember(
         id=member.node_id,
         address=member.address,

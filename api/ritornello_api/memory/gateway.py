@@ -19,6 +19,7 @@ class MemoryGateway(Gateway):
     journal_waits_s = 0.0
     lag = 0
     outage = ""
+    awaited_members = ()
     peer_tls = None
 
     def __init__(self) -> None:

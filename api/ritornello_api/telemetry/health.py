@@ -6,7 +6,8 @@ supervisors do not restart the remaining nodes of a cluster that has lost its ma
 
 A node is *ready* if it should get requests: it has a leader, has applied the committed entries, and
 is not about to stop. Nodes stay ready during an ordinary election, because load balancers would
-otherwise drop all nodes at once.
+otherwise drop all nodes at once. After its start, a node also waits for its connections to the
+other running members, so that a rolling restart does not stop the next node too early.
 """
 
 from ritornello_api.gateway import Gateway
@@ -42,6 +43,8 @@ class Health:
             failing["draining"] = "the node is about to stop"
         if gateway.outage:
             failing["leader"] = gateway.outage
+        if awaited := gateway.awaited_members:
+            failing["peers"] = f"the node has not connected to {', '.join(awaited)} yet"
         if gateway.lag > self._lag_max:
             failing["lag"] = f"{gateway.lag} committed entries behind; the limit is {self._lag_max}"
         return failing

@@ -1,0 +1,45 @@
+"""Tells whether a node that has just started still lacks connections to running voters.
+
+Two nodes that restart one after the other may each get the other's old address from a DNS cache.
+Both can follow the leader, but they cannot elect a new one together. So the later node is not ready
+yet, and a rolling restart waits before it stops the next node.
+
+Only voters that a peer is connected to count, so a dead node keeps no other from being ready. The
+wait happens once, so a later fault between two followers does not make them unready.
+"""
+
+from collections.abc import Mapping
+
+from ritornello_cluster.condition import Condition
+from ritornello_cluster.consensus.host import Host
+from ritornello_cluster.consensus.member import Member
+
+# Twice the time for which Kubernetes caches names. A fault that lasts longer is not worth waiting
+# for, because the node can serve its clients.
+WAIT_MAX_S = 60.0
+
+
+class Startup:
+    """A node's wait for its connections, from its start until it is ready for the first time."""
+
+    def __init__(self, member: Member, conditions: Mapping[str, Condition], host: Host) -> None:
+        """`conditions` always has the latest condition of each peer."""
+        self._member = member
+        self._conditions = conditions
+        self._host = host
+        self._until_s = host.time() + WAIT_MAX_S
+
+    @property
+    def awaited(self) -> list[str]:
+        """The voters that a peer is connected to, but this node is not. Empty after the wait."""
+        if self._host.time() >= self._until_s:
+            return []
+        running = {name for one in self._conditions.values() for name in one.connected or ()}
+        progress = self._member.replication.progress
+        others = self._member.others
+        return [one for one in others if one in running and not progress[one].is_connected]
+
+    def check(self, *, is_usable: bool) -> None:
+        """End the wait if clients can use the node, and no connection is missing."""
+        if is_usable and not self.awaited:
+            self._until_s = float("-inf")
