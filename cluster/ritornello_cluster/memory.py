@@ -7,9 +7,10 @@ whole number of MiB.
 """
 
 import os
-from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
+from ritornello_cluster.cgroups import cgroup_folders
 from ritornello_state.limits import LIMIT_RANGES, LIMITS, MIB
 
 # The limit is this part of the memory: a member that loads a snapshot has two states in memory, and
@@ -31,29 +32,8 @@ def may_replace(state_bytes: int, *, is_new: bool) -> bool:
 def memory_bytes(root: Path = Path("/")) -> int:
     """The memory of the machine, or the lowest cgroup limit of this process if that is less."""
     found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
-    for file in _cgroup_files(root):
-        try:
-            found.append(int(file.read_text(encoding="ascii")))
-        except (OSError, ValueError):
-            continue  # missing, or `max`
+    for folder in cgroup_folders(root, "memory"):
+        for name in ("memory.max", "memory.limit_in_bytes"):  # versions 2 and 1
+            with suppress(OSError, ValueError):  # missing, or `max`
+                found.append(int((folder / name).read_bytes()))
     return min(found)
-
-
-def _cgroup_files(root: Path) -> Iterator[Path]:
-    """Files with memory limits for this process: of its cgroups, and of all their parents."""
-    try:
-        groups = (root / "proc/self/cgroup").read_text(encoding="utf-8").splitlines()
-    except OSError:
-        return  # not Linux
-    for group in groups:
-        _, controllers, path = group.split(":", 2)
-        if not controllers:  # version 2
-            mount, name = root / "sys/fs/cgroup", "memory.max"
-        elif "memory" in controllers.split(","):
-            mount, name = root / "sys/fs/cgroup/memory", "memory.limit_in_bytes"
-        else:
-            continue
-        # In a container, `path` may be the cgroup's path on the host, while its files are in the
-        # top folder.
-        place = Path(path.lstrip("/"))
-        yield from (mount / one / name for one in (place, *place.parents))

@@ -1,35 +1,10 @@
 from pathlib import Path
 
-import pytest
-
 from ritornello_cluster import Node, NodeSettings
 from ritornello_cluster.memory import derived_limit, memory_bytes
 from ritornello_cluster.storage.journal_files import JournalSettings
 from ritornello_state.limits import GIB, KIB, LIMITS, MIB
 from ritornello_state.operations import New, SetLimits
-
-
-@pytest.mark.parametrize(
-    ("groups", "limits", "expected"),
-    [
-        ("0::/a/b\n", {"memory.max": "max", "a/memory.max": "7\n", "a/b/memory.max": "9"}, 7),
-        ("0::/host/path\n", {"memory.max": "5"}, 5),
-        (
-            "3:cpu:/x\n4:hugetlb,memory:/x\n0::/\n",
-            {"memory/x/memory.limit_in_bytes": "6", "memory.max": "8"},
-            6,
-        ),
-    ],
-    ids=["version 2", "in a container", "version 1"],
-)
-def test_the_smallest_cgroup_limit_counts(
-    tmp_path: Path, groups: str, limits: dict[str, str], expected: int
-) -> None:
-    files = {"proc/self/cgroup": groups} | {f"sys/fs/cgroup/{one}": limits[one] for one in limits}
-    for name, text in files.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text)
-    assert memory_bytes(tmp_path) == expected
 
 
 def test_without_cgroups_the_memory_of_the_machine_counts(tmp_path: Path) -> None:

@@ -19,6 +19,7 @@ from itertools import cycle, islice, pairwise
 from pathlib import Path
 from typing import BinaryIO
 
+from ritornello_cluster.cgroups import cores
 from ritornello_cluster.storage import state_reading
 from ritornello_cluster.storage.state_reading import Span, connect, read_sessions
 from ritornello_state import packing, preparing
@@ -42,7 +43,7 @@ def prepared_sessions(
 ) -> Generator[Prepared, None, None]:
     """Yield all sessions of a checkpoint, in pieces. Do not write to the file meanwhile."""
     spans = _spans(connection)
-    count = min(_cores(), HELPERS_MAX)
+    count = min(cores(), HELPERS_MAX)
     are_large = Path(path).stat().st_size > len(spans) * _PIECES_MAX * state_reading.PIECE_BYTES
     if count == 1 or len(spans) < HELPED_SPANS or are_large:
         yield from _prepared(connection, (None, None), bounds)
@@ -51,10 +52,6 @@ def prepared_sessions(
         helpers = [_start_helper(stack, path, spans[one::count], bounds) for one in range(count)]
         for span, results in zip(spans, cycle(helpers)):
             yield from next(results, None) or _prepared(connection, span, bounds)
-
-
-def _cores() -> int:
-    return len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
 
 
 def _spans(connection: sqlite3.Connection) -> list[Span]:

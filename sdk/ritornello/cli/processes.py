@@ -24,7 +24,6 @@ import time
 from asyncio.subprocess import Process
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 from typing import NoReturn
 
 import msgspec
@@ -37,7 +36,6 @@ from ritornello.limits import Options, pause_s
 _VARIABLE = "RITORNELLO_WORKER"
 _LOADED = b"loaded\n"  # from a worker to its parent: the program is imported
 _HEALTH = b"health "  # from a worker to its parent, followed by JSON
-_QUOTA = Path("/sys/fs/cgroup/cpu.max")  # CPU quota of a container, and its period
 # Timeout for reading the last lines of a dead worker. Without it, the parent could wait for ever,
 # because a child process of the worker may keep the socket open.
 _LAST_S = 0.5
@@ -48,17 +46,6 @@ _PAUSES = Options(backoff_min_s=1.0, backoff_max_s=60.0)
 # Saved at the start, because the program may change its arguments and environment.
 _COMMAND = (sys.executable, *sys.orig_argv[1:])
 _ENVIRONMENT = dict(os.environ)
-
-
-def cores() -> int:
-    """The number of cores that this process may use."""
-    if not hasattr(os, "sched_getaffinity"):  # only on Linux
-        return os.cpu_count() or 1
-    found = len(os.sched_getaffinity(0))
-    with suppress(OSError, ValueError):  # ValueError: `max`, not a number
-        quota, period = map(int, _QUOTA.read_text(encoding="ascii").split())
-        found = min(found, max(round(quota / period), 1))
-    return found
 
 
 def begin_again() -> NoReturn:

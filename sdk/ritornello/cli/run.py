@@ -11,12 +11,13 @@ import click
 
 from ritornello import WorkerOptions
 from ritornello.cli.calling import Given
+from ritornello.cli.cores import cores
 from ritornello.cli.dead_workers import take_over
 from ritornello.cli.finding import BrokenModuleError, NoAppError, find
 from ritornello.cli.first_process import work_in_a_child
 from ritornello.cli.health import Team, Watch
 from ritornello.cli.probes import Address, health_bind, serve
-from ritornello.cli.processes import cores, keep_workers, take_place
+from ritornello.cli.processes import keep_workers, take_place
 from ritornello.cli.reloading import Reloader
 from ritornello.cli.runs import Runs
 from ritornello.cli.stopping import announce, grace, tell, when_told_to_end

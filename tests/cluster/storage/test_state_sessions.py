@@ -34,7 +34,7 @@ def helpers(monkeypatch: pytest.MonkeyPatch) -> list[subprocess.Popen]:
     monkeypatch.setattr(subprocess, "Popen", Recorded)
     monkeypatch.setattr(state_sessions, "SPAN_SESSIONS", SPAN_SESSIONS)
     monkeypatch.setattr(state_sessions, "HELPED_SPANS", 2)
-    monkeypatch.setattr(state_sessions, "_cores", lambda: 2)
+    monkeypatch.setattr(state_sessions, "cores", lambda: 2)
     return started
 
 

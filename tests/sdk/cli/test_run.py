@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from ritornello.cli import processes
 from ritornello.sync import Client
 from tests.sdk.cli.commands import LONG_S, Shell
 
@@ -133,17 +132,6 @@ def test_two_signals_at_once_count_as_one(program: Program) -> None:
         process.send_signal(signal.SIGTERM)
         process.send_signal(signal.SIGINT)
         assert process.wait(LONG_S) == 0
-
-
-def test_the_number_of_cores_respects_the_quota_of_a_container(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    quota = tmp_path / "cpu.max"
-    monkeypatch.setattr(processes, "_QUOTA", quota)
-    all_cores = processes.cores()
-    for text, wanted in (("max 100000", all_cores), ("120000 100000", 1), ("5000 100000", 1)):
-        quota.write_text(text)
-        assert processes.cores() == wanted
 
 
 def test_a_worker_that_dies_is_replaced(program: Program) -> None:
