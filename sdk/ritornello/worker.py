@@ -157,9 +157,8 @@ class Worker(WorkerBase[Handle, Middleware]):
 
     def _begin(self, given: tuple[Held, SessionView]) -> None:
         held, view = given
-        is_over = self._stopping is None or self._stopping.is_set()
         handle = self._by_theme.get(view.theme)
-        if is_over or handle is None:
+        if self.is_stopping or handle is None:
             self._client.core.give_back(held)
             self._free(held)
             return

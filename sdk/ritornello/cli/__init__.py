@@ -10,6 +10,7 @@ The command `run` uses these:
 
     finding    finds the app
     runs       a worker for the app, which lists unfinished runs when it stops
+    overtime   returns the runs and exits if the worker does not stop in time
     cores      counts the cores, for `--processes auto`
     processes  several worker processes, and their parent
     health     decides whether a worker is live and ready

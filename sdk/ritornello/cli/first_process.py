@@ -27,6 +27,7 @@ def work_in_a_child() -> None:
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signals)  # so that no signal is lost
     child = os.fork()
     if child == 0:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)  # only the first process needs a handler
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
         return
     while True:

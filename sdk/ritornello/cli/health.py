@@ -1,7 +1,7 @@
 """Decides whether a worker is live and ready.
 
 A worker is ready while the cluster accepts its request for sessions, and answers its heartbeats. It
-is live unless it can do no more work without a restart. A blocked event loop does not count,
+is live unless it is stuck, so that only a restart helps. A blocked event loop does not count,
 because it looks the same as a long step.
 """
 
@@ -85,7 +85,7 @@ class Watch:
 
 
 class Team:
-    """The health of several worker processes. It is live or ready if all of them are."""
+    """The health of several worker processes. Each of them must be live, or ready."""
 
     def __init__(self, count: int) -> None:
         self.is_stopping = False

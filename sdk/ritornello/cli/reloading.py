@@ -14,7 +14,7 @@ from ritornello.cli.processes import begin_again
 from ritornello.cli.stopping import tell
 
 _LOOK_S = 0.5
-_END_S = 5.0  # time for returning the current runs
+_END_S = 12.0  # time for returning the current runs; longer than `Overtime` needs by default
 
 
 class Reloader:
@@ -26,7 +26,7 @@ class Reloader:
         self._seen: dict[str, float | None] = {}  # modification times; None if the file is missing
         self._more: set[str] = set()  # files that could not be imported
         self._has_changed = False
-        atexit.register(self._at_end)  # called after the program's own `atexit` functions
+        atexit.register(self.at_end)  # called after the program's own `atexit` functions
 
     def watch(self) -> None:
         """When a file changes, let the worker return its runs, and restart."""
@@ -39,7 +39,8 @@ class Reloader:
         time.sleep(_END_S)
         begin_again()  # the worker has not stopped in time
 
-    def _at_end(self) -> None:
+    def at_end(self) -> None:
+        """Restart instead of exiting, if a file has changed."""
         if self._has_changed:
             begin_again()
 

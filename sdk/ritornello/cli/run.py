@@ -81,7 +81,7 @@ def run(
     On Ctrl-C, SIGTERM or when the terminal closes, the current runs finish. A second signal returns
     unfinished runs: another worker continues these runs at once, and no attempt is counted. A third
     signal ends the command at once, and its runs continue when their leases end. The exit status is
-    0 if all runs have finished, and 130 if not.
+    0 if all runs have finished, and 130 if not. The command exits at most 10 s after --grace.
 
     \b
     Examples:
@@ -136,6 +136,7 @@ def run(
     else:
         when_told_to_end(lambda times: _end(runs, times))
     if reloader:
+        runs.before_exit = reloader.at_end
         reloader.watch()
     return runs.work()
 

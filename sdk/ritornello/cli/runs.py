@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -12,6 +13,7 @@ from ritornello import WorkerOptions, sync
 from ritornello.cli import INTERRUPTED, output
 from ritornello.cli.health import Watch
 from ritornello.cli.loops import new_loop
+from ritornello.cli.overtime import Overtime
 from ritornello.cli.stopping import soon, tell
 from ritornello.functions.base import AppBase
 from ritornello.held import HeldSession
@@ -37,6 +39,9 @@ class Runs:
         self._worker = app.worker(options=options)  # type: ignore[attr-defined] # both kinds of app have it
         self._finish: Callable[[], object] = self._worker.stop
         self._cancel: Callable[[], object] = _interrupt
+        self._overtime = Overtime(app.close_s, self._leave)
+        self.before_exit: Callable[[], object] = _nothing  # for an exit that skips `atexit`
+        self._status: int | None = None
         watch.why_stuck = self._why_stuck
 
     def work(self) -> int:
@@ -52,11 +57,26 @@ class Runs:
             ):
                 runner.run(self._work())
         self._finish = self._cancel = _nothing
-        # Runs that are still in `_busy` run in threads, which cannot be stopped.
-        given_back = self._given_back + len(self._busy)
-        if given_back:
-            tell(f"{self._name}unfinished runs, returned for other workers: {given_back}")
-        return INTERRUPTED if given_back else 0
+        return self._report()
+
+    def _report(self) -> int:
+        """Say once how many runs are unfinished. Returns the exit status."""
+        if self._status is None:
+            # Runs that are still in `_busy` are in steps that cannot be stopped.
+            given_back = max(self._given_back + len(self._busy), self._overtime.returned)
+            self._status = INTERRUPTED if given_back else 0
+            if given_back:
+                tell(f"{self._name}unfinished runs, returned for other workers: {given_back}")
+        return self._status
+
+    def _leave(self) -> None:
+        """End the process, because it has not ended by itself in time."""
+        status = self._report()
+        tell(f"{self._name}exiting without waiting for the steps and threads that still run")
+        with suppress(OSError, ValueError):  # the stream is closed
+            sys.stdout.flush()
+        self.before_exit()
+        os._exit(status)
 
     async def _work(self) -> None:
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
@@ -75,7 +95,7 @@ class Runs:
             self._has_ended = True
 
     def _why_stuck(self) -> str:
-        """Why this process can do no more work. Empty if it can. Called in another thread."""
+        """Why this process is stuck; empty if it is not. Called in another thread."""
         if self._has_ended:
             return "the worker has ended, but a thread or task keeps the process from exiting"
         busy = self._busy.copy()
@@ -88,7 +108,7 @@ class Runs:
     def _prepare(self, around: Callable[..., Any], worker: Any) -> None:  # noqa: ANN401 - either kind of worker
         worker.middleware(around)
         self._skip_grace = worker.skip_grace
-        self._watch.worker = worker
+        self._watch.worker = self._overtime.worker = worker
 
     def end(self, times: int) -> None:
         """Stop: first let runs finish, then return them, then exit at once. For signal handlers."""
@@ -98,10 +118,12 @@ class Runs:
         self._watch.is_stopping = True
         match times:
             case 1:
+                self._overtime.stop_within(self._grace_s)
                 self._finish()  # before `tell`, which a second signal may interrupt
                 if self._busy:
                     tell(f"{self._name}waiting up to {self._grace_s:g} s for {self._told()}")
             case 2:
+                self._overtime.stop_within(0)
                 self._skip_grace()
                 self._cancel()
             case _:

@@ -22,7 +22,7 @@ from ritornello.core.link import Link
 from ritornello.core.mailbox import Mailbox
 from ritornello.core.nodes import Nodes
 from ritornello.core.outage import Outage
-from ritornello.core.requests import Held, Home, Request, Slot
+from ritornello.core.requests import Held, Home, Request, Slot, Stage
 from ritornello.core.resolver import new_resolver
 from ritornello.core.rest import Ask, EventStream, Rest, check
 from ritornello.core.thread import CoreThread, run_in_thread
@@ -130,6 +130,27 @@ class Intake:
             self._link.conversation.unsubscribe()
 
         return self._core.run(end)
+
+    def give_back_unused(self) -> None:
+        """Give back the sessions on which no work has begun."""
+
+        async def give() -> None:
+            for held in list(self._link.conversation.held.values()):
+                self._link.conversation.give_back_unused(held)
+
+        self._core.run(give)
+
+    def give_back_all(self, reason: str) -> "Future[int]":
+        """Give back all sessions without a verdict, even if they are in use. Counts them."""
+
+        async def give() -> int:
+            conversation = self._link.conversation
+            left = [one for one in conversation.held.values() if one.stage is Stage.HELD]
+            for held in left:
+                conversation.give_back(held, reason)
+            return len(left)
+
+        return self._core.run(give)
 
     def free_slot(self, held: Held) -> None:
         """Report that the work on a session has ended, so that the next session can come."""

@@ -108,6 +108,11 @@ class AppBase:
         found: str = self._client.addresses
         return found
 
+    @property
+    def close_s(self) -> float:
+        """The time that the app's client has for its last requests. Not for users."""
+        return (self._options or Options()).close_s
+
     def new_client(self) -> Client:
         """A separate client for the app's cluster. Not for users."""
         return Client(**self._client_arguments())

@@ -46,6 +46,19 @@ def test_it_forwards_signals_to_workers(node: Running, tmp_path: Path) -> None:
         assert any("connected" in line for line in output)  # it may name other tests' runs first
 
 
+@pytest.mark.faults
+def test_it_does_not_miss_a_signal_while_it_imports_the_client(tmp_path: Path) -> None:
+    (tmp_path / "aiohttp.py").write_text("import os; os.kill(1, 15); os._exit(0)")
+    command = (sys.executable, "-c", "import ritornello_command; ritornello_command.main()")
+    done = subprocess.run(  # noqa: S603 - our own command
+        ["unshare", "--pid", "--fork", "--kill-child", *command],  # noqa: S607
+        cwd=tmp_path,
+        timeout=LONG_S,
+        check=False,
+    )
+    assert done.returncode == 128 + signal.SIGTERM
+
+
 @contextmanager
 def contained(node: Running, folder: Path, *words: str) -> Iterator[Iterator[str]]:
     """Run a command as process 1 of a container. Finally, SIGTERM must stop the command cleanly."""

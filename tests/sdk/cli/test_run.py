@@ -125,6 +125,41 @@ def test_a_third_signal_ends_it_at_once(program: Program) -> None:
         assert process.wait(LONG_S) == 130
 
 
+@pytest.mark.parametrize(
+    "step", ["__import__('time').sleep", "asyncio.to_thread, __import__('time').sleep"]
+)
+def test_a_step_that_cannot_be_cancelled_delays_neither_its_run_nor_the_exit(
+    program: Program, client: Client, step: str
+) -> None:
+    text = WITH_A_LOOP.replace("App()", "App(options=ritornello.Options(close_s=1))")
+    program.write(text.replace("asyncio.sleep", step))
+    run = program.start("order-1", 10 * LONG_S)
+    with program.run("--grace", 0) as process:
+        wait_for_line(process, "begun")
+        process.send_signal(signal.SIGTERM)
+        wait_for_line(process, "^unfinished runs, returned .*: 1$")
+        assert process.wait(LONG_S) == 130
+    view = client.get(run)
+    assert (view.phase, view.attempts, view.history[0].cause) == ("ready", 0, "shutdown")
+
+
+def test_a_blocked_worker_that_stops_leaves_new_runs_to_others(
+    program: Program, client: Client
+) -> None:
+    program.write(WITH_A_LOOP.replace("asyncio.sleep", "__import__('time').sleep"))
+    program.start("order-1", 10 * LONG_S)
+    with program.run("--grace", 10 * LONG_S) as process:
+        wait_for_line(process, "begun")
+        waiting = program.start("order-2", 0)
+        while client.get(waiting).phase != "active":
+            time.sleep(0.01)
+        process.send_signal(signal.SIGTERM)
+        with client.acquire(program.name, wait=LONG_S / 2) as session:
+            assert session is not None
+            assert (session.id, session.attempts) == (waiting, 1)
+            session.remove()
+
+
 def test_two_signals_at_once_count_as_one(program: Program) -> None:
     program.start("order-1", 0.5)
     with program.run() as process:

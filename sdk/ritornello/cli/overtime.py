@@ -1,0 +1,62 @@
+"""Limits the time that a worker needs to stop.
+
+A worker cannot stop by itself while a step blocks its event loop, and Python does not exit while a
+thread runs or a task ignores its cancellation. If the platform then kills the process, its runs
+wait until their leases end. So another thread does what is needed:
+
+    at the signal                 no more runs come, and those that have not begun are returned
+    `close_s` after the grace     all runs are returned
+    at most `close_s` after that  the process exits
+"""
+
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from typing import Any
+
+from ritornello.errors import RitornelloError
+from ritornello.handlers import WorkerBase
+from ritornello.held import TOLD_TO_STOP
+
+
+class Overtime:
+    """Returns the runs of a worker that does not stop in time."""
+
+    def __init__(self, close_s: float, leave: Callable[[], object]) -> None:
+        """`leave` must end the process."""
+        self.worker: WorkerBase[Any, Any] | None = None
+        self.returned = 0  # number of runs that the worker did not return itself
+        self._close_s = close_s
+        self._leave = leave
+        self._ends_s: SimpleQueue[float] = SimpleQueue()  # signal handlers can use this queue
+        threading.Thread(target=self._watch, name="ritornello-overtime", daemon=True).start()
+
+    def stop_within(self, grace_s: float) -> None:
+        """Begin the grace period, or shorten it. For signal handlers."""
+        if self.worker is not None:
+            self.worker.is_stopping = True  # now, because its event loop may be blocked
+        self._ends_s.put(time.monotonic() + grace_s + self._close_s)
+
+    def _watch(self) -> None:
+        end_s = self._ends_s.get()
+        if self.worker is not None and self.worker.intake is not None:
+            with suppress(RitornelloError):  # the client is closed
+                self.worker.intake.end()
+                self.worker.intake.give_back_unused()
+        while (left_s := end_s - time.monotonic()) > 0:
+            with suppress(Empty):
+                end_s = min(end_s, self._ends_s.get(timeout=min(left_s, threading.TIMEOUT_MAX)))
+        try:
+            self._return_runs()
+        finally:
+            self._leave()
+
+    def _return_runs(self) -> None:
+        if self.worker is None or self.worker.intake is None:
+            return
+        intake, end_s = self.worker.intake, time.monotonic() + self._close_s
+        with suppress(RitornelloError, TimeoutError):
+            self.returned = intake.give_back_all(TOLD_TO_STOP).result(self._close_s)
+            intake.close(self._close_s).result(end_s - time.monotonic())

@@ -1,0 +1,18 @@
+"""Starts the command `ritornello`.
+
+This is outside the package `ritornello`, because importing that takes up to a second. The first
+process of a container ignores each signal for which it has no handler. So a worker would miss a
+SIGTERM in that time, take runs, and be killed with them.
+"""
+
+import os
+import signal
+
+
+def main() -> None:
+    """Run the command."""
+    if os.getpid() == 1:
+        signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))  # as in a shell
+    from ritornello.cli import entry  # noqa: PLC0415 - only after the handler is set
+
+    entry.main()
