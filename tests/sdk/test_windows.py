@@ -135,7 +135,8 @@ sys.modules["shop"] = shop = types.ModuleType("shop")
 shop.app = app
 asyncio.run(ship.start())
 from ritornello.cli.entry import main
-sys.argv = ["ritornello", "run", "shop:app"]
+from ritornello.testing.ports import free_ports
+sys.argv = ["ritornello", "run", "shop:app", "--health-bind", str(free_ports(1)[0])]
 main()
 """
 

@@ -260,6 +260,23 @@ def test_the_check_of_a_run_ends_at_a_pending_sleep_or_a_restart(shop: Shop) -> 
     assert shop.check().out == f"{shop.name}: 2 open runs, 2 go on\n"
 
 
+def test_the_token_of_the_workers_is_enough_and_checks_only_its_themes(
+    shop: Shop, shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    other, own = new_token(), new_token()
+    tokens = entry(other) + entry(own, "workers", '["operate"]', f'themes = ["{shop.name}"]')
+    shop.change_to("await app.step(pack, number)")
+    monkeypatch.setenv("RITORNELLO_TOKEN", own)
+    with in_a_thread(server(tmp_path, tokens=tokens)) as node:
+        result = shell("check", shop.name, url=node.url)
+        assert (result.status, result.out) == (0, f"{shop.name}: no open runs\n")
+        with Client(node.url, token=other) as client:
+            client.new(shop.name, f'{{"function": "{shop.name}", "args": [1]}}')
+            client.new("of_another_app", '{"function": "of_another_app"}')
+        result = shell("check", shop.name, url=node.url)
+        assert (result.status, result.out) == (0, f"{shop.name}: 1 open run, 1 goes on\n")
+
+
 def test_a_token_with_read_permission_is_enough(
     shop: Shop, shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -2,7 +2,9 @@
 
 import signal
 import socket
+import subprocess
 import time
+from contextlib import ExitStack
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -20,6 +22,15 @@ SLOW_IMPORT = """
 import pathlib, time
 while not pathlib.Path("imported").exists():
     time.sleep(0.02)
+"""
+IMPATIENT = """
+import ritornello.cli.health
+ritornello.cli.health.STUCK_S = 0.1
+"""
+FORKS = """
+if os.fork() == 0:
+    os.read(0, 1)  # until the test ends
+    os._exit(0)
 """
 BLOCKING = WITH_A_LOOP.replace("asyncio.sleep", "__import__('time').sleep")
 
@@ -90,6 +101,38 @@ def test_a_worker_with_a_wrong_token_is_not_ready(
         with program.run("--health-bind", port):
             wait_for(port, "/readyz", "503 not connected", "token")
             assert probe(port, "/livez") == "200 live"
+
+
+def test_a_worker_stays_ready_when_its_node_has_just_gone(
+    program: Program, shell: Shell, port: int, tmp_path: Path
+) -> None:
+    with ExitStack() as nodes:
+        shell.url = nodes.enter_context(in_a_thread(server(tmp_path))).url
+        with program.run("--health-bind", port) as process:
+            wait_for(port, "/readyz", "200 ready")
+            nodes.close()
+            wait_for_line(process, "disconnected")
+            time.sleep(0.3)  # until the worker has looked at its health again
+            assert probe(port, "/readyz") == "200 ready"
+
+
+def test_a_worker_that_hangs_after_the_timeout_of_its_runs_is_not_live(
+    program: Program, port: int
+) -> None:
+    program.write(BLOCKING.replace("(name=", "(timeout=0.2, name="), IMPATIENT)
+    program.start("order-1", LONG_S)
+    with program.run("--health-bind", port):
+        wait_for(port, "/livez", "503 all runs hang")
+
+
+def test_a_child_process_does_not_keep_the_port(program: Program, shell: Shell, port: int) -> None:
+    program.write(more=FORKS)
+    given = {"cwd": program.file.parent, "stdin": subprocess.PIPE}
+    with shell.begin("run", "shop", "--health-bind", port, **given) as process, process.stdin:
+        wait_for(port, "/readyz", "200 ready")
+        process.kill()
+        process.wait()
+        socket.create_server(("", port)).close()
 
 
 def test_work_answers_probes_too(shell: Shell, theme: int, port: int) -> None:
