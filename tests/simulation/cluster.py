@@ -141,11 +141,16 @@ SPECIAL = {
 # Seeds with these last hexadecimal digits also run durable functions. The seeds in `QUICK` and
 # `SLOW` of `test_simulation` must have other last digits.
 WITH_FUNCTIONS = (1, 4, 8, 14)
+# With these, nodes also get new addresses. The cluster must recover although its nodes never learn
+# them.
+WITH_MOVES = (1, 8)
 
 
 def plan_of(seed: int) -> Plan:
     """The plan of a seed."""
     plan = _plan_of(seed)
+    if seed % 16 in WITH_MOVES:
+        plan = replace(plan, faults=(*plan.faults, "one_sided", "one_sided", "move", "move_leader"))
     if seed % 16 not in WITH_FUNCTIONS:
         return plan
     plan = replace(plan, settings=replace(plan.settings, agreement_ms=300), programs=2)
@@ -393,6 +398,11 @@ class Cluster:
             case "one_way":
                 self.network.cut(node.name, other)
                 self.world.at(random.uniform(0.5, 5), self.network.heal)
+            case "one_sided":
+                self.network.make_one_sided(node.name, other)
+                self.network.break_between(node.name, other)
+            case "move" | "move_leader":
+                self.move(node)
             case "split":
                 here = random.sample(sorted(self.nodes), len(self.nodes) // 2)
                 self.network.isolate(*here)
@@ -441,6 +451,12 @@ class Cluster:
         self.count(node)
         how(node)
         self.world.at(self.world.random.uniform(0.05, 3), self.revive, node)
+
+    def move(self, node: SimNode) -> None:
+        """Restart a node at an address that no other node knows."""
+        self.kill(node)
+        for name in self.nodes.keys() - {node.name}:
+            self.network.make_one_sided(name, node.name)
 
     def count(self, node: SimNode) -> None:
         if node.replica is not None:

@@ -4,6 +4,8 @@ It gives the guarantees of `ritornello_cluster.network`: messages arrive in orde
 connections deliver nothing, and each `on_connected` is followed by one `on_disconnected`. A hostile
 network also repeats and reorders messages, to show that the safety of consensus does not depend on
 the transport.
+
+Two nodes connect if either can dial the other.
 """
 
 from dataclasses import dataclass
@@ -127,7 +129,8 @@ class Connection:
         """Report a lost peer as ended if its port refuses connections."""
         network, end = self._network, self.ends[name]
         is_cut = network.is_cut(name, peer) or network.is_cut(peer, name)
-        if end.is_up and self.ends[peer].is_refusing and not is_cut:
+        is_refused = self.ends[peer].is_refusing and network.can_dial(name, peer)
+        if end.is_up and is_refused and not is_cut:
             end.on_ended(peer)
 
     def knows(self, name: str) -> bool:
@@ -146,6 +149,7 @@ class VirtualNetwork:
         # (node, peer) -> the connection that was last reported to the node
         self.current: dict[tuple[str, str], Connection] = {}
         self._cuts: set[tuple[str, str]] = set()  # (sender, receiver)
+        self._wrong_addresses: set[tuple[str, str]] = set()  # (dialer, peer)
         self.gone: set[str] = set()  # nodes that never come back
 
     def add(self, end: End) -> None:
@@ -185,6 +189,20 @@ class VirtualNetwork:
 
     def is_cut(self, sender: str, receiver: str) -> bool:
         return (sender, receiver) in self._cuts
+
+    def can_dial(self, dialer: str, peer: str) -> bool:
+        return (dialer, peer) not in self._wrong_addresses
+
+    def can_connect(self, first: str, second: str) -> bool:
+        return self.can_dial(first, second) or self.can_dial(second, first)
+
+    def make_one_sided(self, dialer: str, peer: str) -> None:
+        """Let only `peer` open connections between two nodes. `heal` does not repair this.
+
+        The dialer's calls get no answer, as with an old address. An open connection still works.
+        """
+        self._wrong_addresses.add((dialer, peer))
+        self._wrong_addresses.discard((peer, dialer))
 
     def send(self, sender: str, receiver: str, payload: bytes) -> bool:
         connection = self._connections.get(frozenset((sender, receiver)))
@@ -243,6 +261,8 @@ class VirtualNetwork:
         if first is None or second is None or not (first.is_up and second.is_up):
             return
         if self.is_cut(first.name, second.name) or self.is_cut(second.name, first.name):
+            return
+        if not self.can_connect(first.name, second.name):
             return
         connection = self._connections[pair] = Connection(self, first, second)
         self.world.at(self.delay_s(), connection.report_connected)
