@@ -230,6 +230,8 @@ class Server:
         match request["do"]:
             case "status":
                 return self._status()
+            case "transport":
+                return dict(node.meters().transport)
             case "barrier":
                 await node.read(timeout_ms=request["timeout_ms"])
                 return {"applied_index": node.replica.applied_index}

@@ -124,7 +124,7 @@ async def test_the_largest_frame_passes_and_one_byte_more_ends_the_connection() 
 async def test_three_nodes_have_one_connection_for_each_pair() -> None:
     async with contextlib.AsyncExitStack() as stack:
         nodes: dict[str, Node] = {}
-        for node_id in ["c", "b", "a"]:  # each node can reach only those before it
+        for node_id in ["c", "b", "a"]:  # a node reaches only the earlier nodes
             peers = {other: NOWHERE for other in "abc" if other < node_id}
             peers |= {other: node.address for other, node in nodes.items()}
             nodes[node_id] = await stack.enter_async_context(Node(node_id, peers))
