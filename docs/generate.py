@@ -8,7 +8,7 @@ from pathlib import Path
 from docs.llms import llms_txt
 from docs.reference import reference_page
 from helm.dashboard import dashboard_json
-from helm.values import chart_readme, values_schema, values_yaml
+from helm.values import chart_readme, values_schema, values_yaml, worker_defaults
 from ritornello_api.settings import settings_page
 from ritornello_state import TRANSITIONS, Phase
 from ritornello_state.transitions import Transition
@@ -80,6 +80,7 @@ PAGES = {
     "../llms.txt": llms_txt,
     "../helm/ritornello/README.md": chart_readme,
     "../helm/ritornello/files/dashboard.json": dashboard_json,
+    "../helm/ritornello/files/worker.yaml": worker_defaults,
     "../helm/ritornello/values.schema.json": values_schema,
     "../helm/ritornello/values.yaml": values_yaml,
 }

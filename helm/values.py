@@ -69,6 +69,7 @@ _TOKEN = {
     },
 }
 
+_PULL_POLICY = {"enum": ["IfNotPresent", "Always", "Never"]}
 _OBJECTS = {"items": {"type": "object"}}
 _NAMED = {"items": {"type": "object", "required": ["name"]}}
 _MOUNTS = {"items": {"type": "object", "required": ["name", "mountPath"]}}
@@ -104,6 +105,89 @@ class Value:
     help: str
     schema: Mapping[str, Any] = field(default_factory=dict)
 
+    @property
+    def whole_schema(self) -> dict[str, Any]:
+        return {"type": _TYPES[type(self.default)], "description": self.help, **self.schema}
+
+
+_REQUIRED = {"minLength": 1}
+_KEDA = {
+    "additionalProperties": False,
+    "properties": {
+        "functions": {
+            "type": "array",
+            "minItems": 1,
+            "items": {"type": "string", "pattern": THEME_PATTERN},
+        },
+        "maxReplicas": {"type": "integer", "minimum": 1},
+    },
+    "dependencies": {"functions": ["maxReplicas"], "maxReplicas": ["functions"]},
+}
+
+# The values of each app in `workers`. Those with the schema `_REQUIRED` have no default.
+WORKER_VALUES: tuple[Value, ...] = (
+    Value("image", "", "Your image, with its tag. It has the command `ritornello`.", _REQUIRED),
+    Value("app", "", "Your app, as in `ritornello run`: `shop:app`.", _REQUIRED),
+    Value("tokenSecret", "", "A Secret whose key `token` has the workers' token.", _REQUIRED),
+    Value("replicas", 2, "Number of pods. With `keda`, the least number.", {"minimum": 0}),
+    Value("concurrency", 10, "Runs at a time, in each process.", {"minimum": 1}),
+    Value("processes", 1, "Worker processes in each pod.", {"minimum": 1}),
+    Value(
+        "graceSeconds",
+        30,
+        "Time for current runs to finish when a pod stops. After that, other workers continue "
+        "them. Kubernetes kills the pod 15 seconds later.",
+        {"minimum": 0},
+    ),
+    Value(
+        "check",
+        default=True,
+        help="Run `ritornello check` before an upgrade that changes image, app, variables or "
+        "volumes.",
+    ),
+    Value(
+        "keda",
+        {},
+        "Let KEDA set the number of pods: `{functions: [ship], maxReplicas: 20}`.",
+        _KEDA,
+    ),
+    Value("pullPolicy", "IfNotPresent", "When a machine pulls the image.", _PULL_POLICY),
+    Value("env", [], "More environment variables, in the format of Kubernetes.", _NAMED),
+    Value("envFrom", [], "Secrets and ConfigMaps with more variables.", _OBJECTS),
+    Value("volumes", [], "Volumes of the pods.", _NAMED),
+    Value("volumeMounts", [], "Mounts of these volumes.", _MOUNTS),
+    Value(
+        "resources",
+        {"requests": {"cpu": "100m", "memory": "256Mi"}},
+        "CPU and memory of each pod.",
+    ),
+    Value("serviceAccountName", "", "A ServiceAccount of yours. Default: none."),
+    Value("nodeSelector", {}, "Labels of the machines that can run workers.", _STRING_MAP),
+    Value("tolerations", [], "Taints that the pods tolerate.", _OBJECTS),
+    Value("affinity", {}, "Affinity of the pods. By default, they are spread over machines."),
+    Value("podAnnotations", {}, "More annotations of the pods.", _STRING_MAP),
+    Value("podLabels", {}, "More labels of the pods.", _STRING_MAP),
+    Value(
+        "podSecurityContext",
+        {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}},
+        "The pods' security context. If your image has no numeric `USER`, set `runAsUser`.",
+    ),
+    Value(
+        "securityContext",
+        {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+        "The container's security context.",
+    ),
+)
+
+_WORKERS = {
+    "propertyNames": {"pattern": "^[a-z0-9]([a-z0-9-]*[a-z0-9])?$"},
+    "additionalProperties": {
+        "type": ["object", "null"],  # `--set workers.shop=null` removes an app
+        "additionalProperties": False,
+        "required": [one.path for one in WORKER_VALUES if one.schema is _REQUIRED],
+        "properties": {one.path: one.whole_schema for one in WORKER_VALUES},
+    },
+}
 
 VALUES: tuple[Value, ...] = (
     Value(
@@ -121,12 +205,7 @@ VALUES: tuple[Value, ...] = (
     ),
     Value("image.repository", "ritornello", "The image's name, with its registry."),
     Value("image.tag", "", "The image's version. Default: the chart's `appVersion`."),
-    Value(
-        "image.pullPolicy",
-        "IfNotPresent",
-        "When a machine pulls the image.",
-        {"enum": ["IfNotPresent", "Always", "Never"]},
-    ),
+    Value("image.pullPolicy", "IfNotPresent", "When a machine pulls the image.", _PULL_POLICY),
     Value("image.pullSecrets", [], "Names of Secrets for the registry.", _STRINGS),
     Value(
         "settings",
@@ -142,8 +221,9 @@ VALUES: tuple[Value, ...] = (
         "auth.existingSecret",
         "",
         "Your own Secret, with the keys `cluster-secret`, `tokens.toml`, `admin-token` and "
-        "`metrics-token`. Default: the chart creates one, and keeps it during upgrades. You can "
-        "change tokens at any time. After a change of `cluster-secret`, delete all pods at once.",
+        "`metrics-token`. Default: the chart creates one, and keeps it as long as the volumes. "
+        "You can change tokens at any time. After a change of `cluster-secret`, delete all pods at "
+        "once.",
     ),
     Value(
         "auth.tokens",
@@ -157,9 +237,10 @@ VALUES: tuple[Value, ...] = (
         "tls.secret",
         "",
         "A Secret with `tls.crt`, `tls.key` and `ca.crt` for clients' connections. The "
-        "certificate must have the names of the Service and of the pods "
-        "(`*.NAME-peers.NAMESPACE.svc`). Without a Secret or an issuer, there is no TLS: do that "
-        "only in a network that you trust. A renewed certificate needs no restart.",
+        "certificate must have the names `NAME.NAMESPACE.svc` and `*.NAME-peers.NAMESPACE.svc`, "
+        "and `localhost` if you use `kubectl port-forward`. Without a Secret or an issuer, there "
+        "is no TLS: do that only in a network that you trust. A renewed certificate needs no "
+        "restart.",
     ),
     Value(
         "tls.issuer",
@@ -247,8 +328,9 @@ VALUES: tuple[Value, ...] = (
     Value(
         "persistence.whenDeleted",
         "Retain",
-        "What happens to the nodes' volumes when you uninstall the release. `Delete` removes them "
-        "with all data; it needs Kubernetes 1.27. If you reduce `replicas`, volumes always stay.",
+        "What happens to the nodes' volumes and the chart's Secret when you uninstall the release. "
+        "`Delete` removes them with all data; it needs Kubernetes 1.27. If you reduce `replicas`, "
+        "volumes always stay.",
         {"enum": ["Retain", "Delete"]},
     ),
     Value(
@@ -367,6 +449,12 @@ VALUES: tuple[Value, ...] = (
         help="Never run two nodes on one machine. A pod waits until there is a machine for it. "
         "Default: the scheduler avoids it if it can.",
     ),
+    Value(
+        "workers",
+        {},
+        'Your apps, each under a name: see "Run your workers" in the chart\'s README.',
+        _WORKERS,
+    ),
 )
 
 _HEAD = "# Generated by `make docs` from helm/values.py; do not edit. Put your values into a file\n"
@@ -401,6 +489,12 @@ def _yaml(name: str, value: object, indent: str) -> list[str]:
     return [f"{indent}{name}: {json.dumps(value)}"]
 
 
+def worker_defaults() -> str:
+    """Return the defaults of each app in `workers`. Helm has no place for them in `values.yaml`."""
+    lines = [line for one in WORKER_VALUES for line in _yaml(one.path, one.default, "")]
+    return "\n".join(["# Generated by `make docs` from helm/values.py; do not edit.", *lines, ""])
+
+
 def values_schema() -> str:
     """Return the JSON Schema that Helm checks values with. It refuses unknown values."""
     root = _object({})
@@ -410,11 +504,7 @@ def values_schema() -> str:
     for one in VALUES:
         parent, _, name = one.path.rpartition(".")
         place = root["properties"].setdefault(parent, _object({})) if parent else root
-        place["properties"][name] = {
-            "type": _TYPES[type(one.default)],
-            "description": one.help,
-            **one.schema,
-        }
+        place["properties"][name] = one.whole_schema
     # Refuse an empty group, for example with all lines commented out: it would remove the defaults.
     groups = {one.path.partition(".")[0] for one in VALUES if "." in one.path}
     root["required"] = sorted({*groups, "settings"})
@@ -430,6 +520,13 @@ def chart_readme() -> str:
     text = (CHART / "README.md").read_text(encoding="utf-8")
     before, _, rest = text.partition(_BEGIN)
     _, _, after = rest.partition(_END)
+    tables = f"{_table(VALUES)}\n\n### Values of an app\n\n{_table(WORKER_VALUES)}"
+    return f"{before}{_BEGIN}\n{tables}\n\n{_END}{after}"
+
+
+def _table(values: tuple[Value, ...]) -> str:
     rows = ["| Value | Description | Default |", "| --- | --- | --- |"]
-    rows += [f"| `{one.path}` | {one.help} | `{json.dumps(one.default)}` |" for one in VALUES]
-    return "".join((before, _BEGIN, "\n", "\n".join(rows), "\n\n", _END, after))
+    for one in values:
+        default = "required" if one.schema is _REQUIRED else f"`{json.dumps(one.default)}`"
+        rows.append(f"| `{one.path}` | {one.help} | {default} |")
+    return "\n".join(rows)

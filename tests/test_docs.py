@@ -14,6 +14,7 @@ PAGES = [
     ROOT / "llms.txt",
     ROOT / "sdk" / "README.md",
     ROOT / "examples" / "webhooks" / "README.md",
+    ROOT / "helm" / "ritornello" / "README.md",
 ]
 
 

@@ -11,6 +11,8 @@ PLACES = {
     "sdk/pyproject.toml": r'^version = "(.*)"$',
     "helm/ritornello/Chart.yaml": r"^(?:version|appVersion): (.*)$",
     "helm/ritornello/README.md": r"/ritornello:(\S+)",
+    "tests/kubernetes/README.md": r"/ritornello:(\S+)",
+    "examples/kubernetes/Dockerfile": r"/ritornello:(\S+)",
 }
 
 
@@ -20,7 +22,7 @@ def found(path: str, pattern: str) -> list[str]:
 
 @pytest.mark.parametrize("path", PLACES)
 def test_the_version_is_that_of_the_newest_release_in_the_changelog(path: str) -> None:
-    newest = found("CHANGELOG.md", r"^## \[(.*)\]")[0]
+    newest = found("CHANGELOG.md", r"^## \[(\d.*)\]")[0]
     versions = found(path, PLACES[path])
     assert versions, f"{path} has no version"
     for one in versions:

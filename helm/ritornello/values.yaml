@@ -29,8 +29,8 @@ settings:
 
 auth:
   # Your own Secret, with the keys `cluster-secret`, `tokens.toml`, `admin-token` and
-  # `metrics-token`. Default: the chart creates one, and keeps it during upgrades. You can change
-  # tokens at any time. After a change of `cluster-secret`, delete all pods at once.
+  # `metrics-token`. Default: the chart creates one, and keeps it as long as the volumes. You can
+  # change tokens at any time. After a change of `cluster-secret`, delete all pods at once.
   existingSecret: ""
   # Tokens for your programs: `name`, `hash` and `scopes`, and optionally `themes` and `expires`, as
   # printed by `ritornello-server new-token`. Nodes use changes within two minutes, without a
@@ -39,9 +39,9 @@ auth:
 
 tls:
   # A Secret with `tls.crt`, `tls.key` and `ca.crt` for clients' connections. The certificate must
-  # have the names of the Service and of the pods (`*.NAME-peers.NAMESPACE.svc`). Without a Secret
-  # or an issuer, there is no TLS: do that only in a network that you trust. A renewed certificate
-  # needs no restart.
+  # have the names `NAME.NAMESPACE.svc` and `*.NAME-peers.NAMESPACE.svc`, and `localhost` if you use
+  # `kubectl port-forward`. Without a Secret or an issuer, there is no TLS: do that only in a
+  # network that you trust. A renewed certificate needs no restart.
   secret: ""
   # The cert-manager issuer for that certificate, such as `{name: ca, kind: ClusterIssuer}`.
   issuer: {}
@@ -94,8 +94,9 @@ persistence:
   labels: {}
   # Annotations of these claims. They cannot change after the installation either.
   annotations: {}
-  # What happens to the nodes' volumes when you uninstall the release. `Delete` removes them with
-  # all data; it needs Kubernetes 1.27. If you reduce `replicas`, volumes always stay.
+  # What happens to the nodes' volumes and the chart's Secret when you uninstall the release.
+  # `Delete` removes them with all data; it needs Kubernetes 1.27. If you reduce `replicas`, volumes
+  # always stay.
   whenDeleted: "Retain"
 
 backup:
@@ -192,3 +193,6 @@ serviceAccount: {}
 # Never run two nodes on one machine. A pod waits until there is a machine for it. Default: the
 # scheduler avoids it if it can.
 separateMachines: false
+
+# Your apps, each under a name: see "Run your workers" in the chart's README.
+workers: {}

@@ -37,3 +37,12 @@ def only(manifests, kind):
     """The only manifest of its kind."""
     [found] = of_kind(manifests, kind)
     return found
+
+
+def read_texts(manifests):
+    """The content of ConfigMaps, by their names and keys."""
+    return {
+        (one["metadata"]["name"], key): text
+        for one in of_kind(manifests, "ConfigMap")
+        for key, text in one["data"].items()
+    }

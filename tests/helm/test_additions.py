@@ -10,10 +10,10 @@ from helm_python import Chart, Config
 from helm_python.errors import HelmError
 
 from ritornello_api.security.tokens_file import parse_tokens
-from tests.helm.cluster import installed
 from tests.helm.kubernetes import api_server
 from tests.helm.rendering import CHART, NAMESPACE, RELEASE, of_kind, only, render, render_texts
 from tests.helm.test_chart import KUBERNETES, TOKEN
+from tests.kubernetes import readme
 
 EVERYTHING = {
     "global": {"imageRegistry": "registry.example.org/", "imagePullSecrets": ["b", {"name": "c"}]},
@@ -32,6 +32,7 @@ EVERYTHING = {
         "whenDeleted": "Delete",
     },
     "backup": {"schedule": "@daily", "upload": {"image": "copier", "args": ["copy"]}},
+    "workers": {},
 }
 # Older charts lack these values, and `helm upgrade --reuse-values` does not add them.
 NEW = {
@@ -149,7 +150,7 @@ def test_only_pods_that_start_after_the_service_account_use_it(everything):
         ("ritornello", "registry.example.org/ritornello:1"),
         ("team/ritornello", "registry.example.org/team/ritornello:1"),
         ("localhost:5000/ritornello", "localhost:5000/ritornello:1"),
-        ("ghcr.io/team/ritornello", "ghcr.io/team/ritornello:1"),
+        ("example.net/team/ritornello", "example.net/team/ritornello:1"),
     ],
 )
 def test_the_global_registry_is_for_images_without_one(repository, image):
@@ -165,23 +166,11 @@ def test_all_pods_get_the_pull_secrets(everything):
 
 
 def test_the_readme_shows_an_upload_that_runs_after_the_backup():
-    page = (CHART / "README.md").read_text(encoding="utf-8").partition("object storage\n")[2]
-    pod = backup_of(render(yaml.safe_load(page.split("```")[1].removeprefix("yaml"))))
+    pod = backup_of(render(readme.values("Copy backups to object storage")))
     [backup], [upload] = pod["initContainers"], pod["containers"]
     assert backup["name"] == "backup"
     assert upload["securityContext"]["runAsUser"] == 10001
     assert {"name": "backup", "mountPath": "/backup", "readOnly": True} in upload["volumeMounts"]
-
-
-@pytest.mark.faults
-async def test_an_upload_can_read_the_backup(tmp_path):
-    upload = {"image": "any", "command": ["sh", "-c", "head -c 13 /backup/*.db"]}
-    values = {"replicas": 1, "backup": {"schedule": "@daily", "upload": upload}}
-    release = render(values)
-    async with installed(release, tmp_path) as cluster:
-        await cluster.ready()
-        pod = {"metadata": {"name": "backup"}, "spec": backup_of(release)}
-        assert (await cluster.run(pod)).endswith("SQLite format")
 
 
 @pytest.mark.parametrize(

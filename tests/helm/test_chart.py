@@ -6,15 +6,12 @@ import helm_python
 import kubernetes_validate
 import pytest
 import trustme
-import yaml
 from helm_python.errors import HelmError
 
 from ritornello_api.security.tokens_file import parse_tokens
 from ritornello_api.settings.build import build
 from ritornello_api.settings.sources import read_sources
-from ritornello_api.words.identifiers import theme_number
-from tests.helm.containers import read_texts
-from tests.helm.rendering import CHART, of_kind, only, render
+from tests.helm.rendering import CHART, of_kind, only, read_texts, render
 
 VALUES = {
     "defaults": {},
@@ -187,15 +184,6 @@ def test_the_server_accepts_its_settings(manifests, tmp_path):
     leave_ms = max(settings.http.drain_ms, settings.http.leave_min_ms)
     seconds = (leave_ms + 2 * settings.node.stop_timeout_ms) / 1000 + 10
     assert 0 <= pod["spec"]["terminationGracePeriodSeconds"] - seconds < 1
-
-
-def test_the_readme_shows_a_token_that_works():
-    _, page, *_ = (CHART / "README.md").read_text(encoding="utf-8").split("```yaml\n")
-    secret = only(render(yaml.safe_load(page.partition("```")[0])), "Secret")
-
-    *_, token = parse_tokens("it", base64.b64decode(secret["data"]["tokens.toml"])).values()
-
-    assert (token.name, theme_number("invoice") in token.themes) == ("billing", True)
 
 
 def test_other_programs_can_have_their_own_tokens():

@@ -2,15 +2,10 @@
 
 import os
 import subprocess
-from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.helm.cluster import installed
-from tests.helm.containers import read_texts
-from tests.helm.rendering import NAMESPACE, RELEASE, only, render
-from tests.helm.test_running import SHORT_TIMEOUTS, client, writing
+from tests.helm.rendering import NAMESPACE, RELEASE, only, read_texts, render
 
 # Takes the place of the command `ritornello`. The file `down` says how often `status` fails first.
 COMMAND = """#!/bin/sh
@@ -70,18 +65,3 @@ def test_the_number_of_pods_stays_if_the_members_cannot_change(tmp_path):
 def test_an_upgrade_that_keeps_the_number_can_repair_a_cluster(tmp_path):
     assert change(tmp_path, 3, 3, down=99) == (True, [])
     assert change(tmp_path, 0, 3, down=99) == (True, [])  # Argo CD runs it before it installs
-
-
-@pytest.mark.faults
-async def test_members_return_when_their_removal_is_rolled_back():
-    one, three = (render({"replicas": number, "settings": SHORT_TIMEOUTS}) for number in (1, 3))
-    command = ["ritornello", "--token-file=/etc/ritornello/client/admin-token", "--timeout=20"]
-    with TemporaryDirectory() as directory:
-        async with installed(three, Path(directory)) as cluster, writing(cluster, three):
-            removed = await cluster.change_members(one)
-            assert len(removed) == 2  # the upgrade fails before it removes them
-            await cluster.change_members(three)
-            for pod in removed:
-                address = f"{pod.name}.{RELEASE}-peers.{NAMESPACE}.svc:7600"
-                # Waits until it has its vote.
-                await cluster.run(client(three, *command, "members", "add", pod.name, address))

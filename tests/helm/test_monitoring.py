@@ -9,8 +9,7 @@ import pytest
 import yaml
 
 from ritornello_api.telemetry.metrics import METRICS
-from tests.helm.containers import read_texts
-from tests.helm.rendering import RELEASE, only, render
+from tests.helm.rendering import RELEASE, only, read_texts, render
 
 PODS = [f"{RELEASE}-{number}" for number in range(3)]
 LEADER, FOLLOWER = PODS[:2]

@@ -41,12 +41,7 @@ automountServiceAccountToken: {{ $account.automountToken | default false }}
 enableServiceLinks: false
 securityContext:
   {{- toYaml .Values.podSecurityContext | nindent 2 }}
-{{- with concat .Values.image.pullSecrets ((.Values.global | default dict).imagePullSecrets | default list) }}
-imagePullSecrets:
-  {{- range . }}
-  - name: {{ kindIs "map" . | ternary . (dict "name" .) | dig "name" "" }}
-  {{- end }}
-{{- end }}
+{{- include "ritornello.pullSecrets" . }}
 {{- with .Values.nodeSelector }}
 nodeSelector:
   {{- toYaml . | nindent 2 }}
@@ -57,9 +52,18 @@ tolerations:
 {{- end }}
 {{- end -}}
 
-{{/* Common fields of all containers. */}}
+{{- define "ritornello.pullSecrets" -}}
+{{- with concat .Values.image.pullSecrets ((.Values.global | default dict).imagePullSecrets | default list) }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ kindIs "map" . | ternary . (dict "name" .) | dig "name" "" }}
+  {{- end }}
+{{- end }}
+{{- end -}}
+
+{{/* Common fields of all containers with Ritornello's image. */}}
 {{- define "ritornello.container" -}}
-image: {{ printf "%s:%s" (include "ritornello.repository" .) (.Values.image.tag | default .Chart.AppVersion) | quote }}
+image: {{ printf "%s:%s" (include "ritornello.withRegistry" (list . .Values.image.repository)) (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false
@@ -68,12 +72,12 @@ securityContext:
     drop: [ALL]
 {{- end -}}
 
-{{/* The image's name. As in Docker, a first part with a dot or a port is a registry. */}}
-{{- define "ritornello.repository" -}}
-{{- $registry := (.Values.global | default dict).imageRegistry -}}
-{{- $hasOwn := regexMatch "^(localhost|[^/]*[.:][^/]*)/" .Values.image.repository -}}
+{{/* An image's name. As in Docker, a first part with a dot or a port is a registry. */}}
+{{- define "ritornello.withRegistry" -}}
+{{- $registry := ((first .).Values.global | default dict).imageRegistry -}}
+{{- $hasOwn := regexMatch "^(localhost|[^/]*[.:][^/]*)/" (last .) -}}
 {{- if and $registry (not $hasOwn) }}{{ trimSuffix "/" $registry }}/{{ end -}}
-{{ .Values.image.repository }}
+{{ last . }}
 {{- end -}}
 
 {{/* The bytes of a quantity such as 1.5Gi, or 0 if it has another form. */}}
@@ -118,6 +122,10 @@ persistence.size is {{ $.Values.persistence.size }}, which is less than the memo
 {{ include "ritornello.tlsSecret" . | empty | ternary "http" "https" }}
 {{- end -}}
 
+{{- define "ritornello.url" -}}
+{{ include "ritornello.scheme" . }}://{{ include "ritornello.fullname" . }}.{{ .Release.Namespace }}.svc:7601
+{{- end -}}
+
 {{/* Full host names of the pods, from the Service for peers. */}}
 {{- define "ritornello.hosts" -}}
 {{- $name := include "ritornello.fullname" . -}}
@@ -129,7 +137,7 @@ persistence.size is {{ $.Values.persistence.size }}, which is less than the memo
 {{/* For containers that are clients: the cluster's URL, a token, and the certificate authority. */}}
 {{- define "ritornello.clientEnv" -}}
 - name: RITORNELLO_URL
-  value: {{ include "ritornello.scheme" . }}://{{ include "ritornello.fullname" . }}.{{ .Release.Namespace }}.svc:7601
+  value: {{ include "ritornello.url" . }}
 {{- if include "ritornello.tlsSecret" . }}
 - name: RITORNELLO_CA_FILE
   value: /etc/ritornello/client/ca.crt

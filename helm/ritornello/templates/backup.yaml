@@ -33,7 +33,7 @@ spec:
                   ritornello-server backup "$@" --output "/backup/$(date -u +%Y-%m-%dT%H-%M-%SZ).db"
                   remove_old
                 - sh
-                - --url={{ include "ritornello.scheme" . }}://{{ include "ritornello.fullname" . }}.{{ .Release.Namespace }}.svc:7601
+                - --url={{ include "ritornello.url" . }}
                 - --token-file=/etc/ritornello/client/admin-token
                 {{- if include "ritornello.tlsSecret" . }}
                 - --authority-file=/etc/ritornello/client/ca.crt

@@ -14,6 +14,7 @@ spec:
     - {{ $name }}
     - {{ $name }}.{{ $.Release.Namespace }}
     - {{ $name }}.{{ $.Release.Namespace }}.svc
+    - {{ $name }}.{{ $.Release.Namespace }}.svc.cluster.local
     - "*.{{ $name }}-peers.{{ $.Release.Namespace }}.svc"
     - localhost
     {{- with $.Values.tls.names }}

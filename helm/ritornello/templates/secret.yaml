@@ -13,6 +13,10 @@ metadata:
   name: {{ $name }}
   labels:
     {{- include "ritornello.labels" . | nindent 4 }}
+  {{- if ne (.Values.persistence.whenDeleted | default "Retain") "Delete" }}
+  annotations:
+    helm.sh/resource-policy: keep # like the volumes, so that a reinstalled release has the same tokens
+  {{- end }}
 type: Opaque
 data:
   {{- range $key, $content := $files }}

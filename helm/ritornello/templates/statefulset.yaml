@@ -63,13 +63,23 @@ spec:
           args:
             - |
               [ "${NODE_ID##*-}" = 0 ] || exit 0  # the others copy its data
-              [ ! -e /data/node ] || exit 0
-              echo "waiting for a backup in /data/backup.db"
-              until [ -e /data/backup.db ]; do sleep 1; done
-              rm -rf /data/restored
-              ritornello-server restore --from /data/backup.db --data-directory /data/restored --cluster-id "$CLUSTER_ID" --node-id "$NODE_ID"
-              mv /data/restored /data/node
-              rm /data/backup.db
+              [ ! -e /data/node ] || { echo "nothing is restored: this volume already has a node's data"; exit 0; }
+              trap 'exit 143' TERM
+              [ ! -e /data/tried.db ] || echo "the last restore was interrupted; it may need more memory than resources.limits.memory"
+              # Each file gets one try, so that a bad one does not block the next.
+              until [ -e /data/node ]; do
+                rm -rf /data/tried.db /data/restored
+                echo "waiting for a backup in /data/backup.db"
+                until [ -e /data/backup.db ]; do sleep 1; done
+                mv /data/backup.db /data/tried.db
+                if ritornello-server restore --from /data/tried.db --data-directory /data/restored --cluster-id "$CLUSTER_ID" --node-id "$NODE_ID" > /data/report; then
+                  mv /data/restored /data/node
+                else
+                  echo "this backup was not restored; send another one"
+                fi
+              done
+              head -n 1 /data/report  # the rest says how to start a node by hand
+              rm /data/tried.db /data/report
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:

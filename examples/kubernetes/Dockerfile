@@ -1,0 +1,9 @@
+# Workers for the Helm chart. Any image works that has your app and the command `ritornello`.
+FROM registry.example.org/ritornello:0.6.0
+
+WORKDIR /app
+COPY shop.py .
+
+# The base image's health check is for nodes.
+HEALTHCHECK NONE
+CMD ["ritornello", "run", "shop:app"]

@@ -1,0 +1,1 @@
+"""An app and its image, for the workers of the Helm chart."""

@@ -1,0 +1,85 @@
+{{/* The apps of `workers`, as a list. Each has its defaults, its `name`, and the `fullname` of its objects. */}}
+{{- define "ritornello.workers" -}}
+{{- $found := list -}}
+{{- range $name, $given := .Values.workers -}}
+{{- if $given -}}
+{{- $worker := $.Files.Get "files/worker.yaml" | fromYaml -}}
+{{- /* Not `merge`, which would ignore 0 and false. */ -}}
+{{- range $key, $value := $given }}{{ $_ := set $worker $key $value }}{{ end -}}
+{{- $fullname := printf "%s-worker-%s" (include "ritornello.fullname" $) $name -}}
+{{- /* KEDA adds 9 characters, and a label can have 63. */ -}}
+{{- if gt (len $fullname) 54 -}}
+{{- fail (printf "workers.%s: %s has more than 54 characters; choose a shorter name, or set fullnameOverride" $name $fullname) -}}
+{{- end -}}
+{{- $_ := set $worker "name" $name -}}
+{{- $_ := set $worker "fullname" $fullname -}}
+{{- $found = append $found $worker -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $found -}}
+{{- end -}}
+
+{{/* The other templates here take the chart's context and an app. */}}
+{{- define "ritornello.workerSelector" -}}
+app.kubernetes.io/name: {{ (first .).Chart.Name }}
+app.kubernetes.io/instance: {{ (first .).Release.Name }}
+app.kubernetes.io/component: worker-{{ (last .).name }}
+{{- end -}}
+
+{{/* Fields of the pods of workers and of their check, so that the app loads in the same way. */}}
+{{- define "ritornello.workerPodSpec" -}}
+{{- $root := first . -}}
+{{- $worker := last . -}}
+enableServiceLinks: false
+{{- with $worker.serviceAccountName }}
+serviceAccountName: {{ . | quote }}
+{{- else }}
+automountServiceAccountToken: false
+{{- end }}
+securityContext: {{ toJson $worker.podSecurityContext }}
+{{- include "ritornello.pullSecrets" $root }}
+{{- range $field := list "nodeSelector" "tolerations" "affinity" }}
+{{- with get $worker $field }}
+{{ $field }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- $volumes := $worker.volumes }}
+{{- with include "ritornello.tlsSecret" $root }}
+{{- $secret := dict "secretName" . "items" (list (dict "key" "ca.crt" "path" "ca.crt")) }}
+{{- $volumes = append $volumes (dict "name" "ritornello-ca" "secret" $secret) }}
+{{- end }}
+{{- with $volumes }}
+volumes: {{ toJson . }}
+{{- end }}
+{{- end -}}
+
+{{- define "ritornello.workerContainer" -}}
+{{- $root := first . -}}
+{{- $worker := last . -}}
+image: {{ include "ritornello.withRegistry" (list $root $worker.image) | quote }}
+imagePullPolicy: {{ $worker.pullPolicy }}
+securityContext: {{ toJson $worker.securityContext }}
+resources: {{ toJson $worker.resources }}
+env:
+  {{- include "ritornello.clientEnv" $root | nindent 2 }}
+  - name: RITORNELLO_TOKEN
+    valueFrom: {secretKeyRef: {name: {{ $worker.tokenSecret | quote }}, key: token}}
+  {{- range $worker.env }}
+  - {{ toJson . }}
+  {{- end }}
+{{- with $worker.envFrom }}
+envFrom: {{ toJson . }}
+{{- end }}
+{{- $mounts := $worker.volumeMounts }}
+{{- if include "ritornello.tlsSecret" $root }}
+{{- $mounts = append $mounts (dict "name" "ritornello-ca" "mountPath" "/etc/ritornello/client" "readOnly" true) }}
+{{- end }}
+{{- with $mounts }}
+volumeMounts: {{ toJson . }}
+{{- end }}
+{{- end -}}
+
+{{/* Changes when the workers may run other code. */}}
+{{- define "ritornello.workerCode" -}}
+{{ pick (last .) "image" "app" "env" "envFrom" "volumes" "volumeMounts" | toJson | sha256sum }}
+{{- end -}}

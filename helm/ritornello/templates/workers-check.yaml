@@ -1,0 +1,38 @@
+{{- range $worker := include "ritornello.workers" . | fromJsonArray }}
+{{- $both := list $ $worker }}
+{{- $running := lookup "apps/v1" "Deployment" $.Release.Namespace $worker.fullname | dig "metadata" "annotations" "checksum/code" "" }}
+{{- /* The check needs the cluster. An upgrade with the same code must be able to repair that. */}}
+{{- if and $worker.check (ne $running (include "ritornello.workerCode" $both)) }}
+---
+# Stops the upgrade if an open run cannot continue with the new code.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $worker.fullname }}-check
+  labels:
+    {{- include "ritornello.labels" $ | nindent 4 }}
+    app.kubernetes.io/component: check
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "-1" # before the members change
+    helm.sh/hook-delete-policy: before-hook-creation
+spec:
+  ttlSecondsAfterFinished: 86400 # the log of a check that passed can have warnings
+  backoffLimit: 0
+  template:
+    metadata:
+      {{- $labels := include "ritornello.workerSelector" $both | fromYaml }}
+      {{- $_ := set $labels "app.kubernetes.io/component" "check" }}
+      labels: {{ merge $labels $worker.podLabels | toJson }}
+      {{- with $worker.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
+    spec:
+      {{- include "ritornello.workerPodSpec" $both | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: check
+          {{- include "ritornello.workerContainer" $both | nindent 10 }}
+          command: [ritornello, --timeout=60, check, {{ $worker.app | quote }}]
+{{- end }}
+{{- end }}

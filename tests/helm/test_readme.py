@@ -1,0 +1,30 @@
+"""The chart's README is safe to follow. `make test-kubernetes` runs its commands."""
+
+import re
+
+from tests.helm.rendering import render
+from tests.kubernetes import readme
+from tests.kubernetes.shell import ROOT
+
+
+def test_each_block_of_commands_is_run_on_kubernetes():
+    tests = "".join(one.read_text() for one in (ROOT / "tests/kubernetes").glob("*.py"))
+    runs = re.findall(r'\brun\("(.*?)", (\d)', tests)
+    found = {(heading, int(at)) for heading, at in runs}
+    assert found == {
+        (heading, at) for heading in readme.SECTIONS for at in range(len(readme.blocks(heading)))
+    }
+
+
+def test_no_upgrade_drops_values():
+    commands = re.findall(r"^helm upgrade .*", "".join(readme.SECTIONS.values()), re.MULTILINE)
+    assert commands
+    assert [one for one in commands if "--reset-then-reuse-values" not in one] == []
+
+
+def test_all_values_of_the_page_fit_together():
+    values = {}
+    for heading in readme.SECTIONS:
+        if readme.blocks(heading, "yaml"):
+            values = readme.merged(values, readme.values(heading))
+    assert {"CronJob", "Deployment", "ScaledObject"} <= {one["kind"] for one in render(values)}

@@ -1,0 +1,53 @@
+"""Runs the commands of the chart's README as they are printed, in the working directory."""
+
+import os
+import re
+from itertools import groupby
+from pathlib import Path
+
+import yaml
+
+from tests.kubernetes.shell import ROOT, inside, outside
+
+_PAGE = (ROOT / "helm/ritornello/README.md").read_text(encoding="utf-8")
+_PARTS = re.split(r"^##+ (.*)\n", _PAGE, flags=re.MULTILINE)
+SECTIONS = dict(zip(_PARTS[1::2], _PARTS[2::2], strict=True))
+
+
+def blocks(heading, language="sh"):
+    return re.findall(rf"^```{language}\n(.*?)^```", SECTIONS[heading], re.MULTILINE | re.DOTALL)
+
+
+def run(heading, number, **variables):
+    """Run a block of commands. Returns their output."""
+    text = blocks(heading)[number]
+    if os.environ.get("HELM") == "3":
+        text = text.replace(" --force-conflicts", "")  # as the page says
+    # A build needs packages, and the cluster's network leads nowhere.
+    parts = groupby(text.splitlines(keepends=True), lambda line: line.startswith("docker "))
+    return "".join(
+        (outside if is_docker else inside)("".join(lines), **variables)
+        for is_docker, lines in parts
+    )
+
+
+def values(heading):
+    [text] = blocks(heading, "yaml")
+    return yaml.safe_load(text)
+
+
+def add_values(more):
+    """Add values to `mine.yaml`."""
+    path = Path("mine.yaml")
+    path.write_text(yaml.safe_dump(merged(yaml.safe_load(path.read_text()), more)))
+
+
+def merged(old, new):
+    if not (isinstance(old, dict) and isinstance(new, dict)):
+        return new
+    return old | {name: merged(old.get(name), value) for name, value in new.items()}
+
+
+def upgrade(more):
+    add_values(more)
+    return run("Upgrade", 0)
