@@ -75,27 +75,34 @@ wheel: $(STAMP) ## Compile the most used modules, and build a wheel in dist/ (ne
 	rm -f dist/ritornello_server-*.whl
 	HATCH_BUILD_HOOKS_ENABLE=1 $(BIN)/python -m pip wheel --no-deps --wheel-dir dist .
 
-# Neither the tests nor the processes that they start may import the sources instead.
+# The environment is made as in the Dockerfile, from nothing. Neither the tests nor the processes that
+# they start may import the server's sources instead.
 .PHONY: test-compiled
-test-compiled: wheel ## Run the tests with the wheel of `make wheel`
+test-compiled: ## Build the image's Python environment, and run the tests in it (needs a C compiler)
 	$(PYTHON) -m venv --clear $(VENV)-compiled
-	$(VENV)-compiled/bin/python -m pip install "$$(echo dist/ritornello_server-*.whl)[dev]" -e 'sdk[cli]'
+	HATCH_BUILD_HOOKS_ENABLE=1 $(VENV)-compiled/bin/python -m pip install '.[otel]' './sdk[cli]'
+	$(VENV)-compiled/bin/ritornello-server --version && $(VENV)-compiled/bin/ritornello --version
+	$(VENV)-compiled/bin/python -m pip install 'ritornello-server[dev]' -e 'sdk[cli]'
 	$(VENV)-compiled/bin/python -m pytest -n auto -o pythonpath=". sdk" \
-		-m "not long and not faults and not browser and not clients"
+		-m "not long and not faults and not browser and not clients and not kubernetes"
 
 # These tests run one at a time. Simulations use all cores, and the real clusters of the crash tests
 # elect one leader after another if they get too little CPU time.
 ALONE := tests/crash tests/simulation
 LONG = HYPOTHESIS_PROFILE=long $(BIN)/python -m pytest --timeout=$(LONG_TIMEOUT_S) \
-	-m "not compiled and not browser and not clients"
+	-m "not compiled and not browser and not clients and not kubernetes"
 
 .PHONY: test-long
 test-long: $(STAMP) ## Run all tests, including long ones, with many more random examples
 	$(LONG) -n auto $(ALONE:%=--ignore=%); status=$$?; $(LONG) $(ALONE) && exit $$status
 
 .PHONY: test-faults
-test-faults: $(STAMP) ## Test power cuts, full disks and the chart's pods (needs root and namespaces)
+test-faults: $(STAMP) ## Test power cuts, full disks and alerts (needs root)
 	$(BIN)/python -m pytest -m "faults and not long" --timeout=600
+
+.PHONY: test-kubernetes
+test-kubernetes: $(STAMP) ## Test image and chart on a real Kubernetes (see tests/kubernetes/README.md)
+	$(BIN)/python -m pytest -m kubernetes --timeout=1800 --verbose tests/kubernetes
 
 .PHONY: test-browser
 test-browser: $(STAMP) ## Test the console in a browser (needs Chromium: apt-get install chromium)
