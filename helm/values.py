@@ -126,7 +126,12 @@ _KEDA = {
 
 # The values of each app in `workers`. Those with the schema `_REQUIRED` have no default.
 WORKER_VALUES: tuple[Value, ...] = (
-    Value("image", "", "Your image, with its tag. It has the command `ritornello`.", _REQUIRED),
+    Value(
+        "image",
+        "",
+        "Your image, with its tag. It has a client that is newer than 0.6.0.",
+        _REQUIRED,
+    ),
     Value("app", "", "Your app, as in `ritornello run`: `shop:app`.", _REQUIRED),
     Value("tokenSecret", "", "A Secret whose key `token` has the workers' token.", _REQUIRED),
     Value("replicas", 2, "Number of pods. With `keda`, the least number.", {"minimum": 0}),
@@ -185,7 +190,11 @@ _WORKERS = {
         "type": ["object", "null"],  # `--set workers.shop=null` removes an app
         "additionalProperties": False,
         "required": [one.path for one in WORKER_VALUES if one.schema is _REQUIRED],
-        "properties": {one.path: one.whole_schema for one in WORKER_VALUES},
+        "properties": {
+            one.path: one.whole_schema
+            | ({} if one.schema is _REQUIRED else {"type": [_TYPES[type(one.default)], "null"]})
+            for one in WORKER_VALUES
+        },
     },
 }
 

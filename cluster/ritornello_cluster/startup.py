@@ -4,7 +4,8 @@ Two nodes that restart one after the other may each get the other's old address 
 Both can follow the leader, but they cannot elect a new one together. So the later node is not ready
 yet, and a rolling restart waits before it stops the next node.
 
-Only voters that a peer is connected to count, so a dead node keeps no other from being ready. The
+Only voters that a peer is connected to count, so a dead node keeps no other from being ready. Peers
+of earlier releases do not report their connections; with only such peers, all voters count. The
 wait happens once, so a later fault between two followers does not make them unready.
 """
 
@@ -34,9 +35,10 @@ class Startup:
         """The voters that a peer is connected to, but this node is not. Empty after the wait."""
         if self._host.time() >= self._until_s:
             return []
-        running = {name for one in self._conditions.values() for name in one.connected or ()}
-        progress = self._member.replication.progress
         others = self._member.others
+        reports = [one.connected for one in self._conditions.values() if one.connected is not None]
+        running = {name for one in reports for name in one} if reports else set(others)
+        progress = self._member.replication.progress
         return [one for one in others if one in running and not progress[one].is_connected]
 
     def check(self, *, is_usable: bool) -> None:

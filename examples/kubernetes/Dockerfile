@@ -1,4 +1,4 @@
-# Workers for the Helm chart. Any image works that has your app and the command `ritornello`.
+# Workers for the Helm chart. Any image works that has your app, and `ritornello[cli]` of this release.
 FROM registry.example.org/ritornello:0.6.0
 
 WORKDIR /app

@@ -230,6 +230,8 @@ class Server:
         match request["do"]:
             case "status":
                 return self._status()
+            case "startup":
+                return {"awaited": node.replica.startup.awaited}
             case "transport":
                 return dict(node.meters().transport)
             case "barrier":

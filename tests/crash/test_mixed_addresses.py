@@ -82,3 +82,18 @@ async def test_calls_that_an_earlier_release_refuses_do_no_harm(
         assert old.log.read_text().count("refused_direction") in {1, 2}  # one in 10 s
         assert (await reached.request("transport"))["connections"] == 2
         assert "it runs an earlier release, and must open" in unreached.log.read_text()
+
+
+@pytest.mark.parametrize("earlier", [LAST], indirect=True)
+async def test_the_first_upgraded_node_waits_for_all_others(directory: Path, earlier: Path) -> None:
+    async with Cluster(directory) as cluster:
+        far, near, new = cluster
+        far.root = near.root = earlier
+        await cluster.start()
+        await cluster.wait_caught_up(new)
+        await new.stop()
+        await far.stop()  # the others cannot tell that from a wrong address
+        await new.start()
+        await new.wait_started()
+        await cluster.wait_caught_up(new)
+        assert (await new.request("startup"))["awaited"] == [far.name]

@@ -67,6 +67,14 @@ def test_zero_and_false_are_not_replaced_by_defaults():
     assert checks(manifests) == []
 
 
+def test_maps_are_merged_with_their_defaults_and_null_is_the_default():
+    manifests = with_shop(podSecurityContext={"runAsUser": 1000}, keda=None, replicas=None)
+    spec = only(manifests, "Deployment")["spec"]
+    assert spec["replicas"] == 2
+    security = spec["template"]["spec"]["securityContext"]
+    assert (security["runAsUser"], security["runAsNonRoot"]) == (1000, True)
+
+
 def test_keda_adds_ready_and_active_runs_and_owns_the_number_of_pods():
     manifests = with_shop(keda=KEDA, concurrency=5, processes=4)
     deployment, spec = only(manifests, "Deployment"), only(manifests, "ScaledObject")["spec"]

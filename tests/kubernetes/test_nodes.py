@@ -54,6 +54,7 @@ def test_an_upgrade_replaces_all_pods():
         readme.upgrade({"podLabels": {"team": "orders"}})
         settle()
     assert not pods().items() & before.items()
+    assert len(pods("--selector team=orders")) == 3
 
 
 def test_the_cluster_grows_and_shrinks():
@@ -78,7 +79,7 @@ def test_members_return_after_an_upgrade_that_only_removed_them():
         inside(f"{job} | kubectl --namespace work create --filename -")
         kubectl("wait job/ritornello-members --for=condition=complete --timeout=3m")
         until(lambda: len(members()) == 1)
-        inside("helm rollback ritornello --namespace work")
+        inside(UPGRADE)
         settle()
 
 

@@ -4,8 +4,7 @@
 {{- range $name, $given := .Values.workers -}}
 {{- if $given -}}
 {{- $worker := $.Files.Get "files/worker.yaml" | fromYaml -}}
-{{- /* Not `merge`, which would ignore 0 and false. */ -}}
-{{- range $key, $value := $given }}{{ $_ := set $worker $key $value }}{{ end -}}
+{{- include "ritornello.override" (list $worker $given) -}}
 {{- $fullname := printf "%s-worker-%s" (include "ritornello.fullname" $) $name -}}
 {{- /* KEDA adds 9 characters, and a label can have 63. */ -}}
 {{- if gt (len $fullname) 54 -}}
@@ -17,6 +16,19 @@
 {{- end -}}
 {{- end -}}
 {{- toJson $found -}}
+{{- end -}}
+
+{{/* Merges the second map into the first. Unlike `merge`, it takes 0 and false, and skips null. */}}
+{{- define "ritornello.override" -}}
+{{- $target := first . -}}
+{{- range $key, $value := last . -}}
+{{- if kindIs "map" $value -}}
+{{- if not (kindIs "map" (get $target $key)) }}{{ $_ := set $target $key dict }}{{ end -}}
+{{- include "ritornello.override" (list (get $target $key) $value) -}}
+{{- else if not (kindIs "invalid" $value) -}}
+{{- $_ := set $target $key $value -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 
 {{/* The other templates here take the chart's context and an app. */}}

@@ -33,6 +33,6 @@ spec:
       containers:
         - name: check
           {{- include "ritornello.workerContainer" $both | nindent 10 }}
-          command: [ritornello, --timeout=60, check, {{ $worker.app | quote }}]
+          command: [ritornello, --timeout=60, check, {{ $worker.app | quote }}, --most=1000000000] # all runs
 {{- end }}
 {{- end }}
