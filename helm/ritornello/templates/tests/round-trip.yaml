@@ -25,7 +25,8 @@ spec:
         - |
           for host; do
             echo "$host"
-            call="ritornello --url {{ include "ritornello.scheme" . }}://$host:7601 --token-file /etc/ritornello/client/admin-token"
+            # The name of a new pod may lead to its old address for 30 s.
+            call="ritornello --timeout 90 --url {{ include "ritornello.scheme" . }}://$host:7601 --token-file /etc/ritornello/client/admin-token"
             $call new "$THEME" --data "$host"
             # `grep` reads the session's data. Its exit status decides whether the session is removed.
             $call work "$THEME" --count 1 -- grep -q "$host" | grep removed
