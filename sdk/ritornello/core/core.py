@@ -290,7 +290,6 @@ class Core:
             find_leader=self._rest.leader,
             chance=self._chance,
             outage=self._outage,
-            on_several=self._thread.mailbox.watch,
         )
         link.conversation.on_connected = partial(
             process.connected, next(process.links), ",".join(self.urls)
@@ -320,8 +319,6 @@ class Core:
         call: Callable[[Any], object],
         argument: Any,  # noqa: ANN401 - of any type
         here: asyncio.AbstractEventLoop | None = None,
-        *,
-        is_urgent: bool = False,
     ) -> None:
         """Call a function in the core's thread. Raises `ClientClosed`.
 
@@ -334,7 +331,7 @@ class Core:
             if here is None:
                 mailbox.post(call, argument)
             else:
-                mailbox.post_soon(call, argument, here, is_urgent=is_urgent)
+                mailbox.post_soon(call, argument, here)
         except RuntimeError as error:
             raise ClientClosed("the client is closed") from error
 
@@ -392,8 +389,8 @@ class Core:
             raise ClientClosed("the client is closed")
         if home is None:
             self.post(self._ask, request, here)
-        else:  # the work may be repeated if the program dies before the request is sent
-            self.post(home.ask, request, here, is_urgent=True)
+        else:  # at once: the work is repeated if the program dies before the request is sent
+            self.post(home.ask, request)
 
     def _ask(self, request: Request) -> None:
         self._main.start()

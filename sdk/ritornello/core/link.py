@@ -92,9 +92,7 @@ class Link:
         find_leader: FindLeader,
         chance: random.Random,
         outage: Outage,
-        on_several: Callable[[], None],
     ) -> None:
-        """`on_several` is called when several held sessions may be about to send requests."""
         self._http = http
         self._nodes = nodes
         self._options = options
@@ -102,7 +100,6 @@ class Link:
         self._find_leader = find_leader
         self._chance = chance
         self._outage = outage
-        self._on_several = on_several
         self._loop = asyncio.get_running_loop()
         self.conversation = Conversation(options, now=clock.now_s, chance=chance, wake=self._wake)
         self._changed = asyncio.Event()  # set when there may be requests to send
@@ -391,13 +388,10 @@ class Link:
             match message.type:
                 case WSMsgType.BINARY:
                     try:
-                        messages = frames.decode(message.data)
-                        conversation.received(messages)
+                        conversation.received(frames.decode(message.data))
                     except ProtocolError as error:
                         _log.error("%s: %s", socket.url, error)
                         return error.detail
-                    if len(messages) > 1 and len(conversation.held) > 1:
-                        self._on_several()
                 case WSMsgType.CLOSE:
                     return f"the node closed it with code {message.data}: {message.extra or ''}"
                 case WSMsgType.ERROR:

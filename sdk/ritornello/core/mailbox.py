@@ -14,14 +14,11 @@ from typing import Any
 
 _log = logging.getLogger("ritornello")
 
-# A thread that computes delays other threads for this long anyway: see `sys.getswitchinterval`.
-WATCH_S = 0.005
-
 
 class Mailbox:
     """Runs calls from any thread in an event loop."""
 
-    __slots__ = ("_calls", "_is_closed", "_is_woken", "_waker", "_watch", "loop")
+    __slots__ = ("_calls", "_is_closed", "_is_woken", "_waker", "loop")
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -29,7 +26,6 @@ class Mailbox:
         self._is_woken = False
         self._is_closed = False
         self._waker: asyncio.AbstractEventLoop | None = None  # will call `_wake_late` soon
-        self._watch: asyncio.TimerHandle | None = None  # will run the calls without a wake-up
 
     def post(self, call: Callable[[Any], object], argument: Any) -> None:  # noqa: ANN401 - of any type
         """Schedule a call in the loop. Raises RuntimeError if the loop is closed."""
@@ -45,38 +41,19 @@ class Mailbox:
         call: Callable[[Any], object],
         argument: Any,  # noqa: ANN401 - of any type
         here: asyncio.AbstractEventLoop,
-        *,
-        is_urgent: bool = False,
     ) -> None:
         """Like `post`, but wake the loop after this turn of `here`, the loop of the caller.
 
         So all tasks that post a call in this turn cause one wake-up. If one of them blocks `here`,
-        the call is late, unless it `is_urgent`: such a call waits only during a `watch`.
+        the call is late.
         """
         one = (call, argument)
         self._calls.append(one)
         if self._is_closed:
             self._refuse(one)
-        elif self._is_woken:
-            pass
-        elif is_urgent and self._watch is None:  # read after the call was added: see `_watched`
-            self._wake_for(one)
-        elif self._waker is not here:
+        elif not self._is_woken and self._waker is not here:
             self._waker = here
             here.call_soon(self._wake_late)
-
-    def watch(self) -> None:
-        """Run all calls in `WATCH_S`, even without a wake-up. Called in the loop."""
-        before = self._watch
-        if before is not None:
-            if self._calls:
-                return  # these must not wait longer
-            before.cancel()
-        self._watch = self.loop.call_later(WATCH_S, self._watched)
-
-    def _watched(self) -> None:
-        self._watch = None  # reset this first, so that no call is missed
-        self.run_calls()
 
     def _wake_for(self, one: tuple[Callable[..., object], Any]) -> None:
         try:

@@ -1,7 +1,6 @@
 """Calls between threads wake the other thread once for many tasks."""
 
 import asyncio
-from collections.abc import Callable
 from queue import SimpleQueue
 from unittest.mock import Mock
 
@@ -19,11 +18,6 @@ class Loop:
 
     def __init__(self) -> None:
         self.woken = 0
-        self.timers: list[Mock] = []
-
-    def call_later(self, _delay_s: float, call: Callable[[], None]) -> Mock:
-        self.timers.append(Mock(fire=call))
-        return self.timers[-1]
 
     def call_soon_threadsafe(self, _: object) -> None:
         self.woken += 1
@@ -56,20 +50,6 @@ async def test_an_urgent_call_takes_earlier_ones_along() -> None:
     assert done == [1, 2]
 
 
-async def test_an_urgent_call_waits_only_while_a_timer_would_find_it() -> None:
-    loop, done, here = Loop(), list[int](), asyncio.get_running_loop()
-    mailbox = Mailbox(loop)
-    mailbox.watch()
-    mailbox.post_soon(done.append, 1, here, is_urgent=True)
-    mailbox.watch()  # does not postpone the call
-    (timer,) = loop.timers
-    timer.cancel.assert_not_called()
-    timer.fire()  # while this loop is blocked
-    assert (loop.woken, done) == (0, [1])
-    mailbox.post_soon(done.append, 2, here, is_urgent=True)
-    assert loop.woken == 1
-
-
 def test_a_mailbox_keeps_no_call_for_a_closed_loop() -> None:
     loop = asyncio.new_event_loop()
     box, made = Mailbox(loop), list[int]()
@@ -93,9 +73,8 @@ async def test_a_request_before_close_is_done(ritornello_server: LocalServer) ->
 
 
 async def test_a_verdict_is_not_overtaken_by_the_end_of_its_connection(
-    ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
+    ritornello_server: LocalServer,
 ) -> None:
-    monkeypatch.setattr("ritornello.core.mailbox.WATCH_S", 60.0)
     async with ritornello_server.client() as client:
         for _ in range(2):
             await client.new(7, after=0)

@@ -14,7 +14,6 @@ import pytest
 
 import ritornello
 import ritornello.sync
-from ritornello.core.mailbox import Mailbox
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound, WrongPhase
 from ritornello.functions.asking import current, within
 from ritornello.testing import LocalServer
@@ -984,12 +983,9 @@ async def test_a_run_that_ends_with_a_final_error_is_parked(app: ritornello.App)
 
 
 async def test_a_blocking_step_does_not_keep_back_the_records_of_other_runs(
-    app: ritornello.App, ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
+    app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    # Even on a busy machine, the steps come earlier.
-    monkeypatch.setattr("ritornello.core.mailbox.WATCH_S", 0.3)
-    begun, recorded, watches, watch = list[int](), list[int](), list[None](), Mailbox.watch
-    monkeypatch.setattr(Mailbox, "watch", lambda mailbox: watches.append(watch(mailbox)))
+    begun, recorded = list[int](), list[int]()
 
     def block_as_the_last(number: int) -> None:
         begun.append(number)
@@ -1010,7 +1006,6 @@ async def test_a_blocking_step_does_not_keep_back_the_records_of_other_runs(
         for run in runs:
             await run.result()
     assert recorded == [1, 1]
-    assert watches
 
 
 async def test_a_finished_run_is_freed_without_the_garbage_collector(app: ritornello.App) -> None:
