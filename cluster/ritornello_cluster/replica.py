@@ -529,7 +529,7 @@ class Replica:
             log = member.log
             while self._seen_index < member.committed_index:
                 self._seen_index += 1
-                batch = queue.committed(log[self._seen_index - log[0][1]][0])
+                batch = queue.committed(log.entry_at(self._seen_index)[0])
                 if batch is not None:
                     self._committed[self._seen_index] = batch
             if self.on_logged is not None and not self.is_leader:
@@ -569,7 +569,7 @@ class Replica:
         try:
             while self.applied_index < member.committed_index:
                 index = self.applied_index + 1
-                command, _, term = log[index - log[0][1]]
+                command, _, term = log.entry_at(index)
                 self.applied_index = index
                 if command != NO_OP:
                     applied = machine.apply(index, command)

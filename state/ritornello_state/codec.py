@@ -28,7 +28,6 @@ from ritornello_state.operations import (
     Txn,
     field_names,
 )
-from ritornello_state.results import make_tuple
 
 BATCH_VERSION: Final = 1
 
@@ -206,7 +205,7 @@ def _header(
         raise Refused(LimitExceeded("proposer_chars", len(proposer), PROPOSER_CHARS_MAX))
     if not 0 <= incarnation | sequence | term <= SEQUENCE_MAX:  # the bound has all bits set
         raise Refused(Malformed("a number of the header is out of range"))
-    return make_tuple(Header, (proposer, incarnation, sequence, term, operation_count))
+    return Header(proposer, incarnation, sequence, term, operation_count)
 
 
 def check_size(data: bytes, header: Header, limits: Limits) -> LimitExceeded | None:

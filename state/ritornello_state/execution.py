@@ -42,7 +42,7 @@ from ritornello_state.limits import (
 from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL
 from ritornello_state.operations import Cause, New, OnConflict
 from ritornello_state.records import ID_MASK, Consumer, HistoryEntry, Session, Theme
-from ritornello_state.results import Acquired, Created, Sent, Stored, make_tuple
+from ritornello_state.results import Acquired, Created, Sent, Stored
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import (
     ACTIVE,
@@ -186,7 +186,7 @@ class Executor:
         if session.phase is READY:
             self.events.append((_READY, session_id, theme_id, key, 1))
         epoch = session.epoch if session.phase is ACTIVE else 0
-        return make_tuple(Created, (session_id, epoch, 1, True))
+        return Created(session_id, epoch, revision=1, created=True)
 
     def _new_with_held_key(self, holder: Session, data: bytes, on_conflict: int) -> Created:
         if on_conflict == OnConflict.RETURN_EXISTING:
@@ -709,7 +709,7 @@ class Executor:
         session.progress_ms = policy.progress_ms
         self._tables.enter(session)
         self._emit(_ACQUIRED, session)
-        return make_tuple(Acquired, (session.session_id, session.epoch, session.revision))
+        return Acquired(session.session_id, session.epoch, session.revision)
 
     def _deactivate(
         self, session: Session, rule: Rule, phase: Phase, cause: Cause, reason: str
@@ -743,7 +743,7 @@ class Executor:
             merged = HistoryEntry(int(cause), reason, last.times + 1, last.first_ms, now_ms)
             session.history = (*history[:-1], merged)
             return
-        added = [*history, make_tuple(HistoryEntry, (int(cause), reason, 1, now_ms, now_ms))]
+        added = [*history, HistoryEntry(int(cause), reason, 1, now_ms, now_ms)]
         # Enough for one entry per attempt until the session is parked. Shutdowns are dropped first.
         bound = max(self._tables.limits.history_entries, 2 * session.theme.policy.max_attempts)
         while len(added) > bound:

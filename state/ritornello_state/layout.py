@@ -35,7 +35,7 @@ from ritornello_state.records import (
     ThemeName,
     Window,
 )
-from ritornello_state.results import make_tuple, pack_result
+from ritornello_state.results import pack_result
 from ritornello_state.transitions import READY, STORED
 
 LAYOUT_VERSION: Final = 4
@@ -134,8 +134,8 @@ def item(record: Record, fields: tuple[Any, ...], first_chunk: int) -> Item:
     """The item that writes a record. `fields` is what `fields_of` returns for the record."""
     if isinstance(record, Session):
         chunks = tuple(record.chunks[first_chunk:] if first_chunk else record.chunks)
-        return make_tuple(Item, (SESSION, record.session_id, fields, first_chunk, chunks))
-    return make_tuple(Item, (record.kind, record.identity, fields, 0, ()))
+        return Item(SESSION, record.session_id, fields, first_chunk, chunks)
+    return Item(record.kind, record.identity, fields, 0, ())
 
 
 def item_bytes(one: Item) -> int:

@@ -10,9 +10,6 @@ from typing import Any, Final, NamedTuple
 
 from ritornello_state.errors import FAILURE_BY_CODE, FAILURE_FIELDS, Failure
 
-# `make_tuple(Created, fields)` is `Created(*fields)`, but faster: it does not count the fields.
-make_tuple: Final = tuple.__new__
-
 
 class Created(NamedTuple):
     """Result of New. `epoch` is 0 if the caller does not hold the session."""

@@ -43,7 +43,6 @@ from ritornello_state import (
 )
 from ritornello_state.errors import LimitExceeded, Skipped
 from ritornello_state.operations import Heartbeat, Release, Store, Target
-from ritornello_state.results import make_tuple
 
 BEATS_PER_LEASE: Final = 4
 PERIOD_MIN_S: Final = 0.025
@@ -442,7 +441,7 @@ def handed_out(result: object) -> list[Held]:
         case Created() | Acquired():
             return [Held(result.session_id, result.epoch)] if result.epoch else []
         case SessionView():
-            return [make_tuple(Held, (session_number(result.id) or 0, result.epoch))]
+            return [Held(session_number(result.id) or 0, result.epoch)]
         case list() | tuple():  # also `Done`
             return [held for one in result for held in handed_out(one)]
         case _:

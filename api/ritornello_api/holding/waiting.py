@@ -102,8 +102,6 @@ class Waiters:
         self._is_stopped = False
         self._expected: dict[int, int] = {}  # new sessions in this turn of the loop, by theme
         self._waiters: dict[Waiter, None] = {}
-        # The end and the timeout of waiters that get their timer with the next check: see `limit`.
-        self._untimed: dict[Waiter, tuple[float, int]] = {}
         self._places = 0  # in use
         self._places_of: dict[bytes, int] = {}  # by consumer; entries that reach 0 are removed
         self.acquires = 0  # number of Acquires sent to the cluster since the start
@@ -199,11 +197,7 @@ class Waiters:
         twice, and `is_late` is set: first with an empty list, later with the result. Its sessions
         must then be stored again.
         """
-        if waiter.is_over:
-            return
-        if wait_ms / 1000 > _CHECK_S:  # timers are expensive, and most busy waiters need none
-            self._untimed[waiter] = self._loop.time() + wait_ms / 1000, timeout_ms
-        else:
+        if not waiter.is_over:
             waiter.timer = self._loop.call_later(wait_ms / 1000, self._end, waiter, timeout_ms)
 
     def _end(self, waiter: Waiter, timeout_ms: int) -> None:
@@ -215,7 +209,6 @@ class Waiters:
     def leave(self, waiter: Waiter) -> bool:
         """Stop waiting. Returns False if an Acquire is in flight: `found` still gets its answer."""
         waiter.stop_timer()
-        self._untimed.pop(waiter, None)
         if waiter.is_over:
             return True
         if waiter.asks:
@@ -236,7 +229,6 @@ class Waiters:
     def _forget(self, waiter: Waiter) -> None:
         waiter.is_over = True
         del self._waiters[waiter]
-        self._untimed.pop(waiter, None)
         if not self._waiters:
             self._gateway.watch_log(None)
         self._take_places(waiter, -1)
@@ -305,11 +297,8 @@ class Waiters:
                 self._acquire(waiter, early)
 
     def _check_all(self) -> None:
-        """Start timers, and check all themes for due sessions that no batch has reported."""
+        """Check all themes for due sessions that no batch has reported."""
         self._timer = None
-        untimed, self._untimed, now_s = self._untimed, {}, self._loop.time()
-        for waiter, (end_s, timeout_ms) in untimed.items():
-            waiter.timer = self._loop.call_later(end_s - now_s, self._end, waiter, timeout_ms)
         if self._lines:
             self._timer = self._loop.call_later(_CHECK_S, self._check_all)
             self._check(list(self._lines))

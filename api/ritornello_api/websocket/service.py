@@ -69,7 +69,6 @@ from ritornello_cluster.queues import Callback
 from ritornello_state import Acquired, Created, Done, Failure, Result, encode
 from ritornello_state import operations as op
 from ritornello_state.errors import LeaseLost, LimitExceeded, SessionNotFound
-from ritornello_state.results import make_tuple
 
 _log = logging.getLogger(__name__)
 
@@ -458,7 +457,7 @@ class Service:
         session = target if type(target) is int else self._session(target, request.epoch)
         ended = session if ends and isinstance(session, int) else 0
         if ended:
-            late = partial(self._consumer.late_verdict, make_tuple(Held, (ended, request.epoch)))
+            late = partial(self._consumer.late_verdict, Held(ended, request.epoch))
         heard = None if request.heard is None else {session: request.heard}
         changed = partial(self._changed, request.seq, ended)
         self._consumer.submit(encoded, changed, (session,), is_ending=ends, late=late, heard=heard)

@@ -33,8 +33,6 @@ LIBRARY_SHA256 = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7ad4a1cf
 FIRST_BYTE_MIN = 0x10
 
 _NEVER_S = 1e12
-# Replaces methods that each tick calls. It returns False, and has no Python code.
-_NOTHING = bool
 
 # The library's own clock is a function in Python.
 syncobj.monotonicTime = time.monotonic
@@ -98,15 +96,17 @@ class _Raft(syncobj.SyncObj):  # type: ignore[misc]  # the library has no types
     def _SyncObj__sendNextNodeIdx(self, *_: object, **__: object) -> None:  # noqa: N802
         """Do nothing: `Member` sends this ack, once the entries are durable."""
 
-    # `replica` applies entries. The library would unpickle them, and if that fails, it would retry
-    # for ever.
-    _SyncObj__applyLogEntries = _NOTHING
-    # `checkpoints` replaces this. The library would fork, or block.
-    _SyncObj__tryLogCompaction = _NOTHING
-    # `replication` sends. The library would resend acknowledged entries.
-    _SyncObj__sendAppendEntries = _NOTHING
-    # `Member.propose` appends, so the library's queue is always empty.
-    _checkCommandsToApply = _NOTHING  # noqa: N815
+    def _SyncObj__applyLogEntries(self) -> None:  # noqa: N802
+        """Do nothing: `replica` applies. The library would unpickle, and retry errors for ever."""
+
+    def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802
+        """Do nothing: `checkpoints` replaces this. The library would fork, or block."""
+
+    def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
+        """Do nothing: `replication` sends. The library would resend acknowledged entries."""
+
+    def _checkCommandsToApply(self) -> None:  # noqa: N802
+        """Do nothing: `Member.propose` appends, so the library's queue is always empty."""
 
 
 class _Member(Node):  # type: ignore[misc]
@@ -190,7 +190,7 @@ class Engine:
             )
         finally:
             syncobj.createJournal = create_journal
-        self._raft._poller = SimpleNamespace(poll=_NOTHING)  # noqa: SLF001 - there are no sockets
+        self._raft._poller = SimpleNamespace(poll=lambda _: None)  # noqa: SLF001 - no sockets
         # Updates the commit index, and steps down without a quorum.
         self.tick: Callable[[], object] = partial(self._raft.doTick, 0)
         self.set_voters(voters)

@@ -45,9 +45,7 @@ class Recovered(NamedTuple):
 class Log(list[LogEntry]):
     """The base, and all entries after it.
 
-    A list, because the library reads the entries by their positions, many times per batch. Code
-    that runs for each batch does the same, to save calls: `log[0][1]` is `base_index`, and
-    `log[-1][1]` is `last_index`.
+    A list, because the library reads the entries by their positions, many times per batch.
     """
 
     def __init__(self, recovered: Recovered) -> None:
@@ -107,20 +105,20 @@ class Log(list[LogEntry]):
 
     def term_at(self, index: int) -> int | None:
         """The term of an entry, or None if the log does not have it."""
-        position = index - self[0][1]
+        position = index - self.base_index
         return self[position][2] if 0 <= position < len(self) else None
 
     def entry_at(self, index: int) -> LogEntry:
         """Return an entry. It must be in the log, above the base."""
-        return self[index - self[0][1]]
+        return self[index - self.base_index]
 
     def size_bytes_after(self, index: int) -> int:
         """The total size of the commands after `index`. Takes O(n) for n commands."""
-        return sum([len(entry[0]) for entry in self[index + 1 - self[0][1] :]])
+        return sum([len(entry[0]) for entry in self[index + 1 - self.base_index :]])
 
     def run_from(self, first_index: int, size_bytes: int) -> list[LogEntry]:
         """Entries from `first_index` on, up to `size_bytes` in total, but at least one."""
-        position = end = first_index - self[0][1]
+        position = end = first_index - self.base_index
         while end < len(self):
             size_bytes -= len(self[end][0])
             if size_bytes < 0 and end > position:
@@ -143,7 +141,7 @@ class Log(list[LogEntry]):
         if self.commit_index != self._written_commit_index:
             records.append(Commit(self.commit_index))
             self._written_commit_index = self.commit_index
-        self.writes.append((self._taken_mark, self[-1][1]))
+        self.writes.append((self._taken_mark, self.last_index))
         return records
 
     def written(self) -> None:

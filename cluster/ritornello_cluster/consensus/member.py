@@ -386,7 +386,7 @@ class Member:
         """
         if self.engine.role is not Role.LEADER:
             return False
-        index = self.log[-1][1] + 1
+        index = self.log.last_index + 1
         self.log.add(command, index, self.log.term)
         if follower is not None:
             self.replication.forwarded(follower, index)
@@ -674,7 +674,7 @@ class Member:
         ):
             self.counters.stale += 1
             return
-        if message.match_index > self.log[-1][1]:
+        if message.match_index > self.log.last_index:
             self.counters.malformed += 1
             return
         self.replication.acknowledged(follower, message.match_index, self.others)

@@ -11,8 +11,6 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from ritornello_state.results import make_tuple
-
 MESSAGE_NUMBER_MAX: Final = 2**63 - 1
 # Enough for a thousand elections a second for 8,000 years. Nodes never go back to a lower term, so
 # accepting a term near the largest number would leave no room for elections.
@@ -335,7 +333,7 @@ def decode(data: bytes | memoryview) -> Message:
     for value in fields:
         if type(value) is int and not 0 <= value <= MESSAGE_NUMBER_MAX:
             raise MalformedMessageError(f"a number of {kind.__name__} is out of range")
-    message: Message = make_tuple(kind, fields)
+    message: Message = kind(*fields)
     if message.term > TERM_MAX:
         raise MalformedMessageError(f"term {message.term} is above the maximum of {TERM_MAX}")
     if isinstance(message, Append):

@@ -201,7 +201,7 @@ class Replication:
         if not self._is_leading:
             return
         self._commit_index = commit_index
-        last_index = self._log[-1][1]
+        last_index = self._log.last_index
         spares_wait = self._spares_wait
         for peer, progress in self.progress.items():
             if progress.next_index > last_index or not progress.is_connected:
@@ -221,7 +221,7 @@ class Replication:
     @property
     def has_unsent(self) -> bool:
         """Whether there are entries to send to a connected follower now."""
-        last_index = self._log[-1][1]
+        last_index = self._log.last_index
         for progress in self.progress.values():
             waits = progress.is_spare and self._spares_wait
             if progress.next_index <= last_index and progress.is_connected and not waits:
@@ -248,7 +248,7 @@ class Replication:
             told = progress.commit_told
             if told >= self._commit_index or not progress.is_connected:
                 continue
-            if progress.is_spare and progress.next_index <= self._log[-1][1]:
+            if progress.is_spare and progress.next_index <= self._log.last_index:
                 continue  # its next entries will tell it
             if told < max(urgent_index, progress.awaited_index):
                 self._heartbeat(peer, progress)
@@ -266,9 +266,9 @@ class Replication:
 
     def _pump(self, peer: str, progress: Progress) -> None:
         log = self._log
-        last_index = log[-1][1]
+        last_index = log.last_index
         while progress.next_index <= last_index and not progress.needs_snapshot:
-            if progress.next_index <= log[0][1]:
+            if progress.next_index <= log.base_index:
                 progress.needs_snapshot = True
                 self._on_behind(peer)
                 return

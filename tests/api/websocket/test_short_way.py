@@ -20,7 +20,7 @@ from tests.api.websocket.clients import connect
 RARE_PULSES = replace(
     REPLICA, pulse_ms=1000, consensus=replace(REPLICA.consensus, heartbeat_ms=450)
 )
-CALLS_MAX = 120
+CALLS_MAX = 150
 SOURCES = tuple(
     str(Path(package.__file__).parent)
     for package in (ritornello_api, ritornello_cluster, ritornello_state)
