@@ -9,6 +9,7 @@ Each callback is called once, with the current state, perhaps before the method 
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager
 from heapq import nsmallest
 from itertools import islice
 from operator import itemgetter
@@ -19,6 +20,7 @@ from msgspec import UNSET
 from ritornello_api.words.answers import Answer, MessageView, Seq, SessionView, TxnAnswer
 from ritornello_api.words.views import answer_of, cause_name, message_view, view_of
 from ritornello_cluster import Address, MemberStatus, Node, NodeSettings, Status
+from ritornello_cluster.copies import StateCopy
 from ritornello_cluster.meters import NodeMeters, Survey
 from ritornello_cluster.network.tls import TlsSource
 from ritornello_cluster.queues import Callback
@@ -201,6 +203,10 @@ class Gateway:
             callback(result if isinstance(result, Failure) else self._view(target))
 
         self.read(answered, timeout_ms=timeout_ms)
+
+    def copy_state(self, timeout_ms: int) -> AbstractAsyncContextManager[StateCopy]:
+        """A context with a copy of `state.db`: see `Node.copy_state`."""
+        return self._node.copy_state(timeout_ms=timeout_ms)
 
     def watch_log(self, call: Callable[[bytes], object] | None) -> None:
         """Call `call` with the batches of other nodes before they are committed; None ends this."""

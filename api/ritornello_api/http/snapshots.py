@@ -5,10 +5,9 @@ import logging
 
 from aiohttp import web
 
-from ritornello_api.gateway import Gateway
 from ritornello_api.http.calls import APPLIED_INDEX, Call
 from ritornello_api.words.problems import Refusal, of_failure, refusal
-from ritornello_cluster import ClusterError, Node, OperationError
+from ritornello_cluster import ClusterError, OperationError
 from ritornello_cluster.copies import CopyInUseError, CopyLateError, StateCopy
 from ritornello_cluster.storage.errors import ClosedError, DiskFullError, StorageError
 from ritornello_state.limits import HOUR_MS, MINUTE_MS
@@ -31,9 +30,7 @@ async def download(call: Call) -> web.StreamResponse:
     call.options()
     call.principal.require_all_themes()
     try:
-        async with _node_of(call.front.gateway).copy_state(
-            timeout_ms=CHECKPOINT_TIMEOUT_MS
-        ) as copy:
+        async with call.front.gateway.copy_state(CHECKPOINT_TIMEOUT_MS) as copy:
             return await _send(call, copy)
     except OperationError as error:
         raise Refusal(of_failure(error.failure)) from error
@@ -87,7 +84,3 @@ async def _send(call: Call, copy: StateCopy) -> web.StreamResponse:
 
 def _later(status: int, code: str, detail: str) -> Refusal:
     return refusal(status, code, detail, retryable=True, retry_after_ms=_RETRY_AFTER_MS)
-
-
-def _node_of(gateway: Gateway) -> Node:
-    return gateway._node  # noqa: SLF001 - as the gateway itself would do
