@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -111,8 +112,9 @@ async def record() -> dict[str, list[str]]:
 def write(folder: str) -> None:
     """Save the journals in a folder of the format that `test_formats.py` describes."""
     text = json.dumps(asyncio.run(record()), indent=1)
+    Path(folder).mkdir(exist_ok=True)
     (Path(folder) / "functions.json").write_text(text + "\n", encoding="utf-8")
 
 
 if __name__ == "__main__":
-    write(sys.argv[1])
+    import_module("tests.formats.functions").write(sys.argv[1])  # records name an error's module
