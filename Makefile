@@ -15,7 +15,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help
 help: ## Show this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 # Installing needs the network. So do it only if the environment is missing, or older than a
 # pyproject.toml. Without --quiet, pip shows its progress.
@@ -43,10 +43,27 @@ endif
 run: $(STAMP) ## Start three nodes, deliver webhooks with them, serve until Ctrl-C
 	@$(BIN)/python -m examples.webhooks $(if $(filter 1 yes true,$(CHAOS)),--chaos)
 
+# Tests with these marks have targets of their own. pyproject.toml explains the marks.
+USUAL := not long and not faults and not browser and not clients and not kubernetes and not install
+QUICK := $(USUAL) and not slow and not alone
+
 .PHONY: test
-test: $(STAMP) ## Lint, then run the tests
+test: $(STAMP) ## Lint, then run the quick tests (3 minutes)
 	$(MAKE) --no-print-directory -j2 lint compile-tests
-	$(BIN)/python -m pytest -n auto
+	$(MAKE) --no-print-directory test-quick
+
+.PHONY: test-quick
+test-quick: $(STAMP) ## Run the quick tests, without lint
+	$(BIN)/python -m pytest -n auto -m "$(QUICK) and not compiled"
+
+.PHONY: test-slow
+test-slow: $(STAMP) ## Run the tests that need more CPU time, and rolling upgrades (10 minutes)
+	$(BIN)/python -m pytest -n auto -m "$(USUAL) and not compiled and slow"
+	$(BIN)/python -m pytest -m "$(USUAL) and alone" tests/crash
+
+.PHONY: test-release
+test-release: ## Run everything, on each version of Python, before a version is raised (hours)
+	.ci/release
 
 # Otherwise, each process of `pytest -n auto` would compile all tests of a new clone.
 .PHONY: compile-tests
@@ -75,22 +92,31 @@ wheel: $(STAMP) ## Compile the most used modules, and build a wheel in dist/ (ne
 	rm -f dist/ritornello_server-*.whl
 	HATCH_BUILD_HOOKS_ENABLE=1 $(BIN)/python -m pip wheel --no-deps --wheel-dir dist .
 
-# The environment is made as in the Dockerfile, from nothing. Neither the tests nor the processes that
-# they start may import the server's sources instead.
+# Neither the tests nor the processes that they start may import the server's sources instead.
+COMPILED_TESTS = $(VENV)-compiled/bin/python -m pytest -n auto -o pythonpath=". sdk"
+
 .PHONY: test-compiled
-test-compiled: ## Build the image's Python environment, and run the tests in it (needs a C compiler)
+test-compiled: $(VENV)-compiled/.installed ## Run the server's quick tests compiled (needs a C compiler)
+	$(COMPILED_TESTS) -m "$(QUICK)" $(addprefix tests/,api cluster compiled formats simulation state)
+
+.PHONY: test-compiled-all
+test-compiled-all: $(VENV)-compiled/.installed
+	$(COMPILED_TESTS) -m "$(USUAL) and not alone"
+
+# The image's Python environment, made from nothing as in the Dockerfile.
+$(VENV)-compiled/.installed: pyproject.toml sdk/pyproject.toml \
+		$(shell find api/ritornello_api cluster compiled state -type f -not -name '*.pyc')
 	$(PYTHON) -m venv --clear $(VENV)-compiled
 	HATCH_BUILD_HOOKS_ENABLE=1 $(VENV)-compiled/bin/python -m pip install '.[otel]' './sdk[cli]'
 	$(VENV)-compiled/bin/ritornello-server --version && $(VENV)-compiled/bin/ritornello --version
 	$(VENV)-compiled/bin/python -m pip install 'ritornello-server[dev]' -e 'sdk[cli]'
-	$(VENV)-compiled/bin/python -m pytest -n auto -o pythonpath=". sdk" \
-		-m "not long and not faults and not browser and not clients and not kubernetes"
+	@touch $@
 
 # These tests run one at a time. Simulations use all cores, and the real clusters of the crash tests
 # elect one leader after another if they get too little CPU time.
 ALONE := tests/crash tests/simulation
 LONG = HYPOTHESIS_PROFILE=long $(BIN)/python -m pytest --timeout=$(LONG_TIMEOUT_S) \
-	-m "not compiled and not browser and not clients and not kubernetes"
+	-m "not compiled and not browser and not clients and not kubernetes and not install"
 
 .PHONY: test-long
 test-long: $(STAMP) ## Run all tests, including long ones, with many more random examples
@@ -104,15 +130,22 @@ test-faults: $(STAMP) ## Test power cuts, full disks and alerts (needs root)
 test-kubernetes: $(STAMP) ## Test image and chart on a real Kubernetes (see tests/kubernetes/README.md)
 	$(BIN)/python -m pytest -m kubernetes --timeout=1800 --verbose tests/kubernetes
 
+.PHONY: test-install
+test-install: $(STAMP) ## Install the last commit in each way of the README (needs the network)
+	$(BIN)/python -m pytest -m install --timeout=600 tests/test_install.py
+
 .PHONY: test-browser
-test-browser: $(STAMP) ## Test the console in a browser (needs Chromium: apt-get install chromium)
-	$(BIN)/python -m pip install -e '.[browser]'
+test-browser: $(VENV)/.browser ## Test the console in a browser (needs Chromium: apt-get install chromium)
 	$(BIN)/python -m pytest -m browser tests/browser
 
 .PHONY: test-clients
-test-clients: $(STAMP) ## Test a generated Java client (needs a JDK: apt-get install default-jdk-headless)
-	$(BIN)/python -m pip install -e '.[clients]'
+test-clients: $(VENV)/.clients ## Test a generated Java client (needs a JDK: apt-get install default-jdk-headless)
 	$(BIN)/python -m pytest -m clients --timeout=600 tests/clients
+
+# Extras that only one target needs.
+$(VENV)/.browser $(VENV)/.clients: $(STAMP)
+	$(BIN)/python -m pip install -e '.[$(@F:.%=%)]'
+	@touch $@
 
 .PHONY: check-vendor
 check-vendor: $(STAMP) ## Compare the console's libraries with those in npm's registry (needs npm)
@@ -127,11 +160,12 @@ api/node_modules/.installed: api/package.json
 	npm install --prefix api --no-package-lock --ignore-scripts --no-audit --no-fund
 	@touch $@
 
-# Number of simulated clusters. Each takes up to a second of CPU time.
+# Number of simulated clusters. Each takes about a second of CPU time. Without FIRST, they are random.
 SEEDS ?= 1000
+FIRST ?=
 .PHONY: simulate
-simulate: $(STAMP) ## Run SEEDS=1000 random simulations of clusters under faults
-	$(BIN)/python -m tests.simulation --seeds $(SEEDS)
+simulate: $(STAMP) ## Run SEEDS=1000 simulations of clusters under faults, from the seed FIRST on
+	$(BIN)/python -m tests.simulation --seeds $(SEEDS) $(if $(FIRST),--first $(FIRST))
 
 # Check the client's types for Windows too, except for modules that are not used there.
 ON_WINDOWS := --platform win32 --cache-dir .mypy_cache/windows --no-warn-unreachable \
@@ -181,5 +215,5 @@ $(VENV)-bench/.installed: pyproject.toml sdk/pyproject.toml benchmarks/function_
 clean: ## Remove build output, caches and the virtual environments
 	rm -rf build dist .hypothesis .import_linter_cache .mypy_cache .pytest_cache .ruff_cache
 	rm -rf api/answers.d.ts api/node_modules
-	for one in $(VENV) $(VENV)-bench $(VENV)-compiled $(VENV)-lowest; do if [ -f $$one/pyvenv.cfg ]; then rm -rf $$one; fi; done
+	for one in $(VENV) $(VENV)-*; do if [ -f $$one/pyvenv.cfg ]; then rm -rf $$one; fi; done
 	find . -name .git -prune -o -name __pycache__ -type d -prune -exec rm -rf {} +

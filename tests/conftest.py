@@ -43,7 +43,7 @@ def pytest_xdist_auto_num_workers() -> int:
     if configured is not None:
         return int(configured)
     cores = len(os.sched_getaffinity(0))
-    return 2 * cores + 2
+    return 2 * cores + 1
 
 
 def pytest_configure() -> None:

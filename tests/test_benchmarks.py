@@ -25,6 +25,7 @@ def test_the_benchmarks_of_the_page_exist() -> None:
         assert find_spec(f"benchmarks.{name}"), name
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("cc") is None, reason="needs a C compiler")
 @pytest.mark.parametrize("load", LOADS)
 def test_the_load_generator_completes_a_load(load: str, tmp_path: Path) -> None:

@@ -112,6 +112,7 @@ def test_statuses_never_change_their_meaning() -> None:
     }
 
 
+@pytest.mark.slow
 def test_check_config_does_not_load_the_server() -> None:
     """The command is quick, because it does not import the server's modules."""
     code = (
@@ -248,6 +249,7 @@ def test_serve_does_not_start_with_invalid_settings(server: Callable[[Serve], No
     assert result.stderr.startswith("error: flag --http-bind: http.bind is 0.0.0.0:80, ")
 
 
+@pytest.mark.slow
 def test_serve_logs_insecure_settings_and_unexpected_errors(tmp_path: Path) -> None:
     """`serve` runs in a separate process, because it configures the logs."""
     code = """

@@ -90,6 +90,7 @@ async def test_wrong_requests_are_refused(tmp_path: Path) -> None:
         assert (await ws.ask("follow", id=made["id"]))["output"] == ["private"]
 
 
+@pytest.mark.slow
 def test_a_reader_gets_each_chunk_once_or_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     """Requests get lost, are repeated and come late, workers die, and the reader changes nodes."""
     monkeypatch.setattr(recent, "SESSION_BYTES", 1500)

@@ -12,6 +12,7 @@ from ritornello_state.operations import New
 from tests.cluster.test_node import running, three_nodes, until
 
 
+@pytest.mark.slow
 async def test_it_names_one_reason_and_keeps_its_clients(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -89,6 +89,7 @@ async def test_a_node_with_a_new_disk_joins_when_its_clock_is_corrected(
             await until(lambda: votes(again) == all_voters(settings))
 
 
+@pytest.mark.slow
 async def test_a_node_that_was_removed_while_it_was_down_says_so(tmp_path: Path) -> None:
     settings = three_nodes(tmp_path)
     async with running(settings) as nodes:
@@ -102,6 +103,7 @@ async def test_a_node_that_was_removed_while_it_was_down_says_so(tmp_path: Path)
             await until(lambda: "this node was removed" in again.replica.outage.reason)
 
 
+@pytest.mark.slow
 async def test_a_node_joins_and_leaves(tmp_path: Path) -> None:
     settings = three_nodes(tmp_path)
     new = one_more_node(settings, "node-4")
@@ -191,6 +193,7 @@ async def test_an_emptied_disk_has_no_vote_until_it_has_caught_up(tmp_path: Path
         await asyncio.gather(*(node.stop() for node in nodes))
 
 
+@pytest.mark.slow
 async def test_a_node_with_a_new_disk_recovers_by_itself(tmp_path: Path) -> None:
     settings = three_nodes(tmp_path)
     new = one_more_node(settings, "node-4")
@@ -209,6 +212,7 @@ async def test_a_node_with_a_new_disk_recovers_by_itself(tmp_path: Path) -> None
             assert session.data == b"kept"
 
 
+@pytest.mark.slow
 async def test_nodes_that_are_only_in_the_settings_make_no_majority(tmp_path: Path) -> None:
     settings = three_nodes(tmp_path)
     async with running(settings) as nodes:

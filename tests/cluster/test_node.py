@@ -457,6 +457,7 @@ async def test_an_operation_follows_a_forwarded_one_before_the_tick_is_committed
         assert acquired == [(Acquired(created.session_id, 1, 2),)]
 
 
+@pytest.mark.slow
 async def test_leadership_moves_under_load_and_nothing_is_lost(tmp_path: Path) -> None:
     async with running(three_nodes(tmp_path)) as nodes:
         taken: list[bytes] = []
@@ -493,6 +494,7 @@ async def test_the_last_node_stops_without_waiting_for_the_others(tmp_path: Path
             await waiting
 
 
+@pytest.mark.slow
 async def test_a_node_that_was_away_catches_up(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -32,6 +32,7 @@ async def test_a_removed_member_returns_with_its_old_disk(tmp_path):
             await back.submit(New(7, b"c"))
 
 
+@pytest.mark.slow
 async def test_a_removed_member_that_waits_returns_without_a_restart(tmp_path):
     settings = three_nodes(tmp_path)
     fourth = one_more_node(settings, "node-4")  # `node.peers` of the others does not name it

@@ -310,6 +310,7 @@ def copies_made(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return asked
 
 
+@pytest.mark.slow
 def test_a_follower_without_room_causes_few_copies_and_catches_up_later(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -341,6 +342,7 @@ def test_a_follower_without_room_causes_few_copies_and_catches_up_later(
     assert "has no room for a snapshot of" in caplog.text
 
 
+@pytest.mark.slow
 def test_the_leader_waits_for_a_follower_that_loads_slowly(monkeypatch: pytest.MonkeyPatch) -> None:
     verify = VirtualArrival.verify
     asked = copies_made(monkeypatch)
@@ -361,6 +363,7 @@ def test_the_leader_waits_for_a_follower_that_loads_slowly(monkeypatch: pytest.M
     simulate(1, PLAN, script=script)
 
 
+@pytest.mark.slow
 def test_a_leader_with_a_damaged_checkpoint_makes_few_copies_until_another_leads(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -57,6 +57,7 @@ async def test_a_moved_node_can_replace_the_leader(pods: Pods) -> None:
     await moved.submit(New(7))
 
 
+@pytest.mark.slow
 async def test_the_second_moved_node_waits_until_it_is_connected_to_the_first(pods: Pods) -> None:
     first = await pods.move(2)
     await until(lambda: not first.replica.startup.awaited)

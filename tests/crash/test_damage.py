@@ -106,6 +106,7 @@ def missing_journal(server: Server) -> str:
 Harm = Callable[[Server], str]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "harm",
     [
@@ -152,6 +153,7 @@ def contents(server: Server) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in server.directory.rglob("*") if path.is_file()}
 
 
+@pytest.mark.slow
 async def test_an_undamaged_node_starts(directory: Path, killed_node: KilledNode) -> None:
     async with Cluster(directory, NAMES[:1]) as cluster:
         (server,) = cluster
@@ -160,6 +162,7 @@ async def test_an_undamaged_node_starts(directory: Path, killed_node: KilledNode
         await cluster.check()
 
 
+@pytest.mark.slow
 async def test_the_data_of_another_node_is_refused(
     directory: Path, killed_node: KilledNode
 ) -> None:
@@ -171,6 +174,7 @@ async def test_the_data_of_another_node_is_refused(
         assert "belongs to" in server.last_log_line
 
 
+@pytest.mark.slow
 async def test_a_directory_in_use_is_refused(directory: Path) -> None:
     async with Cluster(directory / "a", NAMES[:1]) as cluster:
         await cluster.start()

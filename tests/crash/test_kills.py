@@ -11,6 +11,7 @@ STEPS = 6
 LONG_STEPS, LONG_RUNS = 50, 6  # new clusters keep the state small
 
 
+@pytest.mark.slow
 async def test_killed_nodes_lose_nothing(directory: Path) -> None:
     outcome = await run_seed(SystemRandom().randrange(2**32), directory, STEPS)
     assert outcome.kills > STEPS

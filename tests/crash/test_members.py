@@ -9,7 +9,7 @@ from tests.crash.clients import Load
 from tests.crash.processes import Cluster
 from tests.crash.server import Status
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.alone
 
 
 async def test_members_change_under_load(directory: Path) -> None:

@@ -3,11 +3,14 @@
 from pathlib import Path
 from random import SystemRandom
 
+import pytest
+
 from tests.crash.clients import Load
 from tests.crash.processes import Cluster
 from tests.crash.server import Status
 
 
+@pytest.mark.slow
 async def test_no_operation_ends_as_unknown_during_a_rolling_restart(directory: Path) -> None:
     seed = SystemRandom().randrange(2**32)
     async with Cluster(directory) as cluster:
@@ -32,6 +35,7 @@ async def test_no_operation_ends_as_unknown_during_a_rolling_restart(directory: 
         cluster.raise_error()
 
 
+@pytest.mark.slow
 async def test_a_cluster_that_is_stopped_as_a_whole_loses_nothing(directory: Path) -> None:
     seed = SystemRandom().randrange(2**32)
     async with Cluster(directory) as cluster:
@@ -43,6 +47,7 @@ async def test_a_cluster_that_is_stopped_as_a_whole_loses_nothing(directory: Pat
         await cluster.check()
 
 
+@pytest.mark.slow
 async def test_an_emptied_node_catches_up_by_snapshot(directory: Path) -> None:
     seed = SystemRandom().randrange(2**32)
     async with Cluster(directory) as cluster:

@@ -31,7 +31,7 @@ from tests.crash.server import Status
 from tests.sdk.cli.commands import Shell
 from tests.sdk.fleet import Fleet
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.alone
 
 FIRST = "c460275"  # the first release whose clusters can be upgraded
 FIRST_OF_LEVEL_3 = "c91be9b"

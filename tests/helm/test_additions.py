@@ -55,6 +55,7 @@ def backup_of(manifests):
     return only(manifests, "CronJob")["spec"]["jobTemplate"]["spec"]["template"]["spec"]
 
 
+@pytest.mark.slow
 def test_kubernetes_takes_all_additions(everything):
     for version in KUBERNETES:
         for one in everything:
@@ -94,6 +95,7 @@ def test_the_claims_of_earlier_releases_stay_as_they_are():
     ]
 
 
+@pytest.mark.slow
 def test_an_upgrade_cannot_change_the_claims():
     with (
         api_server() as server,

@@ -79,6 +79,7 @@ def test_lint_finds_no_errors():
     assert helm_python.lint(CHART, strict=True)["errors"] == []
 
 
+@pytest.mark.slow
 def test_the_manifests_are_valid(manifests):
     for version in KUBERNETES:
         for one in manifests:

@@ -28,6 +28,7 @@ def helm(server):
         yield config
 
 
+@pytest.mark.slow
 def test_an_upgrade_keeps_the_secrets(server, helm):
     path = f"api/v1/namespaces/{NAMESPACE}/secrets/{RELEASE}"
     before = copy.deepcopy(server.objects[path]["data"])

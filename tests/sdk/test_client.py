@@ -460,6 +460,7 @@ async def test_a_session_for_a_cancelled_acquire_is_returned(client: Client) -> 
     assert view.attempts == 0
 
 
+@pytest.mark.slow
 async def test_a_thousand_sessions_share_a_connection(client: Client, node: Running) -> None:
     async def live(number: int) -> None:
         async with client.new(THEME, b"%d" % number) as session:

@@ -71,6 +71,7 @@ async def restart_nodes_one_by_one(_client: Client, _: Fleet, cluster: LocalClus
 Fault = Callable[[Client, Fleet, LocalCluster], Awaitable[None]]
 
 
+@pytest.mark.slow
 @pytest.mark.first
 @pytest.mark.parametrize(
     "faults",
@@ -98,6 +99,7 @@ async def test_a_fleet_survives_faults(cluster: LocalCluster, faults: tuple[Faul
             assert fleet.losses == 0, "held sessions move to another node before their node stops"
 
 
+@pytest.mark.slow
 async def test_a_fleet_survives_dropped_connections(cluster: LocalCluster) -> None:
     async with AsyncExitStack() as stack:
         proxies = [
@@ -124,6 +126,7 @@ def cut_off(node: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inside._transport, "send", lambda *_: True)  # noqa: SLF001
 
 
+@pytest.mark.slow
 async def test_clients_leave_an_isolated_node_if_they_know_another(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -15,6 +15,7 @@ from docs.interface import MODULES, exported, listing, thing, things
 LISTING = Path(__file__).parent / "interface.txt"
 
 
+@pytest.mark.slow
 def test_the_interface_matches_the_listing(pytestconfig: pytest.Config) -> None:
     found = listing()
     if pytestconfig.getoption("--rewrite"):

@@ -45,6 +45,7 @@ main()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", [SYNC, ASYNC, COMMAND], ids=["sync", "asyncio", "command"])
 def test_a_program_ends_before_its_lookups(program: str) -> None:
     done = subprocess.run(  # noqa: S603 - our own program

@@ -103,11 +103,13 @@ with Client(sys.argv[1]) as client:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", [FORKS, GEVENT], ids=["forks", "gevent"])
 def test_a_client_works_with_forks_and_gevent(sync_node: Running, program: str) -> None:
     run(sync_node, program)
 
 
+@pytest.mark.slow
 def test_a_client_without_a_with_block_is_closed_at_exit(sync_node: Running) -> None:
     run(sync_node, NEVER_CLOSED)
     with Client(sync_node.url) as client:

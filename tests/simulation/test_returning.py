@@ -37,6 +37,7 @@ def is_voter(cluster: Cluster, node: SimNode) -> bool:
     return listed is not None and listed.is_voter and listed.disk == node.disk
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20 if IS_LONG else 2))
 @pytest.mark.parametrize("away_s", [0.0, 20.0])
 def test_a_removed_member_returns_with_its_disk_when_it_is_added_again(
@@ -62,6 +63,7 @@ def test_a_removed_member_returns_with_its_disk_when_it_is_added_again(
     play(script, seed)
 
 
+@pytest.mark.slow
 def test_a_removed_member_does_not_return_by_itself_or_at_another_address() -> None:
     def script(cluster: Cluster) -> None:
         node = follower_of(cluster)
@@ -81,6 +83,7 @@ def test_a_removed_member_does_not_return_by_itself_or_at_another_address() -> N
     play(script)
 
 
+@pytest.mark.slow
 def test_a_member_restarts_if_it_was_removed_and_added_again_while_isolated() -> None:
     """The cluster has forgotten the results of its incarnation, and refuses more batches of it."""
 

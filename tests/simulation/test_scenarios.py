@@ -77,6 +77,7 @@ def term(cluster: Cluster) -> int:
     return replica.member.term
 
 
+@pytest.mark.slow
 def test_batches_of_nodes_that_are_not_members_are_refused() -> None:
     """The leader may forget a non-member's results at any time. A retry could then apply twice."""
 
@@ -94,6 +95,7 @@ def test_batches_of_nodes_that_are_not_members_are_refused() -> None:
     play(script)
 
 
+@pytest.mark.slow
 def test_without_faults_there_is_no_election() -> None:
     def script(cluster: Cluster) -> None:
         before = term(cluster)
@@ -103,6 +105,7 @@ def test_without_faults_there_is_no_election() -> None:
     assert play(script).acknowledged > 500
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_follower_that_restarts_in_an_idle_cluster_is_soon_ready(seed: int) -> None:
     def script(cluster: Cluster) -> None:
@@ -119,6 +122,7 @@ def test_a_follower_that_restarts_in_an_idle_cluster_is_soon_ready(seed: int) ->
     play(script, seed)
 
 
+@pytest.mark.slow
 def test_a_leader_whose_clock_is_ahead_does_not_advance_the_time() -> None:
     def script(cluster: Cluster) -> None:
         wrong = follower_of(cluster)
@@ -138,6 +142,7 @@ def test_a_leader_whose_clock_is_ahead_does_not_advance_the_time() -> None:
     play(script)
 
 
+@pytest.mark.slow
 def test_an_isolated_leader_is_replaced_and_steps_down() -> None:
     def script(cluster: Cluster) -> None:
         old = leader_of(cluster)
@@ -154,6 +159,7 @@ def test_an_isolated_leader_is_replaced_and_steps_down() -> None:
     play(script)
 
 
+@pytest.mark.slow
 def test_a_follower_that_was_cut_off_comes_back_without_an_election() -> None:
     def script(cluster: Cluster) -> None:
         before, leader = term(cluster), leader_of(cluster)
@@ -181,6 +187,7 @@ def test_a_leader_whose_disk_hangs_is_replaced() -> None:
     play(script)
 
 
+@pytest.mark.slow
 def test_a_disk_that_hangs_briefly_causes_no_election() -> None:
     def script(cluster: Cluster) -> None:
         before, leader = term(cluster), leader_of(cluster)
@@ -194,6 +201,7 @@ def test_a_disk_that_hangs_briefly_causes_no_election() -> None:
     play(script)
 
 
+@pytest.mark.slow
 def test_followers_whose_disks_hang_start_no_election() -> None:
     def script(cluster: Cluster) -> None:
         before, leader = term(cluster), leader_of(cluster)
@@ -209,6 +217,7 @@ def test_followers_whose_disks_hang_start_no_election() -> None:
     play(script)
 
 
+@pytest.mark.slow
 def test_a_leader_appends_its_own_batches_once_even_if_commits_are_slow() -> None:
     def script(cluster: Cluster) -> None:
         leader = leader_of(cluster)
@@ -229,6 +238,7 @@ def test_a_leader_appends_its_own_batches_once_even_if_commits_are_slow() -> Non
     play(script)
 
 
+@pytest.mark.slow
 def test_the_log_is_limited_while_checkpoints_are_late(monkeypatch: pytest.MonkeyPatch) -> None:
     commit = VirtualStore.commit
 
@@ -246,6 +256,7 @@ def test_the_log_is_limited_while_checkpoints_are_late(monkeypatch: pytest.Monke
     play(script)
 
 
+@pytest.mark.slow
 def test_a_slow_follower_is_served_soon_after_its_leader_declined() -> None:
     """A lagging follower resends a batch only if the leader has declined it."""
 
@@ -271,6 +282,7 @@ def test_a_slow_follower_is_served_soon_after_its_leader_declined() -> None:
     play(script)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fsync_s", [0.0005, 0.4])
 def test_workers_keep_their_sessions_while_commits_stall(fsync_s: float) -> None:
     settings = ReplicaSettings(
@@ -292,6 +304,7 @@ def test_workers_keep_their_sessions_while_commits_stall(fsync_s: float) -> None
     play(script, plan=plan)
 
 
+@pytest.mark.slow
 def test_workers_keep_their_sessions_while_the_leader_refuses_operations(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -326,6 +339,7 @@ def test_workers_keep_their_sessions_while_the_leader_refuses_operations(
     play(script, 2, plan)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_guard", [True, False])
 def test_workers_keep_their_sessions_when_all_clocks_are_corrected(has_guard: bool) -> None:
     settings = replace(PLAN.settings, lease_grace_ms=1_500)
@@ -348,6 +362,7 @@ def test_workers_keep_their_sessions_when_all_clocks_are_corrected(has_guard: bo
         simulate(1, plan, guards, script)
 
 
+@pytest.mark.slow
 def test_sessions_are_reaped_even_if_all_disks_are_slow() -> None:
     def script(cluster: Cluster) -> None:
         leader = leader_of(cluster).replica
@@ -370,6 +385,7 @@ def test_sessions_are_reaped_even_if_all_disks_are_slow() -> None:
     play(script, plan=replace(PLAN, workers=0))
 
 
+@pytest.mark.slow
 def test_a_leader_is_elected_even_if_a_sync_takes_longer_than_an_election() -> None:
     def script(cluster: Cluster) -> None:
         for node in cluster.nodes.values():
@@ -387,6 +403,7 @@ def test_a_leader_is_elected_even_if_a_sync_takes_longer_than_an_election() -> N
     play(script, plan=replace(PLAN, workers=0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("from_leader", [True, False])
 def test_the_cluster_survives_a_cut_in_one_direction(from_leader: bool) -> None:
     def script(cluster: Cluster) -> None:
@@ -402,6 +419,7 @@ def test_the_cluster_survives_a_cut_in_one_direction(from_leader: bool) -> None:
     play(script)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("window_bytes", [1, 16 << 20])
 def test_leadership_is_transferred_under_load(window_bytes: int) -> None:
     consensus = ConsensusSettings(window_bytes=window_bytes)
@@ -419,6 +437,7 @@ def test_leadership_is_transferred_under_load(window_bytes: int) -> None:
     play(script, plan=plan)
 
 
+@pytest.mark.slow
 def test_operations_continue_while_the_target_of_a_transfer_is_behind() -> None:
     settings = replace(PLAN.settings, consensus=ConsensusSettings(window_bytes=1_000))
     settings = replace(settings, checkpoint=CheckpointSettings())
@@ -446,6 +465,7 @@ def test_operations_continue_while_the_target_of_a_transfer_is_behind() -> None:
     play(script, seed=7, plan=replace(PLAN, settings=settings))
 
 
+@pytest.mark.slow
 def test_a_transfer_to_a_member_that_is_down_is_refused_at_once() -> None:
     def script(cluster: Cluster) -> None:
         asker, down = (one for one in cluster.nodes.values() if one is not leader_of(cluster))
@@ -465,6 +485,7 @@ def test_a_transfer_to_a_member_that_is_down_is_refused_at_once() -> None:
     play(script)
 
 
+@pytest.mark.slow
 def test_a_refused_transfer_does_not_end_another_one() -> None:
     """A follower requests two transfers. The second is refused while the first is in progress."""
 
@@ -487,6 +508,7 @@ def test_a_refused_transfer_does_not_end_another_one() -> None:
     play(script)
 
 
+@pytest.mark.slow
 def test_operations_continue_after_a_transfer_to_a_node_whose_disk_hangs() -> None:
     def script(cluster: Cluster) -> None:
         leader, hanging = leader_of(cluster), follower_of(cluster)
@@ -529,6 +551,7 @@ def test_a_restarted_node_uses_the_replicated_limits_for_its_batches() -> None:
     play(script, plan=Plan(settings=settings, workers=0, writers=0))
 
 
+@pytest.mark.slow
 def test_a_log_that_is_kept_for_a_follower_causes_no_extra_checkpoints() -> None:
     settings = ReplicaSettings(
         checkpoint=CheckpointSettings(interval_ms=5_000, log_bytes=20_000, log_bytes_max=2_000_000)
@@ -548,6 +571,7 @@ def test_a_log_that_is_kept_for_a_follower_causes_no_extra_checkpoints() -> None
     play(script, plan=Plan(settings=settings, workers=1, writers=1))
 
 
+@pytest.mark.slow
 def test_a_node_that_lost_its_disk_gets_a_snapshot() -> None:
     def script(cluster: Cluster) -> None:
         follower = follower_of(cluster)
@@ -558,6 +582,7 @@ def test_a_node_that_lost_its_disk_gets_a_snapshot() -> None:
     assert play(script).installs == 1
 
 
+@pytest.mark.slow
 def test_a_node_that_lost_its_disk_needs_no_snapshot_if_the_log_is_complete() -> None:
     checkpoint = CheckpointSettings(interval_ms=10**6, log_bytes=10**9, log_bytes_max=10**9)
     plan = replace(PLAN, settings=replace(PLAN.settings, checkpoint=checkpoint))
@@ -573,6 +598,7 @@ def test_a_node_that_lost_its_disk_needs_no_snapshot_if_the_log_is_complete() ->
     assert simulate(1, plan, script=script).installs == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_busy", [True, False])
 def test_a_node_that_is_down_briefly_needs_no_snapshot(
     monkeypatch: pytest.MonkeyPatch, is_busy: bool
@@ -611,6 +637,7 @@ def test_a_node_that_is_down_briefly_needs_no_snapshot(
     assert copies == []
 
 
+@pytest.mark.slow
 def test_a_failed_copy_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     copy = VirtualStore.copy
     failed: list[str] = []
@@ -634,6 +661,7 @@ def test_a_failed_copy_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     assert failed
 
 
+@pytest.mark.slow
 def test_a_snapshot_damaged_in_transit_is_sent_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -660,6 +688,7 @@ def test_a_snapshot_damaged_in_transit_is_sent_again(
     assert damaged
 
 
+@pytest.mark.slow
 def test_a_crash_between_the_checkpoint_and_the_journal_loses_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -690,6 +719,7 @@ def test_a_crash_between_the_checkpoint_and_the_journal_loses_nothing(
     assert len(crashed_at) == 5
 
 
+@pytest.mark.slow
 def test_a_crash_after_a_snapshot_was_installed_loses_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -718,6 +748,7 @@ def test_a_crash_after_a_snapshot_was_installed_loses_nothing(
     assert crashes
 
 
+@pytest.mark.slow
 def test_a_state_machine_that_raises_stops_only_its_node() -> None:
     def script(cluster: Cluster) -> None:
         victim = follower_of(cluster)
@@ -732,6 +763,7 @@ def test_a_state_machine_that_raises_stops_only_its_node() -> None:
     play(script)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operation", [Operation.SYNC, Operation.WRITE])
 @pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC])
 @pytest.mark.parametrize("leads", [True, False])
@@ -751,6 +783,7 @@ def test_a_disk_that_fails_stops_its_node_and_loses_nothing(
     play(script)
 
 
+@pytest.mark.slow
 def test_a_batch_that_exceeds_a_new_limit_is_answered() -> None:
     def script(cluster: Cluster) -> None:
         follower = follower_of(cluster).replica
@@ -769,6 +802,7 @@ def test_a_batch_that_exceeds_a_new_limit_is_answered() -> None:
     play(script)
 
 
+@pytest.mark.slow
 def test_repeated_power_cuts_of_all_nodes_lose_nothing() -> None:
     def script(cluster: Cluster) -> None:
         for _ in range(6):
@@ -778,6 +812,7 @@ def test_repeated_power_cuts_of_all_nodes_lose_nothing() -> None:
     assert play(script).starts >= 21
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_a_normal_election_is_not_reported_as_an_outage(seed: int) -> None:
     def script(cluster: Cluster) -> None:
@@ -799,6 +834,7 @@ def hang(_: Cluster, node: SimNode) -> None:
     node.hang(8)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("choose", "fault", "within_s"),
     [(leader_of, cut_off, 2.2), (follower_of, cut_off, 2.2), (follower_of, hang, 3.2)],

@@ -54,12 +54,14 @@ def run(*arguments: str, hash_seed: str = "random") -> subprocess.CompletedProce
     )
 
 
-@pytest.mark.parametrize("block", range(4))
-def test_every_promise_holds(block: int) -> None:
-    for seed in range(block, SEEDS, 4):
-        simulate(seed)
+@pytest.mark.parametrize(
+    "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, SEEDS))]
+)
+def test_every_promise_holds(seed: int) -> None:
+    simulate(seed)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(execution.__file__.endswith(".so"), reason="compiled methods stay as they are")
 def test_a_message_that_a_run_never_gets_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(execution.Executor, "_has_unseen", lambda *_: False)
@@ -78,6 +80,7 @@ def test_every_guard_has_its_test() -> None:
     assert {one.name for one in fields(Guards)} == {*QUICK, *SLOW, SCRIPTED}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("guard", QUICK)
 def test_without_a_guard_a_promise_breaks(guard: str) -> None:
     with pytest.raises(ViolationError):
@@ -107,6 +110,7 @@ def remove_the_majority(cluster: Cluster) -> None:
     cluster.network.heal()
 
 
+@pytest.mark.slow
 def test_several_changes_of_members_at_once_would_split_the_cluster() -> None:
     plan = Plan(node_count=5)
     simulate(1, plan, script=remove_the_majority)
@@ -114,6 +118,7 @@ def test_several_changes_of_members_at_once_would_split_the_cluster() -> None:
         simulate(1, plan, script=remove_the_majority, guards=guards_without(SCRIPTED))
 
 
+@pytest.mark.slow
 def test_a_seed_always_gives_the_same_run() -> None:
     first, second = (run("--seed", "24", hash_seed=seed).stdout for seed in ("1", "2"))
     assert first == second != ""

@@ -335,6 +335,7 @@ def test_golden_batches_are_still_accepted(name: str) -> None:
     assert not any(isinstance(one, Failure) for one in applied.results)
 
 
+@pytest.mark.slow
 def test_a_small_batch_is_decoded_like_a_large_one() -> None:
     """Otherwise nodes of different releases would give different answers to damaged bytes."""
 

@@ -205,6 +205,7 @@ def _with_junk(operation: Operation) -> Iterator[bytes]:
             yield packed((*valid[:position], junk, *valid[position + 1 :]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(len(VALID)))
 def test_junk_in_a_field_is_handled(number: int) -> None:
     pair = Pair()
@@ -281,6 +282,7 @@ def damaged(batch: bytes, random: Random) -> bytes:
     return batch[:place] + changed + batch[after:]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_damaged_batches_are_handled(seed: int) -> None:
     random = Random(seed)

@@ -99,6 +99,7 @@ def test_a_heartbeat_changes_only_the_consumer() -> None:
     assert sorted(kinds) == sorted([META, CONSUMER, WINDOW, ANSWERS, ANSWERS, CHECK])
 
 
+@pytest.mark.slow
 def test_the_cost_of_a_heartbeat_does_not_depend_on_the_number_of_sessions() -> None:
     def beat(driver: Driver) -> None:
         driver.advance(100)
@@ -108,6 +109,7 @@ def test_the_cost_of_a_heartbeat_does_not_depend_on_the_number_of_sessions() -> 
     assert costs[0] == costs[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [{"repeat_after_ms": 60_000}, {"consumer": b"c"}, {}],
@@ -128,6 +130,7 @@ def test_the_cost_of_a_tick_does_not_depend_on_the_number_of_sessions(
     assert costs[0] == costs[1]
 
 
+@pytest.mark.slow
 def test_the_cost_of_finding_a_page_does_not_depend_on_the_number_of_stale_sessions() -> None:
     costs = []
     for count in (1_000, MANY):
@@ -141,6 +144,7 @@ def test_the_cost_of_finding_a_page_does_not_depend_on_the_number_of_stale_sessi
 # Pages
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consumer", [None, b"c"], ids=["no consumer", "with a consumer"])
 def test_many_stale_sessions_are_stored_page_by_page(consumer: bytes | None) -> None:
     driver = filled(MANY, consumer=consumer)

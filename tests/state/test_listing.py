@@ -134,7 +134,7 @@ class RollMachine(RuleBasedStateMachine):
         assert self.roll.before(start, page) == everything_below[::-1][:page]
 
 
-TestRoll = RollMachine.TestCase
+TestRoll = pytest.mark.slow(RollMachine.TestCase)
 
 
 # The machine
@@ -168,6 +168,7 @@ def test_an_existing_session_is_listed_once_while_others_are_created_and_removed
     assert listing(driver.machine) == expected(driver.machine)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("block_ids", [4], indirect=True)
 def test_lists_are_correct_in_random_histories(block_ids: int) -> None:
     """The histories have failed transactions, restarts from a disk, and dropped themes."""
@@ -214,6 +215,7 @@ def test_ids_of_removed_sessions_are_dropped() -> None:
         assert removed_ids(driver.machine) <= 2 * 1 + 64 + 20
 
 
+@pytest.mark.slow
 def test_ids_of_many_removed_sessions_are_dropped_in_the_next_batches() -> None:
     driver = Driver()
     stays = driver.new(repeat_after_ms=0)

@@ -42,6 +42,7 @@ STEPS_A_RUN = 400
 LONG_RUNS = 300  # 120,000 steps
 
 
+@pytest.mark.slow
 def test_runs_reach_every_operation_failure_and_transition() -> None:
     """The seeds are fixed, so the result does not depend on luck."""
     coverage = Coverage()

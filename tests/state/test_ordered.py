@@ -87,7 +87,7 @@ class OrderedIntsMachine(RuleBasedStateMachine):
         assert self.ints.first() == (self.model[0] if self.model else None)
 
 
-TestOrderedInts = OrderedIntsMachine.TestCase
+TestOrderedInts = pytest.mark.slow(OrderedIntsMachine.TestCase)
 
 
 @given(st.sets(st.integers(0, 2**200)))

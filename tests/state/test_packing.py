@@ -56,6 +56,7 @@ def compare(seed: int, batches: int) -> set[Phase]:
     return phases
 
 
+@pytest.mark.slow
 def test_a_machine_that_always_packs_is_equal_to_one_that_never_does() -> None:
     phases = set().union(*(compare(seed, 200) for seed in range(4)))
     assert phases == set(Phase) - {Phase.NOTHING, Phase.ACTIVE}
@@ -137,6 +138,7 @@ def test_a_capture_of_the_whole_state_has_a_packed_session_as_it_was() -> None:
     assert contents(load(item for piece in capture.pieces() for item in piece)) == before
 
 
+@pytest.mark.slow
 def test_tables_that_are_split_find_all_their_entries() -> None:
     count = 9000  # more than one dict holds
     driver = filled(0)
@@ -160,6 +162,7 @@ def test_a_session_with_many_messages_is_not_packed() -> None:
     assert (loaded.packed_count, shown(loaded)) == (0, shown(driver.machine))
 
 
+@pytest.mark.slow
 def test_each_part_of_a_dismantled_machine_frees_few_objects() -> None:
     parts = filled(12_000, b"").machine.dismantle()
     while parts:

@@ -14,6 +14,7 @@ from itertools import count, islice
 from pathlib import Path
 
 import msgpack
+import pytest
 
 from ritornello_state import Applied, StateMachine, load
 from ritornello_state.operations import SetLimits, SetPolicy
@@ -138,6 +139,7 @@ def run(script: str, *options: str, hash_seed: str = "0") -> str:
     return done.stdout.decode()
 
 
+@pytest.mark.slow
 def test_all_processes_give_the_same_answers() -> None:
     expected = run(READ + APPLY)
     assert expected.count("\n") == len(batches(1))
@@ -156,11 +158,13 @@ def test_only_pure_modules_are_imported() -> None:
     assert used <= {*ALLOWED, "ritornello_state", "builtins", "abc", "blake2"}
 
 
+@pytest.mark.slow
 def test_the_machine_creates_no_reference_cycles() -> None:
     """A node excludes the machine's records from garbage collection, so cycles would leak."""
     run(READ + CYCLES)
 
 
+@pytest.mark.slow
 def test_machines_share_no_global_state() -> None:
     """Machines that take turns give the same answers as machines that run one after the other."""
     taking_turns = list(zip(answers(1), answers(2), strict=True))

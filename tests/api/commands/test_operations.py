@@ -88,6 +88,7 @@ def environment() -> dict[str, str]:
     return {**others, "PYTHONPATH": str(ROOT)}
 
 
+@pytest.mark.slow
 def test_the_command_is_installed(installed: Path, tmp_path: Path) -> None:
     def output_of(*words: str) -> str:
         command = [str(installed), *words]
@@ -104,6 +105,7 @@ def test_the_command_is_installed(installed: Path, tmp_path: Path) -> None:
     assert output_of("--version").startswith("ritornello-server, version ")
 
 
+@pytest.mark.slow
 @pytest.mark.first
 @pytest.mark.skipif(shutil.which("curl") is None, reason="it needs curl")
 def test_the_commands_print_what_the_page_shows(installed: Path, tmp_path: Path) -> None:

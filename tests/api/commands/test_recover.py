@@ -503,6 +503,7 @@ def test_unreadable_pages_of_chunks(disk: Path) -> None:
             assert session.data == original.data
 
 
+@pytest.mark.slow
 def test_unreadable_pages_of_sessions(tmp_path: Path) -> None:
     """Sessions before and after the unreadable pages are salvaged."""
     machine = StateMachine()

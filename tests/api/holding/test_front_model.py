@@ -27,6 +27,7 @@ def run(seed: int) -> Counter[str]:
     return seen
 
 
+@pytest.mark.slow
 def test_every_job_is_done_once_and_in_order() -> None:
     seen = sum(map(run, range(SEEDS)), Counter[str]())
     assert seen.keys() >= {"broken", "resumed", "skipped", "lost", "timed_out", "left early"}
@@ -73,6 +74,7 @@ MISTAKES: dict[str, tuple[type, str, Callable[..., Any] | bool]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mistake", MISTAKES)
 def test_the_model_detects_each_mistake(mistake: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if MISTAKES[mistake][0] in {Consumer, Consumers} and consumers.__file__.endswith(".so"):

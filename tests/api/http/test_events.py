@@ -400,6 +400,7 @@ class Slow:
         return await asyncio.get_running_loop().sock_recv(self.socket, 1 << 20)
 
 
+@pytest.mark.slow
 async def test_a_slow_reader_gets_resync_instead_of_a_queue(
     tmp_path: Path, small: OperationSettings
 ) -> None:
@@ -416,6 +417,7 @@ async def test_a_slow_reader_gets_resync_instead_of_a_queue(
                 text = text[-100:] + await asyncio.wait_for(slow.read(), WAIT_S)
 
 
+@pytest.mark.slow
 async def test_a_client_that_does_not_read_is_disconnected(tmp_path: Path) -> None:
     http = replace(HTTP, request_timeout_ms=500)
     operation = OperationSettings(events_history=1_000_000)
@@ -445,6 +447,7 @@ async def test_the_number_of_streams_is_limited(
         assert (await answer.json())["code"] == "overloaded"
 
 
+@pytest.mark.slow
 async def test_many_readers_get_all_events_in_the_same_order(
     running: Running, client: ClientSession
 ) -> None:

@@ -318,6 +318,7 @@ async def test_a_connection_without_a_request_is_closed(tmp_path: Path) -> None:
             assert await raw.is_closed(reader)
 
 
+@pytest.mark.slow
 async def test_a_client_that_does_not_read_a_large_answer_is_disconnected(tmp_path: Path) -> None:
     async with (
         server(tmp_path, http=replace(HTTP, request_timeout_ms=1000)) as running,

@@ -31,6 +31,7 @@ async def test_the_server_returns_the_document(caller: Client) -> None:
     assert answer.json == DOCUMENT
 
 
+@pytest.mark.slow
 def test_the_document_is_valid_openapi() -> None:
     openapi_spec_validator.validate(DOCUMENT)
 
@@ -43,6 +44,7 @@ def test_the_document_has_exactly_the_routes_of_the_server() -> None:
     assert len(set(names)) == len(names)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", DOCUMENT["paths"])
 async def test_a_path_accepts_exactly_the_documented_methods(caller: Client, path: str) -> None:
     concrete = re.sub(r"\{theme\}", "7", re.sub(r"\{(id|key|name)\}", "1", path))

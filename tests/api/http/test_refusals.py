@@ -177,6 +177,7 @@ async def test_a_token_for_some_themes_sees_no_others(tmp_path: Path) -> None:
         assert (await worker.get(f"/v1/sessions/{mine}")).status == 200
 
 
+@pytest.mark.slow
 async def test_a_guessed_id_of_a_future_session_reveals_nothing(tmp_path: Path) -> None:
     async with (
         server(tmp_path, tokens=TOKENS) as running,

@@ -72,6 +72,7 @@ def connections() -> Iterator[requests.Session]:
         yield session
 
 
+@pytest.mark.slow
 @SCHEMA.exclude(path=["/v1/operate", "/v1/events"]).parametrize()
 @settings(max_examples=EXAMPLES, deadline=None, suppress_health_check=list(HealthCheck))
 def test_every_answer_conforms_to_the_document(

@@ -159,6 +159,7 @@ async def add_large_sessions(client: ClientSession) -> None:
         await new(client, os.urandom(MIB))
 
 
+@pytest.mark.slow
 async def test_only_one_snapshot_is_sent_at_a_time(running: Running, client: ClientSession) -> None:
     await add_large_sessions(client)
     with closing(Slow(running).socket) as slow:
@@ -182,6 +183,7 @@ async def test_only_one_snapshot_is_sent_at_a_time(running: Running, client: Cli
     await until(lambda: not copies(running))
 
 
+@pytest.mark.slow
 async def test_a_client_that_does_not_read_is_disconnected(tmp_path: Path) -> None:
     http = replace(HTTP, request_timeout_ms=500)
     async with server(tmp_path, http=http) as running, ClientSession(running.url) as client:
@@ -196,6 +198,7 @@ async def test_a_client_that_does_not_read_is_disconnected(tmp_path: Path) -> No
             assert received < 16 * MIB  # the download is incomplete
 
 
+@pytest.mark.slow
 async def test_a_download_that_takes_too_long_is_ended(
     running: Running, client: ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:

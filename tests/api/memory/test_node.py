@@ -275,6 +275,7 @@ async def test_it_is_the_leader_and_the_only_member(gateway: MemoryGateway) -> N
         await gateway.remove_member("memory", is_forced=True, timeout_ms=1)
 
 
+@pytest.mark.slow
 async def test_many_heartbeats_are_applied_before_the_reaper_runs(gateway: MemoryGateway) -> None:
     """There are more heartbeats than fit in a batch."""
     names = [b"%d" % number for number in range(5_000)]

@@ -124,6 +124,7 @@ async def test_a_watch_loads_renewed_files(tmp_path: Path, authority: trustme.CA
     await watch.stop()
 
 
+@pytest.mark.slow
 @BOTH_VERSIONS
 @pytest.mark.parametrize("which", ["certificate", "key"])
 @pytest.mark.parametrize("damage", ["missing", "empty", "cut", "of another pair"])

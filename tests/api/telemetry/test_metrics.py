@@ -360,6 +360,7 @@ async def test_a_draining_node_can_still_be_scraped(tmp_path: Path) -> None:
 # A cluster
 
 
+@pytest.mark.slow
 async def test_a_cluster_has_one_leader_and_all_peers_are_connected(tmp_path: Path) -> None:
     async with (
         cluster_of_three(tmp_path) as nodes,

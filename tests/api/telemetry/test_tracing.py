@@ -244,6 +244,7 @@ async def test_a_stuck_exporter_does_not_delay_the_stop() -> None:
 # Off
 
 
+@pytest.mark.slow
 def test_opentelemetry_is_not_imported_while_tracing_is_off() -> None:
     code = (
         "import sys, ritornello_api.server, ritornello_api.telemetry.tracing\n"

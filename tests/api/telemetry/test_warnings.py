@@ -71,6 +71,7 @@ async def listed(caller: Client, *codes: str) -> list[tuple[str, str | None]]:
 # On real nodes
 
 
+@pytest.mark.slow
 async def test_every_node_lists_the_certificates_of_all(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -113,6 +114,7 @@ async def test_a_renewed_certificate_ends_the_warning(tmp_path: Path) -> None:
         await eventually(lambda: listed(caller, "certificate_expires"), [])
 
 
+@pytest.mark.slow
 async def test_a_backup_from_any_node_makes_up_for_a_failed_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -523,6 +523,7 @@ async def test_a_close_is_noticed_at_the_limit_of_requests(tmp_path: Path) -> No
         assert last_cause(node, created["id"])[0] == "disconnected"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", [MSGPACK, JSON])
 async def test_a_large_session_has_its_own_frame(tmp_path: Path, protocol: str) -> None:
     async with server(tmp_path) as node, connect(node, protocol) as ws:
@@ -539,6 +540,7 @@ async def test_a_large_session_has_its_own_frame(tmp_path: Path, protocol: str) 
         assert all("session" in one for one in answers)
 
 
+@pytest.mark.slow
 async def test_a_slow_reader_gets_all_answers_and_memory_is_limited(tmp_path: Path) -> None:
     http = replace(QUICK, websocket_send_buffer_bytes=64 * 1024, websocket_frame_bytes=64 * 1024)
     async with server(tmp_path, http=http) as node:
@@ -554,6 +556,7 @@ async def test_a_slow_reader_gets_all_answers_and_memory_is_limited(tmp_path: Pa
         raw.writer.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_one_frame", [True, False])
 async def test_requests_are_read_again_once_the_client_has_read_its_pushes(
     tmp_path: Path, is_one_frame: bool
@@ -609,6 +612,7 @@ async def test_a_slow_reader_keeps_its_sessions(tmp_path: Path) -> None:
         raw.transport.abort()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_credit", [False, True])
 async def test_a_client_that_reads_nothing_is_closed_and_its_sessions_are_stored(
     tmp_path: Path,
@@ -638,6 +642,7 @@ async def test_a_client_that_reads_nothing_is_closed_and_its_sessions_are_stored
         raw.transport.abort()
 
 
+@pytest.mark.slow
 async def test_a_flood_of_pings_does_not_fill_the_memory_with_pongs(tmp_path: Path) -> None:
     async with server(tmp_path, http=replace(QUICK, ping_ms=100)) as node:
         raw = await Raw.connect(node)
@@ -695,6 +700,7 @@ async def test_a_flood_of_empty_frames_does_not_block_the_loop(
         raw.transport.abort()
 
 
+@pytest.mark.slow
 async def test_the_last_ping_is_answered_after_nothing_was_read_for_a_while(
     tmp_path: Path,
 ) -> None:

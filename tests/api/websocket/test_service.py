@@ -193,6 +193,7 @@ async def test_many_requests_in_one_frame_are_all_answered(node: Running, ws: Cl
     assert node.front.websockets.requests[ask.New] == count
 
 
+@pytest.mark.slow
 async def test_invalid_requests_among_valid_ones_are_answered_one_by_one(ws: Client) -> None:
     requests = [ws.request("fly" if n % 2 else "heartbeat") for n in range(FRAME_REQUESTS_MAX)]
     answers = await ws.ask_all(*requests)
@@ -261,6 +262,7 @@ WAYS_TO_TOUCH = list(
 )
 
 
+@pytest.mark.slow
 async def test_a_consumer_holds_the_session_that_it_touches(
     node: Running,
     short_leases: None,  # noqa: ARG001

@@ -75,7 +75,8 @@ def test_batches_are_valid_commands() -> None:
         assert not check_command(bytes((first, 1)))
 
 
-def test_nothing_is_ever_unpickled(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.slow
+def test_the_library_unpickles_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     reached: list[str] = []  # calls, since the library may hide the exception
 
     def refuse(name: str) -> Callable[..., None]:

@@ -69,6 +69,7 @@ PLAIN = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(PLAIN, max_size=8))
 def test_any_values_are_a_message_or_malformed(values: list[object]) -> None:
     try:

@@ -65,6 +65,7 @@ async def test_payloads_arrive_in_order_in_both_directions_at_once() -> None:
         assert b.counters["frames_in"] == b.counters["frames_out"] == len(sent)
 
 
+@pytest.mark.slow
 async def test_many_small_payloads_arrive_in_order() -> None:
     async with pair() as (a, b):
         for i in range(50_000):

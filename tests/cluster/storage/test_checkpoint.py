@@ -380,6 +380,7 @@ def test_answers_for_a_closed_event_loop_are_logged(
     assert caplog.text.count("the event loop closed before") == 2
 
 
+@pytest.mark.slow
 async def test_the_event_loop_runs_while_a_state_is_loaded(
     thread: CheckpointThread, path: Path
 ) -> None:

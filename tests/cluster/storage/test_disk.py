@@ -120,6 +120,7 @@ def test_an_open_directory_is_locked(directory: OsDirectory, tmp_path: Path) -> 
     OsDirectory(str(tmp_path)).close()
 
 
+@pytest.mark.slow
 def test_the_lock_is_released_when_its_process_is_killed(tmp_path: Path) -> None:
     root = Path(disk.__file__).parents[2]
     with subprocess.Popen(  # noqa: S603 - our own

@@ -162,6 +162,7 @@ def play(seed: int | str, steps: int = STEPS_A_RUN) -> set[str]:
     return run.seen
 
 
+@pytest.mark.slow
 def test_the_runs_cover_all_events() -> None:
     """The seeds are fixed, so that this test does not depend on chance."""
     seen: set[str] = set()
@@ -194,6 +195,7 @@ def test_the_runs_cover_all_events() -> None:
     }
 
 
+@pytest.mark.slow
 def test_seeded_runs_lose_nothing() -> None:
     seed = random.SystemRandom().getrandbits(32)
     for number in range(SEEDED_RUNS):
@@ -222,6 +224,7 @@ def _play_and_note_seed(seed: str) -> None:
         raise
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_power_loss", [False, True])
 def test_a_crash_at_any_operation_of_a_rotation_loses_nothing(*, is_power_loss: bool) -> None:
     """Crashes at every single operation, each time with several random outcomes."""

@@ -193,6 +193,7 @@ def frames_of(directory: VirtualDirectory, name: str) -> list[tuple[int, int]]:
     return found
 
 
+@pytest.mark.slow
 def test_a_changed_byte_under_a_checksum_is_detected() -> None:
     """Except in the last frame: see `test_damage_to_the_last_frame_looks_like_a_power_cut`."""
     directory, expected = many_frames()

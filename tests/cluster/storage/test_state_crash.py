@@ -63,6 +63,7 @@ def kill_repeatedly(path: Path, kills: int, seed: int) -> int:
     return hot
 
 
+@pytest.mark.slow
 def test_a_killed_process_leaves_a_checkpoint(tmp_path: Path) -> None:
     assert kill_repeatedly(tmp_path / "state.db", KILLS, seed=1)
 

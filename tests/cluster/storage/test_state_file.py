@@ -111,6 +111,7 @@ ROUNDS = st.lists(
 MEMBERS = Members("a1", 2, (Listed("node-1", "10.0.0.1:7600", 2**60, is_voter=True),), (7,))
 
 
+@pytest.mark.slow
 @given(seed=st.integers(0, 2**32 - 1), rounds=ROUNDS, listed_round=st.integers(0, 5))
 def test_checkpoints_of_changes_are_the_whole_state(
     seed: int, rounds: list[tuple[int, int, bool, str]], listed_round: int
@@ -267,6 +268,7 @@ def test_the_variable_limit_of_old_sqlite_releases_is_respected(
         assert listing_of(file) == listing(whole(log.machine))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("level", "expected"),
     [(2, MEMBERS_VERSION), (FUNCTIONS_LEVEL, MESSAGES_VERSION), (DEFAULTS_LEVEL, FORMAT_VERSION)],
@@ -442,6 +444,7 @@ def test_deleting_missing_items_does_nothing(path: Path) -> None:
         assert listing_of(file) == before
 
 
+@pytest.mark.slow
 def test_another_process_gets_a_locked_error(path: Path) -> None:
     log = Log()
     log.step()
@@ -666,6 +669,7 @@ def check_refused_or_equal(path: Path, data: bytes) -> bool:
     return refused
 
 
+@pytest.mark.slow
 @given(
     flips=st.lists(st.tuples(st.integers(0, 2**32), st.integers(1, 255)), min_size=1, max_size=4)
 )
@@ -679,6 +683,7 @@ def test_flipped_bits_are_detected_or_harmless(flips: list[tuple[int, int]]) -> 
         check_refused_or_equal(Path(directory) / "state.db", bytes(bad))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", [1, 2, 0x80, 0xFF] if IS_LONG else [1, 0x80])
 def test_damaged_header_bytes_are_detected_or_harmless(path: Path, bits: int) -> None:
     good, _ = sample()
@@ -692,6 +697,7 @@ def test_damaged_header_bytes_are_detected_or_harmless(path: Path, bits: int) ->
     assert refused > 40
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", [4, 0x80] if IS_LONG else [0x80])
 def test_damaged_record_bytes_are_detected_or_harmless(path: Path, bits: int) -> None:
     # Damage the records of all tables, not only the free space between records.
@@ -844,6 +850,7 @@ def put_and_commit(file: StateFile, capture: Capture, driver: Driver) -> None:
     file.commit(driver.machine.applied_index, 1)
 
 
+@pytest.mark.slow
 def test_a_write_that_fails_leaves_the_last_checkpoint(path: Path) -> None:
     driver = Driver()
     grown(driver, 1 << 20)
@@ -880,6 +887,7 @@ def test_a_first_checkpoint_that_fails_leaves_none(path: Path) -> None:
         assert listing_of(file) == listing(whole(driver.machine))
 
 
+@pytest.mark.slow
 def test_a_full_database_is_reported_as_a_full_disk(path: Path) -> None:
     driver = Driver()
     grown(driver, 1 << 20)

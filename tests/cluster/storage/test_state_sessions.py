@@ -73,6 +73,7 @@ def assert_loads(path: Path, machine: StateMachine) -> None:
     assert (loaded.size_bytes, loaded.next_due_ms) == (machine.size_bytes, machine.next_due_ms)
 
 
+@pytest.mark.slow
 def test_helpers_read_all_sessions(
     tmp_path: Path, helpers: list, own_spans: list, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -83,6 +84,7 @@ def test_helpers_read_all_sessions(
     assert [one.returncode is not None for one in helpers] == [True, True]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("helpers")
 def test_the_node_reads_large_sessions_itself(
     tmp_path: Path, own_spans: list, monkeypatch: pytest.MonkeyPatch
@@ -105,6 +107,7 @@ def test_no_helper_starts_if_most_sessions_are_large(
     assert helpers == []
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("helpers")
 @pytest.mark.parametrize("trouble", ["cannot start", "ends at once", "has other code"])
 def test_the_node_loads_without_its_helpers(
@@ -118,6 +121,7 @@ def test_the_node_loads_without_its_helpers(
     assert len(own_spans) == -(-SESSIONS // SPAN_SESSIONS)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("helpers")
 @pytest.mark.parametrize(
     ("damage", "message"),
@@ -138,6 +142,7 @@ def test_damage_is_reported(tmp_path: Path, damage: str, message: str) -> None:
         receive(str(path))
 
 
+@pytest.mark.slow
 def test_an_aborted_load_ends_the_helpers(tmp_path: Path, helpers: list) -> None:
     def stop() -> None:
         if helpers:

@@ -39,6 +39,7 @@ def program(shell: Shell, client: Client, theme: int, tmp_path: Path) -> Program
     return Program(shell, client, theme, tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", [WITH_A_LOOP, WITH_THREADS], ids=["loop", "threads"])
 def test_another_worker_continues_at_once(program: Program, client: Client, text: str) -> None:
     program.write(text)
@@ -62,6 +63,7 @@ def test_another_worker_continues_at_once(program: Program, client: Client, text
     assert view.due_ms - view.updated_ms > 10_000
 
 
+@pytest.mark.slow
 def test_sessions_of_living_processes_are_left_alone(
     program: Program, client: Client, monkeypatch: pytest.MonkeyPatch, shell: Shell
 ) -> None:

@@ -1,10 +1,13 @@
 """The command `ritornello runs follow`."""
 
+import pytest
+
 import ritornello.sync
 from ritornello.testing import LocalServer
 from tests.sdk.cli.commands import Shell
 
 
+@pytest.mark.slow
 def test_output_is_printed_as_text(ritornello_server: LocalServer) -> None:
     app, shell = ritornello.sync.App(), Shell(ritornello_server.url)
 

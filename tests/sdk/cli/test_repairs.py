@@ -82,6 +82,7 @@ def test_a_run_is_shown_and_rewound(shell: Shell, pay: Function[[str], int]) -> 
     assert row[2] == "returned"
 
 
+@pytest.mark.slow
 def test_parked_runs_are_rewound_together(shell: Shell, pay: Function[[str], int]) -> None:
     found = [parked(pay, f"order-{number}") for number in range(3)]
     name = pay.__name__

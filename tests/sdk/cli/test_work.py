@@ -37,6 +37,7 @@ def run(shell: Shell, theme: int, script: str, *options: object) -> Result:
         return Result(process.returncode, out, errors)
 
 
+@pytest.mark.slow
 def test_the_exit_status_is_the_verdict(shell: Shell, client: Client, theme: int) -> None:
     client.set_policy(theme, repeat_ms=3_600_000, jitter_permille=0)
     verdicts = {
@@ -60,6 +61,7 @@ def test_the_exit_status_is_the_verdict(shell: Shell, client: Client, theme: int
         assert (view.phase == "parked") == (became == "parked")
 
 
+@pytest.mark.slow
 def test_data_is_the_input_and_the_output_is_appended(
     shell: Shell, client: Client, theme: int
 ) -> None:
@@ -75,6 +77,7 @@ def test_data_is_the_input_and_the_output_is_appended(
     assert found.chunks == (b"ship it\n", text.encode())
 
 
+@pytest.mark.slow
 def test_a_second_failure_prints_a_hint_about_the_input(
     shell: Shell, client: Client, theme: int
 ) -> None:
@@ -84,17 +87,20 @@ def test_a_second_failure_prints_a_hint_about_the_input(
     assert "standard error is not appended" in run(shell, theme, "exit 1").errors
 
 
+@pytest.mark.slow
 def test_a_command_may_ignore_its_input(shell: Shell, client: Client, theme: int) -> None:
     client.new(theme, b"x" * 1_000_000, after=0)
     assert run(shell, theme, "exec <&-; exit 0").rows[0][2] == "removed"
 
 
+@pytest.mark.slow
 def test_the_output_of_a_command_is_limited(shell: Shell, client: Client, theme: int) -> None:
     client.new(theme, after=0)
     ((_, _, became, _, reason),) = run(shell, theme, "head -c 3000000 /dev/zero").rows
     assert (became, reason) == ("failed", "sh printed more than 1048576 bytes")
 
 
+@pytest.mark.slow
 def test_a_command_that_cannot_be_run_is_reported(
     shell: Shell, client: Client, theme: int, tmp_path: Path
 ) -> None:
@@ -107,6 +113,7 @@ def test_a_command_that_cannot_be_run_is_reported(
     assert f"cannot run {script}: No such file or directory" in out
 
 
+@pytest.mark.slow
 def test_outcomes_are_printed_as_json(shell: Shell, client: Client) -> None:
     created = client.new("deliver", key="order-1", after=0)
     script = '[ "$RITORNELLO_THEME_NAME" = deliver ]'
@@ -119,6 +126,7 @@ def test_outcomes_are_printed_as_json(shell: Shell, client: Client) -> None:
     assert (found["theme_name"], found["key"]) == ("deliver", "order-1")
 
 
+@pytest.mark.slow
 def test_several_commands_run_at_a_time(
     shell: Shell, client: Client, theme: int, tmp_path: Path
 ) -> None:
@@ -132,6 +140,7 @@ def test_several_commands_run_at_a_time(
     assert [row[2] for row in Result(0, out, "").rows] == ["removed"] * 3
 
 
+@pytest.mark.slow
 def test_no_more_sessions_are_taken_than_the_count(
     shell: Shell, client: Client, theme: int
 ) -> None:
@@ -142,6 +151,7 @@ def test_no_more_sessions_are_taken_than_the_count(
     assert [one.attempts for one in client.list(theme)] == [0, 0, 0]
 
 
+@pytest.mark.slow
 def test_background_processes_of_a_command_are_not_waited_for(
     shell: Shell, client: Client, theme: int, tmp_path: Path
 ) -> None:
@@ -156,6 +166,7 @@ def test_background_processes_of_a_command_are_not_waited_for(
         os.kill(int(pid.read_text()), signal.SIGKILL)
 
 
+@pytest.mark.slow
 def test_a_key_with_a_null_byte_fails_the_attempt(shell: Shell, client: Client, theme: int) -> None:
     created = client.new(theme, key="a\0b", after=0)
     result = run(shell, theme, "exit 0")
@@ -167,6 +178,7 @@ def test_a_key_with_a_null_byte_fails_the_attempt(shell: Shell, client: Client, 
     assert client.get(created.id).history[0].cause == "failed"
 
 
+@pytest.mark.slow
 def test_it_ends_when_its_reader_closes_the_pipe(shell: Shell, client: Client, theme: int) -> None:
     client.new(theme, after=0)
     with shell.begin("work", theme, "--", "true") as process:
@@ -178,6 +190,7 @@ def test_it_ends_when_its_reader_closes_the_pipe(shell: Shell, client: Client, t
         assert process.stderr.read() == ""
 
 
+@pytest.mark.slow
 def test_a_full_disk_ends_it(shell: Shell, client: Client, theme: int) -> None:
     client.new(theme, after=0)
     with (
@@ -189,6 +202,7 @@ def test_a_full_disk_ends_it(shell: Shell, client: Client, theme: int) -> None:
         assert process.stderr.read() == "ritornello: [Errno 28] No space left on device\n"
 
 
+@pytest.mark.slow
 def test_it_ends_if_no_node_answers_at_first(shell: Shell) -> None:
     shell.url = "http://127.0.0.1:1"
     with shell.begin("--timeout", "0.3", "work", "7", "--", "true") as process:
@@ -197,6 +211,7 @@ def test_it_ends_if_no_node_answers_at_first(shell: Shell) -> None:
     assert "no answer in time; http://127.0.0.1:1" in errors
 
 
+@pytest.mark.slow
 def test_a_token_without_permission_ends_it(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -212,6 +227,7 @@ def test_a_token_without_permission_ends_it(
             assert wrong not in errors
 
 
+@pytest.mark.slow
 def test_a_token_for_one_theme_is_enough(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -255,6 +271,7 @@ def slow(tmp_path: Path) -> SlowCommand:
     return SlowCommand(tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_a_signal_lets_commands_finish(
     shell: Shell, client: Client, theme: int, slow: SlowCommand, number: signal.Signals
@@ -272,6 +289,7 @@ def test_a_signal_lets_commands_finish(
     assert (client.get(other.id).attempts, client.get(other.id).phase) == (0, "ready")
 
 
+@pytest.mark.slow
 def test_a_second_signal_ends_commands_and_counts_no_attempt(
     shell: Shell, client: Client, theme: int, slow: SlowCommand
 ) -> None:
@@ -291,6 +309,7 @@ def test_a_second_signal_ends_commands_and_counts_no_attempt(
     assert (view.phase, view.attempts, view.history[0].cause) == ("ready", 0, "shutdown")
 
 
+@pytest.mark.slow
 def test_a_command_that_exceeds_its_timeout_is_ended(
     shell: Shell, client: Client, theme: int, slow: SlowCommand
 ) -> None:
@@ -302,6 +321,7 @@ def test_a_command_that_exceeds_its_timeout_is_ended(
     assert client.get(created.id).history[0].cause == "failed"
 
 
+@pytest.mark.slow
 def test_child_processes_of_a_command_get_time_to_clean_up(
     shell: Shell, client: Client, theme: int, tmp_path: Path
 ) -> None:
@@ -317,6 +337,7 @@ def test_child_processes_of_a_command_get_time_to_clean_up(
     assert saved.exists()
 
 
+@pytest.mark.slow
 def test_a_command_that_ignores_sigterm_is_killed(
     shell: Shell, client: Client, theme: int, tmp_path: Path
 ) -> None:
@@ -327,6 +348,7 @@ def test_a_command_that_ignores_sigterm_is_killed(
     until(lambda: not is_alive(pids.read_text().strip()))
 
 
+@pytest.mark.slow
 def test_the_command_of_a_lost_session_is_ended(
     shell: Shell, client: Client, theme: int, slow: SlowCommand
 ) -> None:
@@ -365,6 +387,7 @@ async def test_a_command_is_ended_even_if_it_has_just_begun(turns: int) -> None:
     assert running.cancelled()
 
 
+@pytest.mark.slow
 def test_the_session_of_a_killed_worker_is_retried(
     shell: Shell, client: Client, theme: int, slow: SlowCommand
 ) -> None:

@@ -328,6 +328,7 @@ def _data_of(asked: Asked) -> list[bytes]:
     return [asked.data] if asked.data else []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("block", range(6))
 def test_answers_have_the_true_outcome(block: int) -> None:
     for run in range(RUNS):
@@ -341,6 +342,7 @@ def test_answers_have_the_true_outcome(block: int) -> None:
             raise
 
 
+@pytest.mark.slow
 def test_the_histories_have_all_kinds_of_outcomes() -> None:
     """Otherwise the random histories would test little."""
     outcomes: Counter[str] = Counter()

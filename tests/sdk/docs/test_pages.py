@@ -106,6 +106,7 @@ def secured(directory: Path, servers: ExitStack) -> Running:
     return servers.enter_context(in_a_thread(made))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", list(cases()), ids=lambda case: case.title)
 async def test_the_output_of_a_page_is_correct(
     case: Case, url: str, servers: ExitStack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -9,6 +9,7 @@ from tests.sdk.docs.pages import PAGES
 PAGE = (PAGES / "reference.md").read_text(encoding="utf-8")
 
 
+@pytest.mark.slow
 def test_the_reference_is_up_to_date() -> None:
     assert reference_page() == PAGE, "run `make docs`"
 

@@ -197,6 +197,7 @@ async def test_a_cancellation_from_inside_the_body_is_a_failure(client: Client) 
     assert await wait_until_released(client, "own") == "failed"
 
 
+@pytest.mark.slow
 async def test_a_session_is_stored_after_its_verdict_was_refused(client: Client) -> None:
     """The test is repeated, because the threads of the caller and of the client race."""
     for number in range(100):
@@ -326,6 +327,7 @@ async def test_a_stopped_worker_counts_no_attempts(client: Client) -> None:
         assert view.attempts == 0
 
 
+@pytest.mark.slow
 def test_a_stopped_sync_worker_counts_no_attempts(
     sync_client: ritornello.sync.Client,
 ) -> None:

@@ -355,6 +355,7 @@ async def test_a_body_is_cancelled_once(local: LocalServer, client: Client) -> N
     assert is_clean
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_outage", [False, True])
 async def test_a_session_with_many_pending_requests_can_be_lost(
     local: LocalServer, client: Client, *, is_outage: bool

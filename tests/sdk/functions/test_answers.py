@@ -52,6 +52,7 @@ async def test_a_loop_in_another_order_charges_no_customer_twice(
     assert charged == ["a", "b", "-"]
 
 
+@pytest.mark.slow
 async def test_named_steps_may_run_in_any_order(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
@@ -536,6 +537,7 @@ async def test_a_message_is_not_lost_when_its_receiver_is_cancelled(app: ritorne
         assert [await run.result(timeout=60) for run in runs] == [999] * 20
 
 
+@pytest.mark.slow
 async def test_a_sleep_may_end_while_a_step_is_recorded(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
@@ -785,6 +787,7 @@ async def test_sleeps_may_be_longer_than_the_cluster_can_store_a_session(
         await run.result(timeout=60)
 
 
+@pytest.mark.slow
 async def test_a_step_is_not_done_if_the_run_has_no_room_for_its_result(
     app: ritornello.App,
 ) -> None:

@@ -590,6 +590,7 @@ async def test_a_lost_run_is_logged_and_retried(
     assert not [one for one in caplog.records if one.levelno >= logging.ERROR]
 
 
+@pytest.mark.slow
 def test_event_loops_share_a_client(ritornello_server: LocalServer) -> None:
     """Everything is closed at exit, so Python prints no `ResourceWarning`."""
     program = f"""

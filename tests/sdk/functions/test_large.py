@@ -40,6 +40,7 @@ def store(
         yield "S3://shop/large/"
 
 
+@pytest.mark.slow
 async def test_all_values_can_be_large_and_are_cleaned_up(
     ritornello_server: LocalServer, store: str
 ) -> None:
@@ -156,6 +157,7 @@ def test_a_wrong_place_is_refused(place: str) -> None:
         ritornello.App(large_values=place)
 
 
+@pytest.mark.slow
 async def test_ids_in_large_arguments_tell_steps_apart(
     ritornello_server: LocalServer, tmp_path: Path
 ) -> None:

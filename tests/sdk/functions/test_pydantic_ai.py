@@ -61,6 +61,7 @@ async def test_outside_of_a_run_the_agent_works_as_usual(app):
     assert (await agent.run("Where is it?")).output == '{"look_up":"shipped"}'
 
 
+@pytest.mark.slow
 async def test_each_request_and_tool_call_is_done_once(ritornello_server, app):
     class Answer(BaseModel):
         cents: int
@@ -95,6 +96,7 @@ async def test_each_request_and_tool_call_is_done_once(ritornello_server, app):
     assert names == ["support.model", "support.price"] * 2 + ["support.model"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kills", [False, True])
 async def test_concurrent_calls_and_agents_get_their_own_results(ritornello_server, app, kills):
     async def model(messages, _):

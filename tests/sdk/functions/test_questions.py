@@ -191,6 +191,7 @@ async def test_a_question_is_closed_when_its_run_no_longer_waits(
             assert len((await client.get(run.id)).messages) == 1  # the newest one always stays
 
 
+@pytest.mark.slow
 async def test_a_long_list_has_pages(ritornello_server: LocalServer) -> None:
     app = ritornello.App()
 

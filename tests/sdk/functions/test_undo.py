@@ -195,6 +195,7 @@ def _plan(chance: random.Random, names: list[str], depth: int = 0) -> list[Any]:
     return plan
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds", [range(15), pytest.param(range(15, 1000), marks=pytest.mark.long)]
 )

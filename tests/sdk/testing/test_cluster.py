@@ -51,6 +51,7 @@ def do_and_check(client: ritornello.sync.Client, key: str) -> None:
         session.remove()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "stop_node"])
 def test_a_leader_can_be_stopped_and_restarted(
     cluster: Cluster, client: ritornello.sync.Client, how: str
@@ -94,12 +95,14 @@ def test_faults_affect_each_node(cluster: Cluster) -> None:
             client.remove(session.id)
 
 
+@pytest.mark.slow
 def test_a_node_that_does_not_start_says_why(tmp_path: Path) -> None:
     with pytest.raises(NodeFailed, match="no-such-flag"):
         Cluster(1, directory=tmp_path, flags=("--no-such-flag",)).start()
     assert processes(tmp_path) == []
 
 
+@pytest.mark.slow
 def test_a_cluster_stops_its_processes(tmp_path: Path) -> None:
     with Cluster(1, directory=tmp_path) as one, one.sync_client() as client:
         client.new(THEME, after=0)
@@ -121,6 +124,7 @@ def test_a_cluster_that_has_not_started_says_what_to_do(tmp_path: Path) -> None:
     one.stop()
 
 
+@pytest.mark.slow
 def test_a_cluster_ends_with_the_process_that_has_started_it(tmp_path: Path) -> None:
     """The nodes exit even if the process that started them is killed."""
     says = (
@@ -141,6 +145,7 @@ def _until(holds: Callable[[], object]) -> None:
         time.sleep(0.02)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [-1, 0, 2])
 def test_an_invalid_number_of_nodes_is_refused(nodes: int) -> None:
     with pytest.raises(ValueError, match="it must be 1, or at least 3"):

@@ -68,6 +68,7 @@ def test_a_long_poll_is_served_at_once(
         assert polling.result(60) == b"later"
 
 
+@pytest.mark.slow
 def test_sessions_stay_held_when_the_clock_advances(local: LocalServer) -> None:
     held: list[Session] = []
     with local.sync_client() as one, local.sync_client() as other:

@@ -1,6 +1,8 @@
 import subprocess
 import sys
 
+import pytest
+
 from ritornello.testing.ports import free_ports
 
 FIND = """
@@ -11,6 +13,7 @@ print(ports.free_ports(1))
 """
 
 
+@pytest.mark.slow
 def test_another_process_does_not_get_a_port_whose_server_has_not_started() -> None:
     (port,) = free_ports(1)
     found = subprocess.check_output([sys.executable, "-c", FIND, str(port)], text=True)  # noqa: S603

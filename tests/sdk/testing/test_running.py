@@ -125,6 +125,7 @@ async def test_scheduled_functions_run(ritornello_server: LocalServer) -> None:
         assert done.count("report") == 1
 
 
+@pytest.mark.slow
 async def test_functions_that_wait_for_others_let_time_pass(ritornello_server: LocalServer) -> None:
     other = ritornello.App()
 

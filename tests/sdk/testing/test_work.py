@@ -79,6 +79,7 @@ async def process_all(local: LocalServer, client: Client, chance: random.Random)
     return work
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_each_step_is_done_once(local: LocalServer, seed: int) -> None:
     options = Options(backoff_min_s=0.005, backoff_max_s=0.05)

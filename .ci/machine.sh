@@ -1,0 +1,43 @@
+# Sourced by the scripts of CI: finds and installs what the tests need.
+
+# Prints the path of a version of Python. Installs it from conda-forge if the machine does not have it.
+python_of() {
+    local folder="${XDG_CACHE_HOME:-$HOME/.cache}/ritornello/python-$1"
+    if "python$1" -c '' 2>/dev/null; then
+        command -v "python$1"
+        return
+    fi
+    [ -x "$folder/bin/python" ] || micromamba create -qy -p "$folder" -c conda-forge "python=$1" >&2 || return
+    echo "$folder/bin/python"
+}
+
+# Installs the Debian packages of the programs that are missing, if it can.
+install_programs() {
+    local pair packages=()
+    for pair in chromium:chromium javac:default-jdk-headless npm:npm promtool:prometheus systemd-analyze:systemd; do
+        command -v "${pair%:*}" >/dev/null || packages+=("${pair#*:}")
+    done
+    [ ${#packages[@]} = 0 ] || { apt-get update -q && apt-get install -qy --no-install-recommends "${packages[@]}"; } ||
+        echo "Cannot install ${packages[*]}" >&2
+}
+
+# Prints what this machine lacks for `make test-faults`, or nothing.
+missing_for_faults() {
+    [ "$(id -u)" -eq 0 ] || { echo "root"; return; }
+    local tool directory
+    for tool in cc mkfs.ext4 mount promtool umount unshare; do
+        command -v "$tool" >/dev/null || { echo "$tool"; return; }
+    done
+    # Root in a container may lack these rights, so try them.
+    directory=$(mktemp -d)
+    truncate -s 8M "$directory/image"
+    mkdir "$directory/mount"
+    if ! { mkfs.ext4 -q "$directory/image" &&
+        mount -o loop "$directory/image" "$directory/mount" &&
+        umount "$directory/mount"; } >/dev/null 2>&1; then
+        echo "the right to mount an ext4 image"
+    elif ! unshare --mount mount -t tmpfs tmpfs "$directory/mount" >/dev/null 2>&1; then
+        echo "the right to mount a tmpfs"
+    fi
+    rm -rf "$directory"
+}
