@@ -21,7 +21,7 @@ FROM python
 # The licences are those of /opt/ritornello, whose `*.dist-info` folders have their texts. The
 # licences of the base image are in /usr/share/doc.
 LABEL org.opencontainers.image.title="Ritornello" \
-      org.opencontainers.image.description="A replicated store of sessions: pieces of work that must finish" \
+      org.opencontainers.image.description="A Raft-replicated store of sessions, with durable functions on top" \
       org.opencontainers.image.licenses="Apache-2.0 AND BSD-2-Clause AND BSD-3-Clause AND LGPL-2.1-or-later AND MIT AND MPL-2.0 AND PSF-2.0"
 
 # Numeric ids, so that Kubernetes can check that this is not root.

@@ -8,7 +8,7 @@ _ROW = re.compile(r"^\| (\[.*\]\(.*\.md\)) \| (.*) \|$", re.MULTILINE)
 _HEAD = """\
 # Ritornello
 
-> Durable functions for Python, and a replicated store for the work behind them. A function \
+> A Raft-replicated store of sessions, with durable functions for Python on top. A function \
 continues from its last step, whatever dies meanwhile. It needs no database.
 
 To write a function, read `python/functions.md` first. Everything with an effect belongs in \

@@ -1,5 +1,6 @@
 """The documentation agrees with the code, and its links work."""
 
+import importlib
 import re
 import runpy
 from pathlib import Path
@@ -15,6 +16,7 @@ PAGES = [
     ROOT / "sdk" / "README.md",
     ROOT / "examples" / "webhooks" / "README.md",
     ROOT / "helm" / "ritornello" / "README.md",
+    ROOT / "tests" / "kubernetes" / "README.md",
 ]
 
 
@@ -59,3 +61,14 @@ def test_the_readme_lists_all_pages() -> None:
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     for page in DOCS.rglob("*.md"):
         assert f"]({page.relative_to(ROOT)})" in readme, page
+
+
+def test_each_guarantee_has_a_quick_test() -> None:
+    rows = re.findall(r"^\| \*\*.*", (DOCS / "guarantees.md").read_text("utf-8"), re.MULTILINE)
+    assert rows
+    for row in rows:
+        [(name, path)] = re.findall(r"\[(test_\w+)\]\(\.\./(.*)\.py\) \|$", row)
+        module = importlib.import_module(path.replace("/", "."))
+        marks = {one.name for one in getattr(getattr(module, name), "pytestmark", ())}
+        assert not hasattr(module, "pytestmark"), name
+        assert not marks & {"slow", "alone", "long", "faults"}, name

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: ritornello
-description: A replicated store of sessions, pieces of work that must finish
+description: A Raft-replicated store of sessions, with durable functions on top
 type: application
 version: 0.6.0
 appVersion: 0.6.0

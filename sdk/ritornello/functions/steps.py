@@ -68,7 +68,7 @@ class StepBase:
 
 
 class Step(StepBase):
-    """Calls functions, and records their results, so that the calls are not repeated."""
+    """Calls functions, records their results, and does not repeat a call that is recorded."""
 
     @overload
     def __call__(

@@ -16,7 +16,7 @@ R = TypeVar("R")
 
 
 class Step(StepBase):
-    """Calls functions, and records their results, so that the calls are not repeated."""
+    """Calls functions, records their results, and does not repeat a call that is recorded."""
 
     def __call__(self, call: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call a function, and record its result, so that the call is not repeated.

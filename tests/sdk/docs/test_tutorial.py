@@ -25,6 +25,7 @@ def blocks_of(page: Path) -> list[Block]:
 
 
 # Several tests, so that they can run at the same time. `test_pages.py` checks that any order works.
+@pytest.mark.slow
 @pytest.mark.first
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize(
@@ -46,8 +47,9 @@ def test_pages_can_be_followed_with_one_server(
     flags = f"--http-bind 127.0.0.1:{port} --reaper-lease-grace-ms 300"
     changes = {"7601": f"{port}", " serve ": f" serve {flags} "}
     monkeypatch.setenv("RITORNELLO_URL", f"http://127.0.0.1:{port}")  # for the command line
-    start, *others = blocks_of(README)
-    assert "serve" in start.text
+    others = blocks_of(README)
+    start = next(one for one in others if " serve " in one.text)
+    others.remove(start)
     rest = others if README in pages else []
     rest += [block for page in pages if page != README for block in blocks_of(page)]
     run_shell([start, *rest], changes, timeout_s=200)
