@@ -15,7 +15,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help
 help: ## Show this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 # Installing needs the network. So do it only if the environment is missing, or older than a
 # pyproject.toml. Without --quiet, pip shows its progress.
@@ -100,7 +100,7 @@ test-compiled: $(VENV)-compiled/.installed ## Run the server's quick tests compi
 	$(COMPILED_TESTS) -m "$(QUICK)" $(addprefix tests/,api cluster compiled formats simulation state)
 
 .PHONY: test-compiled-all
-test-compiled-all: $(VENV)-compiled/.installed
+test-compiled-all: $(VENV)-compiled/.installed ## Run all quick and slow tests with the compiled server
 	$(COMPILED_TESTS) -m "$(USUAL) and not alone"
 
 # The image's Python environment, made from nothing as in the Dockerfile.
@@ -215,5 +215,5 @@ $(VENV)-bench/.installed: pyproject.toml sdk/pyproject.toml benchmarks/function_
 clean: ## Remove build output, caches and the virtual environments
 	rm -rf build dist .hypothesis .import_linter_cache .mypy_cache .pytest_cache .ruff_cache
 	rm -rf api/answers.d.ts api/node_modules
-	for one in $(VENV) $(VENV)-*; do if [ -f $$one/pyvenv.cfg ]; then rm -rf $$one; fi; done
+	for one in $(VENV) $(VENV)-bench $(VENV)-compiled $(VENV)-lowest $(VENV)-3.*; do if [ -f $$one/pyvenv.cfg ]; then rm -rf $$one; fi; done
 	find . -name .git -prune -o -name __pycache__ -type d -prune -exec rm -rf {} +

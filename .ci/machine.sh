@@ -41,3 +41,6 @@ missing_for_faults() {
     fi
     rm -rf "$directory"
 }
+
+# Rolling upgrades begin with the source of earlier releases.
+has_history() { [ "$(git rev-parse --is-shallow-repository)" = false ]; }

@@ -124,7 +124,7 @@ _KEDA = {
     "dependencies": {"functions": ["maxReplicas"], "maxReplicas": ["functions"]},
 }
 
-# The values of each app in `workers`. Those with the schema `_REQUIRED` have no default.
+# The values of each app in `workers`. A value with the schema `_REQUIRED` has no default.
 WORKER_VALUES: tuple[Value, ...] = (
     Value(
         "image",

@@ -2,7 +2,7 @@
 
 `make lint` checks the imports of the state machine. These tests check that it uses no clock,
 randomness, file or socket at run time, not even through the imported modules, and that its answers
-do not depend on the process. `make test` runs with each supported version of Python.
+do not depend on the process. `make test-release` runs with each supported version of Python.
 """
 
 import os

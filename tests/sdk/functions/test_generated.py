@@ -23,7 +23,7 @@ SEEDS = 15  # per block
 
 
 @pytest.mark.parametrize("block", range(4))
-def test_a_run_does_each_step_once_wherever_its_worker_dies(block: int) -> None:
+def test_a_run_finishes_wherever_its_worker_dies(block: int) -> None:
     for seed in range(100 + block, 100 + block + 4 * SEEDS, 4):
         attempt(program_of(seed), seed)
 
