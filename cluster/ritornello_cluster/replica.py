@@ -73,9 +73,9 @@ from ritornello_state.operations import ForgetProposer, SetLimits, Tick
 
 _log = logging.getLogger(__name__)
 
-# Events that clients wait for, also at other nodes: the end of a session, and messages.
+# Events that clients wait for, also at other nodes: the end of a session, messages and values.
 _AWAITED: Final = frozenset(
-    (EventKind.PARKED, EventKind.REMOVED, EventKind.DONE, EventKind.MESSAGE)
+    (EventKind.PARKED, EventKind.REMOVED, EventKind.DONE, EventKind.MESSAGE, EventKind.PUBLISHED)
 )
 _kind: Final = itemgetter(0)
 _HANDOVER_S: Final = 10.0  # timeout for the leadership transfer before a leader is removed

@@ -11,7 +11,8 @@ all nodes that apply the same log have the same state. The only dependency is ms
     packing                              a smaller form for sessions that wait
     ordered, roll, expiries, shards      data structures for indexes
     leases                               finds expired leases
-    groups                               limits the active sessions of each group
+    groups                               limits and orders the sessions of each group
+    links                                finds the parents of a session
     execution, upkeep, machine           apply operations
     ledger, layout, events               track changes, and write checkpoints
     loading, preparing, damage           read and check checkpoints
@@ -50,7 +51,7 @@ from ritornello_state.machine import Applied, StateMachine
 from ritornello_state.operations import Cause, OnConflict, Operation
 from ritornello_state.policy import Backoff, Policy
 from ritornello_state.records import HistoryEntry, Session, Theme
-from ritornello_state.results import Acquired, Created, Done, Result, Sent, Stored
+from ritornello_state.results import Acquired, Created, Done, Linked, Result, Sent, Stored
 from ritornello_state.transitions import TRANSITIONS, Act, Actor, Phase, Transition
 
 __all__ = [
@@ -75,6 +76,7 @@ __all__ = [
     "HistoryEntry",
     "Item",
     "Limits",
+    "Linked",
     "Loader",
     "NodeLimits",
     "OnConflict",

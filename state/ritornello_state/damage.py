@@ -6,7 +6,7 @@ from ritornello_state.errors import DamagedStateError
 
 _KINDS = (
     *("META", "theme", "consumer", "window", "answers", "receipt", "session", "message"),
-    *("name", "group", "CHECK"),
+    *("name", "group", "value", "parent", "link", "CHECK"),
 )
 
 

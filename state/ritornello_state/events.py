@@ -18,6 +18,7 @@ class EventKind(IntEnum):
     POLICY_CHANGED = 9  # also: theme paused or resumed; session_id and revision are 0
     DONE = 10
     MESSAGE = 11  # the session received a message; its revision stays the same
+    PUBLISHED = 12  # the session has published a value; its revision stays the same
 
 
 class Event(NamedTuple):

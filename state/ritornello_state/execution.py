@@ -31,18 +31,36 @@ from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     COUNTER_MAX,
     GROUP_OVERHEAD_BYTES,
+    LINK_BYTES,
+    LINK_TARGETS_MAX,
     MESSAGE_OVERHEAD_BYTES,
     NAME_CHARS_MAX,
+    NOTICE_BYTES,
+    PARENT_BYTES,
     PRIORITY_DEFAULT,
     PRIORITY_MAX,
     SESSION_OVERHEAD_BYTES,
+    SESSION_VALUES_MAX,
     THEME_MAX,
     TRACE_BYTES_MAX,
+    UNREAD_NOTICES_MAX,
 )
-from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL
+from ritornello_state.links import NO_NOTICE, ON_END, ON_VALUE
+from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, LINKS_LEVEL
 from ritornello_state.operations import Cause, New, OnConflict
-from ritornello_state.records import ID_MASK, Consumer, HistoryEntry, Session, Theme
-from ritornello_state.results import Acquired, Created, Sent, Stored
+from ritornello_state.records import (
+    HELD_MS,
+    ID_MASK,
+    NOTICE,
+    Consumer,
+    HistoryEntry,
+    Parent,
+    Session,
+    SessionLink,
+    Theme,
+    Value,
+)
+from ritornello_state.results import Acquired, Created, Linked, Sent, Stored
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import (
     ACTIVE,
@@ -72,6 +90,8 @@ _UNPARK: Final = RULES[Act.UNPARK]
 _FINISH: Final = RULES[Act.FINISH]
 _SEND: Final = RULES[Act.SEND]
 _AWAIT: Final = RULES[Act.AWAIT]
+_LINK: Final = RULES[Act.LINK]
+_PUBLISH: Final = RULES[Act.PUBLISH]
 _REAP: Final = RULES[Act.REAP]
 _CREATED: Final = EventKind.CREATED
 _APPENDED: Final = EventKind.APPENDED
@@ -83,6 +103,7 @@ _PARKED: Final = EventKind.PARKED
 _REMOVED: Final = EventKind.REMOVED
 _DONE: Final = EventKind.DONE
 _MESSAGE: Final = EventKind.MESSAGE
+_PUBLISHED: Final = EventKind.PUBLISHED
 _STORE_CAUSES: Final = {int(one): one for one in Cause if one not in {Cause.PARKED, Cause.REPEATED}}
 _RELEASE_CAUSES: Final = {
     int(one): one for one in (Cause.FAILED, Cause.DISCONNECTED, Cause.SHUTDOWN)
@@ -94,6 +115,11 @@ def _exceeded(limit: str, value: int, bound: int) -> Never:
     raise Refused(LimitExceeded(limit, value, bound))
 
 
+def _check_name(name: str) -> None:
+    if not 0 < len(name) <= NAME_CHARS_MAX:
+        _exceeded("name_chars", len(name), NAME_CHARS_MAX)
+
+
 class Executor:
     """Applies operations to the sessions of `tables`, and collects the events."""
 
@@ -101,6 +127,8 @@ class Executor:
         self._tables = tables
         self._ledger = tables.ledger
         self._unpacked = tables.unpacked
+        self._links = tables.links
+        self.last_before_txn = 0  # the last session id when the current transaction began
         # Reset for each batch:
         self.events: list[RawEvent] = []
         self.term = 0
@@ -159,8 +187,7 @@ class Executor:
         if theme is None:
             theme = tables.open_theme(theme_id)
         if replaced is not None:
-            _NEW.check(DONE, NOTHING)
-            self._end(replaced)
+            self._give_way(replaced)
         now_ms = tables.now_ms
         tables.last_session_id = session_id = tables.last_session_id + 1
         chunks = [data] if data else []
@@ -187,6 +214,17 @@ class Executor:
             self.events.append((_READY, session_id, theme_id, key, 1))
         epoch = session.epoch if session.phase is ACTIVE else 0
         return Created(session_id, epoch, revision=1, created=True)
+
+    def _give_way(self, done: Session) -> None:
+        """Free the key of a session that is done. The session stays only if a parent needs it."""
+        if self._links.holds(done.session_id):
+            _NEW.check(DONE, DONE)
+            if done.mark != self._ledger.mark:
+                self._ledger.will_change(done)
+            self._tables.free_key(done)
+        else:
+            _NEW.check(DONE, NOTHING)
+            self._end(done)
 
     def _new_with_held_key(self, holder: Session, data: bytes, on_conflict: int) -> Created:
         if on_conflict == OnConflict.RETURN_EXISTING:
@@ -295,14 +333,12 @@ class Executor:
         if taken and (self._ledger.undo is not None or set(map(type, taken)) != {int}):
             raise Refused(Malformed("taken is a list of numbers, and not in a transaction"))
         session = self._find(target, epoch, _REPLACE, if_revision)
-        limits = tables.limits
         chunks_bytes = sum(map(len, session.chunks))
-        self._check_only_chunk(len(data), session.data_bytes - chunks_bytes)
+        self._check_only_chunk(len(data), self._limited_bytes(session) - chunks_bytes)
         growth_bytes = -chunks_bytes - len(session.chunks) * CHUNK_OVERHEAD_BYTES
         if data:
             growth_bytes += len(data) + CHUNK_OVERHEAD_BYTES
-        if growth_bytes > 0 and tables.size_bytes + growth_bytes > limits.state_bytes:
-            _exceeded("state_bytes", tables.size_bytes + growth_bytes, limits.state_bytes)
+        self._check_state(growth_bytes)
         self._change(session)
         if tables.unused:
             tables.mark_used(session, epoch)
@@ -311,6 +347,8 @@ class Executor:
         tables.resize(session, growth_bytes)
         if taken and session.session_id in tables.messages:
             tables.forget_messages(session, frozenset(taken))
+        if self._links.parents.size:
+            tables.end_links(session.session_id)
         self._emit(_REPLACED, session)
         return session.revision
 
@@ -482,27 +520,36 @@ class Executor:
         self._check_only_chunk(len(result))
         if tables.unused:
             tables.mark_used(session, epoch)
-        if not keep_ms:
+        if self._links.parents.size:
+            tables.end_links(session.session_id)
+        if not keep_ms and not (
+            self._links.by_child.size and self._links.holds(session.session_id)
+        ):
             _FINISH.check(ACTIVE, NOTHING)
             self._emit(_DONE, session)
             return self._end(session)
         self._deactivate(session, _FINISH, DONE, Cause.REQUESTED, "")
-        session.due_ms = tables.now_ms + keep_ms
+        session.due_ms = tables.now_ms + keep_ms if keep_ms else HELD_MS
         if session.session_id in tables.messages:
             tables.unneeded[session.session_id] = None
         growth_bytes = -session.data_bytes - len(session.chunks) * CHUNK_OVERHEAD_BYTES
+        if tables.values.size:
+            growth_bytes += tables.values_bytes(session.session_id)
         if result:
             growth_bytes += len(result) + CHUNK_OVERHEAD_BYTES
         self._ledger.rewritten(session)
         session.chunks = [result] if result else []
         tables.resize(session, growth_bytes)
         self._settle(session, _FINISH)
+        if not keep_ms:
+            tables.free_key(session)
         return session.revision
 
     def send(self, operation: tuple[Any, ...]) -> Sent:
         _, target, name, data, start = operation
-        if not 0 < len(name) <= NAME_CHARS_MAX:
-            _exceeded("name_chars", len(name), NAME_CHARS_MAX)
+        _check_name(name)
+        if name == NOTICE and self._tables.level >= LINKS_LEVEL:
+            raise Refused(Malformed(f"only the cluster sends {NOTICE}"))
         begins = False
         if start is not None:
             if type(target) is int:
@@ -521,8 +568,13 @@ class Executor:
             session = self._unpacked[created.session_id]
         else:
             session = self._find(target, None, _SEND, None)
-            count = len(self._tables.messages_of(session))
-            self._check_message(len(data), count, session.data_bytes + size_bytes, size_bytes)
+            count = len(self._tables.messages_of(session)) - self._notice_count(session)
+            session_bytes = self._limited_bytes(session) + size_bytes
+            self._check_message(len(data), count, session_bytes, size_bytes)
+        return Sent(session.session_id, self._deliver(session, name, data), begins)
+
+    def _deliver(self, session: Session, name: str, data: bytes) -> int:
+        """Add a message, and wake the session if it waits for one. Returns the message's number."""
         if session.mark != self._ledger.mark:
             self._ledger.will_change(session)
         number = self._tables.add_message(session, name, data)
@@ -535,7 +587,7 @@ class Executor:
             self._tables.enter(session)
             _SEND.check(WAITING, session.phase)
             self._emit_stored(session)
-        return Sent(session.session_id, number, begins)
+        return number
 
     def _check_message(
         self, message_bytes: int, count: int, session_bytes: int, growth_bytes: int
@@ -551,9 +603,7 @@ class Executor:
             _exceeded("session_chunks", count + 1, limits.session_chunks)
         if session_bytes > limits.session_bytes:
             _exceeded("session_bytes", session_bytes, limits.session_bytes)
-        state_bytes = self._tables.size_bytes + growth_bytes
-        if state_bytes > limits.state_bytes:
-            _exceeded("state_bytes", state_bytes, limits.state_bytes)
+        self._check_state(growth_bytes)
 
     def await_message(self, operation: tuple[Any, ...]) -> Stored:
         _, target, epoch, seen, repeat_after_ms = operation
@@ -570,6 +620,8 @@ class Executor:
         if not is_due:
             session.due_ms = tables.now_ms + repeat_after_ms
         self._settle(session, _AWAIT)
+        if tables.notices.size:
+            tables.seen.append((session.session_id, seen))
         return Stored(session.session_id, session.revision, session.due_ms, parked=False)
 
     def _has_unseen(self, session: Session, seen: int) -> bool:
@@ -579,13 +631,98 @@ class Executor:
             raise Refused(Malformed("seen is beyond the messages that there are"))
         return seen < count
 
+    def link(self, operation: tuple[Any, ...]) -> Linked:
+        _, target, to, notify, value = operation
+        tables, links = self._tables, self._links
+        if notify not in (0, 1):
+            raise Refused(Malformed("notify is 0 or 1"))
+        if len(to) > LINK_TARGETS_MAX:
+            _exceeded("link_targets", len(to), LINK_TARGETS_MAX)
+        if value:
+            _check_name(value)
+        ids = tuple([one if type(one) is int else self._id_by_key(one) for one in to])
+        session = self._find(target, None, _LINK, None)
+        parent_id = session.session_id
+        children = [one for one in dict.fromkeys(ids) if tables.has_session(one)]
+        if not children:
+            return Linked(parent_id, ids, value)
+        parent = links.parents.get(parent_id)
+        growth_bytes = LINK_BYTES * [links.get(one, parent_id) for one in children].count(None)
+        self._check_state(growth_bytes + (PARENT_BYTES if parent is None else 0))
+        if parent is None:
+            parent = Parent(parent_id, session.revision)
+            tables.add(parent)
+        when = NO_NOTICE if not notify else ON_VALUE if value else ON_END
+        for child_id in children:
+            # A parked child counts as open here: it may be unparked before the answer is read.
+            self._link(parent, child_id, NO_NOTICE if tables.is_done(child_id) else when)
+        return Linked(parent_id, ids, value)
+
+    def _link(self, parent: Parent, child_id: int, notify: int) -> None:
+        link = self._links.get(child_id, parent.session_id)
+        if link is not None and self._links.counts(link):
+            if notify > link.notify:
+                self._set_notify(link, notify)
+            return
+        if link is not None:
+            self._tables.discard(link)
+        is_own = self._ledger.undo is not None and child_id > self.last_before_txn
+        link = SessionLink(child_id, parent.session_id, parent.generation, notify, is_own=is_own)
+        self._tables.add(link)
+
+    def _set_notify(self, link: SessionLink, notify: int) -> None:
+        if link.mark != self._ledger.mark:
+            self._ledger.will_change(link)
+        link.notify = notify
+
+    def _notify_parents(self, child: Session, occasion: int) -> None:
+        """Send a notice to each parent that has asked for one on this occasion."""
+        for link in self._links.of(child.session_id):
+            if link.notify >= occasion and self._links.counts(link):
+                self._set_notify(link, NO_NOTICE)
+                parent = self._tables.open_session(link.parent_id)
+                listens = parent.phase is ACTIVE or parent.phase is WAITING
+                if listens or self._notice_count(parent) < UNREAD_NOTICES_MAX:
+                    self._deliver(parent, NOTICE, f"{child.session_id:x}".encode())
+
+    def publish(self, operation: tuple[Any, ...]) -> int:
+        _, target, epoch, name, data = operation
+        _check_name(name)
+        tables = self._tables
+        session = self._find(target, epoch, _PUBLISH, None)
+        values = tables.values_of(session.session_id)
+        earlier, value = values.get(name), Value(session.session_id, name, data, tables.now_ms)
+        growth_bytes = value.size_bytes - (0 if earlier is None else earlier.size_bytes)
+        if len(data) > tables.limits.chunk_bytes:
+            _exceeded("chunk_bytes", len(data), tables.limits.chunk_bytes)
+        if earlier is None and len(values) >= SESSION_VALUES_MAX:
+            _exceeded("session_values", len(values) + 1, SESSION_VALUES_MAX)
+        session_bytes = self._limited_bytes(session) + growth_bytes
+        if growth_bytes > 0 and session_bytes > tables.limits.session_bytes:
+            _exceeded("session_bytes", session_bytes, tables.limits.session_bytes)
+        self._check_state(growth_bytes)
+        self._renew(session)
+        if tables.unused:
+            tables.mark_used(session, epoch)
+        if earlier is None or earlier.data != data:  # a repeated request keeps the first time
+            if earlier is not None:
+                tables.discard(earlier)
+            tables.add(value)
+            tables.resize(session, growth_bytes)
+        self._emit(_PUBLISHED, session)
+        self._notify_parents(session, ON_VALUE)
+        return session.revision
+
     def _end(self, session: Session) -> int:
         """Remove a session, and return its last revision."""
-        self._tables.drop(session)
         revision = session.revision
         self.events.append(
             (_REMOVED, session.session_id, session.theme.theme_id, session.key, revision)
         )
+        if self._links.parents.size:
+            self._tables.end_links(session.session_id)
+            self._notify_parents(session, ON_END)
+        self._tables.drop(session)
         return revision
 
     # Checks
@@ -622,12 +759,28 @@ class Executor:
         return session
 
     def _by_key(self, target: Any) -> Session | None:  # noqa: ANN401 - a decoded tuple
-        if tuple(map(type, target)) != (int, bytes):
+        session_id = self._id_by_key(target)
+        return self._tables.open_session(session_id) if session_id else None
+
+    def _id_by_key(self, target: Any) -> int:  # noqa: ANN401 - any decoded value
+        """The id of the session with this theme and key, or 0."""
+        if type(target) is not tuple or tuple(map(type, target)) != (int, bytes):
             raise Refused(Malformed("a target is an id, or a theme and a key"))
         theme_id, key = target
         theme = self._tables.themes.get(theme_id)
-        session_id = None if theme is None else theme.keys.get(key)
-        return None if session_id is None else self._tables.open_session(session_id)
+        return 0 if theme is None else theme.keys.get(key) or 0
+
+    def _notice_count(self, session: Session) -> int:
+        return self._tables.notices.get(session.session_id) or 0
+
+    def _limited_bytes(self, session: Session) -> int:
+        """The size that `session_bytes` limits. Notices do not count."""
+        return session.data_bytes - NOTICE_BYTES * self._notice_count(session)
+
+    def _check_state(self, growth_bytes: int) -> None:
+        size_bytes, bound = self._tables.size_bytes + growth_bytes, self._tables.limits.state_bytes
+        if growth_bytes > 0 and size_bytes > bound:
+            _exceeded("state_bytes", size_bytes, bound)
 
     def _check_repeat_ms(self, repeat_after_ms: int) -> None:
         bound_ms = self._tables.limits.repeat_after_ms
@@ -663,7 +816,7 @@ class Executor:
             _exceeded("session_chunks", len(session.chunks) + 1, limits.session_chunks)
         # `data_bytes` is slow to compute, and never above `size_bytes`.
         if session.size_bytes + chunk_bytes > limits.session_bytes:
-            data_bytes = session.data_bytes + chunk_bytes
+            data_bytes = self._limited_bytes(session) + chunk_bytes
             if data_bytes > limits.session_bytes:
                 _exceeded("session_bytes", data_bytes, limits.session_bytes)
         size_bytes = self._tables.size_bytes + chunk_bytes + CHUNK_OVERHEAD_BYTES
@@ -728,10 +881,10 @@ class Executor:
     def _settle(self, session: Session, rule: Rule) -> None:
         self._tables.enter(session)
         rule.check(ACTIVE, session.phase)
-        if session.phase is PARKED:
-            self._emit(_PARKED, session)
-        elif session.phase is DONE:
-            self._emit(_DONE, session)
+        if session.phase is PARKED or session.phase is DONE:
+            self._emit(_PARKED if session.phase is PARKED else _DONE, session)
+            if self._links.parents.size:
+                self._notify_parents(session, ON_END)
         else:
             self._emit_stored(session)
 

@@ -1,4 +1,4 @@
-"""Limits the number of active sessions in each group of a theme, and pauses groups.
+"""Limits the number of active sessions in each group of a theme, and pauses and orders groups.
 
 Each group has its own queue of ready sessions. The theme's queue has only the first session of each
 group, and only while that group may have one more active session. So the first session in the
@@ -8,13 +8,21 @@ active sessions.
 A group is paused while one of its stored sessions says so (`Session.pauses_group`). So the pause
 needs no timer: it ends when that session is due.
 
+With the policy `in_order`, the unfinished sessions of each group stand in a *line*, by id. Only the
+first one gets into the theme's queue, and only while no session of its group is active. Other
+themes have no line. So a change of this setting takes time for each session that has a group.
+
 Nothing here is stored. Groups are rebuilt from the sessions, their group names and the policy.
 """
 
 from collections.abc import Iterable
+from typing import Final
 
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.shards import Shards
+
+_ID_BITS: Final = 64  # as in `records`
+_ID_MASK: Final = (1 << _ID_BITS) - 1
 
 
 class _Group:
@@ -32,7 +40,7 @@ class _Group:
 class Groups:
     """The groups of a theme that are paused, or have ready or active sessions."""
 
-    __slots__ = ("_active", "_bound", "_ready", "by_name")
+    __slots__ = ("_active", "_bound", "_ready", "by_name", "line", "places")
 
     def __init__(self, ready: OrderedInts, bound: int) -> None:
         """`ready` is the theme's queue. `bound` is the limit for each group; 0: no limit."""
@@ -40,18 +48,24 @@ class Groups:
         self._bound = bound
         self.by_name: Shards[str, _Group] = Shards()
         self._active: dict[str, _Group] = {}  # groups with active sessions
+        self.line: OrderedInts | None = None  # the group's name as a number << 64 | id
+        self.places: Shards[int, int] = Shards()  # of ready sessions by id, if there is a line
 
     def add(self, name: str, place: int) -> None:
         """Move a ready session from the theme's queue to its group's queue."""
         group = self._open(name)
         self._ready.remove(place)
         group.queue.add(place)
+        if self.line is not None:
+            self.places.put(place & _ID_MASK, place)
         self._update_queue(name, group)
 
     def remove(self, name: str, place: int) -> None:
         """Move a ready session from its group's queue back to the theme's queue."""
         group = self._open(name)
         group.queue.remove(place)
+        if self.line is not None:
+            self.places.pop(place & _ID_MASK)
         self._update_queue(name, group)
         self._ready.add(place)
 
@@ -77,6 +91,36 @@ class Groups:
         for name, group in self._active.items():
             self._update_queue(name, group)
 
+    def start_line(self, unfinished: Iterable[tuple[str, int]]) -> None:
+        """Keep the order from now on. `unfinished` has the group and the id of each session."""
+        self.line = OrderedInts([_number(name) | session_id for name, session_id in unfinished])
+        for queue in self.queues():
+            for place in queue:
+                self.places.put(place & _ID_MASK, place)
+        self._update_queues()
+
+    def end_line(self) -> None:
+        """Stop keeping the order."""
+        self.line = None
+        self.places = Shards()
+        self._update_queues()
+
+    def enter_line(self, name: str, session_id: int) -> None:
+        """Add an unfinished session to the line, if there is one."""
+        if self.line is not None:
+            self.line.add(_number(name) | session_id)
+            self._update_queue(name, self._open(name))
+
+    def leave_line(self, name: str, session_id: int) -> None:
+        """Remove a session from the line, if there is one."""
+        if self.line is not None:
+            self.line.remove(_number(name) | session_id)
+            self._update_queue(name, self._open(name))
+
+    def is_behind(self, name: str, session_id: int) -> bool:
+        """Whether an unfinished session waits for an earlier one of its group."""
+        return bool(name) and self.line is not None and _first(self.line, name) != session_id
+
     def active(self, name: str) -> int:
         """The number of active sessions in a group."""
         group = self.by_name.get(name)
@@ -98,12 +142,18 @@ class Groups:
             self.by_name.put(name, group)
         return group
 
+    def _update_queues(self) -> None:
+        for name, group in [one for part in self.by_name.parts for one in part.items()]:
+            self._update_queue(name, group)
+
     def _update_queue(self, name: str, group: _Group) -> None:
         """Put the group's first session into the theme's queue if the limit allows it.
 
         Forgets the group if it is empty.
         """
         first = group.queue.first()
+        if first is not None and self.line is not None:
+            first = None if group.active else self.places.get(_first(self.line, name))
         if group.pauses or 0 < self._bound <= group.active:
             first = None
         if first != group.queued:
@@ -114,3 +164,15 @@ class Groups:
             group.queued = first
         if not group.active and not group.pauses and not len(group.queue):
             self.by_name.pop(name)
+
+
+def _number(name: str) -> int:
+    """The lowest item that a group can have in a line. The first byte keeps leading zeros."""
+    return int.from_bytes(b"\x01" + name.encode(), "big") << _ID_BITS
+
+
+def _first(line: OrderedInts, name: str) -> int:
+    """The id of a group's first session in a line; 0 if it has none."""
+    number = _number(name)
+    found = line.first_from(number)
+    return 0 if found is None or found - number > _ID_MASK else found - number

@@ -8,31 +8,38 @@ from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
 from ritornello_state import codec
-from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL
-from ritornello_state.policy import OLDER_RANGES, POLICY_RANGES, Defaults, Policy
+from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, LINKS_LEVEL
+from ritornello_state.policy import OLDER_RANGES, UNORDERED_RANGES, Defaults, Policy
 from ritornello_state.records import (
     ANSWERS,
     CHECK,
     CONSUMER,
     GROUP,
     ID_BITS,
+    LINK,
     MESSAGE,
     META,
     NAME,
+    NEVER,
+    PARENT,
     RECEIPT,
     SESSION,
     THEME,
+    VALUE,
     WINDOW,
     Answers,
     Consumer,
     Identity,
     Message,
+    Parent,
     Receipt,
     Record,
     Session,
     SessionGroup,
+    SessionLink,
     Theme,
     ThemeName,
+    Value,
     Window,
 )
 from ritornello_state.results import pack_result
@@ -41,6 +48,7 @@ from ritornello_state.transitions import READY, STORED
 LAYOUT_VERSION: Final = 4
 FUNCTIONS_VERSION: Final = 5  # from level 3 on; adds messages, names of themes, and two phases
 DEFAULTS_VERSION: Final = 6  # from level 5 on; adds defaults of policies, and a cause
+LINKS_VERSION: Final = 7  # from level 6 on; adds links, values, times of messages, and `in_order`
 
 # Such an int has two digits of 30 bits in CPython, and needs 32 bytes.
 DIGEST_MASK: Final = 2**60 - 1
@@ -82,9 +90,12 @@ FIELDS: Final[dict[int, tuple[str, ...]]] = {
         "history",
         "chunk_count",
     ),
-    MESSAGE: ("session_id", "number", "name", "data"),
+    MESSAGE: ("session_id", "number", "name", "data"),  # and `at_ms`, if it is known
     NAME: ("theme_id", "name"),
     GROUP: ("session_id", "name"),
+    VALUE: ("session_id", "name", "at_ms", "data"),
+    PARENT: ("session_id", "generation"),
+    LINK: ("session_id", "parent_id", "generation", "notify", "is_own"),
     CHECK: ("digest", "applied_index"),
 }
 
@@ -109,6 +120,8 @@ class Item(NamedTuple):
 
 def version_at(level: int) -> int:
     """The version of the layout for a state with the rules of this level."""
+    if level >= LINKS_LEVEL:
+        return LINKS_VERSION
     if level >= DEFAULTS_LEVEL:
         return DEFAULTS_VERSION
     return FUNCTIONS_VERSION if level >= FUNCTIONS_LEVEL else LAYOUT_VERSION
@@ -146,7 +159,7 @@ def item_bytes(one: Item) -> int:
         size_bytes += len(chunk)
     if kind == ANSWERS and fields is not None:
         size_bytes += len(fields[2])
-    elif kind == MESSAGE and fields is not None:
+    elif kind in (MESSAGE, VALUE) and fields is not None:
         size_bytes += len(fields[3])
     return size_bytes
 
@@ -170,12 +183,27 @@ def fields_of(record: Record) -> tuple[Any, ...]:
             result = pack_result(record.result)
             fields = (record.key, record.fingerprint, record.expires_ms, result)
             return (*fields, record.unused_id)
-        case Message():
-            return (record.session_id, record.number, record.name, record.data)
         case ThemeName():
             return (record.theme_id, record.name)
+        case _:
+            return _attached_fields(record)
+
+
+def _attached_fields(record: Record) -> tuple[Any, ...]:
+    """The fields of a record that belongs to a session."""
+    match record:
+        case Message():
+            fields = (record.session_id, record.number, record.name, record.data)
+            return fields if record.at_ms == NEVER else (*fields, record.at_ms)
         case SessionGroup():
             return (record.session_id, record.name)
+        case Value():
+            return (record.session_id, record.name, record.at_ms, record.data)
+        case Parent():
+            return (record.session_id, record.generation)
+        case SessionLink():
+            ids = (record.session_id, record.parent_id)
+            return (*ids, record.generation, record.notify, int(record.is_own))
         case _:
             raise TypeError(f"unknown type of record: {record!r}")
 
@@ -184,7 +212,10 @@ def policy_fields(
     policy: Policy, started_us: int = 0, defaults: Defaults | None = None
 ) -> tuple[Any, ...]:
     """The stored form of a policy. Later additions are left out if they are not used."""
-    values = tuple([getattr(policy, name) for name in POLICY_RANGES])
+    values = tuple([getattr(policy, name) for name in UNORDERED_RANGES])
+    if policy.in_order:
+        settings, manual = defaults or Defaults((), ())
+        return (*values, started_us, settings, manual, policy.in_order)
     if defaults is not None:
         return (*values, started_us, defaults.settings, defaults.manual)
     older = len(OLDER_RANGES)

@@ -37,6 +37,7 @@ class Undo(NamedTuple):
     before: tuple[Any, ...] | None  # None: the transaction created the record
     chunk_count: int
     dirty: bool  # whether the record had already changed since the last checkpoint
+    is_removal: bool = False
 
 
 class Capture:
@@ -202,7 +203,7 @@ class Ledger:
         if capture is not None and capture.wants(record):
             capture.rescue(record)
         if self.undo is not None:
-            self.undo.append(self._before(record))
+            self.undo.append(self._before(record, is_removal=True))
         self._dirty[record.kind].pop(record, None)
         self._undigested.pop(record, None)
         if record.saved != NEVER:
@@ -277,10 +278,10 @@ class Ledger:
         """End a transaction, whether it succeeded or not."""
         self.undo = None
 
-    def _before(self, record: Record) -> Undo:
+    def _before(self, record: Record, *, is_removal: bool = False) -> Undo:
         before = tuple([getattr(record, name) for name in record.changeable])
         chunk_count = len(record.chunks) if isinstance(record, Session) else 0
-        return Undo(record, before, chunk_count, record in self._dirty[record.kind])
+        return Undo(record, before, chunk_count, record in self._dirty[record.kind], is_removal)
 
     def digest(self) -> int:
         """The sum of the digests of all records. Hashes only what changed since the last call."""

@@ -31,7 +31,11 @@ TIME_MAX_MS: Final = 2**48 - 1  # the year 10889; sums still fit in 64 bits
 GROUP_SHIFT: Final = 48
 COUNTER_MAX: Final = 2**GROUP_SHIFT - 1
 PROPOSER_CHARS_MAX: Final = 64
-NAME_CHARS_MAX: Final = 100  # for names of themes, messages and groups
+NAME_CHARS_MAX: Final = 100  # for names of themes, messages, values and groups
+LINK_TARGETS_MAX: Final = 1000  # in one Link
+SESSION_VALUES_MAX: Final = 1000  # they are dropped with their session, in one step
+# A session that nobody holds gets no more notices than this. Its next holder asks with Link anyway.
+UNREAD_NOTICES_MAX: Final = 1000
 TRACE_BYTES_MAX: Final = 568  # W3C Trace Context, 3.2 and 3.3: 55 + 512, and a separator
 
 # Overheads that are added to the bytes of data, keys, traces and reasons. They are constants, not
@@ -41,6 +45,10 @@ CHUNK_OVERHEAD_BYTES: Final = 64
 HISTORY_OVERHEAD_BYTES: Final = 200
 MESSAGE_OVERHEAD_BYTES: Final = 300
 GROUP_OVERHEAD_BYTES: Final = 300  # for each session that has a group
+VALUE_OVERHEAD_BYTES: Final = 400
+NOTICE_BYTES: Final = 332  # the whole message, so that the number of notices gives their size
+LINK_BYTES: Final = 500
+PARENT_BYTES: Final = 200  # for each session that has made links
 RECEIPT_OVERHEAD_BYTES: Final = 500  # for each result in the receipt
 
 
@@ -151,8 +159,8 @@ class Limits:
         4096,
         1,
         65_536,
-        """Sessions that become ready, leases that are checked, and idempotency keys that expire in
-        one Tick. The next Tick continues with the rest. A new cluster sets 1024.""",
+        """Sessions that become ready, leases that are checked, and idempotency keys and links that
+        are dropped in one Tick. The next Tick continues with the rest. A new cluster sets 1024.""",
     )
     state_bytes: int = bounded(
         4 * GIB,

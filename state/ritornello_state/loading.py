@@ -20,6 +20,7 @@ from ritornello_state.layout import (
     FIELDS,
     FUNCTIONS_VERSION,
     LAYOUT_VERSION,
+    LINKS_VERSION,
     Item,
 )
 from ritornello_state.limits import (
@@ -31,11 +32,18 @@ from ritornello_state.limits import (
     THEME_MAX,
     TIME_MAX_MS,
 )
+from ritornello_state.links import ON_VALUE
 from ritornello_state.machine import StateMachine
-from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, LIMITS_LEVEL, members_of
+from ritornello_state.members import (
+    DEFAULTS_LEVEL,
+    FUNCTIONS_LEVEL,
+    LIMITS_LEVEL,
+    LINKS_LEVEL,
+    members_of,
+)
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.packing import PACKED_MAX_BYTES, session_of
-from ritornello_state.policy import OLDER_RANGES, POLICY_RANGES, Defaults, Policy
+from ritornello_state.policy import OLDER_RANGES, POLICY_RANGES, UNORDERED_RANGES, Defaults, Policy
 from ritornello_state.preparing import DUE_MAX_MS, Bounds, Packed, Prepared, prepare
 from ritornello_state.records import (
     ANSWERS,
@@ -44,29 +52,37 @@ from ritornello_state.records import (
     GROUP,
     ID_BITS,
     ID_MASK,
+    LINK,
     MESSAGE,
     META,
     NAME,
+    NEVER,
+    PARENT,
     RECEIPT,
     SESSION,
     THEME,
+    VALUE,
     WINDOW,
     Answers,
     Consumer,
     Message,
+    Parent,
     Receipt,
     Record,
     Session,
     SessionGroup,
+    SessionLink,
     Theme,
     ThemeName,
+    Value,
     Window,
 )
 from ritornello_state.results import unpack_result
 from ritornello_state.tables import Tables
+from ritornello_state.transitions import DONE
 
 _number = attrgetter("number")
-_POLICY_LENGTHS = (len(OLDER_RANGES), len(POLICY_RANGES) + 1, len(POLICY_RANGES) + 3)
+_POLICY_LENGTHS = (len(OLDER_RANGES), *(len(UNORDERED_RANGES) + more for more in (1, 3, 4)))
 _STARTED_MAX_US = 2 * TIME_MAX_MS * 1000
 _CONSUMER_ID = FIELDS[SESSION].index("consumer_id")
 _SAME_KEY = "another session has the same key"
@@ -100,6 +116,9 @@ class Loader:
             MESSAGE: _message,
             NAME: _name,
             GROUP: _group,
+            VALUE: _value,
+            PARENT: _parent,
+            LINK: _link,
         }
 
     def feed(self, items: Iterable[Item]) -> None:
@@ -160,7 +179,8 @@ class Loader:
         kind, identity, fields, *_ = item
         if fields is None:
             raise ValueError("unexpected deletion")
-        length = len(fields) - (kind == META and len(fields) > len(FIELDS[META]))  # with members
+        # The last field of these is optional: the members, and the time.
+        length = len(fields) - (kind in (META, MESSAGE) and len(fields) > len(FIELDS[kind]))
         require(kind in FIELDS and length == len(FIELDS[kind]), "unknown layout")
         require(kind >= self._kind and self._digest is None, "out of order")
         self._kind = kind
@@ -171,6 +191,8 @@ class Loader:
                 found.level = self._functions_level
             elif fields[0] == DEFAULTS_VERSION:
                 found.level = DEFAULTS_LEVEL
+            elif fields[0] == LINKS_VERSION:
+                found.level = LINKS_LEVEL
             self._meta = item
             return
         tables = self._tables
@@ -199,7 +221,7 @@ def _is_session(item: object) -> bool:
 
 def _tables(fields: tuple[Any, ...]) -> Tables:
     version, applied_index, term, now_ms, horizon, *counters = fields[: len(FIELDS[META])]
-    if version not in (LAYOUT_VERSION, FUNCTIONS_VERSION, DEFAULTS_VERSION):
+    if version not in (LAYOUT_VERSION, FUNCTIONS_VERSION, DEFAULTS_VERSION, LINKS_VERSION):
         raise ValueError(f"layout version {version} is not supported")
     last_session_id, key_epoch, turn, limits = counters
     settings = {}
@@ -227,15 +249,19 @@ def _theme(tables: Tables, fields: tuple[Any, ...]) -> Theme:
     require(theme_id not in tables.themes, "duplicate")
     theme = tables.themes[checked_int(theme_id, THEME_MAX)] = Theme(theme_id, 0)
     require(len(policy) in _POLICY_LENGTHS, "the policy has an unknown number of settings")
-    settings = dict(zip(POLICY_RANGES, policy, strict=False))
+    settings = dict(zip(UNORDERED_RANGES, policy, strict=False))
+    later = policy[len(UNORDERED_RANGES) :]  # see `layout.policy_fields`
+    if len(policy) == _POLICY_LENGTHS[-1]:
+        *later, settings["in_order"] = later
+        require(bool(settings["in_order"]), "the policy has unnecessary settings")
     _check_settings(settings.items())
     tables.set_policy(theme, Policy(**settings))
-    if len(policy) > len(POLICY_RANGES):
-        started_us, *defaults = policy[len(POLICY_RANGES) :]
-        if defaults:
-            theme.defaults = _defaults(*defaults)
-        else:
+    if later:
+        started_us, *defaults = later
+        if not defaults:
             require(any(policy[len(OLDER_RANGES) : -1]), "the policy has unnecessary settings")
+        elif defaults != [(), ()] or not theme.policy.in_order:
+            theme.defaults = _defaults(*defaults)
         theme.started_us = checked_int(started_us, _STARTED_MAX_US)
         tables.throttle(theme)
     require(type(paused) in (bool, int) and paused in {0, 1}, "paused is not a bool")
@@ -311,9 +337,10 @@ def _receipt(tables: Tables, fields: tuple[Any, ...]) -> Receipt:
 
 
 def _message(tables: Tables, fields: tuple[Any, ...]) -> Message:
-    session_id, number, name, data = fields
+    session_id, number, name, data, *time = fields
     require(type(name) is str and type(data) is bytes, "invalid name or data")
-    message = Message(session_id, checked_int(number, COUNTER_MAX), name, data)
+    at_ms = checked_int(time[0], tables.now_ms) if time else NEVER
+    message = Message(session_id, checked_int(number, COUNTER_MAX), name, data, at_ms)
     tables.keep_message(_owner(tables, session_id), message)
     return message
 
@@ -337,8 +364,42 @@ def _group(tables: Tables, fields: tuple[Any, ...]) -> SessionGroup:
     return group
 
 
+def _value(tables: Tables, fields: tuple[Any, ...]) -> Value:
+    session_id, name, at_ms, data = fields
+    require(type(name) is str and type(data) is bytes, "invalid name or data")
+    require(name not in tables.values_of(session_id), "duplicate")
+    value = Value(session_id, name, data, checked_int(at_ms, tables.now_ms))
+    tables.resize(_owner(tables, session_id), value.size_bytes)
+    tables.attach(value)
+    return value
+
+
+def _parent(tables: Tables, fields: tuple[Any, ...]) -> Parent:
+    session_id, generation = fields
+    require(_owner(tables, session_id).phase is not DONE, "its session is done")
+    require(session_id not in tables.links.parents, "duplicate")
+    parent = Parent(session_id, checked_int(generation, SEQUENCE_MAX))
+    tables.attach(parent)
+    return parent
+
+
+def _link(tables: Tables, fields: tuple[Any, ...]) -> SessionLink:
+    session_id, parent_id, generation, notify, is_own = fields
+    require(tables.has_session(session_id), f"there is no session {session_id}")
+    require(tables.links.get(session_id, parent_id) is None, "duplicate")
+    link = SessionLink(
+        checked_int(session_id, COUNTER_MAX),
+        checked_int(parent_id, COUNTER_MAX),
+        checked_int(generation, SEQUENCE_MAX),
+        checked_int(notify, ON_VALUE),
+        is_own=bool(checked_int(is_own, 1)),
+    )
+    tables.attach(link)
+    return link
+
+
 def _owner(tables: Tables, session_id: int) -> Session:
-    """The session of a message or group. It stays packed, unless messages make it too large."""
+    """The session of a record. It stays packed, unless such records make it too large."""
     session = tables.session(session_id)
     if session is None:
         raise ValueError(f"there is no session {session_id}")

@@ -33,6 +33,7 @@ from ritornello_state.members import (
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
     LIMITS_LEVEL,
+    LINKS_LEVEL,
     Members,
     decode_members,
     is_members,
@@ -51,11 +52,13 @@ from ritornello_state.operations import (
     ForgetProposer,
     Heartbeat,
     Idempotent,
+    Link,
     NameTheme,
     New,
     Operation,
     Park,
     Pause,
+    Publish,
     Release,
     Remove,
     Replace,
@@ -74,7 +77,17 @@ from ritornello_state.operations import (
     shapes,
 )
 from ritornello_state.policy import Policy
-from ritornello_state.records import ID_BITS, ID_MASK, Message, Receipt, Session, Theme, Window
+from ritornello_state.records import (
+    HELD_MS,
+    ID_BITS,
+    ID_MASK,
+    Message,
+    Receipt,
+    Session,
+    Theme,
+    Value,
+    Window,
+)
 from ritornello_state.results import Created, Done, Result
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import Phase
@@ -153,6 +166,8 @@ class StateMachine:
             Finish: executor.finish,
             Send: executor.send,
             Await: executor.await_message,
+            Link: executor.link,
+            Publish: executor.publish,
         }
         repeatable: dict[type[Operation], Handler] = {
             **in_txn,
@@ -271,7 +286,7 @@ class StateMachine:
                 self._upkeep.use_exponential_backoff()
             tables.level = LIMITS_LEVEL
         if members.level >= DEFAULTS_LEVEL:
-            tables.level = DEFAULTS_LEVEL
+            tables.level = max(tables.level, min(members.level, LINKS_LEVEL))
         self._select_operations()
         return Applied(index, ())
 
@@ -283,6 +298,7 @@ class StateMachine:
             raise Refused(LimitExceeded("txn_operations", len(operations), limits.txn_operations))
         executor = self._executor
         event_count, handed_out = len(executor.events), executor.handed_out
+        executor.last_before_txn = tables.last_session_id
         scalars = tables.scalars()
         undos = tables.ledger.begin()
         results: list[Result] = []
@@ -409,10 +425,15 @@ class StateMachine:
         return self._tables.level >= FUNCTIONS_LEVEL
 
     @property
+    def knows_links(self) -> bool:
+        """Whether the cluster supports links, values, times of messages, and `in_order`."""
+        return self._tables.level >= LINKS_LEVEL
+
+    @property
     def least_level(self) -> int:
         """The lowest level that a list of members can have for this state; 0: any."""
         if self._tables.level >= DEFAULTS_LEVEL:
-            return DEFAULTS_LEVEL
+            return self._tables.level
         return FUNCTIONS_LEVEL if self.knows_functions else 0
 
     def manual_settings(self, theme: Theme) -> tuple[str, ...]:
@@ -454,6 +475,15 @@ class StateMachine:
     def messages(self, session_id: int) -> Sequence[Message]:
         """The messages of a session, in order. Empty if the session is done."""
         return self._tables.messages.get(session_id) or ()
+
+    def value(self, session_id: int, name: str) -> Value | None:
+        """A value that a session has published."""
+        return self._tables.values_of(session_id).get(name)
+
+    def is_own(self, child_id: int, parent_id: int) -> bool:
+        """Whether a link that still counts was made by the transaction that created the child."""
+        link = self._tables.links.get(child_id, parent_id)
+        return link is not None and link.is_own and self._tables.links.counts(link)
 
     def with_messages(self) -> Iterator[int]:
         """The ids of the sessions that have messages. Batches may be applied between two ids."""
@@ -551,14 +581,14 @@ class StateMachine:
     def next_due_ms(self) -> int | None:
         """When the next stored session is due; in the past if the last Tick left due sessions."""
         first = self._tables.sleeping.first()
-        return None if first is None else first >> ID_BITS
+        return None if first is None or first >> ID_BITS == HELD_MS else first >> ID_BITS
 
     @property
     def next_wake_ms(self) -> int | None:
         """When a Tick may next have work, or None.
 
-        The work is: due sessions, expired leases and receipts, and themes whose pace allows a start
-        again. The time is in the past if the last Tick left some work.
+        The work is: due sessions, expired leases and receipts, links that no longer count, and
+        themes whose pace allows a start again. The time is in the past if a Tick has work now.
         """
         receipt = self._tables.first_to_expire()
         times_ms = (
@@ -566,12 +596,15 @@ class StateMachine:
             self._tables.leases.next_check_ms(),
             None if receipt is None else receipt.expires_ms,
             self._tables.next_start_ms,
+            self._tables.now_ms if self._tables.links.may_have_ended else None,
         )
         return min((time_ms for time_ms in times_ms if time_ms is not None), default=None)
 
     @property
     def is_behind_time(self) -> bool:
-        """Whether the last Tick has left due sessions, leases or receipts to the next one."""
+        """Whether the last Tick has left due sessions, leases, receipts or links to the next."""
+        if self._tables.links.is_behind:
+            return True
         now_ms, due_ms = self._tables.now_ms, self.next_due_ms
         if (due_ms is not None and due_ms <= now_ms) or self._tables.leases.is_due(now_ms):
             return True

@@ -372,7 +372,8 @@ class Send(Operation):
 class Await(Operation):
     """Store an active session until it has received more than `seen` messages. Returns `Stored`.
 
-    The session is due after `repeat_after_ms` at the latest.
+    The session is due after `repeat_after_ms` at the latest. Drops the notices that are among the
+    `seen` messages, except the newest message.
     """
 
     code: ClassVar[int] = 26
@@ -417,6 +418,35 @@ class ResetPolicy(Operation):
     setting: str
 
 
+@dataclass(frozen=True, slots=True)
+class Link(Operation):
+    """Make a session that is not done a parent of the sessions in `to`. Returns `Linked`.
+
+    Their results stay until the parent ends or its data is replaced. With `notify` = 1, the parent
+    gets one message (a *notice*) when such a session ends or, if `value` has a name, publishes any
+    value. Sessions that do not exist are skipped.
+    """
+
+    code: ClassVar[int] = 30
+    since: ClassVar[int] = 6
+    target: Target
+    to: tuple[Target, ...]
+    notify: int = 0
+    value: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Publish(Operation):
+    """Set a named value of an active session. Returns the revision, which stays the same."""
+
+    code: ClassVar[int] = 31
+    since: ClassVar[int] = 6
+    target: Target
+    epoch: int | None
+    name: str
+    data: bytes = b""
+
+
 OPERATIONS: tuple[type[Operation], ...] = (
     New,
     Append,
@@ -447,6 +477,8 @@ OPERATIONS: tuple[type[Operation], ...] = (
     NameTheme,
     SetDefaults,
     ResetPolicy,
+    Link,
+    Publish,
 )
 OPERATION_BY_CODE = {operation.code: operation for operation in OPERATIONS}
 # Operations whose last field was added later. This field is encoded only if it is not empty.

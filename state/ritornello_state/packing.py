@@ -56,7 +56,7 @@ def session_of(
     """Make a session from the values of its item, which must be valid.
 
     The caller adds what depends on other records: the consumer, the phase READY, and the size of
-    messages and group.
+    messages, values and group.
     """
     (
         session_id,

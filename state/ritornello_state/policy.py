@@ -59,6 +59,10 @@ class Policy:
     max_starts_per_minute: int = bounded(
         0, 0, 1_000_000, "Sessions that Acquire hands out per minute; 0: no limit."
     )
+    # Needs level 6: see `UNORDERED_RANGES`.
+    in_order: int = bounded(
+        0, 0, 1, "1: the sessions of a group go one at a time, in the order of their creation."
+    )
 
     def delay_ms(self, session_id: int, attempts: int) -> int:
         """The delay until a session is due again after `attempts` attempts."""
@@ -93,6 +97,7 @@ POLICY_RANGES = ranges(Policy)
 # Settings that exist below level 3. Newer settings are written only if one of them is set, so that
 # older releases write the same bytes.
 OLDER_RANGES = dict(list(POLICY_RANGES.items())[:9])
+UNORDERED_RANGES = dict(list(POLICY_RANGES.items())[:11])  # settings that exist below level 6
 DEFAULT_POLICY = Policy()
 # For themes with a name, such as the themes of durable functions
 NAMED_POLICY = Policy(backoff=int(Backoff.EXPONENTIAL))

@@ -15,8 +15,11 @@ from ritornello_state.limits import (
     GROUP_OVERHEAD_BYTES,
     HISTORY_OVERHEAD_BYTES,
     MESSAGE_OVERHEAD_BYTES,
+    NOTICE_BYTES,
     RECEIPT_OVERHEAD_BYTES,
     SESSION_OVERHEAD_BYTES,
+    TIME_MAX_MS,
+    VALUE_OVERHEAD_BYTES,
 )
 from ritornello_state.operations import Cause
 from ritornello_state.ordered import OrderedInts
@@ -37,9 +40,15 @@ SESSION: Final = 6
 MESSAGE: Final = 7
 NAME: Final = 8
 GROUP: Final = 9
-CHECK: Final = 10
+VALUE: Final = 10
+PARENT: Final = 11
+LINK: Final = 12
+CHECK: Final = 13
 
 NEVER: Final = -1
+# The due time of a result that has expired, and stays only for a parent. No Tick reaches it.
+HELD_MS: Final = 2 * TIME_MAX_MS
+NOTICE: Final = "ritornello.ended"  # the name of the message that tells a parent about a child
 
 # A session's place in an index is an int with the session's id in its lowest bits.
 ID_BITS: Final = 64
@@ -48,7 +57,7 @@ PRIORITY_SHIFT: Final = 2 * ID_BITS  # in a queue, the priority is in the bits a
 PRIORITIES_LOOKED_AT: Final = 256
 
 
-Identity = int | bytes | str | tuple[str, int] | tuple[int, int]
+Identity = int | bytes | str | tuple[str, int] | tuple[int, int] | tuple[int, str]
 
 
 class HistoryEntry(NamedTuple):
@@ -175,6 +184,8 @@ class Theme(Record):
             count = min(count, policy.max_active - self.counts[ACTIVE])
         if policy.max_active_per_group and self.grouped.size:
             count = min(count, policy.max_active_per_group * len(self.ready))
+        if policy.in_order:
+            count = min(count, len(self.ready))
         if policy.max_starts_per_minute:
             count = min(count, policy.burst_us // policy.start_us + 1)
         return count
@@ -331,6 +342,7 @@ class Session(Record):
     )
     kind = SESSION
     changeable: ClassVar[tuple[str, ...]] = (
+        "key",
         "chunks",
         "size_bytes",
         "phase",
@@ -366,7 +378,7 @@ class Session(Record):
         self.key = key
         self.trace = trace
         self.chunks = chunks
-        self.size_bytes = size_bytes  # data, messages, key, trace, group, history and overheads
+        self.size_bytes = size_bytes  # of all its parts, with overheads, but without its links
         self.phase = NOTHING
         self.priority = priority
         self.epoch = 0
@@ -409,7 +421,7 @@ class Session(Record):
 
     @property
     def data_bytes(self) -> int:
-        """The total size of the session's chunks and messages, without the overhead of chunks."""
+        """The total size of the session's chunks, messages and values; chunks have no overhead."""
         overhead_bytes = SESSION_OVERHEAD_BYTES + CHUNK_OVERHEAD_BYTES * len(self.chunks)
         overhead_bytes += sum([entry.size_bytes for entry in self.history])
         grouped = self.theme.grouped
@@ -459,24 +471,93 @@ class Session(Record):
 class Message(Record):
     """A message to a session. Messages never change, and are dropped when the session is done."""
 
-    __slots__ = ("data", "name", "number", "session_id")
+    __slots__ = ("at_ms", "data", "name", "number", "session_id")
     kind = MESSAGE
 
-    def __init__(self, session_id: int, number: int, name: str, data: bytes) -> None:
+    def __init__(self, session_id: int, number: int, name: str, data: bytes, at_ms: int) -> None:
         super().__init__()
         self.session_id = session_id
         self.number = number  # counts from 0 in each session
         self.name = name
         self.data = data
+        self.at_ms = at_ms  # when it was added; NEVER if that was below level 6
 
     @property
     def identity(self) -> tuple[int, int]:
         return self.session_id, self.number
 
     @property
+    def is_notice(self) -> bool:
+        """Whether it comes from a link. Below level 6, any client could send this name."""
+        return self.name == NOTICE and self.at_ms != NEVER
+
+    @property
     def size_bytes(self) -> int:
         """How much the message adds to the session's data size."""
+        if self.is_notice:
+            return NOTICE_BYTES
         return MESSAGE_OVERHEAD_BYTES + len(self.name) + len(self.data)
+
+
+class Value(Record):
+    """A named value that a session has published. A new value is a new record."""
+
+    __slots__ = ("at_ms", "data", "name", "session_id")
+    kind = VALUE
+
+    def __init__(self, session_id: int, name: str, data: bytes, at_ms: int) -> None:
+        super().__init__()
+        self.session_id = session_id
+        self.name = name
+        self.data = data
+        self.at_ms = at_ms
+
+    @property
+    def identity(self) -> tuple[int, str]:
+        return self.session_id, self.name
+
+    @property
+    def size_bytes(self) -> int:
+        """How much the value adds to the session's data size."""
+        return VALUE_OVERHEAD_BYTES + len(self.name) + len(self.data)
+
+
+class Parent(Record):
+    """Says which links of an open session count: see `links`."""
+
+    __slots__ = ("generation", "session_id")
+    kind = PARENT
+
+    def __init__(self, session_id: int, generation: int) -> None:
+        super().__init__()
+        self.session_id = session_id
+        self.generation = generation
+
+    @property
+    def identity(self) -> int:
+        return self.session_id
+
+
+class SessionLink(Record):
+    """A link to the session `session_id` from one of its parents, which may no longer exist."""
+
+    __slots__ = ("generation", "is_own", "notify", "parent_id", "session_id")
+    kind = LINK
+    changeable: ClassVar[tuple[str, ...]] = ("notify",)
+
+    def __init__(
+        self, session_id: int, parent_id: int, generation: int, notify: int, *, is_own: bool
+    ) -> None:
+        super().__init__()
+        self.session_id = session_id
+        self.parent_id = parent_id
+        self.generation = generation
+        self.notify = notify  # when the parent gets its next notice, such as `links.ON_END`
+        self.is_own = is_own  # whether one transaction has created the session and the link
+
+    @property
+    def identity(self) -> tuple[int, int]:
+        return self.session_id, self.parent_id
 
 
 class SessionGroup(Record):

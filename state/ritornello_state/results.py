@@ -46,13 +46,25 @@ class Sent(NamedTuple):
     created: bool  # whether Send created the session
 
 
+class Linked(NamedTuple):
+    """Result of Link: the ids of its targets, in order; 0 for a key that no session has."""
+
+    session_id: int  # of the parent
+    ids: tuple[int, ...]
+    value: str
+
+
 class Done(NamedTuple):
     """Result of Txn: the results of its operations, in order."""
 
     results: tuple[Any, ...]
 
 
-Result = int | Created | Stored | Acquired | Sent | Done | tuple[Acquired, ...] | Failure | None
+Result = (
+    int | Created | Stored | Acquired | Sent | Linked | Done | tuple[Acquired, ...] | Failure | None
+)
+
+_IDS_A_RESULT: Final = 8  # so many ids need about as much memory as one result
 
 
 def weight(results: tuple[Result, ...]) -> int:
@@ -63,14 +75,17 @@ def weight(results: tuple[Result, ...]) -> int:
             count += weight(result.results)
         elif type(result) is tuple:
             count += len(result)
+        elif type(result) is Linked:
+            count += len(result.ids) // _IDS_A_RESULT
     return count
 
 
-_NAMED: Final[dict[int, type[Created | Stored | Acquired | Sent]]] = {
+_NAMED: Final[dict[int, type[Created | Stored | Acquired | Sent | Linked]]] = {
     1: Created,
     2: Stored,
     3: Acquired,
     7: Sent,
+    8: Linked,
 }
 _TAG: Final[dict[type, int]] = {named: tag for tag, named in _NAMED.items()}
 _DONE, _SEVERAL, _FAILURE = 4, 5, 6
@@ -88,7 +103,8 @@ def pack_result(result: Result) -> Any:  # noqa: ANN401 - plain values for msgpa
         return (_DONE, *map(pack_result, result.results))
     tag = _TAG.get(type(result))
     if tag is None:
-        return (_SEVERAL, *map(pack_result, result))
+        several: Any = result
+        return (_SEVERAL, *map(pack_result, several))
     return (tag, *result)
 
 

@@ -16,7 +16,7 @@ for both. Use `open_session` for a session that may change, and `session` to rea
 Call `Ledger.will_change` before methods that change a session or theme, such as `add_chunk`.
 """
 
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain
 from typing import Final
@@ -27,8 +27,15 @@ from ritornello_state.events import EventKind, RawEvent
 from ritornello_state.expiries import Expiries
 from ritornello_state.leases import LeaseCalendar
 from ritornello_state.ledger import Ledger, Undo
-from ritornello_state.limits import CHUNK_OVERHEAD_BYTES, THEME_MAX, Limits
-from ritornello_state.members import LIMITS_LEVEL, Members
+from ritornello_state.limits import (
+    CHUNK_OVERHEAD_BYTES,
+    LINK_BYTES,
+    PARENT_BYTES,
+    THEME_MAX,
+    Limits,
+)
+from ritornello_state.links import Links
+from ritornello_state.members import LIMITS_LEVEL, LINKS_LEVEL, Members
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, POLICY_RANGES, Policy
 from ritornello_state.records import (
@@ -36,24 +43,32 @@ from ritornello_state.records import (
     CHECK,
     CONSUMER,
     GROUP,
+    HELD_MS,
     ID_BITS,
     ID_MASK,
+    LINK,
     MESSAGE,
     NAME,
+    NEVER,
+    PARENT,
     PRIORITY_SHIFT,
     RECEIPT,
     SESSION,
     THEME,
+    VALUE,
     WINDOW,
     Answers,
     Consumer,
     Message,
+    Parent,
     Receipt,
     Record,
     Session,
     SessionGroup,
+    SessionLink,
     Theme,
     ThemeName,
+    Value,
     Window,
 )
 from ritornello_state.results import Created, Result
@@ -76,6 +91,7 @@ _READY: Final = EventKind.READY
 _REMOVED: Final = EventKind.REMOVED
 _THEME_BITS: Final = 32
 _PART_SESSIONS: Final = 1024
+_NO_VALUES: Final[Mapping[str, Value]] = {}
 
 
 class Tables:
@@ -107,8 +123,11 @@ class Tables:
         self.receipts: Shards[bytes, Receipt] = Shards()
         self.messages: Shards[int, list[Message]] = Shards()  # by session id; no list is empty
         self.names: dict[int, ThemeName] = {}
+        self.values: Shards[int, dict[str, Value]] = Shards()  # by session id; no dict is empty
+        self.links = Links()
         # Derived from the fields above, and not stored:
         self.size_bytes = 0
+        self.notices: Shards[int, int] = Shards()  # their number, by session id; never 0
         self.sleeping = OrderedInts()  # due_ms << 64 | id
         self.throttled = OrderedInts()  # throttled_until_ms << 32 | id, of themes
         self.leases = LeaseCalendar(self.unpacked.get, self.consumers.get)
@@ -125,6 +144,7 @@ class Tables:
         # Ids of sessions whose messages are dropped if the session is done or removed.
         self.unneeded: dict[int, None] = {}
         self.ungrouped: dict[SessionGroup, None] = {}  # dropped if the session is removed
+        self.seen: list[tuple[int, int]] = []  # session id, and the number below which notices go
 
     # Sessions
 
@@ -138,6 +158,12 @@ class Tables:
         if session is None and (packed := self.packed.get(session_id)) is not None:
             return self.unpack(packed)
         return session
+
+    def is_done(self, session_id: int) -> bool:
+        """Whether a session is done, without unpacking it. The session must exist."""
+        packed = self.packed.get(session_id)
+        phase = self.unpacked[session_id].phase if packed is None else packing.phase_of(packed)
+        return phase is DONE
 
     def session_in(self, session_id: int, phases: Container[Phase] | None) -> Session | None:
         """Like `session`, but returns None quickly if the session's phase is not in `phases`."""
@@ -172,6 +198,8 @@ class Tables:
             session.size_bytes += group.size_bytes
         if self.messages.size:
             session.size_bytes += sum([one.size_bytes for one in self.messages_of(session)])
+        if self.values.size:
+            session.size_bytes += self.values_bytes(session.session_id)
         return session
 
     def pack(self, count: int) -> bool:
@@ -205,8 +233,22 @@ class Tables:
         session.phase = NOTHING
         if self.messages.size and session.session_id in self.messages:
             self.unneeded[session.session_id] = None
+        if self.values.size:
+            for value in list(self.values_of(session.session_id).values()):
+                self.discard(value)
+        if self.links.by_child.size:
+            for link in self.links.of(session.session_id):
+                self.discard(link)
         if session.key is not None and session.epoch > self.key_epoch:
             self.key_epoch = session.epoch
+
+    def free_key(self, session: Session) -> None:
+        """Take the key from a session that is done, and stays for a parent."""
+        if session.key is not None:
+            session.theme.keys.pop(session.key)
+            self.key_epoch = max(self.key_epoch, session.epoch)
+            self.resize(session, -len(session.key))
+            session.key = None
 
     def _count(self, session: Session) -> None:
         theme = session.theme
@@ -267,6 +309,8 @@ class Tables:
     def enter_group(self, session: Session) -> None:
         """Add a session to its group, if it has one."""
         theme, group = session.theme, session.group
+        if group and theme.policy.in_order and session.phase is not DONE:
+            theme.groups.enter_line(group, session.session_id)
         if group and session.phase is ACTIVE:
             theme.groups.count(group, 1)
         elif group and session.phase is READY:
@@ -281,6 +325,9 @@ class Tables:
         if group is None:
             return
         self.ungrouped[group] = None
+        if theme.policy.in_order and session.phase is not DONE:
+            theme.groups.leave_line(group.name, session.session_id)
+            self.awake.add(theme)
         if session.phase is ACTIVE:
             theme.groups.count(group.name, -1)
             if theme.policy.max_active_per_group:
@@ -308,7 +355,7 @@ class Tables:
         places = self.sleeping.pop_until(end, count)
         events = [self._wake_packed(place) or self._wake_unpacked(place) for place in places]
         self.horizon = max(self.horizon, places[-1] if len(places) == count else end)
-        return events
+        return [one for one in events if one is not None]
 
     def _wake_packed(self, place: int) -> RawEvent | None:
         """Make a session ready without unpacking it. Returns None if that is not possible."""
@@ -326,11 +373,14 @@ class Tables:
         self.awake.add(theme)
         return (_READY, session_id, theme_id, key, revision)
 
-    def _wake_unpacked(self, place: int) -> RawEvent:
+    def _wake_unpacked(self, place: int) -> RawEvent | None:
         session = self.open_session(place & ID_MASK)
         source = session.phase
         self.horizon = place
         if source is DONE:
+            if self.links.holds(session.session_id):
+                self._hold(session)
+                return None
             self.sleeping.add(place)  # `drop` removes the session from there
             self.drop(session)
         else:
@@ -344,6 +394,15 @@ class Tables:
         kind = _REMOVED if source is DONE else _READY
         return (kind, session.session_id, session.theme.theme_id, session.key, session.revision)
 
+    def _hold(self, session: Session) -> None:
+        """Keep an expired result for a parent."""
+        _TICK.check(DONE, DONE)
+        if session.mark != self.ledger.mark:
+            self.ledger.will_change(session)
+        self.free_key(session)
+        session.due_ms = HELD_MS
+        self.sleeping.add(session.place)
+
     def add_chunk(self, session: Session, data: bytes) -> None:
         """Add a chunk to a session."""
         session.chunks.append(data)
@@ -352,7 +411,8 @@ class Tables:
     def add_message(self, session: Session, name: str, data: bytes) -> int:
         """Add a message to a session. Returns its number."""
         number = self.next_message(session.session_id)
-        message = Message(session.session_id, number, name, data)
+        at_ms = self.now_ms if self.level >= LINKS_LEVEL else NEVER
+        message = Message(session.session_id, number, name, data, at_ms)
         self.ledger.created(message)
         self.keep_message(session, message)
         return message.number
@@ -365,6 +425,13 @@ class Tables:
         else:
             messages.append(message)
         self.resize(session, message.size_bytes)
+        if message.is_notice:
+            self._count_notice(session.session_id, 1)
+
+    def _count_notice(self, session_id: int, by: int) -> None:
+        count = (self.notices.pop(session_id) or 0) + by
+        if count:
+            self.notices.put(session_id, count)
 
     def messages_of(self, session: Session) -> Sequence[Message]:
         """The messages of a session, oldest first."""
@@ -384,6 +451,8 @@ class Tables:
             if one.number in taken:
                 self.ledger.removed(one)
                 self.resize(session, -one.size_bytes)
+                if one.is_notice:
+                    self._count_notice(session.session_id, -1)
 
     def add_group(self, session: Session, name: str) -> SessionGroup:
         """Add a session to a group. Call `enter` or `enter_group` afterwards."""
@@ -401,6 +470,77 @@ class Tables:
         """The ids of a theme's ready sessions, ordered by priority, due time and id."""
         ranks = set(theme.ready).union(*theme.groups.queues())
         return (rank & ID_MASK for rank in sorted(ranks))
+
+    # Values and links
+
+    def values_of(self, session_id: int) -> Mapping[str, Value]:
+        """The values of a session, by name."""
+        return self.values.get(session_id) or _NO_VALUES
+
+    def values_bytes(self, session_id: int) -> int:
+        """How much its values add to the size of a session."""
+        return sum([one.size_bytes for one in self.values_of(session_id).values()])
+
+    def add(self, record: Value | Parent | SessionLink) -> None:
+        """Add a new record. For a value, the caller changes the size of the session."""
+        self.ledger.created(record)
+        self.attach(record)
+
+    def discard(self, record: Value | Parent | SessionLink) -> None:
+        """The reverse of `add`."""
+        self.ledger.removed(record)
+        self._detach(record)
+
+    def attach(self, record: Value | Parent | SessionLink) -> None:
+        """Add a new, loaded or restored record to its index."""
+        if isinstance(record, Value):
+            values = self.values.get(record.session_id) or {}
+            values[record.name] = record
+            self.values.put(record.session_id, values)
+        elif isinstance(record, Parent):
+            self.links.add_parent(record)
+            self.size_bytes += PARENT_BYTES
+        else:
+            self.links.add(record)
+            self.size_bytes += LINK_BYTES
+
+    def _detach(self, record: Value | Parent | SessionLink) -> None:
+        if isinstance(record, Value):
+            values = self.values.get(record.session_id) or {}
+            del values[record.name]
+            if not values:
+                self.values.pop(record.session_id)
+        elif isinstance(record, Parent):
+            self.links.remove_parent(record)
+            self.size_bytes -= PARENT_BYTES
+        else:
+            self.links.remove(record)
+            self.size_bytes -= LINK_BYTES
+
+    def end_links(self, parent_id: int) -> None:
+        """Let the links that a session has made stop counting."""
+        parent = self.links.parents.get(parent_id)
+        if parent is not None:
+            self.discard(parent)
+
+    def drop_ended_links(self, count: int) -> list[RawEvent]:
+        """Drop up to `count` links that do not count, and results that stayed only for them."""
+        events: list[RawEvent] = []
+        link = self.links.first_ended()
+        while link is not None and count > 0:
+            count -= 1
+            self.discard(link)
+            child = self.session_in(link.session_id, (DONE,))
+            is_held = child is not None and child.due_ms == HELD_MS
+            if is_held and link.session_id not in self.links.by_child:
+                child = self.open_session(link.session_id)
+                _TICK.check(DONE, NOTHING)
+                self.drop(child)
+                theme_id = child.theme.theme_id
+                events.append((_REMOVED, child.session_id, theme_id, None, child.revision))
+            link = self.links.first_ended()
+        self.links.is_behind = link is not None
+        return events
 
     # Themes and consumers
 
@@ -448,6 +588,14 @@ class Tables:
         before, theme.policy = theme.policy, policy
         if policy.max_active_per_group != before.max_active_per_group:
             theme.groups.set_limit(policy.max_active_per_group)
+        if policy.in_order and not before.in_order:
+            theme.groups.start_line(
+                (one.name, one.session_id)
+                for one in theme.grouped.values()
+                if self.has_session(one.session_id) and not self.is_done(one.session_id)
+            )
+        elif before.in_order and not policy.in_order:
+            theme.groups.end_line()
         if policy.max_starts_per_minute != before.max_starts_per_minute:
             theme.started_us = 0
             self.throttle(theme)
@@ -612,6 +760,8 @@ class Tables:
             self._drop_idle()
         if self.unneeded:
             self._forget_messages()
+        if self.seen:
+            self._forget_notices()
         if self.ungrouped:
             self._forget_groups()
         if not self.awake:
@@ -648,7 +798,18 @@ class Tables:
             if session is None or session.phase is DONE:
                 for message in self.messages.pop(session_id) or ():
                     self.ledger.removed(message)
+                self.notices.pop(session_id)
         self.unneeded.clear()
+
+    def _forget_notices(self) -> None:
+        """Drop the notices that holders have seen. No rollback can restore these now."""
+        for session_id, seen in self.seen:
+            if session_id in self.notices:
+                session = self.open_session(session_id)
+                messages = self.messages_of(session)
+                taken = [one.number for one in messages if one.is_notice and one.number < seen]
+                self.forget_messages(session, frozenset(taken))
+        self.seen.clear()
 
     def _forget_groups(self) -> None:
         """Drop the groups of removed sessions. No rollback can restore these now."""
@@ -661,24 +822,28 @@ class Tables:
 
     def scalars(self) -> tuple[int, ...]:
         """The fields of the state, not of a record, that a transaction may change."""
-        return (self.last_session_id, self.key_epoch, self.turn)
+        return (self.last_session_id, self.key_epoch, self.turn, len(self.seen))
 
     def undo(self, undos: list[Undo], scalars: tuple[int, ...]) -> None:
         """Roll back a failed transaction."""
-        self.last_session_id, self.key_epoch, self.turn = scalars
+        self.last_session_id, self.key_epoch, self.turn, seen_count = scalars
+        del self.seen[seen_count:]
         # The oldest entry of a record has the fields that it had before the transaction.
         before = {undo.record: undo for undo in undos[::-1]}
         sessions = [record for record in before if isinstance(record, Session)]
-        gone = {session for session in sessions if session.phase is NOTHING}
+        gone = {undo.record for undo in undos if undo.is_removal}
         for session in sessions:
             if before[session].before is None:
                 session.theme.roll.truncate(self.last_session_id)  # the id will be used again
             if session not in gone:
                 self.leave(session)
                 self._uncount(session)
+        # Forget first, because a new record and a restored record may have the same identity.
+        for record, undo in before.items():
+            if undo.before is None and record not in gone:
+                self._forget(record)
         for record, undo in before.items():
             if undo.before is None:
-                self._forget(record)
                 continue
             for name, value in zip(record.changeable, undo.before, strict=True):
                 setattr(record, name, value)
@@ -686,6 +851,8 @@ class Tables:
                 del record.chunks[undo.chunk_count :]
             elif isinstance(record, Theme):
                 self.throttle(record)
+            elif record in gone and isinstance(record, (Value, Parent, SessionLink)):
+                self.attach(record)
             self.ledger.undone(undo, removed=record in gone)
         for session in sessions:
             if before[session].before is not None:
@@ -704,10 +871,12 @@ class Tables:
             messages.pop()  # the newest message is undone first
             if messages:
                 self.messages.put(record.session_id, messages)
+            if record.is_notice:
+                self._count_notice(record.session_id, -1)
         elif isinstance(record, SessionGroup):
             record.theme.grouped.pop(record.session_id)
-        elif isinstance(record, Session) and record.phase is NOTHING:
-            return
+        elif isinstance(record, (Value, Parent, SessionLink)):
+            self._detach(record)
         self.ledger.removed(record)
 
     # The whole state
@@ -734,6 +903,9 @@ class Tables:
             MESSAGE: list(chain.from_iterable(self.messages.values())),
             NAME: list(self.names.values()),
             GROUP: [one for theme in self.themes.values() for one in theme.grouped.values()],
+            VALUE: [one for values in self.values.values() for one in values.values()],
+            PARENT: list(self.links.parents.values()),
+            LINK: [one for links in self.links.by_child.values() for one in links.values()],
         }
         return [by_kind.get(kind, ()) for kind in range(CHECK)]
 
@@ -745,10 +917,13 @@ class Tables:
         self.ledger.close()
         found: list[object] = [*self.packed.parts, *self.sleeping.parts]
         found += [*self.messages.parts, *self.receipts.parts, *self.expiries.parts]
+        found += [*self.values.parts, *self.notices.parts, *self.links.parents.parts]
+        found += [*self.links.by_child.parts, *self.links.ordered.parts]
         for theme in self.themes.values():
             if theme.population > _PART_SESSIONS:
                 found += [*theme.keys.parts, *theme.roll.parts, *theme.ready.parts]
-                found += theme.groups.by_name.parts
+                found += [*theme.groups.by_name.parts, *theme.groups.places.parts]
+                found += () if theme.groups.line is None else theme.groups.line.parts
             found += [theme, *theme.grouped.parts]
             theme.grouped = Shards()  # groups refer to their theme
         sessions = list(self.unpacked.values())

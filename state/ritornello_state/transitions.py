@@ -10,7 +10,7 @@ epoch. With an older epoch, an operator gets `lease_lost`, regardless of the pha
 gives no epoch, and changes sessions that are not active. The *cluster* is the clock and the reaper.
 
 Release has no rows, because it is a Store for each session of a disconnected consumer. A Send with
-`start` may first create the session, with a New.
+`start` may first create the session, with a New. A notice to a parent is a Send.
 """
 
 from enum import IntEnum, StrEnum
@@ -27,7 +27,7 @@ class Phase(IntEnum):
     READY = 2  # stored and due; checkpoints have it as STORED
     ACTIVE = 3
     PARKED = 4
-    DONE = 5  # kept until its result expires
+    DONE = 5  # kept until its result expires, and no parent needs it
     WAITING = 6  # stored until a message arrives or it is due
 
 
@@ -56,6 +56,8 @@ class Act(StrEnum):
     FINISH = "Finish"
     SEND = "Send"
     AWAIT = "Await"
+    LINK = "Link"
+    PUBLISH = "Publish"
     REAP = "Reap"  # the reaper's Store, cause `stale`
     TICK = "Tick"
 
@@ -93,7 +95,13 @@ TRANSITIONS: Final[tuple[Transition, ...]] = (
     Transition(PARKED, Act.NEW, _PRODUCER, PARKED, "on_conflict=return_existing"),
     Transition(WAITING, Act.NEW, _PRODUCER, WAITING, "on_conflict=return_existing"),
     Transition(WAITING, Act.NEW, _PRODUCER, READY, "on_conflict=bring_forward"),
-    Transition(DONE, Act.NEW, _PRODUCER, DONE, "on_conflict=return_existing"),
+    Transition(
+        DONE,
+        Act.NEW,
+        _PRODUCER,
+        DONE,
+        "on_conflict=return_existing; or bring_forward, and linked: it loses its key",
+    ),
     Transition(
         DONE, Act.NEW, _PRODUCER, NOTHING, "on_conflict=bring_forward; then a new one is created"
     ),
@@ -106,6 +114,7 @@ TRANSITIONS: Final[tuple[Transition, ...]] = (
     Transition(ACTIVE, Act.APPEND, _OPERATOR, ACTIVE),
     Transition(ACTIVE, Act.REPLACE, _OPERATOR, ACTIVE),
     Transition(ACTIVE, Act.TOUCH, _OPERATOR, ACTIVE),
+    Transition(ACTIVE, Act.PUBLISH, _OPERATOR, ACTIVE),
     Transition(ACTIVE, Act.CLAIM, _OPERATOR, ACTIVE, "in a new epoch"),
     Transition(ACTIVE, Act.REMOVE, _OPERATOR, NOTHING),
     Transition(ACTIVE, Act.STORE, _OPERATOR, STORED),
@@ -115,7 +124,7 @@ TRANSITIONS: Final[tuple[Transition, ...]] = (
     Transition(ACTIVE, Act.AWAIT, _OPERATOR, WAITING),
     Transition(ACTIVE, Act.AWAIT, _OPERATOR, READY, "has unseen messages, or due at once"),
     Transition(ACTIVE, Act.FINISH, _OPERATOR, DONE),
-    Transition(ACTIVE, Act.FINISH, _OPERATOR, NOTHING, "keep is 0"),
+    Transition(ACTIVE, Act.FINISH, _OPERATOR, NOTHING, "keep is 0, and not linked"),
     Transition(ACTIVE, Act.REAP, _CLUSTER, STORED, "stale"),
     Transition(ACTIVE, Act.REAP, _CLUSTER, READY, "stale, due at once"),
     Transition(ACTIVE, Act.REAP, _CLUSTER, PARKED, "stale, attempts have reached max_attempts"),
@@ -137,12 +146,18 @@ TRANSITIONS: Final[tuple[Transition, ...]] = (
     Transition(PARKED, Act.UNPARK, _PRODUCER, READY, "due now, attempts 0"),
     Transition(PARKED, Act.REMOVE, _PRODUCER, NOTHING),
     Transition(DONE, Act.REMOVE, _PRODUCER, NOTHING),
-    Transition(DONE, Act.TICK, _CLUSTER, NOTHING, "keep has expired"),
+    Transition(DONE, Act.TICK, _CLUSTER, NOTHING, "keep has expired, and not linked"),
+    Transition(DONE, Act.TICK, _CLUSTER, DONE, "keep has expired, but linked: it loses its key"),
     Transition(STORED, Act.SEND, _PRODUCER, STORED),
     Transition(READY, Act.SEND, _PRODUCER, READY),
     Transition(ACTIVE, Act.SEND, _PRODUCER, ACTIVE),
     Transition(PARKED, Act.SEND, _PRODUCER, PARKED),
     Transition(WAITING, Act.SEND, _PRODUCER, READY),
+    Transition(STORED, Act.LINK, _PRODUCER, STORED),
+    Transition(READY, Act.LINK, _PRODUCER, READY),
+    Transition(ACTIVE, Act.LINK, _PRODUCER, ACTIVE),
+    Transition(PARKED, Act.LINK, _PRODUCER, PARKED),
+    Transition(WAITING, Act.LINK, _PRODUCER, WAITING),
 )
 
 

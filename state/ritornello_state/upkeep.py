@@ -23,12 +23,13 @@ from ritornello_state.limits import (
     TIME_MAX_MS,
     Range,
 )
-from ritornello_state.members import LIMITS_LEVEL
+from ritornello_state.members import LIMITS_LEVEL, LINKS_LEVEL
 from ritornello_state.policy import (
     DEFAULT_POLICY,
     NAMED_POLICY,
     OLDER_RANGES,
     POLICY_RANGES,
+    UNORDERED_RANGES,
     Defaults,
 )
 from ritornello_state.records import Theme, ThemeName
@@ -62,6 +63,7 @@ class Upkeep:
         tables.end_throttling()
         page = tables.limits.tick_page
         self.events += tables.wake(page)
+        self.events += tables.drop_ended_links(page)
         tables.expire_receipts(page)
         tables.leases.sweep(tables.now_ms, page)
         return tables.now_ms
@@ -80,8 +82,7 @@ class Upkeep:
 
     def set_policy(self, operation: tuple[Any, ...]) -> None:
         _, theme_id, settings = operation
-        ranges = POLICY_RANGES if self._tables.level >= LIMITS_LEVEL else OLDER_RANGES
-        changes = _checked(settings, ranges)
+        changes = _checked(settings, self._policy_ranges)
         theme = self._change(theme_id)
         self._tables.set_policy(theme, replace(theme.policy, **changes))
         if theme.defaults is not None:
@@ -90,7 +91,7 @@ class Upkeep:
 
     def set_defaults(self, operation: tuple[Any, ...]) -> None:
         _, theme_id, settings = operation
-        found = tuple(sorted(_checked(settings, POLICY_RANGES).items()))
+        found = tuple(sorted(_checked(settings, self._policy_ranges).items()))
         theme = self._change(theme_id)
         manual = self._tables.manual_settings(theme)
         theme.defaults = Defaults(found, manual) if found else None
@@ -98,13 +99,20 @@ class Upkeep:
 
     def reset_policy(self, operation: tuple[Any, ...]) -> None:
         _, theme_id, setting = operation
-        if setting not in POLICY_RANGES:
+        if setting not in self._policy_ranges:
             raise Refused(Malformed(f"there is no setting {setting[:64]!a}"))
         theme = self._change(theme_id)
         manual = tuple([one for one in self._tables.manual_settings(theme) if one != setting])
         if theme.defaults is not None:
             theme.defaults = Defaults(theme.defaults.settings, manual)
         self._follow_defaults(theme, manual)
+
+    @property
+    def _policy_ranges(self) -> dict[str, Range]:
+        """The settings of a policy that the cluster's level has."""
+        if self._tables.level >= LINKS_LEVEL:
+            return POLICY_RANGES
+        return UNORDERED_RANGES if self._tables.level >= LIMITS_LEVEL else OLDER_RANGES
 
     def _follow_defaults(self, theme: Theme, manual: tuple[str, ...]) -> None:
         """Give all settings their defaults, except those in `manual`."""

@@ -122,7 +122,7 @@ async def test_a_node_can_continue_with_the_data(directory: Path) -> None:
             await node.submit(New(7, data=b"new", group="customer"))
             await node.submit(NameTheme(8, "mail"))
     after = read_checkpoint(directory / STATE).machine
-    assert after.knows_functions  # so the data has the newest format
+    assert after.knows_links  # so the data has the newest format
     assert after.theme(8).policy.backoff == Backoff.EXPONENTIAL
     assert {one.session_id: one.data for one in after.sessions()}.items() >= before.items()
     assert sum(one.phase is not Phase.DONE for one in after.sessions()) == len(before) + 4

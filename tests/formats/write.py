@@ -27,14 +27,17 @@ from ritornello_state.operations import (
     Await,
     Finish,
     Idempotent,
+    Link,
     NameTheme,
     New,
     Park,
+    Publish,
     Replace,
     Send,
     SetDefaults,
     SetPolicy,
     Store,
+    Txn,
 )
 from ritornello_state.policy import POLICY_RANGES
 from tests.api.commands.disks import HOUR_MS, LONG_DATA, alone, die
@@ -93,6 +96,14 @@ async def live(directory: Path) -> None:
         await node.submit(SetDefaults(9, (("max_active", 5), ("max_active_per_group", 2))))
         paused: Any = await node.submit(New(9, b"paused", group="provider"))
         await node.submit(Store(paused.session_id, paused.epoch, HOUR_MS, Cause.PAUSES_GROUP))
+        await node.submit(SetPolicy(10, (("in_order", 1),)))
+        parent: Any = await node.submit(New(10, b"parent", group="order"))
+        keys = (b"ended", b"open")
+        link = Link(parent.session_id, tuple((10, key) for key in keys), 1)
+        started: Any = await node.submit(Txn((*(New(10, key) for key in keys), link)))
+        child = started.results[0]
+        await node.submit(Publish(child.session_id, child.epoch, "url", b"here"))
+        await node.submit(Finish(child.session_id, child.epoch, b"held"))
         index = node.machine.applied_index
         while node.status().checkpoint_index < index:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.01)

@@ -21,6 +21,7 @@ from ritornello_state.layout import FIELDS
 from ritornello_state.members import (
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
+    LINKS_LEVEL,
     Listed,
     Members,
     encode_members,
@@ -32,10 +33,12 @@ from ritornello_state.operations import (
     Finish,
     Heartbeat,
     Idempotent,
+    Link,
     NameTheme,
     New,
     Park,
     Pause,
+    Publish,
     Remove,
     Send,
     SetDefaults,
@@ -48,6 +51,7 @@ from ritornello_state.operations import (
 from ritornello_state.records import ANSWERS, CHECK, META, WINDOW
 
 # After this log entry, a cluster accepts all operations.
+LEVEL_6 = encode_members(Members("c", LINKS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 LEVEL_5 = encode_members(Members("c", DEFAULTS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 LEVEL_3 = encode_members(Members("c", FUNCTIONS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 
@@ -194,6 +198,13 @@ def rich_batches() -> list[bytes]:
         SetDefaults(9, (("max_active_per_group", 1), ("repeat_ms", 1000))),
         New(9, repeat_after_ms=0, group="ann"),
         Acquire((9,)),
+    )
+    driver.apply_bytes(LEVEL_6)
+    driver.apply(
+        Send(STORED_ID, "timed"),
+        Publish(CONSUMED_ID, 1, "url", b"here"),
+        Link(WAITING_ID, (ACTIVE_ID, CONSUMED_ID, DONE_ID), 1),
+        SetPolicy(9, (("in_order", 1),)),
     )
     driver.advance(1000)
     return driver.batches

@@ -44,8 +44,12 @@ from ritornello_state.limits import (
     GROUP_OVERHEAD_BYTES,
     HISTORY_OVERHEAD_BYTES,
     LIMIT_RANGES,
+    LINK_BYTES,
+    LINK_TARGETS_MAX,
     MESSAGE_OVERHEAD_BYTES,
     NAME_CHARS_MAX,
+    NOTICE_BYTES,
+    PARENT_BYTES,
     PRIORITY_MAX,
     PROPOSER_CHARS_MAX,
     RECEIPT_OVERHEAD_BYTES,
@@ -54,10 +58,11 @@ from ritornello_state.limits import (
     THEME_MAX,
     TIME_MAX_MS,
     TRACE_BYTES_MAX,
+    VALUE_OVERHEAD_BYTES,
     Limits,
     Range,
 )
-from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL
+from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, LINKS_LEVEL
 from ritornello_state.operations import (
     Acquire,
     AcquireSession,
@@ -71,12 +76,14 @@ from ritornello_state.operations import (
     ForgetProposer,
     Heartbeat,
     Idempotent,
+    Link,
     NameTheme,
     New,
     OnConflict,
     Operation,
     Park,
     Pause,
+    Publish,
     Release,
     Remove,
     Replace,
@@ -94,11 +101,12 @@ from ritornello_state.operations import (
     Unpark,
 )
 from ritornello_state.policy import POLICY_RANGES, Backoff, Policy
-from ritornello_state.records import HistoryEntry
+from ritornello_state.records import HELD_MS, NOTICE, HistoryEntry
 from ritornello_state.results import (
     Acquired,
     Created,
     Done,
+    Linked,
     Result,
     Sent,
     Stored,
@@ -123,6 +131,8 @@ IN_TXN = (
     Finish,
     Send,
     Await,
+    Link,
+    Publish,
 )
 IN_IDEMPOTENT = (*IN_TXN, SetPolicy, SetDefaults, ResetPolicy, Pause, Resume, Txn)
 
@@ -150,6 +160,14 @@ Asked = Operation | Raw
 
 
 @dataclass
+class ModelLink:
+    generation: int
+    is_own: bool
+    on_end: bool = False
+    on_value: bool = False
+
+
+@dataclass
 class ModelSession:
     session_id: int
     theme: int
@@ -171,20 +189,36 @@ class ModelSession:
     trace: bytes = b""
     lease_ms: int = 0
     progress_ms: int = 0
-    messages: dict[int, tuple[str, bytes]] = field(default_factory=dict)  # by number
+    messages: dict[int, tuple[Any, ...]] = field(default_factory=dict)  # name, data, time if known
     group: str = ""
+    notices: set[int] = field(default_factory=set)  # numbers of messages, also of dropped ones
+    values: dict[str, tuple[int, bytes]] = field(default_factory=dict)  # time and data
+    links: dict[int, ModelLink] = field(default_factory=dict)  # by parent
+    generation: int | None = None  # of its own links that count
 
     def __post_init__(self) -> None:
         self.created_ms = self.updated_ms = self.touched_ms = self.due_ms = self.now_ms
 
     @property
     def data_bytes(self) -> int:
-        return sum(len(chunk) for chunk in self.chunks) + self.messages_bytes
+        return self.limited_bytes + NOTICE_BYTES * len(self.notices & self.messages.keys())
 
     @property
-    def messages_bytes(self) -> int:
-        messages = self.messages.values()
-        return sum(MESSAGE_OVERHEAD_BYTES + len(name) + len(data) for name, data in messages)
+    def limited_bytes(self) -> int:
+        return sum(len(chunk) for chunk in self.chunks) + self.attached_bytes
+
+    @property
+    def ordinary(self) -> list[tuple[Any, ...]]:
+        """The messages that are no notices."""
+        return [one for number, one in self.messages.items() if number not in self.notices]
+
+    @property
+    def attached_bytes(self) -> int:
+        """The size of the ordinary messages and the values."""
+        sizes = [MESSAGE_OVERHEAD_BYTES + len(name) + len(data) for name, data, *_ in self.ordinary]
+        for name, (_, data) in self.values.items():
+            sizes.append(VALUE_OVERHEAD_BYTES + len(name) + len(data))
+        return sum(sizes)
 
     @property
     def next_message(self) -> int:
@@ -224,6 +258,7 @@ class ModelState:
     handed_out: int = 0
     events: list[ModelEvent] = field(default_factory=list)
     moves: list[Move] = field(default_factory=list)
+    seen: list[tuple[int, int]] = field(default_factory=list)  # of each Await
 
 
 @dataclass
@@ -270,6 +305,8 @@ class Model:
         self.overlooked: set[int] = set()
         self.knows_functions = False
         self.knows_defaults = False
+        self.knows_links = False
+        self.created_in_txn: set[int] = set()
         self.is_in_txn = False
         # Set for each batch:
         self.proposer = ""
@@ -333,9 +370,36 @@ class Model:
         }
         for one in self.ready_ids(theme_id):
             group = self.state.sessions[one].group
+            if group and theme.policy.in_order and not self.has_turn(self.state.sessions[one]):
+                continue
             if group not in paused and self.limit_reached(theme_id, group) is None:
                 return one
         return None
+
+    def has_turn(self, session: ModelSession) -> bool:
+        """Whether no session of its group is active, or is earlier and unfinished."""
+        return not any(
+            one.phase is Phase.ACTIVE
+            or (one.session_id < session.session_id and one.phase is not Phase.DONE)
+            for one in self.of_theme(session.theme)
+            if one.group == session.group
+        )
+
+    def parents(self, child: ModelSession) -> list[ModelSession]:
+        """The sessions whose links to a child count."""
+        found = [self.state.sessions.get(one) for one in sorted(child.links)]
+        return [
+            one for one in found if one and one.generation == child.links[one.session_id].generation
+        ]
+
+    def ended_links(self) -> list[tuple[int, int, int]]:
+        """The links that do not count: parent, generation and child."""
+        return sorted(
+            (parent_id, link.generation, child.session_id)
+            for child in self.state.sessions.values()
+            for parent_id, link in child.links.items()
+            if parent_id not in [one.session_id for one in self.parents(child)]
+        )
 
     def next_start_ms(self, theme: ModelTheme) -> int:
         """The time at which the theme's pace allows the next start.
@@ -367,6 +431,8 @@ class Model:
     @property
     def size_bytes(self) -> int:
         sessions_bytes = sum(one.size_bytes for one in self.state.sessions.values())
+        for one in self.state.sessions.values():
+            sessions_bytes += LINK_BYTES * len(one.links) + PARENT_BYTES * bool(one.generation)
         return sessions_bytes + sum(
             RECEIPT_OVERHEAD_BYTES * _weight((one.result,)) + len(key)
             for key, one in self.receipts.items()
@@ -375,7 +441,7 @@ class Model:
     @property
     def next_due_ms(self) -> int | None:
         sleeping = [one.due_ms for one in self.state.sessions.values() if self.phase(one) in ASLEEP]
-        return min(sleeping, default=None)
+        return min(set(sleeping) - {HELD_MS}, default=None)
 
     def find(self, target: Target) -> ModelSession | None:
         if isinstance(target, int):
@@ -431,6 +497,7 @@ class Model:
         self.state.events = []
         self.state.moves = []
         results = self._answers(sequence, window, operations)
+        self._drop_seen_notices()
         self._drop_unused()
         self._record_results(window, sequence, results)
         return Expected(results, events=tuple(self.state.events), moves=tuple(self.state.moves))
@@ -467,6 +534,14 @@ class Model:
             window.floor = min(window.results)
             del window.results[window.floor]
 
+    def _drop_seen_notices(self) -> None:
+        while self.state.seen:
+            session_id, seen = self.state.seen.pop()
+            session = self.state.sessions.get(session_id)
+            for number in () if session is None else session.notices:
+                if session and number < min(seen, session.next_message - 1):
+                    session.messages.pop(number, None)
+
     def _drop_unused(self) -> None:
         """At the end of a batch, drop empty default themes, and consumers without sessions."""
         state = self.state
@@ -491,6 +566,8 @@ class Model:
 
     def _is_known(self, operation: Operation) -> bool:
         """Whether the cluster's level has this operation."""
+        if operation.since >= LINKS_LEVEL:
+            return self.knows_links
         if operation.since >= DEFAULTS_LEVEL:
             return self.knows_defaults
         return self.knows_functions or operation.since < FUNCTIONS_LEVEL
@@ -519,6 +596,7 @@ class Model:
             raise Fail(TxnAborted(len(results), fail.failure)) from fail
         finally:
             self.is_in_txn = False
+            self.created_in_txn = set()
         return Done(tuple(results))
 
     def do_Idempotent(self, operation: Idempotent) -> Result:  # noqa: N802
@@ -615,8 +693,13 @@ class Model:
         else:
             self._check_room(operation.theme, operation.group)
             session.consumer = self._record_consumer(operation.consumer)
-        if holder is not None:
+        if holder is not None and self.parents(holder):
+            self._free_key(holder)
+            self._move(Phase.DONE, Act.NEW, holder)
+        elif holder is not None:
             self._remove(holder, Act.NEW)
+        if self.is_in_txn:
+            self.created_in_txn.add(session.session_id)
         if operation.key is not None:
             session.epoch = state.key_epoch
         if repeat_after_ms is None:
@@ -675,7 +758,7 @@ class Model:
         session = self._find_allowed(operation, operation.epoch, Act.REPLACE, operation.if_revision)
         data = operation.data
         _check_limit("chunk_bytes", len(data), self.limits.chunk_bytes)
-        _check_limit("session_bytes", len(data) + session.messages_bytes, self.limits.session_bytes)
+        _check_limit("session_bytes", len(data) + session.attached_bytes, self.limits.session_bytes)
         new = replace_chunks(session, [data] if data else [])
         if new.size_bytes > session.size_bytes:
             total_bytes = self.size_bytes - session.size_bytes + new.size_bytes
@@ -685,6 +768,7 @@ class Model:
         self._revise(session)
         self._renew_if_active(session)
         session.chunks = new.chunks
+        session.generation = None
         for number in {*operation.taken} & {*session.messages} - {session.next_message - 1}:
             del session.messages[number]
         self._emit(EventKind.REPLACED, session)
@@ -703,6 +787,7 @@ class Model:
         if session.key is not None:
             self.state.key_epoch = max(self.state.key_epoch, session.epoch)
         self._emit(EventKind.REMOVED, session)
+        self._notify(session)
         self.state.moves.append((source, act, Phase.NOTHING))
         return session.revision
 
@@ -714,23 +799,88 @@ class Model:
         _check_limit("chunk_bytes", len(operation.result), self.limits.chunk_bytes)
         _check_limit("session_bytes", len(operation.result), self.limits.session_bytes)
         self._forget_key_if_used(session, operation.epoch)
-        if not operation.keep_ms:
+        session.generation = None
+        if not operation.keep_ms and not self.parents(session):
             self._emit(EventKind.DONE, session)
             return self._remove(session, Act.FINISH)
         self._revise(session)
         self._deactivate(session, Cause.REQUESTED, "")
         session.phase = Phase.DONE
-        session.due_ms = self.now_ms + operation.keep_ms
+        session.due_ms = self.now_ms + operation.keep_ms if operation.keep_ms else HELD_MS
         session.chunks = [operation.result] if operation.result else []
         session.messages = {}
         self._emit(EventKind.DONE, session)
+        self._notify(session)
+        if not operation.keep_ms:
+            self._free_key(session)
         self._move(Phase.ACTIVE, Act.FINISH, session)
+        return session.revision
+
+    def _free_key(self, session: ModelSession) -> None:
+        if session.key is not None:
+            self.state.key_epoch = max(self.state.key_epoch, session.epoch)
+            session.key = None
+
+    def do_Link(self, operation: Link) -> Result:  # noqa: N802
+        if operation.notify not in (0, 1):
+            raise Fail(MALFORMED)
+        _check_limit("link_targets", len(operation.to), LINK_TARGETS_MAX)
+        _check_limit("name_chars", len(operation.value), NAME_CHARS_MAX)
+        parent = self._find_allowed(operation, None, Act.LINK, None)
+        found = [self.find(one) for one in operation.to]
+        before, size_bytes = copy.deepcopy(self.state), self.size_bytes
+        for child in filter(None, found):
+            parent.generation = parent.generation or parent.revision
+            if parent not in self.parents(child):
+                is_own = child.session_id in self.created_in_txn
+                child.links[parent.session_id] = ModelLink(parent.generation, is_own)
+            if operation.notify and child.phase is not Phase.DONE:
+                link = child.links[parent.session_id]
+                link.on_end, link.on_value = True, link.on_value or bool(operation.value)
+        if self.size_bytes > max(size_bytes, self.limits.state_bytes):
+            size_bytes, self.state = self.size_bytes, before
+            _raise_exceeded("state_bytes", size_bytes, self.limits.state_bytes)
+        self._move(self.phase(parent), Act.LINK, parent)
+        ids = [
+            one if isinstance(one, int) else child.session_id if child else 0
+            for one, child in zip(operation.to, found, strict=True)
+        ]
+        return Linked(parent.session_id, tuple(ids), operation.value)
+
+    def _notify(self, child: ModelSession, *, of_value: bool = False) -> None:
+        for parent in self.parents(child):
+            link = child.links[parent.session_id]
+            if link.on_value if of_value else link.on_end:
+                link.on_end = link.on_value = False
+                parent.notices.add(self._deliver(parent, NOTICE, b"%x" % child.session_id))
+
+    def do_Publish(self, operation: Publish) -> Result:  # noqa: N802
+        name, data, limits = operation.name, operation.data, self.limits
+        if not 0 < len(name) <= NAME_CHARS_MAX:
+            _raise_exceeded("name_chars", len(name), NAME_CHARS_MAX)
+        session = self._find_allowed(operation, operation.epoch, Act.PUBLISH, None)
+        _check_limit("chunk_bytes", len(data), limits.chunk_bytes)
+        new = copy.deepcopy(session)
+        if name not in new.values or new.values[name][1] != data:
+            new.values[name] = self.now_ms, data
+        if new.size_bytes > session.size_bytes:
+            _check_limit("session_bytes", new.limited_bytes, limits.session_bytes)
+            total_bytes = self.size_bytes - session.size_bytes + new.size_bytes
+            _check_limit("state_bytes", total_bytes, limits.state_bytes)
+        self._forget_key_if_used(session, operation.epoch)
+        self._renew_if_active(session)
+        session.values = new.values
+        self._emit(EventKind.PUBLISHED, session)
+        self._notify(session, of_value=True)
+        self._move(Phase.ACTIVE, Act.PUBLISH, session)
         return session.revision
 
     def do_Send(self, operation: Send) -> Result:  # noqa: N802
         name, data, limits = operation.name, operation.data, self.limits
         if not 0 < len(name) <= NAME_CHARS_MAX:
             _raise_exceeded("name_chars", len(name), NAME_CHARS_MAX)
+        if name == NOTICE and self.knows_links:
+            raise Fail(MALFORMED)
         message_bytes = MESSAGE_OVERHEAD_BYTES + len(name) + len(data)
         new, added_bytes = None, message_bytes
         known = self.find(operation.target)
@@ -748,16 +898,19 @@ class Model:
             added_bytes += session.size_bytes
         else:
             session = self._find_allowed(operation, None, Act.SEND, None)
-        data_bytes = session.data_bytes + message_bytes
+        data_bytes = session.limited_bytes + message_bytes
         _check_limit("chunk_bytes", len(data), limits.chunk_bytes)
-        _check_limit("session_chunks", len(session.messages) + 1, limits.session_chunks)
+        _check_limit("session_chunks", len(session.ordinary) + 1, limits.session_chunks)
         _check_limit("session_bytes", data_bytes, limits.session_bytes)
         _check_limit("state_bytes", self.size_bytes + added_bytes, limits.state_bytes)
         if new is not None:
             session = self.state.sessions[self._new(new).session_id]
+        return Sent(session.session_id, self._deliver(session, name, data), created=new is not None)
+
+    def _deliver(self, session: ModelSession, name: str, data: bytes) -> int:
         source = self.phase(session)
         number = session.next_message
-        session.messages[number] = name, data
+        session.messages[number] = (name, data, self.now_ms) if self.knows_links else (name, data)
         self._emit(EventKind.MESSAGE, session)
         if source is Phase.WAITING:
             self._revise(session)
@@ -765,7 +918,7 @@ class Model:
             session.due_ms = self.now_ms
             self._emit_stored(session)
         self._move(source, Act.SEND, session)
-        return Sent(session.session_id, number, created=new is not None)
+        return number
 
     def do_Await(self, operation: Await) -> Result:  # noqa: N802
         repeat_after_ms = operation.repeat_after_ms
@@ -780,6 +933,7 @@ class Model:
         session.phase = Phase.STORED if has_unseen else Phase.WAITING
         session.due_ms = self.now_ms + (0 if has_unseen else repeat_after_ms)
         self._emit_stored(session)
+        self.state.seen.append((session.session_id, operation.seen))
         self._move(Phase.ACTIVE, Act.AWAIT, session)
         return Stored(session.session_id, session.revision, session.due_ms, parked=False)
 
@@ -876,6 +1030,7 @@ class Model:
         if parks:
             session.phase = Phase.PARKED
             self._emit(EventKind.PARKED, session)
+            self._notify(session)
         else:
             self._emit_stored(session)
         self._move(source, act, session)
@@ -902,6 +1057,7 @@ class Model:
         session.due_ms = self.now_ms
         session.phase = Phase.PARKED
         self._emit(EventKind.PARKED, session)
+        self._notify(session)
         self._move(Phase.ACTIVE, Act.PARK, session)
         return session.revision
 
@@ -1000,12 +1156,22 @@ class Model:
         self.horizon = max(self.horizon, horizon)
         for _, session_id in due:
             session = self.state.sessions[session_id]
+            if session.phase is Phase.DONE and self.parents(session):
+                self._free_key(session)
+                session.due_ms = HELD_MS
+                self._move(Phase.DONE, Act.TICK, session)
+                continue
             if session.phase is Phase.DONE:
                 self._remove(session, Act.TICK)
                 continue
             session.phase = Phase.STORED
             self._emit(EventKind.READY, session)
             self._move(sources[session_id], Act.TICK, session)
+        for parent_id, _, child_id in self.ended_links()[:page]:
+            child = self.state.sessions[child_id]
+            del child.links[parent_id]
+            if child.due_ms == HELD_MS and not child.links:
+                self._remove(child, Act.TICK)
         expired = sorted(
             (receipt.expires_ms, key)
             for key, receipt in self.receipts.items()
@@ -1025,10 +1191,14 @@ class Model:
         sessions = self.state.sessions.values()
         return len([one for one in sessions if one.consumer == operation.consumer])
 
+    @property
+    def known_settings(self) -> dict[str, Range]:
+        later = [] if self.knows_functions else ["max_active_per_group", "max_starts_per_minute"]
+        later += [] if self.knows_links else ["in_order"]
+        return {name: one for name, one in POLICY_RANGES.items() if name not in later}
+
     def do_SetPolicy(self, operation: SetPolicy) -> Result:  # noqa: N802
-        later = () if self.knows_functions else ("max_active_per_group", "max_starts_per_minute")
-        known = {name: one for name, one in POLICY_RANGES.items() if name not in later}
-        changes = _checked(operation.settings, known)
+        changes = _checked(operation.settings, self.known_settings)
         self._check_theme(operation.theme)
         theme = self._open_theme(operation.theme)
         theme.manual |= changes.keys()
@@ -1036,14 +1206,14 @@ class Model:
         return None
 
     def do_SetDefaults(self, operation: SetDefaults) -> Result:  # noqa: N802
-        defaults = _checked(operation.settings, POLICY_RANGES)
+        defaults = _checked(operation.settings, self.known_settings)
         self._check_theme(operation.theme)
         self._open_theme(operation.theme)
         self._follow_defaults(operation.theme, defaults, self.manual(operation.theme))
         return None
 
     def do_ResetPolicy(self, operation: ResetPolicy) -> Result:  # noqa: N802
-        if operation.setting not in POLICY_RANGES:
+        if operation.setting not in self.known_settings:
             raise Fail(MALFORMED)
         self._check_theme(operation.theme)
         theme = self._open_theme(operation.theme)
@@ -1111,7 +1281,9 @@ class Model:
         | AcquireSession
         | Finish
         | Send
-        | Await,
+        | Await
+        | Link
+        | Publish,
         epoch: int | None,
         act: Act,
         if_revision: int | None,
@@ -1159,7 +1331,7 @@ class Model:
             total_bytes = self.size_bytes + len(data) + CHUNK_OVERHEAD_BYTES
             _check_limit("chunk_bytes", len(data), limits.chunk_bytes)
             _check_limit("session_chunks", len(session.chunks) + 1, limits.session_chunks)
-            _check_limit("session_bytes", session.data_bytes + len(data), limits.session_bytes)
+            _check_limit("session_bytes", session.limited_bytes + len(data), limits.session_bytes)
             _check_limit("state_bytes", total_bytes, limits.state_bytes)
 
     # Changes
@@ -1243,6 +1415,8 @@ ALLOWED_WITHOUT_EPOCH: dict[Act, tuple[Phase, ...]] = {
     Act.STORE: NOT_ACTIVE,
     Act.ACQUIRE_SESSION: NOT_ACTIVE,
     Act.SEND: (*NOT_ACTIVE, Phase.PARKED, Phase.ACTIVE),
+    Act.LINK: (*NOT_ACTIVE, Phase.PARKED, Phase.ACTIVE),
+    Act.PUBLISH: (),
     Act.FINISH: (),
     Act.AWAIT: (),
     Act.UNPARK: (Phase.PARKED,),
@@ -1291,6 +1465,8 @@ def _weight(results: tuple[Any, ...]) -> int:
             weight += _weight(result.results)
         elif type(result) is tuple:
             weight += len(result)
+        elif isinstance(result, Linked):
+            weight += len(result.ids) // 8
     return weight
 
 

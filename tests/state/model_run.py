@@ -51,15 +51,18 @@ from ritornello_state.records import (
     CHECK,
     CONSUMER,
     GROUP,
+    LINK,
     MESSAGE,
     META,
     NAME,
+    PARENT,
     RECEIPT,
+    VALUE,
     WINDOW,
 )
 from ritornello_state.results import unpack_result
 from tests.state.disk import Disk
-from tests.state.driver import LEVEL_3, LEVEL_5
+from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6
 from tests.state.model import (
     Asked,
     Expected,
@@ -109,7 +112,7 @@ class Junk:
 
 @dataclass(frozen=True)
 class RaiseLevel:
-    """Raise the cluster's level: first to 3, then to 5."""
+    """Raise the cluster's level: first to 3, then to 5, then to 6."""
 
 
 @dataclass(frozen=True)
@@ -405,9 +408,12 @@ class Run:
             case Junk():
                 return self._apply_junk(step)
             case RaiseLevel():
-                self.model.knows_defaults = self.model.knows_functions
-                self._apply_everywhere(LEVEL_5 if self.model.knows_defaults else LEVEL_3)
-                self.model.knows_functions = True
+                model = self.model
+                entry = (LEVEL_3, LEVEL_5, LEVEL_6)[model.knows_functions + model.knows_defaults]
+                self._apply_everywhere(entry)
+                model.knows_links = model.knows_defaults
+                model.knows_defaults = model.knows_functions
+                model.knows_functions = True
                 self.compare_state()
             case Compare():
                 self.compare_nodes()
@@ -546,13 +552,26 @@ class Run:
         """Compare the model with the records that are only visible in checkpoints."""
         model = self.model
         rows = [
-            (item.kind, dict(zip(FIELDS[item.kind], item.fields or (), strict=item.kind != META)))
+            (item.kind, dict(zip(FIELDS[item.kind], item.fields or (), strict=True)))
             for item in items
+            if item.kind not in (META, MESSAGE)
         ]
         assert {item.identity: item.fields for item in items if item.kind == MESSAGE} == {
-            (session_id, number): (session_id, number, name, data)
+            (session_id, number): (session_id, number, *message)
             for session_id, session in model.state.sessions.items()
-            for number, (name, data) in session.messages.items()
+            for number, message in session.messages.items()
+        }
+        sessions = model.state.sessions.values()
+        assert {item.fields for item in items if item.kind == VALUE} == {
+            (one.session_id, name, *value) for one in sessions for name, value in one.values.items()
+        }
+        assert {item.fields for item in items if item.kind == PARENT} == {
+            (one.session_id, one.generation) for one in sessions if one.generation
+        }
+        assert {item.fields for item in items if item.kind == LINK} == {
+            (one.session_id, parent_id, link.generation, link.on_end + link.on_value, link.is_own)
+            for one in sessions
+            for parent_id, link in one.links.items()
         }
         assert {item.fields for item in items if item.kind == NAME} == set(model.names.items())
         groups = {one.session_id: one.group for one in model.state.sessions.values() if one.group}
@@ -658,6 +677,7 @@ class Run:
         ]
         starts_ms = map(model.next_start_ms, model.state.themes.values())
         times += [one for one in starts_ms if one > model.now_ms]
+        times += [model.now_ms] if model.ended_links() else []
         next_wake_ms = self.machine.next_wake_ms
         if times:
             assert next_wake_ms is not None

@@ -35,11 +35,13 @@ from ritornello_state.operations import (
     ForgetProposer,
     Heartbeat,
     Idempotent,
+    Link,
     NameTheme,
     New,
     Operation,
     Park,
     Pause,
+    Publish,
     Release,
     Remove,
     Replace,
@@ -57,6 +59,7 @@ from ritornello_state.operations import (
     Unpark,
 )
 from ritornello_state.policy import POLICY_RANGES
+from ritornello_state.records import NOTICE
 from tests.state.model import (
     ASLEEP,
     IN_IDEMPOTENT,
@@ -120,7 +123,7 @@ _SMALL_LIMITS: dict[str, tuple[int, ...]] = {
     "batch_acquired": (1, 2, 3),
     "txn_operations": (1, 2, 3),
     "chunk_bytes": (1, 2, 20),
-    "session_bytes": (1, 3, 22),
+    "session_bytes": (1, 3, 22, 800),
     "session_chunks": (1, 2, 3),
     "key_bytes": (1, 2),
     "consumer_bytes": (1,),
@@ -153,9 +156,10 @@ _POLICIES: dict[str, tuple[int, ...]] = {
     "max_active_per_group": (1, 1, 2),
     # The first value allows one start in 20 s, which is longer than most runs.
     "max_starts_per_minute": (3, 60, 300, 600),
+    "in_order": (1,),
 }
 # These limits are set more often, because they only matter in themes with several sessions.
-_SHARING = ("max_active_per_group", "max_starts_per_minute")
+_SHARING = ("max_active_per_group", "max_starts_per_minute", "in_order", "in_order")
 
 _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     New: 16,
@@ -187,24 +191,26 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     Send: 12,
     Await: 8,
     NameTheme: 1,
+    Link: 16,
+    Publish: 5,
     Raw: 1,
 }
 
 _ON_SESSION = (
     *(Append, Replace, Remove, Store, AcquireSession, Touch, Claim, Park, Unpark),
-    *(Finish, Send, Await),
+    *(Finish, Send, Await, Link, Publish),
 )
 
 # The operations that usually succeed in each phase, so that most attempts have an effect.
 _USUAL_OPERATIONS: dict[Phase, tuple[type[Operation], ...]] = {
-    Phase.STORED: (AcquireSession, Append, Replace, Remove, Store, New, Send),
-    Phase.READY: (AcquireSession, Append, Replace, Remove, Store, New, Send),
+    Phase.STORED: (AcquireSession, Append, Replace, Remove, Store, New, Send, Link),
+    Phase.READY: (AcquireSession, Append, Replace, Remove, Store, New, Send, Link),
     Phase.ACTIVE: (
         *(Append, Replace, Touch, Claim, Remove, Store, Store, Store, Store, Park),
-        *(Finish, Send, Await, Await),
+        *(Finish, Send, Await, Await, Link, Publish),
     ),
-    Phase.PARKED: (Unpark, Unpark, Remove, Send),
-    Phase.WAITING: (AcquireSession, Append, Replace, Remove, Store, Store, New, New, Send),
+    Phase.PARKED: (Unpark, Unpark, Remove, Send, Link),
+    Phase.WAITING: (AcquireSession, Append, Replace, Remove, Store, Store, New, New, Send, Link),
     Phase.DONE: (Remove, New, New, Send),
 }
 
@@ -246,7 +252,7 @@ class Writer:
     # Steps
 
     def step(self) -> Step:
-        if not self.model.knows_defaults and self.chance(10 if self.model.knows_functions else 5):
+        if not self.model.knows_links and self.chance(10 if self.model.knows_functions else 5):
             return RaiseLevel()
         kinds = (
             (self.batch, 70),
@@ -430,6 +436,10 @@ class Writer:
             session_id = self.model.state.last_session_id + 1
             kind = self.random.choice((Remove, Store, Park, Finish))
             operations[:0] = (replace(self._new(), repeat_after_ms=None), kind(session_id, 1))
+        if self._sessions() and self.chance(20):  # start a child
+            parent_id = self.random.choice(self._sessions()).session_id
+            child_id = self.model.state.last_session_id + 1
+            operations[:0] = (self._new(), Link(parent_id, (child_id,), 1))
         if self.chance(30):  # fail at the end, so that everything is undone
             operations.append(Append(MANY, None, b""))
         return Txn(tuple(operations))
@@ -558,12 +568,17 @@ class Writer:
                     target,
                     epoch,
                     self._data(),
-                    self.mostly(1000, 20, 0, 1, -1),
+                    self.mostly(1000, 40, 0, 0, 1, -1),
                     self._seen(session),
                 )
             case "Send":
                 start = self.random.choice((None, b"", b"start"))
-                return Send(target, self._name(), self._data(), start)
+                return Send(target, self.mostly(self._name(), 5, NOTICE), self._data(), start)
+            case "Link":
+                notify = self.mostly(1, 30, 0, 0, 0, 0, 2)
+                return Link(target, self._children(), notify, self.mostly("", 30, self._name()))
+            case "Publish":
+                return Publish(target, epoch, self._name(), self._data())
             case "Await":
                 return Await(target, epoch, self._seen(session) or 0, self._repeat())
             case _:
@@ -585,6 +600,13 @@ class Writer:
 
     def _sessions(self) -> list[ModelSession]:
         return list(self.model.state.sessions.values())
+
+    def _children(self) -> tuple[Target, ...]:
+        """Mostly active sessions, because they can end next."""
+        known: list[Target] = [MANY, (self._theme(), b"k")]
+        for one in self._sessions():
+            known += [one.session_id] * (4 if one.phase is Phase.ACTIVE else 1)
+        return tuple(self.random.choices(known, k=self.random.choice((0, 1, 2, 4, 8))))
 
     def _theme(self) -> int:
         usual = self.random.choice((1, 1, 2, 2, 3, 4))

@@ -83,10 +83,12 @@ from ritornello_state.operations import (
     ForgetProposer,
     Heartbeat,
     Idempotent,
+    Link,
     NameTheme,
     New,
     Park,
     Pause,
+    Publish,
     Release,
     Remove,
     Replace,
@@ -104,7 +106,7 @@ from ritornello_state.operations import (
     field_names,
     shapes,
 )
-from ritornello_state.results import pack_result, unpack_result
+from ritornello_state.results import Linked, pack_result, unpack_result
 from tests.state.driver import Driver, replay, rich_batches
 
 GOLDEN = Path(__file__).parent / "golden"
@@ -183,6 +185,11 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "Await-present": Await(1, 2, 3, 60_000),
     "Await-by-key": Await(KEY, 2, 0),
     "NameTheme": NameTheme(2**31, "ship"),
+    "Link-absent": Link(1, ()),
+    "Link-present": Link(KEY, (2, KEY), 1, "url"),
+    "Publish-absent": Publish(1, None, "url"),
+    "Publish-present": Publish(1, 2, "url", b"data"),
+    "Publish-by-key": Publish(KEY, 2, "url"),
 }
 
 BATCH_SAMPLES: dict[str, tuple[str, int, int, int, tuple[Operation, ...]]] = {
@@ -207,6 +214,7 @@ RESULT_SAMPLES: dict[str, Result] = {
     "Acquired": Acquired(1, 2, 3),
     "Sent": Sent(1, 0, created=True),
     "Sent-existing": Sent(2**48 - 1, 300, created=False),
+    "Linked": Linked(1, (2, 0), "url"),
     "several-none": (),
     "several-two": (Acquired(1, 2, 3), Acquired(4, 5, 6)),
     "Done-none": Done(()),

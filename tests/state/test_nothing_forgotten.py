@@ -25,6 +25,7 @@ from ritornello_state.errors import StaleTerm
 from ritornello_state.leases import BUCKET_MS
 from ritornello_state.limits import TIME_MAX_MS
 from ritornello_state.operations import Store, Tick
+from ritornello_state.records import HELD_MS
 from tests.state.model import ASLEEP, ModelWindow
 from tests.state.model_run import MANY, Batch, Run
 from tests.state.model_steps import Writer
@@ -64,7 +65,7 @@ class Caretaker:
                 model.deadline_ms(one) + BUCKET_MS if one.phase is Phase.ACTIVE else one.due_ms
             )
             for one in model.state.sessions.values()
-            if model.phase(one) in (Phase.ACTIVE, *ASLEEP)
+            if model.phase(one) in (Phase.ACTIVE, *ASLEEP) and one.due_ms != HELD_MS
         }
 
     def advance(self) -> None:
@@ -110,7 +111,7 @@ def test_every_session_becomes_ready_or_parked_in_time(seed: int, steps: int) ->
         now_ms = run.model.now_ms
         for session_id, at_ms in waiting.items():
             session = run.machine.session(session_id)
-            if session is None:
+            if session is None or session.due_ms == HELD_MS:
                 assert session_id in done
                 assert latest_ms[session_id] <= now_ms
                 continue
@@ -118,7 +119,11 @@ def test_every_session_becomes_ready_or_parked_in_time(seed: int, steps: int) ->
                 assert session.phase is not Phase.ACTIVE, "not reaped in time"
             if latest_ms[session_id] <= now_ms:
                 assert session.phase in (Phase.READY, Phase.PARKED), "not ready in time"
-    assert all(session.phase in (Phase.READY, Phase.PARKED) for session in run.machine.sessions())
+    if run.model.ended_links():
+        caretaker.advance()
+    for one in run.model.state.sessions.values():
+        is_needed = one.phase is Phase.DONE and run.model.parents(one)
+        assert is_needed or run.model.phase(one) in (Phase.READY, Phase.PARKED)
 
 
 _times = st.integers(0, 10_000) | st.integers(0, TIME_MAX_MS)

@@ -14,8 +14,10 @@ from ritornello_state.operations import (
     Await,
     Claim,
     Finish,
+    Link,
     New,
     Park,
+    Publish,
     Remove,
     Replace,
     Send,
@@ -27,7 +29,7 @@ from ritornello_state.operations import (
     field_names,
 )
 from ritornello_state.transitions import RULES
-from tests.state.driver import LEVEL_3, Driver, contents
+from tests.state.driver import LEVEL_6, Driver, contents
 
 THEME, KEY = 7, b"key"
 DELAY_MS = 60_000  # of sessions that are stored but not due
@@ -53,7 +55,7 @@ LEASE_ENDS = Tick(LEASE_MS)
 def session_in(phase: Phase) -> Driver:
     """A machine whose session 1 is in this phase. Its only epoch is 1."""
     driver = Driver()
-    driver.apply_bytes(LEVEL_3)
+    driver.apply_bytes(LEVEL_6)
     driver.new(THEME, key=KEY)
     if phase is not ACTIVE:
         driver.succeed(LEAVE[phase])
@@ -72,6 +74,7 @@ def with_epoch(epoch: int | None) -> dict[Act, tuple[tuple[Operation, ...], ...]
             (LAST_ATTEMPT, Store(1, epoch, cause=Cause.FAILED)),
         ),
         Act.TOUCH: ((Touch(1, epoch),),),
+        Act.PUBLISH: ((Publish(1, epoch, "name"),),),
         Act.CLAIM: ((Claim(1, epoch, b"consumer"),),),
         Act.PARK: ((Park(1, epoch),),),
         Act.FINISH: ((Finish(1, epoch, b"", DELAY_MS),), (Finish(1, epoch),)),
@@ -92,6 +95,7 @@ ATTEMPTS: dict[Actor, dict[Act, tuple[tuple[Operation, ...], ...]]] = {
         Act.ACQUIRE_SESSION: ((AcquireSession(1),),),
         Act.UNPARK: ((Unpark(1),),),
         Act.SEND: ((Send(1, "name"),),),
+        Act.LINK: ((Link(1, (1,)),),),
     },
     CLUSTER: {
         Act.TICK: ((Tick(DELAY_MS),),),
@@ -130,7 +134,10 @@ def moves() -> set[tuple[Phase, Act, Actor, Phase]]:
     }
     # An Acquire without a ready session and a Tick without a due one succeed, but move nothing.
     general = (Act.ACQUIRE, Act.TICK)
-    return {move for move in found if move[1] not in general or move[0] is not move[3]}
+    found = {move for move in found if move[1] not in general or move[0] is not move[3]}
+    linked = reached(DONE, (New(THEME), Link(2, (1,)), Tick(DELAY_MS)))
+    assert linked is not None
+    return found | {(DONE, Act.TICK, CLUSTER, linked)}
 
 
 @pytest.mark.parametrize("act", Act)

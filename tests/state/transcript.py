@@ -33,12 +33,15 @@ incarnation=2 sequence=7 term=3`. Times count from the start of the scenario.
     windows            recorded results       limits        those that are not the default
     consumers          with last request      size          as state_bytes counts it
     receipts           idempotency keys       session-ids   of all sessions
+    messages s1        with their times       links         all, with their state
+    values s1          with their times
 
     checkpoint         write the changes      checkpoint begin, checkpoint end: the same, but with
     restart            load them, replay      commands in between
     export-import      continue with a copy   scenario      start again with an empty state
     level 3            let the cluster accept messages, results and names
     level 5            also defaults of policies, and pauses of groups
+    level 6            also links, values, times of messages, and in_order
 
 The answers come from one machine. Two more machines apply the same batches, and all must agree. One
 is exported and loaded after each command. The other is not inspected before the end, because
@@ -78,14 +81,18 @@ from ritornello_state.records import (
     ANSWERS,
     CHECK,
     CONSUMER,
+    LINK,
     META,
+    NEVER,
+    PARENT,
     RECEIPT,
     SESSION,
+    VALUE,
     WINDOW,
     Identity,
 )
 from tests.state.disk import Disk
-from tests.state.driver import LEVEL_3, LEVEL_5
+from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6
 from tests.state.words import (
     START_MS,
     Arguments,
@@ -306,6 +313,8 @@ class Runner:
             "export-import": self._export_import,
             "level": self._raise_level,
             "limits": self._show_limits,
+            "links": self._show_links,
+            "messages": self._show_messages,
             "operation": self._operation,
             "queue": self._show_queue,
             "raw": self._raw,
@@ -318,6 +327,7 @@ class Runner:
             "size": self._show_size,
             "stale": self._show_stale,
             "theme": self._show_theme,
+            "values": self._show_values,
             "windows": self._show_windows,
         }
         self._begin()
@@ -489,9 +499,10 @@ class Runner:
 
     def _raise_level(self, command: Command) -> list[str]:
         level = _only_word(command, "level")
-        if level not in {"3", "5"}:
-            raise ValueError("the only levels are 3 and 5")
-        self._apply(LEVEL_3 if level == "3" else LEVEL_5)
+        entries = {"3": LEVEL_3, "5": LEVEL_5, "6": LEVEL_6}
+        if level not in entries:
+            raise ValueError("the only levels are 3, 5 and 6")
+        self._apply(entries[level])
         return [f"the level is {level}"]
 
     def _export_import(self, command: Command) -> list[str]:
@@ -550,6 +561,33 @@ class Runner:
     def _show_session(self, command: Command) -> list[str]:
         session = self._machine.session(to_target(_only_word(command, "session")))
         return ["no such session"] if session is None else session_lines(session)
+
+    def _show_messages(self, command: Command) -> list[str]:
+        session = self._machine.session(to_target(_only_word(command, "session")))
+        return [
+            f"{one.number}: {one.name} {bytes_text(one.data)}".strip()
+            + ("" if one.at_ms == NEVER else f" at {since_start(one.at_ms)}")
+            for one in self._machine.messages(0 if session is None else session.session_id)
+        ] or ["none"]
+
+    def _show_values(self, command: Command) -> list[str]:
+        target = to_target(_only_word(command, "session"))
+        return [
+            f"{name}={bytes_text(data)} at {since_start(at_ms)}"
+            for session_id, name, at_ms, data in self._fields_of(VALUE)
+            if session_id == target
+        ] or ["none"]
+
+    def _show_links(self, command: Command) -> list[str]:
+        _no_arguments(command)
+        counting = set(self._fields_of(PARENT))
+        return [
+            f"s{parent_id} to s{child_id}"
+            + " own" * is_own
+            + ("", " notify", " notify of values")[notify]
+            + ("" if (parent_id, generation) in counting else " (does not count)")
+            for child_id, parent_id, generation, notify, is_own in self._fields_of(LINK)
+        ] or ["none"]
 
     def _show_session_ids(self, command: Command) -> list[str]:
         _no_arguments(command)

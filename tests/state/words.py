@@ -17,6 +17,7 @@ from ritornello_state import (
     Failure,
     HistoryEntry,
     Item,
+    Linked,
     OnConflict,
     Operation,
     Phase,
@@ -51,12 +52,16 @@ from ritornello_state.records import (
     ANSWERS,
     CONSUMER,
     GROUP,
+    HELD_MS,
+    LINK,
     MESSAGE,
     META,
     NAME,
+    PARENT,
     RECEIPT,
     SESSION,
     THEME,
+    VALUE,
     WINDOW,
 )
 
@@ -88,6 +93,9 @@ _KIND_NAMES = {
     MESSAGE: "message",
     NAME: "name",
     GROUP: "group",
+    VALUE: "value",
+    PARENT: "parent",
+    LINK: "link",
 }
 
 
@@ -228,6 +236,7 @@ _WORD_TO_FIELD: dict[str, Callable[[str], object]] = {
     "keep_ms": to_duration_ms,
     "key": _to_bytes,
     "name": _to_text,
+    "notify": to_int,
     "now_ms": lambda word: START_MS + to_duration_ms(word),
     "on_conflict": _to_member(OnConflict),
     "priority": to_int,
@@ -241,8 +250,10 @@ _WORD_TO_FIELD: dict[str, Callable[[str], object]] = {
     "taken": lambda word: tuple(map(int, word.split(","))),
     "target": to_target,
     "theme": to_int,
+    "to": lambda word: tuple(map(to_target, word.split(","))),
     "trace": _to_bytes,
     "until_used": to_int,
+    "value": _to_text,
     "was": lambda word: tuple(map(_to_bytes, word.split(","))),
     "places": _to_places,
 }
@@ -373,7 +384,7 @@ def duration(ms: int) -> str:
 
 
 def since_start(ms: int) -> str:
-    return duration(ms - START_MS)
+    return "never" if ms == HELD_MS else duration(ms - START_MS)
 
 
 def bytes_text(data: bytes) -> str:
@@ -429,6 +440,8 @@ def result_lines(asked: Operation | None, result: Result) -> list[str]:
         case Sent(session_id, number, created):
             begun = ", which began with it" if created else ""
             return [f"message {number} of s{session_id}{begun}"]
+        case Linked(_, ids, _):
+            return [" ".join(["linked", *(f"s{one}" if one else "nothing" for one in ids)])]
         case Acquired(session_id, epoch, revision):
             return [f"acquired s{session_id} epoch={epoch} revision={revision}"]
         case Done(results):

@@ -17,13 +17,34 @@ from typing import Any
 from ritornello_api.commands.disk import rolled_back
 from ritornello_api.commands.rebirth import SESSION_STEP
 from ritornello_cluster.storage.state_reading import chunk_tables, connect
-from ritornello_cluster.storage.state_schema import FORMAT_VERSION, TABLE_BY_KIND, Row
+from ritornello_cluster.storage.state_schema import (
+    FORMAT_VERSION,
+    POLICIES_VERSION,
+    TABLE_BY_KIND,
+    Row,
+)
 from ritornello_state import FIELDS, Cause, Item, Loader, Phase, StateMachine, layout
 from ritornello_state.errors import DamagedStateError
-from ritornello_state.layout import DEFAULTS_VERSION, FUNCTIONS_VERSION, LAYOUT_VERSION
+from ritornello_state.layout import (
+    DEFAULTS_VERSION,
+    FUNCTIONS_VERSION,
+    LAYOUT_VERSION,
+    LINKS_VERSION,
+)
 from ritornello_state.limits import COUNTER_MAX, HOUR_MS, SEQUENCE_MAX, TIME_MAX_MS
 from ritornello_state.policy import DEFAULT_POLICY
-from ritornello_state.records import GROUP, MESSAGE, META, NAME, RECEIPT, SESSION, THEME
+from ritornello_state.records import (
+    GROUP,
+    LINK,
+    MESSAGE,
+    META,
+    NAME,
+    PARENT,
+    RECEIPT,
+    SESSION,
+    THEME,
+    VALUE,
+)
 
 # The maximum number of queries to find rows after unreadable pages, which limits the time.
 PROBES_MAX = 50_000
@@ -35,6 +56,7 @@ _AHEAD_MS = 24 * HOUR_MS  # how far the cluster's clock may be ahead of this mac
 # cluster could not continue from them.
 _COUNTERS_MAX = SEQUENCE_MAX // 2
 _COUNTERS = {META: ("key_epoch", "turn"), SESSION: ("epoch", "revision")}
+_LAYOUTS = {POLICIES_VERSION: DEFAULTS_VERSION, FORMAT_VERSION: LINKS_VERSION}  # by format
 
 
 class CheckpointScan:
@@ -54,8 +76,8 @@ class CheckpointScan:
         self._connection = connection
         self._tables = {name for (name,) in connection.execute("SELECT name FROM sqlite_master")}
         self._version = FUNCTIONS_VERSION if "messages" in self._tables else LAYOUT_VERSION
-        if connection.execute("PRAGMA user_version").fetchone() == (FORMAT_VERSION,):
-            self._version = DEFAULTS_VERSION
+        (file_version,) = connection.execute("PRAGMA user_version").fetchone()
+        self._version = _LAYOUTS.get(file_version, self._version)
         places = self._rows("cluster", ("cluster_id", "applied_index", "applied_term"))
         for cluster_id, index, term in places:
             if isinstance(cluster_id, str):
@@ -71,7 +93,7 @@ class CheckpointScan:
         others = list(self._valid_others(meta, themes, sessions))
         if found is None:
             self.problems.append("the clock and the counters were derived from themes and sessions")
-            meta = _derived_meta(meta, themes.values(), receipts, sessions.values())
+            meta = _derived_meta(meta, [*themes.values(), *receipts, *sessions.values(), *others])
         if sessions or themes:
             self.items = [meta, *themes.values(), *receipts, *sessions.values(), *others]
 
@@ -90,7 +112,8 @@ class CheckpointScan:
         return found
 
     def _items(self, kind: int) -> Iterator[Item]:
-        for row in self._rows(TABLE_BY_KIND[kind].name, FIELDS[kind]):
+        columns = ("*",) if kind == MESSAGE else FIELDS[kind]  # earlier formats have no `at_ms`
+        for row in self._rows(TABLE_BY_KIND[kind].name, columns):
             yield from self._item(kind, row)
 
     def _item(self, kind: int, row: Row) -> list[Item]:
@@ -257,8 +280,8 @@ class CheckpointScan:
     def _valid_others(
         self, meta: Item, themes: dict[object, Item], sessions: dict[object, Item]
     ) -> Iterator[Item]:
-        """The valid messages and groups of these sessions, and names of themes."""
-        for kind in (MESSAGE, NAME, GROUP):
+        """The valid records that belong to these sessions, and names of themes."""
+        for kind in (MESSAGE, NAME, GROUP, VALUE, PARENT, LINK):
             for item in self._items(kind):
                 owners: list[Item] = []
                 if kind != NAME:
@@ -290,11 +313,9 @@ class CheckpointScan:
         )
 
 
-def _derived_meta(
-    meta: Item, themes: Iterable[Item], receipts: Iterable[Item], sessions: Iterable[Item]
-) -> Item:
+def _derived_meta(meta: Item, records: Iterable[Item]) -> Item:
     """Lower the clock and the counters to the highest ones of these records."""
-    named = [_fields(one) for one in (*themes, *receipts, *sessions)]
+    named = [_fields(one) for one in records]
 
     def highest(*names: str) -> int:
         return max((one[name] for one in named for name in names if name in one), default=0)
@@ -302,7 +323,7 @@ def _derived_meta(
     ends = [last_ms for one in named for *_, last_ms in one.get("history", ())]
     return _changed(
         meta,
-        now_ms=max([highest("created_ms", "updated_ms", "touched_ms"), *ends]),
+        now_ms=max([highest("created_ms", "updated_ms", "touched_ms", "at_ms"), *ends]),
         last_session_id=highest("session_id", "unused_id"),
         key_epoch=highest("epoch"),
         turn=highest("served"),
@@ -311,6 +332,8 @@ def _derived_meta(
 
 def _fields(item: Item) -> dict[str, Any]:
     """The fields of an item by name."""
+    if item.kind == MESSAGE:
+        return dict(zip((*FIELDS[MESSAGE], "at_ms"), item.fields or (), strict=False))
     return dict(zip(FIELDS[item.kind], item.fields or (), strict=True))
 
 

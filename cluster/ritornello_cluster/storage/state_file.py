@@ -44,6 +44,7 @@ from ritornello_cluster.storage.state_reading import (
 )
 from ritornello_cluster.storage.state_schema import (
     APPLICATION_ID,
+    FORMAT_VERSION,
     GROUPS,
     GROUPS_SQL,
     MIGRATIONS,
@@ -58,9 +59,10 @@ from ritornello_cluster.storage.state_schema import (
     seal_of,
     signed,
     version_of,
+    with_time,
 )
 from ritornello_state import Item, StateMachine
-from ritornello_state.records import CHECK, META, SESSION
+from ritornello_state.records import CHECK, MESSAGE, META, SESSION
 
 _log = logging.getLogger(__name__)
 
@@ -133,6 +135,7 @@ class StateFile:
         self._is_writing = False
         self._has_failed = False
         self._has_meta = False  # META was put in this transaction
+        self._has_times = False  # whether the table of messages has a column for their time
         self._check: Item | None = None
         self._last_id = _LEAST_ID  # highest id of a session in the file
         self.reusable_bytes = 0  # free pages in the file, which new records use first
@@ -429,6 +432,8 @@ class StateFile:
             self._migrate(connection, items[0].fields or ())
             connection.execute("DELETE FROM meta")
             self._has_meta = True
+        elif table.kind == MESSAGE and self._has_times:
+            rows = list(map(with_time, rows))
         _execute_many(connection, _insert, (table.name, len(rows[0])), rows)
 
     def _migrate(self, connection: sqlite3.Connection, meta: Row) -> None:
@@ -439,6 +444,7 @@ class StateFile:
                 connection.execute(sql)
             connection.execute(f"PRAGMA user_version = {later}")
             self._chunk_tables = chunk_tables(connection)
+        self._has_times = max(version, version_of(meta)) >= FORMAT_VERSION
         if needs_groups(meta) and not has_table(connection, GROUPS):
             connection.execute(GROUPS_SQL)
 

@@ -2,9 +2,9 @@
 
 Version 5 of the format added the list of members, and a separate table for long chunks. Version 6
 added messages, groups and names of themes. Version 7 has the same tables, with more in policies and
-histories. A file is upgraded only when the state needs it (see `version_of`). Until then, the
-previous release can still open it. The first release with version 6 had no table for groups: its
-files get one at level 4 (see `needs_groups`).
+histories. Version 8 added values, links, and the times of messages. A file is upgraded only when
+the state needs it (see `version_of`). Until then, the previous release can still open it. The first
+release with version 6 had no table for groups: its files get one at level 4 (see `needs_groups`).
 
 The columns of a record are its fields, with the names in `state.FIELDS`. Nested values are JSON if
 people may want to read them (policies, histories, limits), and msgpack for results. Chunks have
@@ -28,25 +28,28 @@ import crc32c
 import msgpack
 
 from ritornello_state import FIELDS, codec
-from ritornello_state.layout import DEFAULTS_VERSION, FUNCTIONS_VERSION
+from ritornello_state.layout import DEFAULTS_VERSION, FUNCTIONS_VERSION, LINKS_VERSION
 from ritornello_state.members import LIMITS_LEVEL, Members
-from ritornello_state.policy import OLDER_RANGES, POLICY_RANGES
+from ritornello_state.policy import OLDER_RANGES, UNORDERED_RANGES
 from ritornello_state.records import (
     ANSWERS,
     CONSUMER,
     GROUP,
+    LINK,
     MESSAGE,
     META,
     NAME,
+    PARENT,
     RECEIPT,
     SESSION,
     THEME,
+    VALUE,
     WINDOW,
     Identity,
 )
 
 # Also stored in `user_version`. Raise FORMAT_VERSION whenever LAYOUT_VERSION is raised.
-OLDEST_VERSION, MEMBERS_VERSION, MESSAGES_VERSION, FORMAT_VERSION = 4, 5, 6, 7
+OLDEST_VERSION, MEMBERS_VERSION, MESSAGES_VERSION, POLICIES_VERSION, FORMAT_VERSION = 4, 5, 6, 7, 8
 APPLICATION_ID = 0x52746E6C  # "Rtnl", identifies the file's type to `file` and SQLite
 PAGE_BYTES = 16_384
 
@@ -164,11 +167,35 @@ _OF_FUNCTIONS: dict[str, str] = {
     name TEXT NOT NULL
 )""",
 }
+_OF_LINKS: dict[str, str] = {
+    "session_values": """CREATE TABLE session_values (
+    session_id INTEGER,
+    name TEXT,
+    at_ms INTEGER NOT NULL,
+    data BLOB NOT NULL,
+    PRIMARY KEY (session_id, name)
+) WITHOUT ROWID""",
+    "parents": """CREATE TABLE parents (
+    session_id INTEGER PRIMARY KEY,
+    generation INTEGER NOT NULL
+)""",
+    "links": """CREATE TABLE links (
+    session_id INTEGER,
+    parent_id INTEGER,
+    generation INTEGER NOT NULL,
+    notify INTEGER NOT NULL,
+    is_own INTEGER NOT NULL,
+    PRIMARY KEY (session_id, parent_id)
+) WITHOUT ROWID""",
+}
+# The text that SQLite makes when the column is added.
+_TIMED_MESSAGES = _OF_FUNCTIONS["messages"].replace("BLOB NOT NULL", "BLOB NOT NULL, at_ms INTEGER")
 SCHEMAS = {
     OLDEST_VERSION: SCHEMA,
     MEMBERS_VERSION: _WITH_MEMBERS,
     MESSAGES_VERSION: {**_WITH_MEMBERS, **_OF_FUNCTIONS},
-    FORMAT_VERSION: {**_WITH_MEMBERS, **_OF_FUNCTIONS},
+    POLICIES_VERSION: {**_WITH_MEMBERS, **_OF_FUNCTIONS},
+    FORMAT_VERSION: {**_WITH_MEMBERS, **_OF_FUNCTIONS, "messages": _TIMED_MESSAGES, **_OF_LINKS},
 }
 
 GROUPS = "session_groups"
@@ -183,7 +210,8 @@ MIGRATIONS: dict[int, tuple[str, ...]] = {
         *(_WITH_MEMBERS[name] for name in ("meta", "long_chunks", "long_chunk_places", "chunks")),
     ),
     MESSAGES_VERSION: tuple(_OF_FUNCTIONS.values()),
-    FORMAT_VERSION: (),
+    POLICIES_VERSION: (),
+    FORMAT_VERSION: ("ALTER TABLE messages ADD COLUMN at_ms INTEGER", *_OF_LINKS.values()),
 }
 
 # In a table without rowids, a row with a longer chunk needs a page of its own.
@@ -238,7 +266,7 @@ class Table(NamedTuple):
     def key_of(self, identity: Identity) -> Row:
         """Return the primary key of a record."""
         key = identity if isinstance(identity, tuple) else (identity,)
-        if self.kind in (SESSION, MESSAGE, GROUP) and isinstance(key[0], int):
+        if self.key[:1] == ("session_id",) and isinstance(key[0], int):
             return (signed(key[0]), *key[1:])
         return key
 
@@ -261,12 +289,15 @@ def _unpacked(data: bytes | None) -> Any:  # noqa: ANN401 - any msgpack value
 
 
 _HORIZON, _LIMITS = (FIELDS[META].index(name) for name in ("horizon", "limits"))
+_AT_MS = len(FIELDS[MESSAGE])
 
 
 def version_of(fields: Row) -> int:
     """Return the format version that a state needs, given the fields of its META."""
-    if fields[0] == DEFAULTS_VERSION:
+    if fields[0] == LINKS_VERSION:
         return FORMAT_VERSION
+    if fields[0] == DEFAULTS_VERSION:
+        return POLICIES_VERSION
     if fields[0] == FUNCTIONS_VERSION:
         return MESSAGES_VERSION
     return MEMBERS_VERSION if len(fields) > len(FIELDS[META]) else OLDEST_VERSION
@@ -301,7 +332,8 @@ def _tuples(value: Any) -> Any:  # noqa: ANN401 - any JSON value
     return tuple(map(_tuples, value)) if isinstance(value, list) else value
 
 
-_SETTINGS = (*POLICY_RANGES, "started_us", "defaults", "manual")  # see `layout.policy_fields`
+# See `layout.policy_fields`.
+_SETTINGS = (*UNORDERED_RANGES, "started_us", "defaults", "manual", "in_order")
 
 
 def _theme_row(fields: Row) -> Row:
@@ -313,7 +345,7 @@ def _theme_row(fields: Row) -> Row:
 def _theme_fields(row: Row) -> Row:
     theme_id, policy, paused, served = row
     settings = json.loads(policy)
-    if tuple(settings) not in (_SETTINGS, _SETTINGS[:-2], tuple(OLDER_RANGES)):
+    if tuple(settings) not in (_SETTINGS, _SETTINGS[:-1], _SETTINGS[:-3], tuple(OLDER_RANGES)):
         raise ValueError(f"the policy of theme {theme_id} has missing or unknown settings")
     if paused not in {0, 1}:
         raise ValueError(f"theme {theme_id} has an invalid value for `paused`")
@@ -360,6 +392,15 @@ def _unsigned_id_fields(row: Row) -> Row:
     return (unsigned(row[0]), *row[1:])
 
 
+def _message_fields(row: Row) -> Row:
+    return _unsigned_id_fields(row[:-1] if row[_AT_MS:] == (None,) else row)
+
+
+def with_time(row: Row) -> Row:
+    """The row of a message for version 8, whose last column is null if the time is unknown."""
+    return row if len(row) > _AT_MS else (*row, None)
+
+
 class _Histories(dict[bytes, Row]):
     """Decoded histories by their JSON. Most histories are empty, and need no call into Python."""
 
@@ -379,8 +420,11 @@ TABLES = (
     Table(ANSWERS, "answers", ("proposer", "sequence"), _answers_row, _answers_fields),
     Table(RECEIPT, "receipts", ("key",), _receipt_row, _receipt_fields),
     Table(SESSION, "sessions", ("session_id",), _session_row, _session_fields),
-    Table(MESSAGE, "messages", ("session_id", "number"), _signed_id_row, _unsigned_id_fields),
+    Table(MESSAGE, "messages", ("session_id", "number"), _signed_id_row, _message_fields),
     Table(NAME, "names", ("theme_id",), _unchanged, _unchanged),
     Table(GROUP, "session_groups", ("session_id",), _signed_id_row, _unsigned_id_fields),
+    Table(VALUE, "session_values", ("session_id", "name"), _signed_id_row, _unsigned_id_fields),
+    Table(PARENT, "parents", ("session_id",), _signed_id_row, _unsigned_id_fields),
+    Table(LINK, "links", ("session_id", "parent_id"), _signed_id_row, _unsigned_id_fields),
 )
 TABLE_BY_KIND = {table.kind: table for table in TABLES}

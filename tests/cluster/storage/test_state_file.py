@@ -46,12 +46,14 @@ from ritornello_cluster.storage.state_schema import (
     MESSAGES_VERSION,
     OLDEST_VERSION,
     PAGE_BYTES,
+    POLICIES_VERSION,
 )
 from ritornello_state import Capture, Item
 from ritornello_state.layout import FIELDS
 from ritornello_state.members import (
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
+    LINKS_LEVEL,
     Listed,
     Members,
     encode_members,
@@ -271,7 +273,12 @@ def test_the_variable_limit_of_old_sqlite_releases_is_respected(
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("level", "expected"),
-    [(2, MEMBERS_VERSION), (FUNCTIONS_LEVEL, MESSAGES_VERSION), (DEFAULTS_LEVEL, FORMAT_VERSION)],
+    [
+        (2, MEMBERS_VERSION),
+        (FUNCTIONS_LEVEL, MESSAGES_VERSION),
+        (DEFAULTS_LEVEL, POLICIES_VERSION),
+        (LINKS_LEVEL, FORMAT_VERSION),
+    ],
 )
 def test_a_list_of_members_raises_the_format_version(
     path: Path, monkeypatch: pytest.MonkeyPatch, level: int, expected: int

@@ -19,6 +19,7 @@ from ritornello_cluster.storage.state_schema import (
     MESSAGES_VERSION,
     OLDEST_VERSION,
     PAGE_BYTES,
+    POLICIES_VERSION,
     SCHEMA,
     TABLE_BY_KIND,
     TABLES,
@@ -28,17 +29,18 @@ from ritornello_cluster.storage.state_schema import (
 )
 from ritornello_state import FIELDS, LAYOUT_VERSION, Item, StateMachine
 from ritornello_state.errors import LimitExceeded
-from ritornello_state.layout import DEFAULTS_VERSION, FUNCTIONS_VERSION, fields_of
+from ritornello_state.layout import DEFAULTS_VERSION, FUNCTIONS_VERSION, LINKS_VERSION, fields_of
 from ritornello_state.limits import LIMIT_RANGES
 from ritornello_state.members import (
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
+    LINKS_LEVEL,
     Listed,
     Members,
     encode_members,
 )
 from ritornello_state.operations import Append, New, SetPolicy, Store, Tick
-from ritornello_state.policy import OLDER_RANGES, POLICY_RANGES
+from ritornello_state.policy import OLDER_RANGES, UNORDERED_RANGES
 from ritornello_state.records import (
     ANSWERS,
     CHECK,
@@ -57,7 +59,7 @@ from tests.cluster.storage.state_files import (
     listing,
     listing_of,
 )
-from tests.state.driver import LEVEL_3, Driver, replay, rich_batches
+from tests.state.driver import LEVEL_6, RICH_NOW_MS, Driver, replay, rich_batches
 
 INT63 = 2**63 - 1
 
@@ -84,7 +86,8 @@ def test_the_schema_of_each_version_is_stable(
         level = {
             MEMBERS_VERSION: 2,
             MESSAGES_VERSION: FUNCTIONS_LEVEL,
-            FORMAT_VERSION: DEFAULTS_LEVEL,
+            POLICIES_VERSION: DEFAULTS_LEVEL,
+            FORMAT_VERSION: LINKS_LEVEL,
         }[version]
         machine.apply(1, encode_members(Members("a1", level, (listed,))))
     checkpoint(file, machine)
@@ -103,16 +106,17 @@ def test_the_schema_of_each_version_is_stable(
 
 def test_a_new_layout_needs_a_new_format() -> None:
     # After a change of ritornello_state.layout, existing files must still be readable.
-    assert (LAYOUT_VERSION, FUNCTIONS_VERSION, DEFAULTS_VERSION, FORMAT_VERSION) == (4, 5, 6, 7)
+    assert (LAYOUT_VERSION, FUNCTIONS_VERSION, DEFAULTS_VERSION, LINKS_VERSION) == (4, 5, 6, 7)
+    assert FORMAT_VERSION == 8
 
 
 def test_columns_are_the_fields_of_the_records(file: StateFile, tmp_path: Path) -> None:
-    checkpoint(file, replay([LEVEL_3]))
+    checkpoint(file, replay([LEVEL_6]))
     file.copy(str(tmp_path / "copy"))
     for table in TABLES:
         columns = read(tmp_path / "copy", f"PRAGMA table_info({table.name})")
         names = tuple(column[1] for column in columns if column[1] != "members")
-        assert names == FIELDS[table.kind]
+        assert names == FIELDS[table.kind] + ("at_ms",) * (table.name == "messages")
         assert {column[1] for column in columns if column[5]} == set(table.key)
     assert set(SCHEMA) - {"cluster", "chunks"} < {table.name for table in TABLES}
     assert set(TABLE_BY_KIND) | {CHECK} == set(FIELDS)
@@ -191,7 +195,7 @@ def written(file: StateFile, *items: Item) -> list[str]:
 
 
 def test_extreme_values_round_trip(file: StateFile) -> None:
-    policy = tuple(one.maximum for one in POLICY_RANGES.values())
+    policy = tuple(one.maximum for one in UNORDERED_RANGES.values())
     history = ((1, "\0 \N{SNOWMAN} \"'\\ \U0001f600", INT63, 0, 2**48 - 1), (5, "", 1, 2, 3))
     items = [
         Item(THEME, 2**32 - 1, (2**32 - 1, (*policy, INT63), True, INT63)),
@@ -236,4 +240,15 @@ def test_a_state_with_messages_and_names_round_trips(file: StateFile, tmp_path: 
     checkpoint(file, machine)
     assert file.load_machine().digest() == machine.digest()
     file.copy(str(tmp_path / "copy"))
-    assert read(tmp_path / "copy", "SELECT name, data FROM messages") == [("paid", b"999")]
+    assert read(tmp_path / "copy", "SELECT name, data, at_ms FROM messages") == [
+        ("timed", b"", RICH_NOW_MS),
+        ("paid", b"999", None),
+    ]
+
+
+def test_a_file_with_messages_is_upgraded_at_level_6(file: StateFile) -> None:
+    machine = StateMachine()
+    for index, batch in enumerate(rich_batches(), 1):
+        machine.apply(index, batch)
+        checkpoint(file, machine)
+        assert file.load_machine().digest() == machine.digest()

@@ -1,0 +1,116 @@
+"""An index of the links from parents to the sessions that they wait for, their *children*.
+
+A link keeps the child's result, and can ask for a message when the child ends. It is dropped with
+its child.
+
+A parent can have 100,000 links, which all stop counting when it ends or its data is replaced. That
+must take constant time. So the links of a parent belong to a *generation*, and its `Parent` record
+names the generation that counts. Once that record is gone, Ticks drop the links page by page.
+
+A generation is the parent's revision when the first of its links was made. Replace raises the
+revision, so no generation comes back.
+"""
+
+from typing import Final
+
+from ritornello_state.ordered import OrderedInts
+from ritornello_state.records import ID_BITS, ID_MASK, Parent, SessionLink
+from ritornello_state.shards import Shards
+
+# When a parent gets a message. Each number includes the lower ones. Checkpoints store them.
+NO_NOTICE: Final = 0
+ON_END: Final = 1
+ON_VALUE: Final = 2
+
+
+class Links:
+    """All links, and the records of their parents."""
+
+    __slots__ = ("_ended", "by_child", "is_behind", "ordered", "parents")
+
+    def __init__(self) -> None:
+        self.by_child: Shards[int, dict[int, SessionLink]] = Shards()  # then by parent; not empty
+        self.parents: Shards[int, Parent] = Shards()
+        self.ordered = OrderedInts()  # parent_id << 128 | generation << 64 | child's id
+        # parent_id << 64 | generation, of all links that do not count. May differ between nodes,
+        # because it can have others too.
+        self._ended = OrderedInts()
+        self.is_behind = False  # whether the last Tick has left links that do not count
+
+    def get(self, child_id: int, parent_id: int) -> SessionLink | None:
+        """The link between two sessions, whether it counts or not."""
+        links = self.by_child.get(child_id)
+        return None if links is None else links.get(parent_id)
+
+    def counts(self, link: SessionLink) -> bool:
+        """Whether the link's parent is open, and has not been replaced since it made the link."""
+        parent = self.parents.get(link.parent_id)
+        return parent is not None and parent.generation == link.generation
+
+    def of(self, child_id: int) -> list[SessionLink]:
+        """The links of a child, ordered by parent."""
+        links = self.by_child.get(child_id)
+        return [] if links is None else [links[one] for one in sorted(links)]
+
+    def holds(self, child_id: int) -> bool:
+        """Whether a parent needs the result of this session."""
+        links = self.by_child.get(child_id)
+        return links is not None and any(self.counts(one) for one in links.values())
+
+    def add(self, link: SessionLink) -> None:
+        """Add a link. The two sessions must not have one."""
+        links = self.by_child.get(link.session_id)
+        if links is None:
+            self.by_child.put(link.session_id, {link.parent_id: link})
+        else:
+            links[link.parent_id] = link
+        self.ordered.add(_place(link))
+        if not self.counts(link):
+            self._end(_place(link) >> ID_BITS)
+
+    def remove(self, link: SessionLink) -> None:
+        """Remove a link."""
+        links = self.by_child.get(link.session_id) or {}
+        del links[link.parent_id]
+        if not links:
+            self.by_child.pop(link.session_id)
+        self.ordered.remove(_place(link))
+
+    def add_parent(self, parent: Parent) -> None:
+        """Let the links of a generation count."""
+        self.parents.put(parent.session_id, parent)
+
+    def remove_parent(self, parent: Parent) -> None:
+        """Let the links of a parent stop counting."""
+        self.parents.pop(parent.session_id)
+        generation = parent.session_id << ID_BITS | parent.generation
+        if self._first_of(generation) is not None:
+            self._end(generation)
+
+    @property
+    def may_have_ended(self) -> bool:
+        """Whether `first_ended` may find a link."""
+        return len(self._ended) > 0
+
+    def first_ended(self) -> SessionLink | None:
+        """The first link that does not count, by parent, generation and child."""
+        while (generation := self._ended.first()) is not None:
+            link = self._first_of(generation)
+            if link is not None and not self.counts(link):  # it counts again after a rollback
+                return link
+            self._ended.remove(generation)
+        return None
+
+    def _first_of(self, generation: int) -> SessionLink | None:
+        place = self.ordered.first_from(generation << ID_BITS)
+        if place is None or place >> ID_BITS != generation:
+            return None
+        return self.get(place & ID_MASK, generation >> ID_BITS)
+
+    def _end(self, generation: int) -> None:
+        if self._ended.first_from(generation) != generation:
+            self._ended.add(generation)
+
+
+def _place(link: SessionLink) -> int:
+    return (link.parent_id << ID_BITS | link.generation) << ID_BITS | link.session_id
