@@ -8,17 +8,28 @@ Each callback is called once, with the current state, perhaps before the method 
 """
 
 import asyncio
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager
 from heapq import nsmallest
 from itertools import islice
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any, Literal, NamedTuple, Protocol
 
 from msgspec import UNSET
 
-from ritornello_api.words.answers import Answer, MessageView, Seq, SessionView, TxnAnswer
-from ritornello_api.words.views import answer_of, cause_name, message_view, view_of
+from ritornello_api.words.answers import (
+    Answer,
+    LinkedAnswer,
+    LinkedView,
+    MessageView,
+    Seq,
+    SessionView,
+    TxnAnswer,
+)
+from ritornello_api.words.identifiers import session_text
+from ritornello_api.words.requests import Part
+from ritornello_api.words.views import answer_of, cause_name, linked_view, message_view, view_of
 from ritornello_cluster import Address, MemberStatus, Node, NodeSettings, Status
 from ritornello_cluster.copies import StateCopy
 from ritornello_cluster.meters import NodeMeters, Survey
@@ -36,16 +47,18 @@ from ritornello_state import (
     StateMachine,
 )
 from ritornello_state.errors import LeaseLost, SessionNotFound
-from ritornello_state.limits import TIME_MAX_MS, Limits
+from ritornello_state.limits import MIB, TIME_MAX_MS, Limits
 from ritornello_state.operations import Target
 from ritornello_state.policy import DEFAULT_POLICY
 from ritornello_state.records import Message, Theme
-from ritornello_state.results import Acquired, Created, Done
+from ritornello_state.results import Acquired, Created, Done, Linked
 from ritornello_state.transitions import ACTIVE
 
 # Events that neither end a session, nor move it, nor make work available.
 _WRITES = frozenset((EventKind.CREATED, EventKind.APPENDED, EventKind.REPLACED))
 _kind = itemgetter(0)
+_number = attrgetter("number")
+_LINKED_BYTES = 4 * MIB  # the data in one answer to Link, unless its first session has more
 
 REMOVED = "removed"  # the reported cause if a session no longer exists
 _FAILURES = frozenset((Cause.FAILED, Cause.DISCONNECTED, Cause.STALE))
@@ -193,14 +206,15 @@ class Gateway:
         *,
         is_stale: bool = False,
         timeout_ms: int | None = None,
+        part: Part | None = None,
     ) -> None:
         """Read a session; with `is_stale`, from this node's own copy, which may be old."""
         if is_stale:
-            callback(self._view(target))
+            callback(self._view(target, part))
             return
 
         def answered(result: Result) -> None:
-            callback(result if isinstance(result, Failure) else self._view(target))
+            callback(result if isinstance(result, Failure) else self._view(target, part))
 
         self.read(answered, timeout_ms=timeout_ms)
 
@@ -230,14 +244,53 @@ class Gateway:
             return None
         return Outline(found.session_id, found.theme.theme_id, found.key, found.phase, found.epoch)
 
-    def _view(self, target: Target) -> SessionView | None:
+    def _view(self, target: Target, part: Part | None) -> SessionView | None:
         session = self._machine.session(target)
-        return None if session is None else self._view_of(session)
+        if session is None:
+            return None
+        return self._view_of(session) if part is None else self._part_of(session, part)
+
+    def _part_of(self, session: Session, part: Part) -> SessionView:
+        machine, session_id = self._machine, session.session_id
+        messages: Sequence[Message] = ()
+        if part.messages_from is not None:
+            messages = machine.messages(session_id)
+            messages = messages[bisect_left(messages, part.messages_from, key=_number) :]
+        name = machine.theme_name(session.theme.theme_id)
+        view = view_of(session, name, messages, with_chunks=False)
+        if part.value is not None and (value := machine.value(session_id, part.value)) is not None:
+            view.value = value.data
+        return view
 
     def _view_of(self, session: Session) -> SessionView:
         machine = self._machine
         name = machine.theme_name(session.theme.theme_id)
         return view_of(session, name, machine.messages(session.session_id))
+
+    def _linked(self, result: Linked, *, with_data: bool) -> list[LinkedView]:
+        """The sessions of a Link. With data, only as many as fit into one answer."""
+        machine, room_bytes = self._machine, _LINKED_BYTES
+        found: list[LinkedView] = []
+        for child_id in result.ids:
+            child = machine.session(child_id)
+            if child is None:
+                text = session_text(child_id) if child_id else ""
+                found.append(LinkedView(id=text, phase="removed"))
+                continue
+            value = machine.value(child_id, result.value)
+            view = linked_view(child, value)
+            view.own = machine.is_own(child_id, result.session_id) or UNSET
+            if with_data and (value is not None or (view.phase == "done" and not result.value)):
+                view.data = child.data if value is None else value.data
+                room_bytes -= len(view.data)
+                if room_bytes < 0 and found:
+                    break
+            found.append(view)
+        return found
+
+    def has_value(self, session_id: int, name: str) -> bool:
+        """Whether a session has published a value with this name."""
+        return self._machine.value(session_id, name) is not None
 
     def messages(self, session_id: int) -> Sequence[Message]:
         """The messages of a session, oldest first."""
@@ -272,6 +325,11 @@ class Gateway:
     def knows_functions(self) -> bool:
         """Whether all nodes of the cluster know messages, results and names of themes."""
         return self._machine.knows_functions
+
+    @property
+    def knows_links(self) -> bool:
+        """Whether all nodes of the cluster know links, values and times of messages."""
+        return self._machine.knows_links
 
     @property
     def applied_index(self) -> int:
@@ -344,8 +402,15 @@ class Gateway:
     def answer(self, result: Result, consumer: bytes | None, seq: Seq = UNSET) -> Answer:
         """The answer to an operation, with the leases of sessions that this consumer now holds."""
         if isinstance(result, Done):
-            answers = [self.answer(one, consumer) for one in result.results]
+            answers = [
+                LinkedAnswer(linked=self._linked(one, with_data=False))
+                if isinstance(one, Linked)
+                else self.answer(one, consumer)
+                for one in result.results
+            ]
             return TxnAnswer(seq=seq, results=answers)
+        if isinstance(result, Linked):
+            return LinkedAnswer(seq=seq, linked=self._linked(result, with_data=True))
         answer = answer_of(result, seq)
         if isinstance(result, Created | Acquired) and result.epoch:
             answer.lease_ms = self.held_ms(result.session_id, result.epoch, consumer)

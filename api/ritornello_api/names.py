@@ -20,7 +20,7 @@ from ritornello_state.operations import NameTheme
 
 # Requests that `Names.resolve` must always check. Other requests are only checked if their theme is
 # a name.
-ALWAYS_RESOLVED: Final = frozenset((ask.Acquire, ask.Credit, ask.Name, ask.Txn))
+ALWAYS_RESOLVED: Final = frozenset((ask.Acquire, ask.Credit, ask.Link, ask.Name, ask.Txn))
 TOLD_MAX: Final = 4096  # maximum number of names in each set of `Names`
 _WITH_THEMES: Final = (ask.Acquire, ask.Credit, ask.Name)
 _READING: Final = (ask.Get, ask.Follow)
@@ -86,3 +86,8 @@ class Names:
     def _resolve_one(self, user: Principal | None, request: Any) -> None:  # noqa: ANN401
         if type(request.theme) is str:
             request.theme = self.number(request.theme, user)
+        if type(request) is ask.Link:
+            children: list[Any] = request.to
+            for one in children:
+                if type(one) is ask.Keyed:
+                    self._resolve_one(None, one)

@@ -5,6 +5,7 @@ import base64
 import logging
 from collections.abc import AsyncIterator
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 
@@ -50,7 +51,7 @@ async def test_a_run_over_http(caller: Client) -> None:
     sent = await caller.post(f"{run}/send", json={"name": "paid", "text": "1", "start": start})
     assert sent.json == {"id": sent.json["id"], "number": 0, "created": True}
     (session,) = (await caller.post("/v1/acquire?themes=ship&wait=5")).json["sessions"]
-    assert session["messages"] == [{"number": 0, "name": "paid", "data": "MQ=="}]
+    assert session["messages"] == [{"number": 0, "name": "paid", "data": "MQ==", "at_ms": ANY}]
     assert [base64.b64decode(one) for one in session["chunks"]] == [b"ship it"]
 
     waits = await caller.post(f"{run}/store?seen=1", epoch=1)
@@ -95,7 +96,7 @@ async def test_a_holder_gets_messages_if_it_asked_for_them(node: Running) -> Non
             if ws is new:
                 for number, data in enumerate(("eA==", "eQ==")):
                     push = {"push": "message", **target, "number": number, "name": "a"}
-                    assert await ws.push("message") == {**push, "data": data}
+                    assert await ws.push("message") == {**push, "data": data, "at_ms": ANY}
             done = await ws.ask("txn", operations=[{"op": "finish", **target, "seen": 2}])
             assert "results" in done
         await old.idle()

@@ -1,4 +1,4 @@
-"""Requests that wait until a session is done, parked or removed.
+"""Requests that wait until a session is done, parked or removed, or has published a value.
 
 The waiting requests are kept in a dictionary by session id, so that each event of a batch needs
 only one lookup, no matter how many requests are waiting.
@@ -9,9 +9,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from msgspec import UNSET
+
 from ritornello_api.gateway import Gateway
 from ritornello_api.words.answers import SessionView
 from ritornello_api.words.identifiers import session_number
+from ritornello_api.words.requests import Part
 from ritornello_cluster.failures import Overloaded, Stopping
 from ritornello_state import Applied, EventKind, Failure
 from ritornello_state.operations import Target
@@ -30,6 +33,7 @@ class Ending:
     """A request that waits for a session to end."""
 
     found: Found
+    part: Part | None = None
     is_over: bool = False
     session_id: int = 0  # 0 until the session was found
     timer: asyncio.TimerHandle | None = None
@@ -57,20 +61,23 @@ class Endings:
         *,
         is_stale: bool = False,
         timeout_ms: int | None = None,
+        part: Part | None = None,
     ) -> Ending:
         """Read a session like `Gateway.session`, once it has ended or `wait_ms` have passed.
 
+        If `part` names a value, the wait also ends when the session has it.
+
         `found` is called once, perhaps before this method returns, but never after `leave`.
         """
-        ending = Ending(found)
+        ending = Ending(found, part)
         read = partial(self._read, ending, wait_ms)
-        self._gateway.session(target, read, is_stale=is_stale, timeout_ms=timeout_ms)
+        self._gateway.session(target, read, is_stale=is_stale, timeout_ms=timeout_ms, part=part)
         return ending
 
     def _read(self, ending: Ending, wait_ms: int, result: SessionView | Failure | None) -> None:
         if ending.is_over:
             return
-        if not isinstance(result, SessionView) or result.phase in _ENDED or not wait_ms:
+        if not isinstance(result, SessionView) or _is_awaited(result) or not wait_ms:
             self._answer(ending, result)
         elif self._is_stopped:
             # Answer with an error, so that the client waits at another node. After a normal answer,
@@ -86,7 +93,8 @@ class Endings:
 
     def _show(self, ending: Ending) -> None:
         """Answer with the current data of the session."""
-        self._gateway.session(ending.session_id, partial(self._answer, ending), is_stale=True)
+        answer = partial(self._answer, ending)
+        self._gateway.session(ending.session_id, answer, is_stale=True, part=ending.part)
 
     def _answer(self, ending: Ending, result: SessionView | Failure | None) -> None:
         self.leave(ending)
@@ -117,15 +125,29 @@ class Endings:
         for ending in list(self._waiting.get(session_id, ())):
             self._show(ending)
 
+    def _show_published(self, session_id: int) -> None:
+        for ending in list(self._waiting.get(session_id, ())):
+            name = None if ending.part is None else ending.part.value
+            if name is not None and self._gateway.has_value(session_id, name):
+                self._show(ending)
+
     # Events of the node
 
     def on_applied(self, applied: Applied) -> None:
         waiting = self._waiting
         if waiting:
             for kind, session_id, _, _, _ in applied.raw_events:
-                if session_id in waiting and kind in _ENDS:
+                if session_id not in waiting:
+                    continue
+                if kind in _ENDS:
                     self._show_those(session_id)
+                elif kind is EventKind.PUBLISHED:
+                    self._show_published(session_id)
 
     def on_installed(self) -> None:
         """Answer all requests: their sessions may have ended in events before the snapshot."""
         self._show_all()
+
+
+def _is_awaited(view: SessionView) -> bool:
+    return view.phase in _ENDED or view.value is not UNSET

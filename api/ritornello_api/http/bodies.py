@@ -117,7 +117,7 @@ def unreadable(error: Exception, kind: type[Struct]) -> Refusal:
 def _told(name: str, text: str) -> str | list[str] | Raw:
     """Convert the text of a field in the query."""
     match name:
-        case "themes":
+        case "themes" | "to":
             return text.split(",", _THEMES_MAX)
         case "json":
             return Raw(text.encode())

@@ -33,6 +33,7 @@ from ritornello_api.words.identifiers import A_THEME, session_number, theme_numb
 from ritornello_api.words.problems import Refusal, bad_request, of_failure, refusal
 from ritornello_api.words.requests import (
     Append,
+    Link,
     New,
     Replace,
     Request,
@@ -134,7 +135,7 @@ class Call:
         for name, value in pairs:
             if name not in found:
                 found[name] = value
-            elif name == "themes":
+            elif name in {"themes", "to"}:
                 found[name] += f",{value}"
             else:
                 raise bad_request(f"the query has {name[:40]!a} twice")
@@ -328,6 +329,7 @@ class Call:
             abandoned = partial(self.store_refused, ((target, epoch),))
         return await self.submit(
             encoded,
+            weight=asked.weight,
             is_ending=becomes.ends or becomes.renews,
             abandoned=abandoned,
             asked=(asked,),
@@ -342,7 +344,7 @@ class Call:
         """
         if isinstance(target, int):
             return target
-        if isinstance(asked, Send):
+        if isinstance(asked, Send | Link):
             return None  # the response has no ETag
         gateway = self.front.gateway
         if not gateway.session_id(target):

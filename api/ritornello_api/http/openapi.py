@@ -25,6 +25,8 @@ from ritornello_api.words.answers import (
     CauseView,
     CreatedAnswer,
     HeldAnswer,
+    LinkedAnswer,
+    LinkedView,
     RevisionAnswer,
     SentAnswer,
     SessionsAnswer,
@@ -194,6 +196,12 @@ _EXAMPLES: dict[Any, Any] = {
     RevisionAnswer: RevisionAnswer(revision=6),
     StoredAnswer: _STORED,
     SentAnswer: SentAnswer(id="1a", number=0, created=False),
+    LinkedAnswer: LinkedAnswer(
+        linked=[
+            LinkedView(id="2f", phase="done", at_ms=1_767_225_660_000, own=True, data=b"label 7"),
+            LinkedView(id="30", phase="open"),
+        ]
+    ),
     HeldAnswer: HeldAnswer(held=12, now_ms=1_767_225_600_000),
     TxnAnswer: TxnAnswer(
         results=[RevisionAnswer(revision=6), AcquiredAnswer(id="2f", epoch=1, revision=2)]
@@ -206,6 +214,8 @@ _EXAMPLES: dict[Any, Any] = {
     ask.Store: {"repeat_after": 60, "cause": "failed", "reason": "the carrier does not answer"},
     ask.Finish: {"epoch": 2, "text": "shipped", "keep": 86_400, "seen": 1},
     ask.Send: {"name": "paid", "text": "999"},
+    ask.Link: {"to": ["2f", {"theme": "invoice", "key": "order-1"}], "notify": True},
+    ask.Publish: {"epoch": 2, "name": "label", "text": "7"},
     ask.Touch: {"epoch": 2},
     ask.Park: {"epoch": 2, "reason": "the address does not exist"},
     ask.Txn: {
@@ -304,11 +314,10 @@ def _query(route: Route) -> list[tuple[Option, Any]]:
     """The fields of a route's query, with their types."""
     found = [(one, one.type) for one in route.options]
     if route.asks is not None and route.asks is not ask.Txn:
-        found += [
-            (Option(one.name, one.type, _OF_QUERY), one.type)
-            for one in structs.fields(body_of(route))
-            if one.name not in {"data", "json"}
-        ]
+        for one in structs.fields(body_of(route)):
+            type_ = list[ask.SessionId] if one.name == "to" else one.type  # keys need a body
+            if one.name not in {"data", "json"}:
+                found.append((Option(one.name, type_, _OF_QUERY), type_))
     return found
 
 
@@ -352,7 +361,7 @@ def _parameters(route: Route, schemas: Schemas) -> list[dict[str, Any]]:
             "description": option.text,
             "schema": schemas.of_text(type_),
         }
-        if option.name == "themes":
+        if option.name in {"themes", "to"}:
             one |= {"style": "form", "explode": False}
         found.append(one)
     found += [{"$ref": f"#/components/parameters/{name}"} for name in _header_names(route)]

@@ -37,6 +37,7 @@ from ritornello_api.words import requests as ask
 from ritornello_api.words.answers import (
     CreatedAnswer,
     HeldAnswer,
+    LinkedAnswer,
     PhaseName,
     RevisionAnswer,
     SentAnswer,
@@ -96,6 +97,8 @@ _VERBS: tuple[tuple[str, Handler, type[ask.Request], Any, tuple[int, ...]], ...]
     ("store", sessions.store, ask.Store, StoredAnswer, _SESSION),
     ("finish", sessions.finish, ask.Finish, RevisionAnswer, _STORING),
     ("send", sessions.send, ask.Send, SentAnswer, _STORING),
+    ("link", sessions.link, ask.Link, LinkedAnswer, _STORING),
+    ("publish", sessions.publish, ask.Publish, RevisionAnswer, _STORING),
     ("touch", sessions.touch, ask.Touch, RevisionAnswer, _STORING),
     ("park", sessions.park, ask.Park, RevisionAnswer, _SESSION),
     ("unpark", sessions.unpark, ask.Unpark, StoredAnswer, _SESSION),
@@ -117,6 +120,16 @@ def _of_a_session(path: str) -> list[Route]:
                     ask.Duration,
                     "How long to wait until the session is done, parked or removed: `20` seconds, "
                     "`1m`.",
+                ),
+                Option(
+                    "messages_from",
+                    ask.Messages,
+                    "Read no chunks, and only the messages from this number on.",
+                ),
+                Option(
+                    "value",
+                    ask.ValueName,
+                    "Read no chunks and no messages, but the published value with this name.",
                 ),
             ),
             headers=("If-None-Match",),
@@ -173,7 +186,9 @@ def _of_a_session(path: str) -> list[Route]:
                 "sessions",
                 asks=asks,
                 headers=("Ritornello-Consumer",) if asks is ask.Touch else (),
-                replies=(Reply(200, answer, headers=() if asks is ask.Send else _REVISED),),
+                replies=(
+                    Reply(200, answer, headers=() if asks in (ask.Send, ask.Link) else _REVISED),
+                ),
                 problems=problems,
             )
             for verb, handler, asks, answer, problems in _VERBS

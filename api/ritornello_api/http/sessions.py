@@ -7,12 +7,15 @@ from aiohttp import web
 from ritornello_api.gateway import AcquiredCallback
 from ritornello_api.holding.waiting import Waiter
 from ritornello_api.http import bodies
-from ritornello_api.http.calls import NOT_FOUND, Call, checked
+from ritornello_api.http.calls import NOT_FOUND, Call, checked, number_in
 from ritornello_api.words import requests as ask
 from ritornello_api.words.answers import SessionsAnswer, SessionView
 from ritornello_api.words.problems import DRAINING, Refusal, bad_request, refusal
 from ritornello_state import Created, Done, Failure, Result
+from ritornello_state.limits import NAME_CHARS_MAX
 from ritornello_state.operations import Target
+
+_MESSAGES_MAX = 2**53
 
 
 async def create(call: Call) -> web.Response:
@@ -96,19 +99,34 @@ async def _wait(call: Call, asked: ask.Acquire, wait_ms: int) -> list[SessionVie
 async def show(call: Call) -> web.Response:
     """Read a session.
 
-    With `wait`, first waits until the session is done, parked or removed.
+    With `wait`, first waits until the session is done, parked or removed, or has the `value`.
     """
     target = call.target
-    given = call.options("consistency", "wait")
+    given = call.options("consistency", "wait", "messages_from", "value")
     wait_ms = call.front.wait_ms(given.get("wait", "0"))
+    part = _part(call, given)
     await call.authorize(target)
-    view = checked(await _read(call, target, wait_ms))
+    view = checked(await _read(call, target, wait_ms, part))
     if view is None:
         raise Refusal(NOT_FOUND)
-    return call.session(view, call.request.listed("If-None-Match"))
+    # Messages and values do not change the ETag.
+    return call.session(view, call.request.listed("If-None-Match") if part is None else None)
 
 
-async def _read(call: Call, target: Target, wait_ms: int) -> SessionView | Failure | None:
+def _part(call: Call, given: dict[str, str]) -> ask.Part | None:
+    first = number_in(given, "messages_from", -1, 0, _MESSAGES_MAX)
+    name = given.get("value")
+    if name is not None and not 0 < len(name) <= NAME_CHARS_MAX:
+        raise bad_request(f"the name of a value has 1 to {NAME_CHARS_MAX} characters")
+    part = ask.part_of(None if first < 0 else first, name)
+    if part is not None and call.media == bodies.BYTES:
+        raise refusal(406, "not_acceptable", f"{bodies.BYTES} is only for the chunks of a session")
+    return part
+
+
+async def _read(
+    call: Call, target: Target, wait_ms: int, part: ask.Part | None
+) -> SessionView | Failure | None:
     endings, is_stale = call.front.endings, call.accepts_stale
     if wait_ms:
         call.request.need_client()
@@ -119,6 +137,7 @@ async def _read(call: Call, target: Target, wait_ms: int) -> SessionView | Failu
             lambda _, found: callback(found),
             is_stale=is_stale,
             timeout_ms=call.timeout_ms,
+            part=part,
         ),
         leave=endings.leave,
     )
@@ -163,6 +182,23 @@ async def send(call: Call) -> web.Response:
     return await _change(call, ask.Send)
 
 
+async def link(call: Call) -> web.Response:
+    """Keep the results of other sessions for a session, and read how far they are.
+
+    The results stay until the session ends, or its data is replaced. With `notify`, it gets the
+    message `ritornello.ended` when one of the others ends.
+    """
+    target = call.target
+    asked = await call.body(ask.Link)
+    await call.authorize(*asked.children)
+    return call.result(await call.operate(target, asked))
+
+
+async def publish(call: Call) -> web.Response:
+    """Set a named value of an active session, which others can read or wait for."""
+    return await _change(call, ask.Publish)
+
+
 async def touch(call: Call) -> web.Response:
     """Renew the lease of a session, and report progress.
 
@@ -190,7 +226,7 @@ async def transact(call: Call) -> web.Response:
     await call.authorize(*asked.targets)
     result: Done = await call.submit(
         asked.encoded(call.consumer),
-        weight=len(asked.operations),
+        weight=asked.weight,
         abandoned=None if asked.idempotency_key else partial(_abandoned, call, asked.operations),
         asked=asked.operations,
     )

@@ -44,6 +44,7 @@ class PolicyView(Struct, kw_only=True):
     max_sessions: int
     max_active_per_group: int
     max_starts_per_minute: int
+    in_order: int
 
 
 # The cluster checks whether numbers are in range, and its errors name the range.

@@ -90,6 +90,10 @@ class MemoryServer:
                     others = [*waiting.get(session_text(session.session_id), ())]
                     if not others or not all(map(self._goes_on, others)):
                         return self.now_ms
+                case Phase.READY if session.theme.groups.is_behind(
+                    session.group, session.session_id
+                ):
+                    pass
                 case Phase.READY if session.theme.throttled_until_ms:
                     found.append(session.theme.throttled_until_ms)
                 case Phase.READY if not session.theme.groups.is_paused(session.group):

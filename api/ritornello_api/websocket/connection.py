@@ -142,7 +142,9 @@ class Connection:
     def _known(self) -> list[str]:
         gateway = self._front.gateway
         found = ["heard", "was"] if gateway.knows_claims else []
-        return [*found, "functions"] if gateway.knows_functions else found
+        if gateway.knows_functions:
+            found.append("functions")
+        return [*found, "links"] if gateway.knows_links else found
 
     # Reading
 

@@ -16,7 +16,7 @@ from itertools import takewhile
 from typing import Annotated, Any, Literal
 
 import msgspec
-from msgspec import Meta, Raw, Struct
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from ritornello_api.words.answers import Answer, SessionView
 from ritornello_api.words.problems import explained
@@ -96,6 +96,7 @@ class MessagePush(Struct, kw_only=True):
     number: int
     name: str
     data: bytes
+    at_ms: int | UnsetType = UNSET
 
 
 class DrainingPush(Struct, kw_only=True):

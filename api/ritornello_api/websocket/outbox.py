@@ -19,6 +19,7 @@ from time import perf_counter
 from typing import Any
 
 from aiohttp import web
+from msgspec import UNSET
 
 from ritornello_api.telemetry.tracing import ConnectionTrace
 from ritornello_api.websocket.frames import (
@@ -30,7 +31,7 @@ from ritornello_api.websocket.frames import (
     frame_head,
 )
 from ritornello_api.websocket.meters import WebSocketMeters
-from ritornello_api.words.answers import OutputAnswer, SessionAnswer, SessionsAnswer
+from ritornello_api.words.answers import LinkedAnswer, OutputAnswer, SessionAnswer, SessionsAnswer
 from ritornello_cluster.histogram import Histogram
 
 _ROOM_BYTES = 256 * 1024  # size of the transport's buffer above which messages wait here
@@ -104,7 +105,9 @@ class Outbox:
             self._is_due = True
             self._loop.call_soon(self.flush)
 
-    def answer_session(self, answer: SessionAnswer | SessionsAnswer | OutputAnswer) -> None:
+    def answer_session(
+        self, answer: SessionAnswer | SessionsAnswer | LinkedAnswer | OutputAnswer
+    ) -> None:
         """Answer a request with sessions or their live output, which may be large."""
         self.session_bytes += _session_bytes(answer)
         self.answer(answer)
@@ -313,6 +316,11 @@ def _retrieve(done: "asyncio.Future[None]") -> None:
 
 def _session_bytes(out: Any) -> int:  # noqa: ANN401 - whatever is said
     match out:
+        case SessionAnswer() if out.session.chunks is UNSET:  # only a part of the session
+            messages_bytes = sum([len(one.data) for one in out.session.messages or ()])
+            return messages_bytes + len(out.session.value or b"")
+        case LinkedAnswer():
+            return sum([len(one.data or b"") for one in out.linked])
         case SessionAnswer() | SessionPush():
             return out.session.size_bytes
         case SessionsAnswer():

@@ -66,7 +66,7 @@ from ritornello_api.words.problems import (
 from ritornello_api.words.views import answer_of
 from ritornello_cluster.failures import Overloaded
 from ritornello_cluster.queues import Callback
-from ritornello_state import Acquired, Created, Done, Failure, Result, encode
+from ritornello_state import Acquired, Created, Done, Failure, Linked, Result, encode
 from ritornello_state import operations as op
 from ritornello_state.errors import LeaseLost, LimitExceeded, SessionNotFound
 
@@ -106,7 +106,7 @@ class Service:
         self._waiting: set[Waiter] = set()  # requests that wait for sessions
         self._endings: set[Ending] = set()  # reads that wait for the end of a session
         self._readers: set[Reader] = set()  # requests that wait for live output
-        self.deferred: deque[tuple[int, op.Target]] = deque()  # reads that wait for room
+        self.deferred: deque[Callable[[], None]] = deque()  # reads that wait for room
         self._pusher: Pusher | None = None  # once the consumer has given credit
         self._is_draining = False
         self._knows_messages = False  # whether the client accepts pushed messages
@@ -294,6 +294,7 @@ class Service:
                 number=message.number,
                 name=message.name,
                 data=message.data,
+                at_ms=message.at_ms,
             )
             self._out.push_session(push)
 
@@ -446,7 +447,14 @@ class Service:
     # Requests that change a session
 
     def _change(
-        self, request: ask.Append | ask.Replace | ask.Remove | ask.Store | ask.Finish | ask.Park
+        self,
+        request: ask.Append
+        | ask.Replace
+        | ask.Remove
+        | ask.Store
+        | ask.Finish
+        | ask.Park
+        | ask.Publish,
     ) -> None:
         """Do one operation of a session's holder: the most frequent case, with the fewest steps."""
         if request.epoch is None:
@@ -497,7 +505,7 @@ class Service:
             request.encoded(name),
             self._front.audit.on_parked(self, operations, done),
             tuple(shown),
-            weight=len(operations),
+            weight=request.weight,
             is_ending=request.becomes.ends or request.becomes.renews,
             late=partial(self._transacted_late, operations, sessions),
             heard={one: heard for one, heard in shown.items() if heard is not None},
@@ -572,18 +580,41 @@ class Service:
                     self._consumer.end(session)
         return given, touched, ended
 
+    def _link(self, request: ask.Link) -> None:
+        linked = partial(self._linked, request.seq)
+        self._consumer.submit(request.encoded(None), linked, (), weight=request.weight)
+
+    def _linked(self, seq: int, result: Result) -> None:
+        self._budget.record(result)
+        if isinstance(result, Linked):
+            self._show_linked(seq, result)
+        else:
+            self._answered(seq, result)
+
+    def _show_linked(self, seq: int, result: Linked) -> None:
+        if self._has_room:
+            self._out.answer_session(self._gateway.answer(result, None, seq))
+        else:
+            self.deferred.append(partial(self._show_linked, seq, result))
+
     # Other requests
 
     def _get(self, request: ask.Get) -> None:
         _without_key(request)
         target, is_stale = request.target, request.consistency == "stale"
+        part = ask.part_of(request.messages_from, request.value)
         if request.wait:
-            self._wait_for(request, target, is_stale=is_stale)
+            self._wait_for(request, target, part, is_stale=is_stale)
         else:
-            got = partial(self._got, request.seq, target)
-            self._gateway.session(target, got, is_stale=is_stale)
+            self._read(request.seq, target, part, is_stale=is_stale)
 
-    def _wait_for(self, request: ask.Get, target: op.Target, *, is_stale: bool) -> None:
+    def _read(self, seq: int, target: op.Target, part: ask.Part | None, *, is_stale: bool) -> None:
+        got = partial(self._got, seq, target, part)
+        self._gateway.session(target, got, is_stale=is_stale, part=part)
+
+    def _wait_for(
+        self, request: ask.Get, target: op.Target, part: ask.Part | None, *, is_stale: bool
+    ) -> None:
         """Wait for the end of a session, without counting the request as in flight."""
         if len(self._endings) >= CONSUMER_ENDINGS_MAX:
             self._answered(request.seq, Overloaded(RETRY_AFTER_MS))
@@ -595,20 +626,26 @@ class Service:
         def found(ending: Ending, result: SessionView | Failure | None) -> None:
             self._endings.discard(ending)
             self.in_flight += 1  # until the answer is sent
-            self._got(request.seq, ending.session_id or target, result)
+            self._got(request.seq, ending.session_id or target, part, result)
 
-        ending = self._front.endings.read(target, wait_ms, found, is_stale=is_stale)
+        ending = self._front.endings.read(target, wait_ms, found, is_stale=is_stale, part=part)
         if not ending.is_over:
             self._endings.add(ending)
 
-    def _got(self, seq: int, target: op.Target, found: SessionView | Failure | None) -> None:
+    def _got(
+        self,
+        seq: int,
+        target: op.Target,
+        part: ask.Part | None,
+        found: SessionView | Failure | None,
+    ) -> None:
         if not isinstance(found, SessionView):
             self._answered(seq, found or _NOT_FOUND)
         elif self._has_room:
             self._out.answer_session(SessionAnswer(seq=seq, session=found))
         else:
             # Drop the data to save memory, and read the session again when there is room.
-            self.deferred.append((seq, target))
+            self.deferred.append(partial(self._read, seq, target, part, is_stale=True))
 
     @property
     def _has_room(self) -> bool:
@@ -617,8 +654,7 @@ class Service:
     def answer_deferred(self) -> None:
         """Answer deferred reads, now that the client has read earlier answers."""
         while self.deferred and self._has_room:
-            seq, target = self.deferred.popleft()
-            self._gateway.session(target, partial(self._got, seq, target), is_stale=True)
+            self.deferred.popleft()()
 
     def _emit(self, request: ask.Emit) -> None:
         _without_key(request)
@@ -712,6 +748,8 @@ class Service:
             ask.Store: Service._change,
             ask.Finish: Service._change,
             ask.Park: Service._change,
+            ask.Publish: Service._change,
+            ask.Link: Service._link,
             ask.Send: Service._transact,
             ask.Touch: Service._transact,
             ask.Unpark: Service._transact,

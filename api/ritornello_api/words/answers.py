@@ -51,6 +51,26 @@ class SentAnswer(Struct, kw_only=True):
     note: str | UnsetType = UNSET
 
 
+LinkedPhase = Literal["open", "done", "parked", "removed", "published"]
+
+
+class LinkedView(Struct, kw_only=True):
+    """A session that Link has named. `id` is empty if no session has the key."""
+
+    id: str
+    phase: LinkedPhase
+    at_ms: int | UnsetType = UNSET  # when it ended, or published the value
+    own: bool | UnsetType = UNSET  # true if one transaction has created the session and the link
+    data: bytes | UnsetType = UNSET  # the result or the value; absent in a transaction
+
+
+class LinkedAnswer(Struct, kw_only=True):
+    """Answer to Link: its sessions, in order. If their data is large, only the first ones."""
+
+    seq: Seq = UNSET
+    linked: list[LinkedView]
+
+
 class DoneAnswer(Struct, kw_only=True):
     """Answer to a successful request that has no result."""
 
@@ -102,6 +122,7 @@ class MessageView(Struct, kw_only=True):
     number: int  # position among the session's messages, from 0
     name: str
     data: bytes
+    at_ms: int | UnsetType = UNSET  # when it arrived; absent if that was before level 6
 
 
 PhaseName = Literal["stored", "ready", "active", "parked", "done"]
@@ -125,12 +146,13 @@ class SessionView(Struct, kw_only=True):
     due_ms: int | None  # null unless the session is stored or ready
     lease_ms: int | None  # null unless the session is active
     deadline_ms: int | None  # when the lease of an active session expires without a heartbeat
-    size_bytes: int  # size of all chunks and messages
+    size_bytes: int  # size of all chunks, messages and values
     traceparent: str | UnsetType = UNSET  # trace of the request that created the session, if known
     tracestate: str | UnsetType = UNSET
     history: list[CauseView]
     chunks: list[bytes] | UnsetType = UNSET
     messages: list[MessageView] | UnsetType = UNSET  # absent if there are no messages
+    value: bytes | UnsetType = UNSET  # the value that was asked for, if the session has it
 
 
 class SessionAnswer(Struct, kw_only=True):
@@ -149,7 +171,7 @@ class SessionsAnswer(Struct, kw_only=True):
 
 # The OpenAPI document has one structure with the fields of all results, because generated clients
 # could not tell the results apart.
-_RESULTS = (CreatedAnswer, RevisionAnswer, StoredAnswer, SentAnswer, AcquiredAnswer)
+_RESULTS = (CreatedAnswer, RevisionAnswer, StoredAnswer, SentAnswer, AcquiredAnswer, LinkedAnswer)
 _FIELDS = {one.name: one.type | UnsetType for kind in _RESULTS for one in structs.fields(kind)}
 TxnResult = defstruct(
     "TxnResult",

@@ -8,7 +8,7 @@ texts such as `5m`. A session is named by its `id`, or by `theme` and `key`.
 Requests do not contain the name of the consumer; the caller of `encoded` adds it.
 """
 
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple
 
 from msgspec import Meta, Struct
 
@@ -26,12 +26,14 @@ from ritornello_state import Cause, OnConflict, Operation, encode_fields
 from ritornello_state import operations as op
 from ritornello_state.limits import (
     DAY_MS,
+    LINK_TARGETS_MAX,
     NAME_CHARS_MAX,
     PRIORITY_DEFAULT,
     PRIORITY_MAX,
     THEME_MAX,
 )
 from ritornello_state.operations import Target
+from ritornello_state.records import NOTICE
 
 Fields = tuple[Any, ...]
 
@@ -74,6 +76,7 @@ Reason = Annotated[str, Meta(max_length=4096)]
 Messages = Annotated[int, Meta(ge=0, le=2**53)]
 MessageName = Annotated[str, Meta(min_length=1, max_length=4096)]
 Group = Annotated[str, Meta(min_length=1, max_length=NAME_CHARS_MAX)]
+ValueName = Annotated[str, Meta(min_length=1, max_length=NAME_CHARS_MAX)]
 # `tracecontext` checks the patterns, because Python's `$` allows a newline at the end.
 TraceParent = Annotated[str, Meta(extra_json_schema={"pattern": tracecontext.PARENT_PATTERN})]
 TraceState = Annotated[
@@ -123,6 +126,11 @@ class Request(
     def targets(self) -> tuple[Target, ...]:
         """The sessions that the request names. Raises `Refusal`."""
         return ()
+
+    @property
+    def weight(self) -> int:
+        """How many operations the request counts as in a batch."""
+        return 1
 
     def fields(self, consumer: bytes | None) -> Fields:
         """The fields of the operation. Raises `Refusal`."""
@@ -338,7 +346,60 @@ class Send(Targeted, tag="send", kw_only=True):
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
         if self.start is not None and isinstance(target, int):
             raise bad_request("`start` needs `theme` and `key`: an `id` cannot name a new session")
+        if self.name == NOTICE:
+            raise bad_request(f"only the cluster sends {NOTICE}: use another name")
         return target, self.name, _chunk(self.data, self.text), self.start
+
+
+class Keyed(Struct, forbid_unknown_fields=True, kw_only=True, gc=False):
+    """The session that has this key."""
+
+    theme: Theme
+    key: Key
+
+
+class Link(Targeted, tag="link", kw_only=True):
+    """Keep the results of other sessions for this one, and read how far they are."""
+
+    becomes: ClassVar[type[Operation]] = op.Link
+    to: Annotated[
+        list[Annotated[SessionId | Keyed, Meta(title="LinkTarget")]],
+        Meta(max_length=LINK_TARGETS_MAX),
+    ]
+    notify: bool = False  # send this session a message when one of them ends
+    value: ValueName | None = None  # read this value, not the result
+
+    @property
+    def children(self) -> tuple[Target, ...]:
+        """The sessions in `to`. Raises `Refusal`."""
+        return tuple(
+            session_of(one) if isinstance(one, str) else (one.theme, key_of(one.key))
+            for one in self.to
+        )
+
+    @property
+    def targets(self) -> tuple[Target, ...]:
+        return (self.target, *self.children)
+
+    @property
+    def weight(self) -> int:
+        return max(len(self.to), 1)
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        return target, self.children, int(self.notify), self.value or ""
+
+
+class Publish(Showing, tag="publish", kw_only=True):
+    """Set a named value of a session that you hold."""
+
+    becomes: ClassVar[type[Operation]] = op.Publish
+    epoch: Epoch
+    name: ValueName
+    data: bytes = b""
+    text: str | None = None
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        return target, self.epoch, self.name, _chunk(self.data, self.text)
 
 
 class Touch(Showing, tag="touch", kw_only=True):
@@ -395,7 +456,21 @@ class Acquire(Request, tag="acquire", kw_only=True):
         return tuple(self.themes), self.count, consumer
 
 
-TxnRequest = New | Append | Replace | Remove | Store | Finish | Send | Touch | Park | Unpark | Take
+TxnRequest = (
+    New
+    | Append
+    | Replace
+    | Remove
+    | Store
+    | Finish
+    | Send
+    | Touch
+    | Park
+    | Unpark
+    | Take
+    | Link
+    | Publish
+)
 
 
 class Txn(Request, tag="txn", kw_only=True):
@@ -409,7 +484,11 @@ class Txn(Request, tag="txn", kw_only=True):
 
     @property
     def targets(self) -> tuple[Target, ...]:
-        return tuple([one.target for one in self.operations if isinstance(one, Targeted)])
+        return tuple([target for one in self.operations for target in one.targets])
+
+    @property
+    def weight(self) -> int:
+        return sum([one.weight for one in self.operations])
 
     def refuse_dates(self) -> None:
         for one in self.operations:
@@ -425,11 +504,27 @@ class Txn(Request, tag="txn", kw_only=True):
         return ([(one.becomes.code, *one.fields(consumer)) for one in self.operations],)
 
 
+class Part(NamedTuple):
+    """What to read of a session instead of its chunks and all its messages."""
+
+    messages_from: int | None
+    value: str | None
+
+
+def part_of(messages_from: int | None, value: str | None) -> Part | None:
+    """The part that a read asks for; None for the whole session. Raises `Refusal`."""
+    if messages_from is not None and value is not None:
+        raise bad_request("ask for `messages_from` or for `value`, not for both")
+    return None if messages_from is None and value is None else Part(messages_from, value)
+
+
 class Get(Targeted, tag="get", kw_only=True):
     """Read a session, at once or when it is done, parked or removed."""
 
     consistency: Consistency = "linearizable"
     wait: Seconds = 0.0
+    messages_from: Messages | None = None  # read only the messages from this number on
+    value: ValueName | None = None  # read only this value; `wait` also ends when it exists
 
 
 class Held(Struct, forbid_unknown_fields=True, kw_only=True, gc=False):

@@ -12,6 +12,7 @@ from ritornello_api.words.answers import (
     CauseView,
     CreatedAnswer,
     DoneAnswer,
+    LinkedView,
     MessageView,
     PhaseName,
     RevisionAnswer,
@@ -22,8 +23,8 @@ from ritornello_api.words.answers import (
 )
 from ritornello_api.words.identifiers import key_text, session_text
 from ritornello_state import Acquired, Cause, Created, Phase, Result, Sent, Session, Stored
-from ritornello_state.records import Message
-from ritornello_state.transitions import ACTIVE
+from ritornello_state.records import NEVER, Message, Value
+from ritornello_state.transitions import ACTIVE, DONE, PARKED
 
 _PHASES: Final[dict[Phase, PhaseName]] = {
     Phase.STORED: "stored",
@@ -41,7 +42,7 @@ _CAUSES: Final = {int(one): one.name.lower() for one in Cause} | {
 
 
 def answer_of(result: Result, seq: Seq = UNSET) -> Answer:
-    """The answer to a successful operation; for transactions, see `Gateway.answer`."""
+    """The answer to a successful operation; for transactions and links, see `Gateway.answer`."""
     match result:
         case int():
             return RevisionAnswer(seq=seq, revision=result)
@@ -93,7 +94,20 @@ def cause_name(cause: int) -> str:
 
 def message_view(message: Message) -> MessageView:
     """A message as clients see it."""
-    return MessageView(number=message.number, name=message.name, data=message.data)
+    at_ms = UNSET if message.at_ms == NEVER else message.at_ms
+    return MessageView(number=message.number, name=message.name, data=message.data, at_ms=at_ms)
+
+
+def linked_view(session: Session, value: Value | None) -> LinkedView:
+    """A session as its parent sees it, without data. `value` is the value that it asks for."""
+    text = session_text(session.session_id)
+    if value is not None:
+        return LinkedView(id=text, phase="published", at_ms=value.at_ms)
+    if session.phase is DONE:
+        return LinkedView(id=text, phase="done", at_ms=session.updated_ms)
+    if session.phase is PARKED:
+        return LinkedView(id=text, phase="parked", at_ms=session.updated_ms)
+    return LinkedView(id=text, phase="open")
 
 
 def view_of(

@@ -24,6 +24,7 @@ const KINDS = {
   done: "done",
   removed: "removed",
   message: "got a message",
+  published: "published a value",
   policy_changed: "policy changed",
 };
 

@@ -20,6 +20,7 @@ const TITLES = {
   max_sessions: "Sessions in total",
   max_active_per_group: "Active sessions per group",
   max_starts_per_minute: "Starts per minute",
+  in_order: "Each group in order (0 or 1)",
 };
 const CHOICES = { fixed: "stay the same", exponential: "double each time" };
 const ORDER = Object.keys(TITLES);

@@ -191,6 +191,10 @@ function Queue({ session }) {
   // `oldest_due_ms` ignores sessions that wait for their group.
   const most = value.policy.max_active_per_group;
   if (session.group && (session.due_ms ?? 0) < (value.oldest_due_ms ?? Infinity)) {
+    if (value.policy.in_order) {
+      return html`It waits for earlier sessions of its group <b>${session.group}</b>: the policy of
+        ${link} lets them go one at a time.`;
+    }
     if (!most || !value.active) {
       return html`Its group <b>${session.group}</b> is paused, until the session that has paused it is due.`;
     }
