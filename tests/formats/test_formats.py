@@ -13,6 +13,7 @@ import json
 import tarfile
 from contextlib import closing, nullcontext
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -23,8 +24,8 @@ from ritornello_cluster.consensus.log import NO_OP
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.state_reading import connect, has_table
 from ritornello_state import Backoff, Phase, StateMachine
-from ritornello_state.members import LEVEL
-from ritornello_state.operations import NameTheme, New
+from ritornello_state.members import DEFAULTS_LEVEL, LEVEL
+from ritornello_state.operations import NameTheme, New, Send
 from tests.formats.write import content, stored
 
 FOLDERS = sorted(path.parent for path in Path(__file__).parent.glob("*/expected.json"))
@@ -105,6 +106,20 @@ async def test_an_upgrade_can_be_reverted(commit: str, has_groups: bool, tmp_pat
     assert after.theme(8).policy == before.theme(8).policy
     with closing(connect(str(tmp_path / STATE), "mode=ro")) as connection:
         assert has_table(connection, "session_groups") is has_groups
+
+
+async def test_the_format_stays_until_the_cluster_has_level_6(tmp_path: Path) -> None:
+    unpack(Path(__file__).parent / "d1de5f3", tmp_path)
+    for level, version in ((DEFAULTS_LEVEL, 7), (LEVEL, 8)):
+        async with Node(settings(tmp_path, level)) as node:
+            await node.wait_until_ready()
+            while node.status().level < level:  # noqa: ASYNC110 - there is no event
+                await asyncio.sleep(0.01)
+            sent: Any = await node.submit(Send((8, b"run"), "later"))
+        with closing(connect(str(tmp_path / STATE), "mode=ro")) as connection:
+            assert connection.execute("PRAGMA user_version").fetchone() == (version,)
+    messages = read_checkpoint(tmp_path / STATE).machine.messages(sent.session_id)
+    assert [one.at_ms > 0 for one in messages] == [False, False, True]
 
 
 async def test_a_node_can_continue_with_the_data(directory: Path) -> None:

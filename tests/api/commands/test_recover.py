@@ -470,6 +470,25 @@ def test_messages_names_and_groups_of_a_changed_checkpoint_are_salvaged(tmp_path
     assert {one.group for one in machine.sessions() if one.theme.theme_id == 9} == {"customer"}
 
 
+def test_links_values_and_times_of_a_changed_checkpoint_are_salvaged(tmp_path: Path) -> None:
+    disk = tmp_path / "disk"
+    with tarfile.open(FORMATS / "2bd58f4" / "data.tar.xz") as archive:
+        archive.extractall(disk, filter="data")
+    changed_record(disk)
+    missing_journal(disk)
+    with closing(sqlite3.connect(disk / "state.db")) as connection, connection:
+        connection.execute("DELETE FROM meta")  # so the clock is derived from the records
+    machine, _, status = salvage(disk)
+    assert status == ExitStatus.DISK
+    parent_id = machine.session((10, b"parent")).session_id
+    (notice,) = machine.messages(parent_id)
+    child_id = int(notice.data, 16)
+    assert notice.is_notice
+    assert machine.is_own(child_id, parent_id)
+    assert machine.value(child_id, "url").data == b"here"
+    assert machine.theme(10).policy.in_order
+
+
 def leaves(path: Path, text: bytes) -> list[int]:
     """The offsets of the leaf pages that have this text, after removing unused pages."""
     with closing(sqlite3.connect(path)) as connection:
