@@ -595,7 +595,7 @@ class Service:
         if self._has_room:
             self._out.answer_session(self._gateway.answer(result, None, seq))
         else:
-            self.deferred.append(partial(self._show_linked, seq, result))
+            self._defer(partial(self._show_linked, seq, result))
 
     # Other requests
 
@@ -645,11 +645,15 @@ class Service:
             self._out.answer_session(SessionAnswer(seq=seq, session=found))
         else:
             # Drop the data to save memory, and read the session again when there is room.
-            self.deferred.append(partial(self._read, seq, target, part, is_stale=True))
+            self._defer(partial(self._read, seq, target, part, is_stale=True))
 
     @property
     def _has_room(self) -> bool:
         return self._out.session_bytes <= self._front.settings.websocket_send_buffer_bytes
+
+    def _defer(self, read: Callable[[], None]) -> None:
+        if not self._consumer.is_gone:  # otherwise it would stay, in a cycle of references
+            self.deferred.append(read)
 
     def answer_deferred(self) -> None:
         """Answer deferred reads, now that the client has read earlier answers."""
