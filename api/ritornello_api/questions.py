@@ -2,7 +2,7 @@
 
 A question is a message that a session has sent to itself, and its answer is another message. So
 both are replicated, and end with their session. The Python client sends them, too: see
-`ritornello.functions.questions`.
+`ritornello.functions.core.questions`.
 
     ritornello.question     {"key": "…", "text": "Refund?", "choices": ["yes", "no"], "until": null}
     ritornello.answer.4     {"choice": "yes", "by": "anna"}, for the question in message 4

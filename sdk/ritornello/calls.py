@@ -211,6 +211,7 @@ class Operations(LazyBase):
         self._fields: list[Fields] = []
         self._sessions: list[HeldSession] = []
         self.results: tuple[Created | Stored | int, ...] = ()
+        self.own: set[str] = set()  # sessions that the parent of `link` has created. Not for users
         self._is_committed = False
 
     def _commit_once(self) -> None:
@@ -282,6 +283,11 @@ class Operations(LazyBase):
             )
         )
 
+    def link(self, parent: str) -> None:
+        """Keep the results of all new sessions while `parent` is open. Not for users."""
+        to = [{"theme": one["theme"], "key": one["key"]} for one in self._fields]
+        self._fields.append({"op": "link", "id": parent, "to": to})
+
     def append(self, session: HeldSession | Target, data: Data) -> None:
         """Add a chunk."""
         self._add("append", session, {"data": say.data_of(data)})
@@ -332,6 +338,7 @@ class Operations(LazyBase):
     def answered(self, results: list[Result]) -> tuple[Created | Stored | int, ...]:
         """Record and return the result of each operation. Not for users."""
         self.results = tuple(map(_result, self._fields, results))
+        self.own = {one.id for one in results[-1].linked if one.own}
         for session in dict.fromkeys(self._sessions):
             session.keep_up(self._fields)
         return self.results

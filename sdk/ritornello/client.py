@@ -28,7 +28,7 @@ from ritornello.calls import (
 from ritornello.core.core import Core, Token, process
 from ritornello.core.frames import Message
 from ritornello.core.nodes import node_urls
-from ritornello.core.requests import Done, Held, Request
+from ritornello.core.requests import Done, Held, Request, ignore
 from ritornello.core.rest import Ask, EventStream
 from ritornello.errors import (
     ClientClosed,
@@ -188,6 +188,17 @@ class ClientBase(Generic[F, S]):
             self.core.ask(request)
             answers.append(answer)
         return [await self.front.wait(one) for one in answers]
+
+    async def ask(
+        self, fields: Fields, wait_s: float = 0, timeout_s: float | None = None
+    ) -> Message:
+        """Send a request that is safe to repeat, and may wait for `wait_s`. Not for users."""
+        if timeout_s is None:
+            timeout_s = self._calls.timeout_s(None) + wait_s
+        if wait_s:
+            fields = {**fields, "wait": wait_s}
+        request = Request(fields, self.core.now_s() + timeout_s, ignore, weight=0 if wait_s else 1)
+        return await self.front.ask(request)
 
     async def once(self, fields: Fields, key: str) -> None:
         """Send a request with an idempotency key, so that it is done only once. Not for users."""

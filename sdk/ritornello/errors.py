@@ -23,6 +23,7 @@
         ClientClosed            the client was closed
         ProtocolError           the answer does not follow the protocol
         RunParked               a run of a function is parked, and has no result
+        InvalidMessage          a message to a run does not have the expected type
         StepFailed              a step of a function has failed as often as it may
 
 Each error has a stable `code`. Its `outcome` says whether the request was done, and `retryable`
@@ -310,9 +311,26 @@ class ProtocolError(RitornelloError):
 
 
 class RunParked(RitornelloError):
-    """A run of a function is parked, and has no result until somebody unparks it."""
+    """A run of a function is parked, and has no result until somebody unparks it.
+
+    If an error was the cause, `error_type` is the name of its class, and `error_text` the first
+    line of its text. Otherwise, `error_type` is empty, and `error_text` is the reason.
+    """
 
     code = "run_parked"
+    error_type = ""
+    error_text = ""
+
+
+class InvalidMessage(RitornelloError):
+    """A message does not have the type that `App.receive` was given. The run has received it.
+
+    `name` and `number` are the message's. The function can catch this error.
+    """
+
+    code = "invalid_message"
+    name = ""
+    number = 0
 
 
 class LargeValueMissing(RitornelloError):

@@ -4,6 +4,7 @@ import contextlib
 import logging
 import warnings
 from collections.abc import Collection, Iterable, Sequence
+from concurrent.futures import Future
 from json import JSONDecodeError
 from typing import Any, ClassVar
 
@@ -135,14 +136,9 @@ class HeldSession:
         return self._view.history
 
     @property
-    def created_ms(self) -> int:
-        """When the session was created, by the cluster's clock. Not for users."""
-        return self._view.created_ms
-
-    @property
-    def given_ms(self) -> int:
-        """When the session was handed out, by the cluster's clock. Not for users."""
-        return self._view.updated_ms
+    def view(self) -> SessionView:
+        """The session as it was handed out. Not for users."""
+        return self._view
 
     @property
     def chunks(self) -> Sequence[bytes]:
@@ -153,12 +149,6 @@ class HeldSession:
     def messages(self) -> tuple[SessionMessage, ...]:
         """The messages that the session had when you got it."""
         return self._view.messages
-
-    @property
-    def next_message(self) -> int:
-        """The number that the next message will get, as far as known. Not for users."""
-        messages = self._view.messages
-        return messages[-1].number + 1 if messages else 0
 
     @property
     def data(self) -> bytes:
@@ -360,11 +350,33 @@ class HeldSession:
         self._took(op, chunk)
         return message.revision
 
-    async def read_messages(self) -> tuple[SessionMessage, ...]:
-        """Read all messages that the session has now. Not for users."""
-        request = Request({"op": "get", "id": self.id}, self._deadline_s(None), ignore)
-        found = (await self._front.ask(request)).session
-        return () if found is None else found.messages
+    async def append_all(
+        self, chunks: Sequence[bytes], timeout_s: float
+    ) -> tuple[int, RitornelloError | None]:
+        """Append chunks without waiting for each answer, even if the caller is cancelled.
+
+        Returns how many were appended, and why the next one was not. Not for users.
+        """
+        asked: list[tuple[Request, Future[Message | RitornelloError]]] = []
+        for chunk in chunks:
+            request, answer = self._changing("append", chunk, timeout_s), Future[Any]()
+            answer.set_running_or_notify_cancel()  # so that it cannot be cancelled
+            request.done = answer.set_result
+            self._core.ask(request, self._held.home)
+            asked.append((request, answer))
+        await self._front.wait(asked[-1][1])
+        for count, (request, answer) in enumerate(asked):
+            found = answer.result() if answer.done() else await self._front.wait(answer)
+            if isinstance(found, RitornelloError):
+                self._note(request, found)
+                return count, found
+            self._took("append", chunks[count])
+        return len(chunks), None
+
+    async def ask_about(self, fields: Fields) -> Message:
+        """Send a request about this session that changes no revision. Not for users."""
+        request = Request({**fields, "id": self.id}, self._deadline_s(None), ignore)
+        return await self._front.ask(request)
 
     async def _end(self, request: Request) -> Message:
         """Give a verdict.

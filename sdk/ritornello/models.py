@@ -36,11 +36,15 @@ class Trace(Struct, frozen=True):
 
 
 class SessionMessage(Struct, frozen=True, kw_only=True):
-    """A message that was sent to a session. `number` counts from 0."""
+    """A message that was sent to a session. `number` counts from 0.
+
+    `at_ms` is the time of its arrival, or 0 if the cluster was below level 6 then.
+    """
 
     number: int
     name: str
     data: bytes = b""
+    at_ms: int = 0
 
 
 class SessionView(Struct, frozen=True, kw_only=True):
@@ -67,6 +71,7 @@ class SessionView(Struct, frozen=True, kw_only=True):
     messages: tuple[SessionMessage, ...] = ()
     theme_name: str = ""  # empty if the cluster knows no name
     group: str = ""  # empty if none
+    value: bytes | None = None  # a published value, if the request named it. Not for users
 
     @property
     def data(self) -> bytes:

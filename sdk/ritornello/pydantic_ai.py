@@ -17,9 +17,9 @@ from hashlib import blake2b
 from typing import Any, TypeVar
 
 from ritornello.functions.app import App
-from ritornello.functions.asking import current
-from ritornello.functions.output import CHUNK_BYTES
-from ritornello.functions.tasks import TaskActivation
+from ritornello.functions.execution.activation import current
+from ritornello.functions.execution.tasks import TaskActivation
+from ritornello.functions.world.output import CHUNK_BYTES
 from ritornello.verdicts import Park
 
 try:

@@ -65,7 +65,7 @@ async def test_rewinding_a_hanging_run_starts_no_other_run_twice(
 ) -> None:
     from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
 
-    monkeypatch.setattr("ritornello.functions.slow.SLOW_S", 0)
+    monkeypatch.setattr("ritornello.functions.world.slow.SLOW_S", 0)
     done: list[str] = []
     children: list[str] = []
 

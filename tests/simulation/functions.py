@@ -6,21 +6,21 @@ the record.
 """
 
 import json
-from collections.abc import Callable, Collection, Coroutine, Generator
+from collections.abc import Callable, Collection, Coroutine, Generator, Sequence
 from contextvars import copy_context
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any
 
 import ritornello
 from ritornello.errors import UnseenMessages
-from ritornello.functions.activation import Activation
-from ritornello.functions.asking import Branch, current
-from ritornello.functions.journal import Record
+from ritornello.functions.core.records import Record, encoded
+from ritornello.functions.execution.attempt import Attempt
+from ritornello.functions.execution.threads import ThreadActivation
+from ritornello.functions.world.interface import World
+from ritornello.models import SessionMessage, SessionView
 from ritornello.verdicts import Finish, Store, Verdict
 from ritornello_cluster.failures import TimedOut
 from ritornello_state import Cause, Failure, OnConflict, Result, Sent, Session
 from ritornello_state import operations as ask
-from ritornello_state.records import Message
 from tests.simulation.checks import ViolationError
 from tests.simulation.clients import TIMEOUT_S, WORK, Client
 from tests.simulation.node import SimNode
@@ -45,10 +45,6 @@ WORK_LIMITS = (("max_active_per_group", 2), ("max_starts_per_minute", 3000))
 
 class Died(BaseException):
     """A worker has died, or has lost its run."""
-
-
-class Stopped(BaseException):
-    """The function stops at its current call."""
 
 
 class Waiting:
@@ -176,7 +172,7 @@ class Program(Client):
     async def work(self, held: "Held") -> None:
         """Execute the function once, from its beginning."""
         try:
-            verdict = await self.definition.work(Execution(held, SimpleNamespace(name="worker")))  # type: ignore[arg-type]
+            verdict = await Attempt(self.definition, held, Execution).work()
         except ConnectionError:
             verdict = Store(None, "ConnectionError", "failed")
         await held.give(verdict)
@@ -209,41 +205,19 @@ def _is_unsure(result: Any) -> bool:
     return isinstance(result, Failure) and result.code in UNSURE
 
 
-class Execution(Activation):
-    """One execution of the function, in virtual time."""
+class Execution(ThreadActivation):
+    """One execution of the function, whose coroutines wait in virtual time."""
 
-    session: "Held"  # type: ignore[assignment]
-
-    @property
-    def now_ms(self) -> int:
-        return self.session.now_ms
-
-    async def run(self, function: Callable[[], Any]) -> Any:
-        current.set(Branch(self))  # set only in the context of this run
+    async def _call(self, function: Callable[[], Any]) -> Any:
         try:
             return await function()
-        except Stopped:
-            return None
-
-    async def finish(self) -> None:
-        """There is nothing to wait for, because the function has only one task."""
-
-    def leave(self) -> NoReturn:
-        raise Stopped
-
-    def report_slow(self, step: Record) -> None: ...
-
-    async def pause(self, seconds: float) -> None:
-        await self.session.program.pause(seconds)
-
-    async def wait_until_idle(self, seconds: float | None) -> bool:  # noqa: ARG002 - it is always idle
-        return True
+        except Died:
+            self.order.stop(Died(), at_once=True)
+            raise
 
 
-class Held:
-    """A run that a program holds, with the parts of a `HeldSession` that functions need."""
-
-    core_held = SimpleNamespace(loss=None)
+class Held(World):
+    """A run that a program holds in the simulated cluster."""
 
     def __init__(self, program: Program, node: SimNode, session: Session) -> None:
         assert node.replica is not None
@@ -252,45 +226,64 @@ class Held:
         self.id = session.session_id
         self.epoch = session.epoch
         self.revision = session.revision
-        self.theme = THEME
-        self.key = session.key
-        self.created_ms = session.created_ms
-        self.chunks = tuple(session.chunks)
-        self.messages = tuple(node.replica.machine.messages(self.id))
-        self.attempts = session.attempts
-        self.history = [
-            SimpleNamespace(cause=CAUSES[one.cause], times=one.times) for one in session.history
-        ]
-        self.given_ms = node.replica.machine.now_ms
         self._given_s = program.cluster.world.now_s
-        program.runs.seen[self.id, self.epoch] = self.next_message
+        history = [
+            ritornello.Cause(
+                cause=CAUSES[one.cause], reason="", times=one.times, first_ms=0, last_ms=0
+            )
+            for one in session.history
+        ]
+        view = SessionView(
+            id=str(self.id),
+            theme=THEME,
+            key=None,
+            phase="active",
+            epoch=session.epoch,
+            revision=session.revision,
+            attempts=session.attempts,
+            priority=session.priority,
+            created_ms=session.created_ms,
+            updated_ms=node.replica.machine.now_ms,
+            due_ms=None,
+            lease_ms=None,
+            deadline_ms=None,
+            size_bytes=0,
+            history=tuple(history),
+            chunks=tuple(session.chunks),
+            messages=self._messages(),
+        )
+        super().__init__(view)
+
+    def _messages(self) -> tuple[SessionMessage, ...]:
+        if self.node.replica is None:
+            raise Died
+        found = self.node.replica.machine.messages(self.id)
+        self.program.runs.seen[self.id, self.epoch] = found[-1].number + 1 if found else 0
+        return tuple(
+            SessionMessage(number=one.number, name=one.name, data=one.data, at_ms=max(one.at_ms, 0))
+            for one in found
+        )
 
     @property
     def now_ms(self) -> int:
-        return self.given_ms + round(1000 * (self.program.cluster.world.now_s - self._given_s))
+        passed_s = self.program.cluster.world.now_s - self._given_s
+        return self.view.updated_ms + round(1000 * passed_s)
 
-    @property
-    def next_message(self) -> int:
-        return self.messages[-1].number + 1 if self.messages else 0
+    async def pause(self, seconds: float) -> None:
+        await self.program.pause(seconds)
 
-    async def change(
-        self,
-        op: str,
-        chunk: bytes,
-        _timeout: float | None = None,
-        taken: Collection[int] = (),
-        **_: bool,
-    ) -> None:
-        where = self.id, self.epoch, chunk, self.revision
-        is_new = op == "append"
-        operation = ask.Append(*where) if is_new else ask.Replace(*where, tuple(taken))
-        self.revision = await self._do(operation)
+    async def append(self, records: Sequence[Record]) -> None:
+        for one in records:
+            where = self.id, self.epoch, encoded(one, self.now_ms, ""), self.revision
+            self.revision = await self._do(ask.Append(*where))
 
-    async def read_messages(self) -> tuple[Message, ...]:
+    async def replace(self, call: bytes, taken: Collection[int]) -> None:
+        where = self.id, self.epoch, call, self.revision
+        self.revision = await self._do(ask.Replace(*where, tuple(taken)))
+
+    async def read_messages(self, first: int) -> tuple[SessionMessage, ...]:  # noqa: ARG002
         await self._do(ask.Barrier())  # makes the node apply all acknowledged operations
-        if self.node.replica is None:
-            raise Died
-        return tuple(self.node.replica.machine.messages(self.id))
+        return self._messages()
 
     async def give(self, verdict: Verdict | None) -> None:
         where = self.id, self.epoch

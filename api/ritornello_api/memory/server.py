@@ -10,7 +10,7 @@ It answers like a real server. The docstring of `ritornello_api.memory` lists th
 """
 
 import asyncio
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection
 from pathlib import Path
 
 from ritornello_api.memory.gateway import MemoryGateway
@@ -19,7 +19,6 @@ from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.server import Server
 from ritornello_api.settings.build import HttpSettings, ServerSettings
 from ritornello_api.websocket.connection import Connection
-from ritornello_api.words.identifiers import session_number, session_text
 from ritornello_cluster import Address, NodeSettings
 from ritornello_state.transitions import Phase
 
@@ -70,14 +69,11 @@ class MemoryServer:
             round(seconds * 1000), self._connected if heartbeats else None
         )
 
-    def next_ms(
-        self, themes: Collection[int], waiting: Mapping[str, Iterable[str]], besides: str = ""
-    ) -> int | None:
+    def next_ms(self, themes: Collection[int], besides: str = "") -> int | None:
         """The next time at which a worker of these themes has work: now, or a due time.
 
-        None if no session will ever become due. `waiting` maps an active session to the sessions
-        whose end it waits for. Until one of them has ended, the active session does not count as
-        work. A session with the key `besides` is ignored until it is due.
+        None if no session will ever become due. A session with the key `besides` is ignored until
+        it is due.
         """
         machine = self._gateway.memory.machine
         never_ms = machine.limits.repeat_after_ms  # sessions that wait for ever have this delay
@@ -87,9 +83,7 @@ class MemoryServer:
                 continue
             match session.phase:
                 case Phase.ACTIVE:
-                    others = [*waiting.get(session_text(session.session_id), ())]
-                    if not others or not all(map(self._goes_on, others)):
-                        return self.now_ms
+                    return self.now_ms
                 case Phase.READY if session.theme.groups.is_behind(
                     session.group, session.session_id
                 ):
@@ -107,10 +101,6 @@ class MemoryServer:
                 case _:
                     pass
         return min(found, default=None)
-
-    def _goes_on(self, session: str) -> bool:
-        found = self._gateway.memory.machine.session(session_number(session) or 0)
-        return found is not None and found.phase not in {Phase.DONE, Phase.PARKED}
 
     def freeze(self) -> None:
         """Stop the clock, so that only `advance` moves it."""

@@ -20,7 +20,7 @@ from ritornello.cli.unreachable import warn_if_unreachable
 from ritornello.errors import SessionNotFound
 from ritornello.functions.base import AppBase
 from ritornello.functions.checking import Checker, Obstacle
-from ritornello.functions.journal import Call
+from ritornello.functions.core.records import Call
 from ritornello.limits import Options
 from ritornello.models import Phase, SessionView, ThemeView
 from ritornello.names import theme_number

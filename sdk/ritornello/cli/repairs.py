@@ -15,8 +15,8 @@ from ritornello.cli.calling import confirm, say_done, utf8, with_client
 from ritornello.cli.parked import Parked, Wanted, chosen, of_theme
 from ritornello.cli.sessions import about, target_of
 from ritornello.errors import SessionNotFound
-from ritornello.functions.kept import read_steps
-from ritornello.functions.repairs import (
+from ritornello.functions.views.kept import read_steps
+from ritornello.functions.views.repairs import (
     Repair,
     entries_before,
     forgetting,
@@ -24,7 +24,7 @@ from ritornello.functions.repairs import (
     repair_all,
     rewinding,
 )
-from ritornello.functions.timeline import StepView, status_of
+from ritornello.functions.views.timeline import StepView, status_of
 from ritornello.models import Missed, SessionView
 from ritornello.sync import Client
 from ritornello.sync.front import run

@@ -867,7 +867,7 @@ class Conversation:
                 continue
             if result.error is None:
                 held.lasts_until(request.sent_s + held.lease_s)
-                held.has_mail = True  # pushes may have been lost
+                held.note_mail()  # pushes may have been lost
                 self._turns.resumed(held, result.revision)
                 continue
             error = request_error(result.error)
@@ -908,7 +908,7 @@ class Conversation:
                 else:
                     self.on_session(held, message.session)
             case "message" if message.id in self.held:
-                self.held[message.id].has_mail = True
+                self.held[message.id].note_mail()
             case "lease_lost":
                 self._was_lost(message)
             case "draining":

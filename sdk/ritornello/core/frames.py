@@ -18,6 +18,16 @@ _FIXARRAY_MAX = 15
 _ARRAY16_MAX = 65_535
 
 
+class Linked(Struct, frozen=True):
+    """The state of a session in the answer to a `link`."""
+
+    id: str
+    phase: str  # open, done, parked, removed or published
+    at_ms: int = 0  # of the end or publication
+    own: bool = False  # whether the session was created together with its link
+    data: bytes = b""  # the result or value
+
+
 class Message(Struct, kw_only=True):
     """A message of the server. Answers have a `seq`, and pushes a name in `push`."""
 
@@ -37,6 +47,7 @@ class Message(Struct, kw_only=True):
     session: SessionView | None = None
     sessions: Raw = Raw()  # a list, whose element type depends on the request
     results: Raw = Raw()
+    linked: tuple[Linked, ...] = ()
     held: int = 0
     now_ms: int | None = None
     output: Raw = Raw()  # chunks of live output; the next three fields belong to them
@@ -66,6 +77,7 @@ class Result(Struct, kw_only=True):
     due_ms: int = 0
     parked: bool = False
     lease_ms: int | None = None
+    linked: tuple[Linked, ...] = ()
     error: dict[str, Any] | None = None
 
 

@@ -21,7 +21,7 @@ from ritornello.errors import (
 from ritornello.models import SessionView
 
 # Requests that can be repeated safely, even if an unanswered copy was done.
-_HARMLESS = frozenset({"get", "follow", "acquire", "resume", "touch"})
+_HARMLESS = frozenset({"get", "link", "follow", "acquire", "resume", "touch"})
 
 Done = Callable[[Message | RitornelloError], None]
 
@@ -224,6 +224,7 @@ class Held:
         "lease_s",
         "loss",
         "moved_s",
+        "on_mail",
         "presumed_loss",
         "revision",
         "since_s",
@@ -265,6 +266,7 @@ class Held:
         # Whether messages may have arrived since the user has last reset this. It is only reliable
         # if the server pushes messages: see `Credit.subscribe`.
         self.has_mail = False
+        self.on_mail: Callable[[], None] | None = None  # called when `has_mail` is set
         self.is_resumed = True  # whether the current connection holds the session
         self.loss: LeaseLost | None = None  # why the session ended, if not by a verdict
         # Becomes `loss`, unless it turns out that a transaction has ended the session.
@@ -282,6 +284,13 @@ class Held:
         """
         self.claims += times
         self.claims_until_s = until_s
+
+    def note_mail(self) -> None:
+        """Note that messages may have arrived."""
+        self.has_mail = True
+        on_mail = self.on_mail
+        if on_mail is not None:
+            on_mail()
 
     def watch(self, on_lost: Callable[[LeaseLost], None]) -> None:
         """Call `on_lost` when the session is lost, or now if it was lost already.

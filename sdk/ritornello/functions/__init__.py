@@ -1,24 +1,28 @@
 """Durable functions, which finish even if workers or nodes crash."""
 
 from ritornello.functions.app import App, FunctionWorker
-from ritornello.functions.asking import step_key
+from ritornello.functions.core.interruptions import Cancelled, Later
+from ritornello.functions.current import CurrentRun, current_run, step_key
 from ritornello.functions.function import Function
-from ritornello.functions.interruptions import Cancelled, Later
-from ritornello.functions.large import Cleaned
+from ritornello.functions.messages import Message
 from ritornello.functions.runs import Run
 from ritornello.functions.steps import Step
-from ritornello.functions.timeline import RunView, StepView
+from ritornello.functions.views.timeline import RunView, StepView
+from ritornello.functions.world.large import Cleaned
 
 __all__ = [
     "App",
     "Cancelled",
     "Cleaned",
+    "CurrentRun",
     "Function",
     "FunctionWorker",
     "Later",
+    "Message",
     "Run",
     "RunView",
     "Step",
     "StepView",
+    "current_run",
     "step_key",
 ]

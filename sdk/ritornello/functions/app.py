@@ -2,26 +2,33 @@
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from functools import cached_property, partial
 from typing import Any, Literal, ParamSpec, TypeVar, overload
 
 from ritornello.client import Client
 from ritornello.core.requests import Slot
+from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
-from ritornello.functions import questions
-from ritornello.functions.activation import Activation
-from ritornello.functions.asking import current
 from ritornello.functions.base import AppBase, WorkerShell
+from ritornello.functions.core import questions
+from ritornello.functions.core.interruptions import Cancelled
+from ritornello.functions.current import step_key
 from ritornello.functions.definition import Definition
-from ritornello.functions.ends import Ends
-from ritornello.functions.final import Final
+from ritornello.functions.ends import Ends, results_of
+from ritornello.functions.execution import asking, operations
+from ritornello.functions.execution.activation import Activation, current, doing
+from ritornello.functions.execution.attempt import Attempt
+from ritornello.functions.execution.hooks import Hooks
+from ritornello.functions.execution.tasks import TaskActivation
 from ritornello.functions.function import Function
-from ritornello.functions.interruptions import Cancelled
-from ritornello.functions.large import Cleaned
-from ritornello.functions.runs import Run, as_step, as_step_once
+from ritornello.functions.messages import receive
+from ritornello.functions.runs import Run, as_step, check_name, step_for
 from ritornello.functions.steps import Step
-from ritornello.functions.tasks import TaskActivation, number_tasks
+from ritornello.functions.values.encoding import encode
+from ritornello.functions.values.final import Final
+from ritornello.functions.world.large import Cleaned
+from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerOptions
 from ritornello.session import Session
 from ritornello.times import seconds_of
@@ -75,6 +82,9 @@ class App(AppBase):
         max_active_per_group: int | None = None,
         max_starts_per_minute: int | None = None,
         undo: bool = False,
+        cancel_children: bool = False,
+        deadline: Seconds | None = None,
+        in_order: bool = False,
     ) -> Callable[[Callable[P, Coroutine[Any, Any, R]]], Function[P, R]]: ...
 
     def function(self, call: Callable[..., Any] | None = None, /, **how: Any) -> Any:
@@ -98,6 +108,10 @@ class App(AppBase):
         `final` names the types of errors that retries cannot fix. If a step raises such an error,
         the function can catch it and continue. If the function itself raises such an error, the run
         is parked at once. With `undo`, the function gets `Cancelled` if its run is cancelled.
+        `cancel_children` does the same, and first cancels the runs that the run has started.
+
+        A run that has not ended by its `deadline` gets `Cancelled`, and is then parked. With
+        `in_order`, the runs of each `group` go one at a time, in the order of their starts.
         """
 
         def define(call: Callable[..., Any]) -> Function[..., Any]:
@@ -115,24 +129,51 @@ class App(AppBase):
         The run needs no worker while it sleeps. After a sleep of more than a second, the function
         runs again from the top, and completed steps return their recorded results.
         """
-        branch = current.get()
-        if branch is None:
+        task = current.get()
+        if task is None:
             return self._pause(seconds_of(time, "time"))
-        sleep = branch.activation.sleep(branch, branch.activation.count(branch), time)
-        return branch.activation.awaitable(sleep, "app.sleep")
+        return task.activation.awaitable(operations.sleep(task, time), "app.sleep")
 
-    def receive(self, name: str, timeout: Seconds | None = None) -> Coroutine[Any, Any, Any]:
-        """Wait for the next message with this name, and return its data as plain JSON values.
+    def receive(
+        self,
+        name: str | Iterable[str] | Mapping[str, Any],
+        timeout: Seconds | None = None,
+        *,
+        type: Any = Any,  # noqa: A002, ANN401 - any type
+    ) -> Coroutine[Any, Any, Any]:
+        """Wait for the next message with this name, and return its data.
 
         Returns None after the `timeout`. The run needs no worker while it waits. `Function.send`
         sends messages.
+
+        With a list of names, returns a `Message`: the oldest with one of these names. The data is
+        plain JSON values, or else of the `type`. A dict gives each name a type of its own. If the
+        data does not fit, the message counts as received, and `InvalidMessage` is raised.
         """
-        branch = current.get()
-        if branch is None:
+        task = current.get()
+        if task is None:
             raise RuntimeError("only a run can receive messages: start one with `start`")
-        number = branch.activation.count(branch)
-        receive = branch.activation.receive(branch, number, name, timeout)
-        return branch.activation.awaitable(receive, "app.receive")
+        return task.activation.awaitable(receive(task, name, timeout, type), "app.receive")
+
+    def publish(self, name: str, value: Any) -> Coroutine[Any, Any, None]:  # noqa: ANN401 - any JSON
+        """Set a named value of the run, which others read or wait for with `Run.value`.
+
+        It replaces an earlier value with this name, and is kept as long as the run or its result.
+        In a function, this is a step. A step can call it too. Outside of a run, it does nothing.
+        """
+        check_name(name, "value")
+        data = bytes(encode(value, Any, f"the value {name}"))
+        task = current.get()
+        caller = task or doing.get()
+
+        async def publish() -> None:
+            if caller is not None:
+                await caller.activation.world.publish(name, data)
+
+        if task is None:
+            return publish()
+        step = step_for(task, task.activation.definition.app, "app.publish", publish, (name,))
+        return task.activation.awaitable(operations.do(step), "app.publish")
 
     def ask(
         self, text: str, choices: Iterable[str] = ("yes", "no"), timeout: Seconds | None = None
@@ -143,11 +184,11 @@ class App(AppBase):
         the question with a button for each choice; programs use `Client.questions` and
         `Client.answer`.
         """
-        branch = current.get()
-        if branch is None:
+        task = current.get()
+        if task is None:
             raise RuntimeError("only a run can ask questions: start one with `start`")
-        asking = _ask(self, branch.activation, text, questions.checked(text, choices), timeout)
-        return branch.activation.awaitable(asking, "app.ask")
+        asking = _ask(self, task.activation, text, questions.checked(text, choices), timeout)
+        return task.activation.awaitable(asking, "app.ask")
 
     async def as_completed(
         self,
@@ -162,6 +203,18 @@ class App(AppBase):
         ends = Ends(self, runs, timeout)
         while (found := await ends.next()) is not None:
             yield found
+
+    def results(
+        self, runs: Iterable[Run[R]], timeout: Seconds | None = None
+    ) -> Coroutine[Any, Any, list[R | RunParked | SessionNotFound]]:
+        """Wait until all runs have ended, and return the result of each, in the order of `runs`.
+
+        In place of a result is the error that `Run.result` would raise, if the run is parked or
+        gone. Raises `DeadlineExceeded` if not all runs end within `timeout`. In a function, this
+        needs one record for each 1,000 runs, so use it for large fan-outs.
+        """
+        task, results = current.get(), results_of(self, [*runs], timeout)
+        return results if task is None else task.activation.awaitable(results, "app.results")
 
     async def clean_large_values(self, keep: Seconds = "7d") -> Cleaned:
         """Clean up this app's unused large values. A value is used while a run or result has it.
@@ -195,23 +248,23 @@ async def _ask(
 ) -> str | None:
     until_ms = None
     if timeout is not None:
-        now_ms = activation.now_ms
+        now_ms = activation.world.now_ms
         until_ms = now_ms + round(1000 * seconds_of(timeout, "timeout", now_ms / 1000))
 
-    async def post(key: str | None) -> dict[str, Any]:
-        return await questions.post(activation, key or "", text, choices, until_ms)
+    async def post() -> dict[str, Any]:
+        return await asking.post(activation, step_key(), text, choices, until_ms)
 
-    asked = await as_step_once(activation.app, questions.ASK, post, (text, *choices))
+    asked = await as_step(activation.definition.app, questions.ASK, post, (text, *choices))
     number, until_ms = asked["question"], asked["until"]
-    left_s = None if until_ms is None else max(until_ms - activation.now_ms, 0) / 1000
+    left_s = None if until_ms is None else max(until_ms - activation.world.now_ms, 0) / 1000
     try:
         answer = await App.receive(app, questions.answer_name(number), left_s)
         if answer is not None:
             return questions.choice_in(answer)
-        close = partial(questions.close, activation, number)
-        return await as_step(activation.app, questions.CLOSE, close, (number,))
+        close = partial(asking.close, activation, number)
+        return await as_step(activation.definition.app, questions.CLOSE, close, (number,))
     except (asyncio.CancelledError, Cancelled):
-        if activation.is_own_cancel:
+        if activation.is_open and activation.order.failure is None:
             activation.questions.discard(number)
         raise
 
@@ -225,7 +278,7 @@ class FunctionWorker(WorkerShell[App, Worker]):
         With `handle_signals`, SIGTERM, SIGINT and SIGBREAK (on Windows) stop the worker. This works
         only in the main thread.
         """
-        number_tasks()
+        Hooks.of(asyncio.get_running_loop())
         client = await self._app.opened()
         worker = Worker(client, concurrency=self._concurrency, options=self._options)
         for definition in self._app.definitions:
@@ -238,6 +291,7 @@ def _handle(definition: Definition, worker: Worker) -> Handle:
     async def handle(session: Session) -> Verdict | None:
         # The next run can begin while the cluster stores the result of this one.
         session.core_held.slot = Slot.AT_VERDICT
-        return await definition.work(TaskActivation(session, worker))
+        world = world_of(session, worker, definition.newest.rehearsal)
+        return await Attempt(definition, world, TaskActivation).work()
 
     return handle

@@ -12,16 +12,17 @@ from ritornello.client import Client
 from ritornello.core.core import Token
 from ritornello.core.nodes import node_urls
 from ritornello.fields import Seconds
-from ritornello.functions.asking import current, doing
 from ritornello.functions.defaults import defaults_of
 from ritornello.functions.definition import Definition
-from ritornello.functions.final import Final
-from ritornello.functions.large import LargeValues
-from ritornello.functions.output import chunk_of
+from ritornello.functions.execution import operations
+from ritornello.functions.execution.activation import current, doing
 from ritornello.functions.planning import log_unserved_runs, plan, plan_again
-from ritornello.functions.rehearsal import Rehearsal
 from ritornello.functions.schedules import Missed, Schedule
-from ritornello.functions.stores import store_at
+from ritornello.functions.values.final import Final
+from ritornello.functions.world.large import LargeValues
+from ritornello.functions.world.output import chunk_of
+from ritornello.functions.world.rehearsal import Rehearsal
+from ritornello.functions.world.stores import store_at
 from ritornello.handlers import WorkerOptions
 from ritornello.limits import Options
 
@@ -143,8 +144,8 @@ class AppBase:
         Use this method to change a function that has open runs. Within a run, `patched` always
         returns the same value for a name.
         """
-        branch = current.get()
-        return branch is None or branch.activation.patched(name)
+        caller = doing.get() or current.get()
+        return caller is None or caller.activation.order.patched(name)
 
     def emit(self, chunk: Any) -> None:  # noqa: ANN401 - any value
         """Send live output to everybody who follows the run: see `Run.follow`.
@@ -155,21 +156,21 @@ class AppBase:
         """
         found = chunk_of(chunk)
         caller = doing.get() or current.get()
-        if caller is not None:
-            caller.activation.emit(found, is_in_step=caller is doing.get())
+        # Between steps, an earlier activation may have sent it.
+        if caller is not None and (caller is doing.get() or caller.activation.order.is_new):
+            caller.activation.world.emit(found)
 
     def restart(self, *args: Any, **kwargs: Any) -> NoReturn:  # noqa: ANN401 - of any function
         """Restart the current run with these arguments. Does not return.
 
         The run forgets its steps. So a function can run for ever, although the number of steps of a
         run is limited. The run keeps its key, and the messages that it has not received.
+        Steps in `finally` blocks are done first.
         """
-        branch = current.get()
-        if branch is None:
+        task = current.get()
+        if task is None:
             raise RuntimeError("only a run can restart: start one with `start`")
-        definition = self._definitions[branch.activation.session.theme]
-        branch.activation.count(branch)
-        branch.activation.restart(branch, definition.call_with(args, kwargs))
+        operations.restart(task, task.activation.definition.call_with(args, kwargs))
 
     def _define(
         self,
@@ -191,6 +192,9 @@ class AppBase:
         max_active_per_group: int | None = None,
         max_starts_per_minute: int | None = None,
         undo: bool = False,
+        cancel_children: bool = False,
+        deadline: Seconds | None = None,
+        in_order: bool = False,
     ) -> Definition:
         schedule = None
         if (every, cron, zone, missed) != (None, None, None, "once"):
@@ -202,16 +206,19 @@ class AppBase:
             keep,
             schedule,
             final,
-            steps_to=self.opened if keep_steps else None,
+            keep_steps=keep_steps,
             defaults=defaults_of(
                 pause,
                 pause_max,
+                in_order=in_order,
                 max_active=max_active,
                 max_active_per_group=max_active_per_group,
                 max_starts_per_minute=max_starts_per_minute,
             ),
             timeout=timeout,
             undo=undo,
+            cancel_children=cancel_children,
+            deadline=deadline,
         )
         made.app = self
         made.large = LargeValues(self._store, made.name, self._blocking)
@@ -252,7 +259,7 @@ class WorkerShell(Generic[A, W]):
         client = self._client = await self._app.opened()
         self._app.begun(self)
         definitions = self._app.definitions
-        worker.hears_messages = any(one.can_undo for one in definitions)
+        worker.hears_messages = True
         log_unserved_runs(client, definitions)
         await plan(client, definitions, lambda: self._is_stopped)
         if self.prepare is not None:

@@ -17,20 +17,21 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, NoReturn
 
-from ritornello.functions.activation import Activation
-from ritornello.functions.asking import Asked, Branch, current
+from ritornello.functions.core.ending import Outcome
+from ritornello.functions.core.journal import Diverged, Journal
+from ritornello.functions.core.records import Record
+from ritornello.functions.core.waits import Pace
 from ritornello.functions.definition import Definition
-from ritornello.functions.encoding import encode
-from ritornello.functions.final import summary_of
-from ritornello.functions.journal import Diverged, Journal, Record
-from ritornello.functions.tasks import TaskActivation, number_tasks
-from ritornello.functions.threads import ThreadActivation
-from ritornello.functions.tries import ONCE, Tries
-from ritornello.handlers import WorkerBase
-from ritornello.held import HeldSession
+from ritornello.functions.execution.activation import Activation, current
+from ritornello.functions.execution.attempt import Activate, function_of
+from ritornello.functions.execution.tasks import TaskActivation
+from ritornello.functions.execution.threads import ThreadActivation
+from ritornello.functions.values.encoding import encode
+from ritornello.functions.values.final import summary_of
+from ritornello.functions.world.interface import Interrupted, World
 from ritornello.models import SessionView
 from ritornello.sync.front import run
-from ritornello.verdicts import Park, Remove, Store
+from ritornello.verdicts import Store, Verdict
 
 _LIMIT_S = 3.0  # time limit for the code between the steps of a run
 # Interval of the signals after the first one. When a signal has interrupted one function, the next
@@ -51,6 +52,7 @@ _SLOW = Obstacle(f"the code between its steps took longer than {_LIMIT_S:g} s")
 _UNTRIED = Obstacle(
     f"not tried, because {_SLOW_MAX} runs before it took longer than {_LIMIT_S:g} s"
 )
+_UNREACHED = Obstacle("a new step with a name comes before steps that the run has recorded")
 _GOES_ON = Store(0, "the function begins a new operation")
 
 
@@ -82,74 +84,62 @@ class Checker:
             (obstacle,) = self._check_together([one])
         else:
             with _alarm():
-                obstacle = run(self._replay(one, _ThreadCheck(_Copy(one), WorkerBase(None, None))))
+                obstacle = run(self._replay(one, ThreadActivation))
         self._slow = self._slow + 1 if obstacle is _SLOW else 0
         return obstacle
 
     def _check_together(self, runs: Sequence[SessionView]) -> list[Obstacle | None]:
         async def replay() -> list[Obstacle | None]:
-            number_tasks()
             # Ignore errors of the functions and tasks that a check interrupts.
             asyncio.get_running_loop().set_exception_handler(lambda *_: None)
-            tasks = [
-                asyncio.ensure_future(
-                    self._replay(one, _TaskCheck(_Copy(one), WorkerBase(None, None)))
-                )
-                for one in runs
-            ]
+            tasks = [asyncio.ensure_future(self._replay(one, TaskActivation)) for one in runs]
             done, _ = await asyncio.wait(tasks, timeout=_LIMIT_S)
             return [one.result() if one in done else _SLOW for one in tasks]
 
         with _alarm():
             return asyncio.run(replay())
 
-    async def _replay(self, one: SessionView, activation: "_Check") -> Obstacle | None:
+    async def _replay(self, one: SessionView, activate: Activate) -> Obstacle | None:
         definition = self._definition
         try:
             journal = Journal(one.chunks)
             if journal.call.at is not None and definition.schedule is None:
                 return None  # the schedule was removed: a worker will remove this run
-            args, kwargs = await definition.arguments(journal.call, activation)
+            activation = activate(_Replay(one), definition, journal)
+            function = await function_of(activation)
         except Exception as error:  # noqa: BLE001 - also of any store for large values
             return Obstacle(str(error), is_certain=isinstance(error, TypeError))
-        activation.journal, activation.final = journal, definition.final
-        activation.app = definition.app
-        activation.large = definition.large
         end_s = time.monotonic() + _LIMIT_S
 
         def begin() -> Any:  # noqa: ANN401 - of any function
             if time.monotonic() > end_s:  # another function has blocked the event loop
                 raise _Interrupted
-            return definition.call(*args, **kwargs)
+            return function()
 
-        failure: Exception | None = None
         try:
-            verdict = await activation.execute(begin)
-            if isinstance(verdict, Park):
-                failure = verdict
+            found = _obstacle(activation, await activation.execute(begin))
         except _Interrupted:
             return _SLOW
-        except Exception as error:  # noqa: BLE001 - of any function
-            failure = error
-        else:
-            if (
-                isinstance(verdict, Remove)
-                and journal.call.at is None
-                and not activation.is_cancelled
-            ):
-                activation.check_result(definition)
-        match activation.end:
-            case Store():
-                return None
-            case None:
-                return None if failure is None else Obstacle(summary_of(failure))
-            case Diverged(what=why):
-                pass
-            case end:
-                why = str(end)
-        if one.phase == "active":
-            return Obstacle(f"it is running, and its worker may still finish it: {why}")
-        return Obstacle(why, is_certain=True)
+        if found is not None and found.is_certain and one.phase == "active":
+            return Obstacle(f"it is running, and its worker may still finish it: {found.why}")
+        return found
+
+
+def _obstacle(activation: Activation, outcome: Outcome) -> Obstacle | None:
+    """Tell why a run cannot continue after its replay."""
+    definition, end = activation.definition, activation.order.end
+    if isinstance(end, Store):
+        return _UNREACHED if activation.journal.unasked and end is _GOES_ON else None
+    if end is not None:
+        return Obstacle(end.what if isinstance(end, Diverged) else str(end), is_certain=True)
+    if outcome.error is not None:
+        return Obstacle(summary_of(outcome.error))
+    if activation.journal.call.at is None and not outcome.is_cancelled and not outcome.restarts:
+        try:
+            encode(activation.answer, definition.result_type, f"{definition.name}: its result")
+        except TypeError as error:
+            return Obstacle(str(error), is_certain=True)
+    return None
 
 
 class _Interrupted(BaseException):
@@ -176,67 +166,38 @@ def _alarm() -> Iterator[None]:
         signal.signal(signal.SIGALRM, before)
 
 
-class _Copy(HeldSession):
-    """A read-only copy of a run, in place of a held session."""
+class _Replay(World):
+    """A world that ends the activation before anything is read or changed."""
+
+    pace = Pace(lone_timer_ms=1_000, lock_ms=0, outside_ms=0)
 
     def __init__(self, view: SessionView) -> None:
-        self._view = view
-        self._chunks = list(view.chunks)
+        super().__init__(view)
         # Never earlier than the run's last change. Otherwise, if this machine's clock is behind, a
         # sleep that has ended would seem to be in progress.
-        self._now_ms = max(round(time.time() * 1000), view.updated_ms)
+        self._behind_s = max(time.time(), view.updated_ms / 1000) - time.monotonic()
 
     @property
-    def id(self) -> str:
-        return self._view.id
+    def now_ms(self) -> int:
+        return round(1000 * (self._behind_s + time.monotonic()))
 
-    @property
-    def given_ms(self) -> int:
-        return self._now_ms
+    async def pause(self, seconds: float) -> NoReturn:  # noqa: ARG002
+        raise Interrupted(_GOES_ON)
 
-    def _request(self, *_: object, **__: object) -> NoReturn:
-        raise RuntimeError("a check must not change a run")
+    async def read_messages(self, first: int) -> NoReturn:  # noqa: ARG002
+        raise Interrupted(_GOES_ON)
 
+    async def link(self, *_: object, **__: object) -> NoReturn:
+        raise Interrupted(_GOES_ON)
 
-class _Check(Activation):
-    """An activation that ends before the first new operation."""
+    async def append(self, records: Sequence[Record]) -> NoReturn:  # noqa: ARG002
+        raise Interrupted(_GOES_ON)
 
-    def _doing(self, branch: Branch, name: str) -> NoReturn:  # noqa: ARG002
-        self._check(branch)
-        self.stop(_GOES_ON)
+    async def replace(self, call: bytes, taken: Collection[int]) -> NoReturn:  # noqa: ARG002
+        raise Interrupted(_GOES_ON)
 
-    async def _write(self, *records: Record) -> int:  # noqa: ARG002
-        self.stop(_GOES_ON)
+    async def give(self, verdict: Verdict) -> NoReturn:  # noqa: ARG002
+        raise Interrupted(_GOES_ON)
 
-    def emit(self, chunk: tuple[Any, int], *, is_in_step: bool) -> None:
-        """Do nothing: the run has no new output."""
-
-    async def close_questions(self, but: Collection[int] = ()) -> None:
-        """Do nothing: the run stays as it is."""
-
-    async def begin_anew(self, call: bytes) -> None:
-        """Do nothing: the run stays as it is."""
-
-    async def step(
-        self, branch: Branch, asked: Asked, call: Callable[[], Any], tries: Tries = ONCE
-    ) -> Any:  # noqa: ANN401
-        """Return the recorded result. If the result cannot be decoded, the replay ends."""
-        try:
-            return await super().step(branch, asked, call, tries)
-        except TypeError as error:
-            if isinstance(error, self.final):  # the step's own error, not from decoding
-                raise
-            self.stop(error)
-
-    def check_result(self, definition: Definition) -> None:
-        """Check that the return value can be stored."""
-        try:
-            encode(self.answer, definition.result_type, f"{definition.name}: its result")
-        except TypeError as error:
-            self.end = error
-
-
-class _TaskCheck(_Check, TaskActivation): ...
-
-
-class _ThreadCheck(_Check, ThreadActivation): ...
+    def step_begins(self, step: object, if_slow: Callable[[], None]) -> NoReturn:  # noqa: ARG002
+        raise Interrupted(_GOES_ON)

@@ -7,10 +7,10 @@ _PAUSE_MAX_MS = 3_600_000  # the cluster's default
 
 
 def defaults_of(
-    pause: Seconds | None, pause_max: Seconds | None, **limits: int | None
+    pause: Seconds | None, pause_max: Seconds | None, *, in_order: bool, **limits: int | None
 ) -> dict[str, int]:
     """Convert the options to settings of a policy. Raises TypeError and ValueError."""
-    settings: dict[str, int] = {}
+    settings: dict[str, int] = {"in_order": 1} if in_order else {}
     if pause is not None:
         settings["repeat_ms"] = round(1000 * seconds_of(pause, "pause"))
     first_ms = settings.get("repeat_ms", 0)

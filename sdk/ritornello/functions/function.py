@@ -4,29 +4,22 @@ Apps with and without an event loop use the same coroutines. When a durable func
 calls become steps of its run.
 """
 
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
-from typing import Any, Generic, NamedTuple, ParamSpec, TypeVar
+from typing import Any, Generic, ParamSpec, TypeVar
 
 from ritornello import fields as say
 from ritornello.client import Client
-from ritornello.errors import LeaseLost, RitornelloError, SessionNotFound, WrongPhase
-from ritornello.fields import Fields, Seconds
-from ritornello.functions.asking import current
-from ritornello.functions.definition import Definition
-from ritornello.functions.encoding import encode
-from ritornello.functions.journal import Call
-from ritornello.functions.runs import (
-    Run,
-    as_step,
-    as_step_once,
-    ask_to_cancel,
-    awaited,
-    if_missing,
-    remove,
-)
+from ritornello.errors import IdempotencyMismatch, WrongPhase
+from ritornello.fields import Seconds
+from ritornello.functions.definition import Definition, time_text
+from ritornello.functions.execution.activation import current, doing
+from ritornello.functions.runs import Run, as_step, awaited, if_missing
 from ritornello.functions.schedules import KEY
-from ritornello.models import Created, SessionView
+from ritornello.functions.starting import First, Start
+from ritornello.functions.values.encoding import encode
+from ritornello.functions.world.others import cancel_these
+from ritornello.models import SessionView
 from ritornello.times import seconds_of
 
 P = ParamSpec("P")
@@ -34,17 +27,7 @@ R = TypeVar("R")
 
 # How long the cluster remembers a message, to drop repeated ones. It remembers up to a million.
 _REPEATED_S = 3_600
-_PAGE_RUNS = 128  # the cluster's default limit for operations of a transaction
-_PAGE_BYTES = 1 << 20
 _PAGE_CANCELLED = 500
-
-
-class _First(NamedTuple):
-    """What a new run begins with."""
-
-    key: str | None
-    call: Call
-    group: str | None
 
 
 class FunctionBase:
@@ -62,6 +45,16 @@ class FunctionBase:
         if key == KEY and self._definition.schedule is not None:
             raise ValueError(f"the key {KEY!r} is reserved for the schedule of {self.__name__}")
 
+    def _start(self, after: Seconds, priority: int | None) -> Start:
+        definition = self._definition
+        after_s = seconds_of(after, "after", definition.now_ms / 1000)
+        if definition.deadline_s is not None and after_s >= definition.deadline_s:
+            raise ValueError(
+                f"after is {after}, but {self.__name__} must end within "
+                f"{time_text(definition.deadline_s)} of its `start`"
+            )
+        return Start(self._app, definition, after_s, priority)
+
 
 class Function(FunctionBase, Generic[P, R]):
     """A durable function. A direct call runs the function in this process, without a server."""
@@ -69,11 +62,11 @@ class Function(FunctionBase, Generic[P, R]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Call the function like any other: nothing is recorded, and no server is needed."""
         found: Coroutine[Any, Any, R] = self.__wrapped__(*args, **kwargs)
-        branch = current.get()
-        return found if branch is None else branch.activation.awaitable(found, self.__name__)
+        task = current.get()
+        return found if task is None else task.activation.awaitable(found, self.__name__)
 
-    def _run(self, id: str, key: str | None) -> Run[R]:
-        return Run(self._app, self._definition, id, key)
+    def _run(self, id: str, key: str | None, *, created: bool = False) -> Run[R]:
+        return Run(self._app, self._definition, id, key, created=created)
 
     @awaited
     async def start(
@@ -89,29 +82,14 @@ class Function(FunctionBase, Generic[P, R]):
         """Start a run on any worker. Returns as soon as the cluster has stored the run.
 
         If there is already a run with this `key`, or its result is still kept, returns that run.
-        `after`, `priority` and `group` are the same as in `Client.new`. Raises TypeError if the
-        arguments do not fit the function.
+        Its `created` is then False. `after`, `priority` and `group` are the same as in
+        `Client.new`. Raises TypeError if the arguments do not fit the function.
         """
         self._check_key(key)
-        call = self._definition.call_with(args, kwargs)
-        after_s = seconds_of(after, "after", self._definition.now_ms / 1000)
-
-        async def start(own_key: str | None) -> str:
-            name = key or own_key
-            created = await Client.new(
-                await self._app.opened(),
-                self._definition.theme,
-                await self._definition.large.chunk_of(call),
-                key=name,
-                after=after_s,
-                priority=priority,
-                group=group,
-                on_conflict="reject" if name is None else "return_existing",
-            )
-            return created.id
-
-        step = as_step_once(self._app, f"{self.__name__}.start", start, (key, *args), kwargs)
-        return self._run(await step, key)
+        first = First(key, self._definition.call_with(args, kwargs), group)
+        start = self._start(after, priority)
+        run: Run[R] = await start.one(first, (key, *args), kwargs, self._run)
+        return run
 
     @awaited
     async def start_many(
@@ -131,7 +109,7 @@ class Function(FunctionBase, Generic[P, R]):
         repeat the call.
         """
         named = [*calls.items()] if isinstance(calls, Mapping) else [(None, one) for one in calls]
-        chunks: list[_First] = []
+        firsts: list[First] = []
         for key, args in named:
             self._check_key(key)
             if not isinstance(args, tuple):
@@ -140,37 +118,9 @@ class Function(FunctionBase, Generic[P, R]):
                     f'the arguments of a run must be a tuple, such as ("order-1",), not {kind}'
                 )
             own_group = group(*args) if callable(group) else group
-            chunks.append(_First(key, self._definition.call_with(args, {}), own_group))
-        after_s = seconds_of(after, "after", self._definition.now_ms / 1000)
-
-        async def start(own_key: str | None) -> list[str]:
-            client = await self._app.opened()
-            found: list[str] = []
-            named = chunks
-            if own_key is not None:
-                named = [
-                    one._replace(key=one.key or f"{own_key}-{number}")
-                    for number, one in enumerate(chunks)
-                ]
-            large = self._definition.large
-            for page in _pages([(one, await large.chunk_of(one.call)) for one in named]):
-                txn = Client.txn(client)
-                for one, chunk in page:
-                    txn.new(
-                        self._definition.theme,
-                        chunk,
-                        key=one.key,
-                        after=after_s,
-                        priority=priority,
-                        group=one.group,
-                        on_conflict="reject" if one.key is None else "return_existing",
-                    )
-                found += [one.id for one in await txn.commit() if isinstance(one, Created)]
-            return found
-
+            firsts.append(First(key, self._definition.call_with(args, {}), own_group))
         compared = tuple((key, *args) for key, args in named)
-        ids = await as_step_once(self._app, f"{self.__name__}.start_many", start, (compared,))
-        return [self._run(id, one.key) for id, one in zip(ids, chunks, strict=True)]
+        return await self._start(after, priority).many(firsts, (compared,), self._run)
 
     @awaited
     async def get(self, key: str) -> Run[R]:
@@ -194,7 +144,7 @@ class Function(FunctionBase, Generic[P, R]):
         `progress` is called repeatedly with the number of cancelled runs. Results of finished runs,
         and the function's schedule, are kept. `force` is the same as in `Run.cancel`.
         """
-        cancel_these = _ask_these if self._definition.can_undo and not force else _cancel_these
+        asks = self._definition.can_undo and not force
 
         async def cancel() -> int:
             client = await self._app.opened()
@@ -205,11 +155,11 @@ class Function(FunctionBase, Generic[P, R]):
                 if one.phase != "done" and not is_schedule:
                     page.append(one)
                 if len(page) == _PAGE_CANCELLED:
-                    count += await cancel_these(client, page)
+                    count += await cancel_these(client, page, asks=asks)
                     page = []
                     if progress is not None:
                         progress(count)
-            count += await cancel_these(client, page)
+            count += await cancel_these(client, page, asks=asks)
             if progress is not None:
                 progress(count)
             return count
@@ -239,16 +189,21 @@ class Function(FunctionBase, Generic[P, R]):
         json = bytes(encode(data, Any, f"the message {name}"))
         call = None if start is None else definition.call_with(start, {})
 
-        async def send(own_key: str | None) -> None:
+        is_step = current.get() is not None
+
+        async def send() -> None:
+            work = doing.get()
             client = await self._app.opened()
             target = definition.theme, key
             message = await definition.large.fitted(json)
             first = None if call is None else await definition.large.chunk_of(call)
             with if_missing(f"there is no run {key} of {definition.name}"):
                 try:
-                    if own_key is not None and idempotency_key is None:
+                    if is_step and work is not None and idempotency_key is None:
                         fields = say.send(target, name, message, first)
-                        await client.once({**fields, "remember_for": _REPEATED_S}, own_key)
+                        # An earlier attempt may have sent it with another id or time in its data.
+                        with suppress(IdempotencyMismatch):
+                            await client.once({**fields, "remember_for": _REPEATED_S}, work.key)
                         return
                     await Client.send(
                         client,
@@ -262,45 +217,4 @@ class Function(FunctionBase, Generic[P, R]):
                     error.detail = f"the run {key} of {definition.name} has returned already"
                     raise
 
-        await as_step_once(self._app, f"{self.__name__}.send", send, (key, name, data))
-
-
-async def _cancel_these(client: Client, found: list[SessionView]) -> int:
-    """Cancel runs in parallel. Returns the number of runs that still existed."""
-    changes: list[Fields] = [{"op": "remove", "id": one.id} for one in found]
-    for one, change in zip(found, changes, strict=True):
-        if one.phase == "active":
-            change["epoch"] = one.epoch
-    count = 0
-    for one, answer in zip(found, await client.ask_all(changes), strict=True):
-        with suppress(SessionNotFound):
-            if isinstance(answer, WrongPhase | LeaseLost):  # a worker has taken the run meanwhile
-                await remove(client, one.id)
-            elif isinstance(answer, RitornelloError):
-                raise answer
-            count += 1
-    return count
-
-
-async def _ask_these(client: Client, found: list[SessionView]) -> int:
-    """Ask runs to undo their steps. Returns the number of runs that had not ended."""
-    count = 0
-    for one in found:
-        with suppress(SessionNotFound, WrongPhase):
-            await ask_to_cancel(client, one.id)
-            count += 1
-    return count
-
-
-def _pages(runs: list[tuple[_First, bytes]]) -> Iterator[list[tuple[_First, bytes]]]:
-    """Split the runs into pages that fit into a transaction."""
-    page: list[tuple[_First, bytes]] = []
-    size_bytes = 0
-    for one, chunk in runs:
-        size_bytes += len(chunk)
-        if page and (len(page) == _PAGE_RUNS or size_bytes > _PAGE_BYTES):
-            yield page
-            page, size_bytes = [], len(chunk)
-        page.append((one, chunk))
-    if page:
-        yield page
+        await as_step(self._app, f"{self.__name__}.send", send, (key, name, data))

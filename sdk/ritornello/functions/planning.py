@@ -19,8 +19,8 @@ from ritornello.errors import (
     SessionNotFound,
     TxnAborted,
 )
+from ritornello.functions.core.journal import Journal
 from ritornello.functions.definition import Definition
-from ritornello.functions.journal import Journal
 from ritornello.functions.schedules import KEY, Schedule
 from ritornello.lines import one_line
 from ritornello.models import ThemePage, ThemeView

@@ -6,15 +6,7 @@ calls become steps of its run.
 
 import logging
 import time
-from collections.abc import (
-    AsyncIterator,
-    Awaitable,
-    Callable,
-    Coroutine,
-    Iterator,
-    Mapping,
-    Sequence,
-)
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial, wraps
 from math import inf
@@ -23,27 +15,24 @@ from typing import Any, Generic, ParamSpec, TypeVar
 import msgspec
 
 from ritornello import limits
+from ritornello.calls import session_of
 from ritornello.client import Client
-from ritornello.errors import (
-    DeadlineExceeded,
-    LeaseLost,
-    RevisionMismatch,
-    RunParked,
-    SessionNotFound,
-    WrongPhase,
-)
+from ritornello.core.frames import Linked, Message
+from ritornello.errors import DeadlineExceeded, SessionNotFound, WrongPhase
 from ritornello.fields import Seconds
-from ritornello.functions.activation import WAIT_S, Activation
-from ritornello.functions.arguments import arguments_of
-from ritornello.functions.asking import current
+from ritornello.functions.core.waits import Wait
 from ritornello.functions.definition import Definition
-from ritornello.functions.encoding import decode
-from ritornello.functions.interruptions import CANCEL
-from ritornello.functions.kept import forget_steps, read_steps, theme_of_steps
-from ritornello.functions.large import reference_in
-from ritornello.functions.rehearsal import Rehearsal
-from ritornello.functions.repairs import Repair, forgetting, repair, rewinding
-from ritornello.functions.timeline import RunView, StepView, status_of
+from ritornello.functions.execution.activation import Task, current
+from ritornello.functions.execution.awaited import One
+from ritornello.functions.execution.operations import await_runs, do, length_ms, step_of
+from ritornello.functions.values.arguments import arguments_of
+from ritornello.functions.values.encoding import decode
+from ritornello.functions.views.kept import forget_steps, read_steps, theme_of_steps
+from ritornello.functions.views.repairs import Repair, forgetting, repair, rewinding
+from ritornello.functions.views.timeline import RunView, StepView, parked_error, status_of
+from ritornello.functions.world.large import reference_in
+from ritornello.functions.world.others import ask_to_cancel, linked_of, remove
+from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.lines import one_line
 from ritornello.models import SessionView
 from ritornello.times import seconds_of
@@ -52,6 +41,8 @@ P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
 
+WAIT_S = 5.0  # timeout of the first request that waits for a run, to report a missing worker early
+_NAME_CHARS = 100  # the cluster's limit
 _LATE_S = 1.0  # added to the timeout of a request, so that its answer can arrive
 
 _log = logging.getLogger("ritornello.functions")
@@ -62,11 +53,11 @@ def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutin
 
     @wraps(method)
     def call(*args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
-        branch = current.get()
-        if branch is None:
+        task = current.get()
+        if task is None:
             return method(*args, **kwargs)
         whose = getattr(args[0], "__name__", "run")
-        return branch.activation.awaitable(method(*args, **kwargs), f"{whose}.{method.__name__}")
+        return task.activation.awaitable(method(*args, **kwargs), f"{whose}.{method.__name__}")
 
     return call
 
@@ -74,12 +65,21 @@ def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutin
 class RunBase:
     """The base of runs, with and without an event loop."""
 
-    def __init__(self, app: Any, definition: Definition, id: str, key: str | None) -> None:  # noqa: ANN401 - of either front
+    def __init__(
+        self,
+        app: Any,  # noqa: ANN401 - of either front
+        definition: Definition,
+        id: str,
+        key: str | None,
+        *,
+        created: bool = False,
+    ) -> None:
         """Not for users: `Function.start` makes it."""
         self._app = app
         self._definition = definition
         self.id = id
         self.key = key
+        self.created = created
 
     def __eq__(self, other: object) -> bool:
         # Ids repeat between clusters.
@@ -104,57 +104,66 @@ class RunBase:
     def _gone(self) -> str:
         return f"{self!r} {self._definition.missing}"
 
-    async def _ended(self, timeout: Seconds | None, waiter: Activation | None) -> Any:  # noqa: ANN401
-        """Wait for the result."""
-        client = await self._app.opened()
+    async def _wait(self, timeout: Seconds | None, value: str = "") -> Linked | SessionView:
+        """Wait until the run has ended or has the value. After the timeout, returns its view."""
+        client, rehearsal = await self._app.opened(), self._definition.rehearsal
+        fields = {"op": "get", "id": self.id} | ({"value": value} if value else {})
+        if rehearsal is not None:
+            return await self._wait_by(rehearsal, partial(client.ask, fields), timeout)
         end_s = inf if timeout is None else time.monotonic() + seconds_of(timeout, "timeout")
-        # The first wait is short, so that a missing worker is reported early.
-        most_s = WAIT_S if waiter is None else waiter.wait_s
+        most_s = WAIT_S
         while True:
             wait_s = min(max(end_s - time.monotonic(), 0.0), most_s)
-            most_s = limits.WAIT_MAX_S if waiter is None else waiter.wait_s
-            timeout_s = None if timeout is None else wait_s + _LATE_S
+            most_s = limits.WAIT_MAX_S
             with if_missing(self._gone):
-                view = await Client.get(client, self.id, wait=wait_s, timeout=timeout_s)
-            if self._is_over(view):
-                return await self._result_in(view)
+                timeout_s = None if timeout is None else wait_s + _LATE_S
+                view = session_of(await client.ask(fields, wait_s, timeout_s))
+            if (found := linked_of(self.id, view)).phase != "open":
+                return found
             if time.monotonic() >= end_s:
-                raise DeadlineExceeded(
-                    f"{self!r} did not end within {_said(timeout)}: {status_of(view).summary}"
-                )
-            if waiter is not None:
-                await waiter.give_way(is_blocked=view.phase == "ready" and timeout is None)
+                return view
             if view.phase == "ready" and not self._definition.has_warned:
                 self._definition.has_warned = True
                 _log.warning("%s still waits for a worker: is `ritornello run` running?", self)
 
-    async def _ended_by(self, rehearsal: Rehearsal, timeout: Seconds | None) -> Any:  # noqa: ANN401
-        """Advance the clock of a test until the run has ended, or until the timeout."""
+    async def _wait_by(
+        self, rehearsal: Rehearsal, ask: Callable[[], Awaitable[Message]], timeout: Seconds | None
+    ) -> Linked | SessionView:
+        """Like `_wait`, but advances the clock of a test."""
         now_ms = rehearsal.now_ms
         end_ms: int | None = None
         if timeout is not None:
             end_ms = now_ms + round(1000 * seconds_of(timeout, "timeout", now_ms / 1000))
 
-        async def find() -> SessionView | None:
-            view = await self._read()
-            return view if self._is_over(view) else None
+        async def find() -> Linked | None:
+            with if_missing(self._gone):
+                found = linked_of(self.id, session_of(await ask()))
+            return None if found.phase == "open" else found
 
         found = await advance_until(rehearsal, find, end_ms)
-        if found is None:
-            why = "and no other run is due" if timeout is None else f"within {_said(timeout)}"
-            raise DeadlineExceeded(f"{self!r} did not end {why}")
-        return await self._result_in(found)
+        if found is None and timeout is None:
+            raise DeadlineExceeded(f"{self!r} did not end and no other run is due")
+        return found or await self._read()
 
-    async def _result_in(self, view: SessionView) -> Any:  # noqa: ANN401 - any JSON
-        reference = reference_in(view.data)
-        data = view.data if reference is None else await self._definition.large.get(reference)
+    async def read_in(self, found: Linked, *, is_value: bool = False) -> Any:  # noqa: ANN401 - any JSON
+        """Return the result or value of a run that has one, or raise its error. Not for users."""
+        if found.phase == "removed":
+            fields = {"code": "session_not_found", "outcome": "not_applied", "detail": self._gone}
+            raise SessionNotFound(fields)
+        if found.phase == "parked":
+            raise parked_error(repr(self), await self._read())
+        if is_value and found.phase != "published":
+            return None
+        reference = reference_in(found.data)
+        data = found.data if reference is None else await self._definition.large.get(reference)
         return msgspec.json.decode(data)
 
-    def _is_over(self, view: SessionView) -> bool:
-        """Whether the run has a result. Raises `RunParked`."""
-        if view.phase == "parked":
-            raise RunParked(f"{self!r} is parked: {view.history[-1].reason}")
-        return view.phase == "done"
+    def typed(self, result: Any) -> Any:  # noqa: ANN401 - of any function
+        """Convert a result to the function's return type. Not for users."""
+        kind, what = self._definition.result_type, f"the result of {self._definition.name}"
+        return (
+            result if kind is Any else decode(msgspec.Raw(msgspec.json.encode(result)), kind, what)
+        )
 
     async def _read(self) -> SessionView:
         client = await self._app.opened()
@@ -169,30 +178,57 @@ class RunBase:
             with if_missing(self._gone):
                 await repair(client, self.id, plan)
 
-        await as_step(self._app, f"{self._definition.name}.{name}", work, (self.id, which))
+        await self._change(name, work, which)
+
+    async def _change(self, name: str, work: Callable[[], Awaitable[None]], *args: object) -> None:
+        """Change the run. In a function, this is a step."""
+        task = current.get()
+        if task is not None:
+            task.activation.children.ended.pop(self, None)
+        await as_step(self._app, f"{self._definition.name}.{name}", work, (self.id, *args))
 
 
 class Run(RunBase, Generic[R]):
-    """A run of a function, with its `id` and `key`."""
+    """A run of a function, with its `id` and `key`.
+
+    `created` is True if the call that returned this object has created the run.
+    """
 
     @awaited
     async def result(self, timeout: Seconds | None = None) -> R:
         """Wait for the return value of the function. Raises `DeadlineExceeded` after `timeout`.
 
         Raises `RunParked` if the run is parked, and `SessionNotFound` if it was cancelled or its
-        result has expired.
+        result has expired. A function can catch these errors. It needs no worker while it waits.
         """
-        name = self._definition.name
-        branch, rehearsal = current.get(), self._definition.rehearsal
-        if branch is None and rehearsal is not None:
-            found = await self._ended_by(rehearsal, timeout)
+        task = current.get()
+        if task is not None:
+            args = arguments_of((self.id,), {}, task.activation.known)
+            awaited = One(task.activation.children, self, until_ms_of(task, timeout))
+            result = await await_runs(task, f"{self._definition.name}.result", args, awaited)
+        elif isinstance(found := await self._wait(timeout), Linked):
+            result = await self.read_in(found)
         else:
-            found = await as_wait(
-                [self._app], f"{name}.result", [self.id], partial(self._ended, timeout), (self.id,)
-            )
-        kind = self._definition.result_type
-        result: R = decode(msgspec.Raw(msgspec.json.encode(found)), kind, f"the result of {name}")
-        return result
+            summary = status_of(found).summary
+            raise DeadlineExceeded(f"{self!r} did not end within {_said(timeout)}: {summary}")
+        typed: R = self.typed(result)
+        return typed
+
+    @awaited
+    async def value(self, name: str, timeout: Seconds | None = None) -> Any:  # noqa: ANN401 - any JSON
+        """Wait until the run has published a value with `App.publish`, and return its newest one.
+
+        Returns None after the `timeout`, and if the run has returned without this value. With
+        `timeout=0`, the call only looks. Otherwise, it raises the same errors as `result`.
+        """
+        check_name(name, "value")
+        task = current.get()
+        if task is None:
+            found = await self._wait(timeout, name)
+            return await self.read_in(found, is_value=True) if isinstance(found, Linked) else None
+        args = arguments_of((self.id, name), {}, task.activation.known)
+        awaited = One(task.activation.children, self, until_ms_of(task, timeout), name)
+        return await await_runs(task, f"{self._definition.name}.value", args, awaited)
 
     async def follow(self) -> AsyncIterator[Any]:
         """Yield what the run passes to `App.emit`, until it returns, or is parked or cancelled.
@@ -213,10 +249,13 @@ class Run(RunBase, Generic[R]):
         A function with `undo=True` is only asked to stop: it finishes its current step, and then
         gets `Cancelled`. Use `result` to wait for the end. If the run has returned, `WrongPhase` is
         raised, and the result is kept. With `force`, the run ends at once, and undoes nothing.
+
+        In a function, it is no error if the run has returned or is gone.
         """
+        harmless = () if current.get() is None else (SessionNotFound, WrongPhase)
 
         async def cancel() -> None:
-            with if_missing(self._gone):
+            with suppress(*harmless), if_missing(self._gone):
                 client = await self._app.opened()
                 if self._definition.can_undo and not force:
                     await ask_to_cancel(client, self.id)
@@ -225,7 +264,7 @@ class Run(RunBase, Generic[R]):
             if self._definition.keeps_steps:
                 await forget_steps(client, theme_of_steps(self._definition.name), self.id)
 
-        await as_step(self._app, f"{self._definition.name}.cancel", cancel, (self.id,))
+        await self._change("cancel", cancel)
 
     @awaited
     async def status(self) -> RunView:
@@ -278,37 +317,6 @@ class Run(RunBase, Generic[R]):
         )
 
 
-async def remove(client: Client, id: str) -> None:
-    """Remove a run, even if a worker has it."""
-    while True:
-        try:
-            return await Client.remove(client, id)
-        except WrongPhase as error:
-            if error.phase != "active":
-                raise
-        try:
-            epoch = (await Client.get(client, id)).epoch
-            return await Client.remove(client, id, epoch=epoch)
-        except LeaseLost:
-            pass  # another worker has just taken the run: try again
-
-
-async def ask_to_cancel(client: Client, id: str) -> None:
-    """Ask a run to undo its steps. Raises `WrongPhase` if the run has returned."""
-    try:
-        await Client.send(client, id, CANCEL)
-    except WrongPhase as error:
-        error.detail = "the run has returned already, so it cannot undo its steps"
-        raise
-    # The message wakes only sleeping and waiting runs. Make a failed or postponed run due, too.
-    with suppress(RevisionMismatch, SessionNotFound, WrongPhase):  # a worker has taken it
-        view = await Client.get(client, id)
-        if view.phase == "parked":
-            await Client.unpark(client, id, if_revision=view.revision)
-        elif view.phase == "stored":
-            await Client.store(client, id, if_revision=view.revision)
-
-
 @contextmanager
 def if_missing(why: str) -> Iterator[None]:
     """Replace the text of a `SessionNotFound`."""
@@ -337,68 +345,42 @@ async def advance_until(
     return found
 
 
+def check_name(name: object, of: str) -> None:
+    """Raise an error unless this can be the name of a message or value."""
+    if not isinstance(name, str):
+        raise TypeError(f"the name of a {of} must be text, not {type(name).__name__}")
+    if not 0 < len(name) <= _NAME_CHARS:
+        raise ValueError(f"the name of a {of} must have 1 to {_NAME_CHARS} characters")
+
+
+def until_ms_of(task: Task, timeout: Seconds | None) -> int | None:
+    """Convert the timeout of a wait to its deadline."""
+    if timeout is None:
+        return None
+    return task.activation.world.now_ms + length_ms(task, timeout, "timeout")
+
+
+def step_for(
+    task: Task,
+    app: Any,  # noqa: ANN401 - of either front
+    name: str,
+    call: Callable[[], Awaitable[Any]],
+    args: tuple[Any, ...],
+    kwargs: Mapping[str, Any] | None = None,
+) -> Wait:
+    """Create the step for a call that uses the cluster of `app`."""
+    activation = task.activation
+    checksums = arguments_of(args, kwargs or {}, activation.known)
+    return step_of(task, name, checksums, call, cluster=activation.children.cluster_of(app))
+
+
 async def as_step(
     app: Any,  # noqa: ANN401 - of either front
     name: str,
     call: Callable[[], Awaitable[T]],
     args: tuple[Any, ...] = (),
 ) -> T:
-    """Await a call. In a durable function, it becomes a step with these arguments.
-
-    `app` names the cluster that the call uses. It is None if there are several.
-    """
-    branch = current.get()
-    if branch is None:
-        return await call()
-    activation = branch.activation
-    cluster = None if app is None else activation.cluster_of(app)
-    checksums = arguments_of(args, {}, activation.known)
-    asked = activation.ask(branch, name, checksums, cluster=cluster)
-    found: T = await activation.step(branch, asked, call)
+    """Await a call. In a durable function, it becomes a step with these arguments."""
+    task = current.get()
+    found: T = await (call() if task is None else do(step_for(task, app, name, call, args)))
     return found
-
-
-async def as_step_once(
-    app: Any,  # noqa: ANN401 - of either front
-    name: str,
-    call: Callable[[str | None], Awaitable[T]],
-    args: tuple[Any, ...],
-    kwargs: Mapping[str, Any] | None = None,
-) -> T:
-    """Like `as_step`, for a call that must not take effect twice.
-
-    `call` gets an idempotency key, or None outside of a durable function.
-    """
-    branch = current.get()
-    if branch is None:
-        return await call(None)
-    activation = branch.activation
-    checksums = arguments_of(args, kwargs or {}, activation.known)
-    asked = activation.ask(branch, name, checksums, cluster=activation.cluster_of(app))
-
-    async def once() -> T:
-        return await call(asked.key)
-
-    found: T = await activation.step(branch, asked, once)
-    return found
-
-
-async def as_wait(
-    apps: Sequence[Any],
-    name: str,
-    runs: list[str],
-    call: Callable[[Activation | None], Awaitable[T]],
-    args: tuple[Any, ...] = (),
-) -> T:
-    """Wait for one of several runs of these apps. In a durable function, this becomes a step."""
-    branch = current.get()
-    if branch is None:
-        return await call(None)
-    activation = branch.activation
-
-    async def wait() -> T:
-        is_elsewhere = any(map(activation.cluster_of, apps))
-        with activation.awaiting([] if is_elsewhere else runs):
-            return await call(activation)
-
-    return await as_step(apps[0] if len(apps) == 1 else None, name, wait, args)

@@ -7,20 +7,27 @@ from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, overload
 
 from ritornello.fields import Seconds
-from ritornello.functions.arguments import arguments_of, captured_by
-from ritornello.functions.asking import Asked, Branch, bind_call, current
-from ritornello.functions.encoding import name_of
-from ritornello.functions.tries import ONCE, Tries
+from ritornello.functions.execution.activation import Task, current
+from ritornello.functions.execution.operations import do, step_of
+from ritornello.functions.execution.tries import ONCE, Tries
+from ritornello.functions.values.arguments import arguments_of, captured_by
+from ritornello.functions.values.encoding import name_of
+from ritornello.verdicts import Park
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 
-def asked_for(branch: Branch, work: partial[Any], name: str | None) -> Asked:
-    """Register a step that a function calls, with checksums of its arguments."""
-    known = branch.activation.known
-    args = arguments_of(work.args, work.keywords, known, captured_by(work.func))
-    return branch.activation.ask(branch, name_of(work), args, name)
+def bind_call(call: Any, /, *args: Any, **kwargs: Any) -> partial[Any]:  # noqa: ANN401 - of any step
+    """Bind the arguments of a step. Raises `Park` if `call` is not a function."""
+    if callable(call):
+        return partial(call, *args, **kwargs)
+    if inspect.iscoroutine(call):
+        call.close()
+    raise Park(
+        f"a step takes a function and its arguments, not {type(call).__name__}: "
+        "write app.step(charge, order), not app.step(charge(order))"
+    )
 
 
 class StepBase:
@@ -30,6 +37,11 @@ class StepBase:
         """Not for users: `options` makes it."""
         self._name = name
         self._tries = tries
+
+    def _do(self, task: Task, work: partial[Any]) -> Coroutine[Any, Any, Any]:
+        """Number a step that a function calls, and return the coroutine that does it."""
+        args = arguments_of(work.args, work.keywords, task.activation.known, captured_by(work.func))
+        return do(step_of(task, name_of(work), args, work, name=self._name, tries=self._tries))
 
     def options(
         self,
@@ -91,14 +103,12 @@ class Step(StepBase):
         return annotation. To run several steps at a time, use `asyncio.gather` or a task group.
         """
         work = bind_call(call, *args, **kwargs)
-        branch = current.get()
+        task = current.get()
         tries = self._tries
         tries.check(work, name_of(work))
-        if branch is None:
+        if task is None:
             return _simply(work, tries.timeout_s)
-        activation = branch.activation
-        step = activation.step(branch, asked_for(branch, work, self._name), work, tries)
-        return activation.awaitable(step, "app.step")
+        return task.activation.awaitable(self._do(task, work), "app.step")
 
 
 async def _simply(work: Callable[[], Any], timeout_s: float | None) -> Any:  # noqa: ANN401 - of any function

@@ -7,12 +7,15 @@ from functools import cached_property
 from typing import Any, Literal, ParamSpec, TypeVar, overload
 
 from ritornello import functions as waiting
+from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.base import AppBase, WorkerShell
 from ritornello.functions.definition import Definition
-from ritornello.functions.ends import Ends
-from ritornello.functions.final import Final
-from ritornello.functions.threads import ThreadActivation
+from ritornello.functions.ends import Ends, results_of
+from ritornello.functions.execution.attempt import Attempt
+from ritornello.functions.execution.threads import ThreadActivation
+from ritornello.functions.values.final import Final
+from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerOptions
 from ritornello.sync.client import Client
 from ritornello.sync.front import blocking, run
@@ -71,6 +74,9 @@ class App(AppBase):
         max_active_per_group: int | None = None,
         max_starts_per_minute: int | None = None,
         undo: bool = False,
+        cancel_children: bool = False,
+        deadline: Seconds | None = None,
+        in_order: bool = False,
     ) -> Callable[[Callable[P, R]], Function[P, R]]: ...
 
     def function(self, call: Callable[..., Any] | None = None, /, **how: Any) -> Any:
@@ -94,6 +100,10 @@ class App(AppBase):
         `final` names the types of errors that retries cannot fix. If a step raises such an error,
         the function can catch it and continue. If the function itself raises such an error, the run
         is parked at once. With `undo`, the function gets `Cancelled` if its run is cancelled.
+        `cancel_children` does the same, and first cancels the runs that the run has started.
+
+        A run that has not ended by its `deadline` gets `Cancelled`, and is then parked. With
+        `in_order`, the runs of each `group` go one at a time, in the order of their starts.
         """
 
         def define(call: Callable[..., Any]) -> Function[..., Any]:
@@ -106,6 +116,7 @@ class App(AppBase):
     step = Step()  # `app.step(charge, order)`
     sleep = blocking(waiting.App.sleep)
     receive = blocking(waiting.App.receive)
+    publish = blocking(waiting.App.publish)
     ask = blocking(waiting.App.ask)
     clean_large_values = blocking(waiting.App.clean_large_values)
 
@@ -123,6 +134,17 @@ class App(AppBase):
         ends = Ends(self, runs, timeout)
         while (found := run(ends.next())) is not None:
             yield found
+
+    def results(
+        self, runs: Iterable[Run[R]], timeout: Seconds | None = None
+    ) -> list[R | RunParked | SessionNotFound]:
+        """Wait until all runs have ended, and return the result of each, in the order of `runs`.
+
+        In place of a result is the error that `Run.result` would raise, if the run is parked or
+        gone. Raises `DeadlineExceeded` if not all runs end within `timeout`. In a function, this
+        needs one record for each 1,000 runs, so use it for large fan-outs.
+        """
+        return run(results_of(self, [*runs], timeout))
 
     def worker(
         self, concurrency: int | None = None, options: WorkerOptions | None = None
@@ -157,6 +179,7 @@ class FunctionWorker(WorkerShell[App, Worker]):
 
 def _handle(definition: Definition, worker: Worker) -> Handle:
     def handle(session: Session) -> Verdict | None:
-        return run(definition.work(ThreadActivation(session, worker)))
+        world = world_of(session, worker, definition.newest.rehearsal)
+        return run(Attempt(definition, world, ThreadActivation).work())
 
     return handle

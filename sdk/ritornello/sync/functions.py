@@ -4,7 +4,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from ritornello import functions as waiting
-from ritornello.functions.asking import current, within
+from ritornello.functions.execution.activation import current, within
 from ritornello.functions.function import FunctionBase
 from ritornello.functions.runs import RunBase
 from ritornello.sync import front
@@ -46,6 +46,7 @@ class Run(RunBase, Generic[R]):
     """A run of a function, with its `id` and `key`."""
 
     result = blocking(waiting.Run[R].result)
+    value = front.blocking(waiting.Run.value)
     follow = front.iterating(waiting.Run.follow)
     cancel = front.blocking(waiting.Run.cancel)
     status = front.blocking(waiting.Run.status)
@@ -63,8 +64,8 @@ class Function(FunctionBase, Generic[P, R]):
             found: R = self.__wrapped__(*args, **kwargs)
             return found
 
-    def _run(self, id: str, key: str | None) -> Run[R]:
-        return Run(self._app, self._definition, id, key)
+    def _run(self, id: str, key: str | None, *, created: bool = False) -> Run[R]:
+        return Run(self._app, self._definition, id, key, created=created)
 
     start = blocking(waiting.Function[P, R].start)
     start_many = blocking(waiting.Function[P, R].start_many)

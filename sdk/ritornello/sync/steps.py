@@ -4,10 +4,10 @@ import inspect
 from collections.abc import Callable
 from typing import ParamSpec, TypeVar
 
-from ritornello.functions.asking import bind_call, current
-from ritornello.functions.encoding import name_of
-from ritornello.functions.steps import StepBase, asked_for
-from ritornello.functions.threads import check_thread
+from ritornello.functions.execution.activation import current
+from ritornello.functions.execution.threads import check_thread
+from ritornello.functions.steps import StepBase, bind_call
+from ritornello.functions.values.encoding import name_of
 from ritornello.sync.front import run
 from ritornello.verdicts import Park
 
@@ -31,13 +31,11 @@ class Step(StepBase):
             raise Park(
                 f"the step {name} is an `async def`: leave out `async`, or use ritornello.App"
             )
-        branch = current.get()
+        task = current.get()
         work = bind_call(call, *args, **kwargs)
         self._tries.check(work, name_of(work))
-        if branch is None:
+        if task is None:
             check_thread()
             return call(*args, **kwargs)
-        activation = branch.activation
-        asked = asked_for(branch, work, self._name)
-        found: R = run(activation.step(branch, asked, work, self._tries))
+        found: R = run(self._do(task, work))
         return found

@@ -8,16 +8,17 @@ from contextlib import ExitStack
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from weakref import WeakSet
 
 import ritornello.sync
 from ritornello.fields import Seconds
-from ritornello.functions.activation import Activation
 from ritornello.functions.app import App
 from ritornello.functions.base import AppBase
+from ritornello.functions.core.records import Record
 from ritornello.functions.definition import Definition
-from ritornello.functions.journal import Record
 from ritornello.functions.schedules import KEY
 from ritornello.handlers import WorkerOptions
+from ritornello.held import HeldSession
 from ritornello.lines import one_line
 from ritornello.sync.front import run
 from ritornello.times import seconds_of
@@ -79,8 +80,7 @@ class ClockDriver:
         end_s = loop.time() + _BUSY_MAX_S
         while True:
             themes = {one.theme for app in self.apps for one in app.definitions}
-            waiting = {id: others for app in self.apps for id, others in app.waiting.items()}
-            next_ms = self.server.next_ms(themes, waiting, besides)
+            next_ms = self.server.next_ms(themes, besides)
             if next_ms is None or next_ms > self.server.now_ms:
                 return next_ms
             if loop.time() > end_s:
@@ -98,7 +98,8 @@ class RunningBase(Generic[A]):
         self._server = server
         self._client: Any  # an asyncio client or a sync client
         self._clock_driver = server.clock_driver
-        self._activations: dict[str, Activation] = {}
+        self._sessions: WeakSet[HeldSession] = WeakSet()
+        self._adding = threading.Lock()
         # Number of kills, by the argument `after` of `kill`.
         self._deaths: dict[str | None, int] = {}
         # Recorded steps, listed in the error message if no function was killed.
@@ -123,24 +124,20 @@ class RunningBase(Generic[A]):
         return self._app.definitions
 
     @property
-    def waiting(self) -> dict[str, list[str]]:
-        """For each run that only waits for other runs, the ids of those runs. Not for users."""
-        return {id: one.only_awaits for id, one in self._activations.copy().items()}
-
-    @property
     def busy(self) -> list[str]:
         """The keys or ids of active runs. Not for users."""
-        found = [one.session for one in self._activations.copy().values() if not one.is_over]
-        return [one_line(one.key or one.id) for one in found]
+        with self._adding:
+            return [one_line(one.key or one.id) for one in self._sessions if one.is_held]
 
     @property
     def now_ms(self) -> int:
         """The time of the server's clock, in milliseconds since 1970. Not for users."""
         return self._clock_driver.server.now_ms
 
-    def begun(self, activation: Activation) -> None:
-        """Register a new activation. Not for users."""
-        self._activations[activation.session.id] = activation
+    def begun(self, session: HeldSession) -> None:
+        """Register a run that a worker has taken. Not for users."""
+        with self._adding:
+            self._sessions.add(session)
 
     def kills(self, record: Record) -> bool:
         """Whether to kill the function after this record. Not for users."""

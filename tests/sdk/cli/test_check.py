@@ -138,6 +138,7 @@ def test_runs_are_replayed_up_to_the_first_new_step(shop: Shop, client: Client) 
         "assert box == f'box {number}'\n"
         "print('this is for people')\n"
         "await app.step(weigh, number)\n"
+        "await app.receive('paid')\n"
         "await app.step.options(name='write')(write, number)\n"
         "raise OSError"
     )
@@ -202,7 +203,7 @@ def test_arguments_of_the_wrong_type_fail_the_check(shop: Shop) -> None:
         ("raise OSError('no such\\x1b file')", "OSError: no such\N{REPLACEMENT CHARACTER} file"),
         ("time.sleep(100)", SLOW),
         ("while True: pass", SLOW),
-        ("await sleep(100)", SLOW),
+        ("await sleep(0.9)", SLOW),
     ],
     ids=["error", "blocked", "busy", "waiting"],
 )

@@ -14,7 +14,6 @@ import pytest
 
 import ritornello
 from ritornello import SessionView
-from ritornello.errors import DeadlineExceeded
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import parked, stored, until, working
 
@@ -562,7 +561,7 @@ async def test_a_sleep_may_end_while_a_step_is_recorded(
         await run.result(timeout=60)
 
 
-@pytest.mark.parametrize("lost", ["new", "send", "txn"])
+@pytest.mark.parametrize("lost", ["send", "txn"])
 async def test_a_run_starts_other_runs_and_sends_messages_once(
     ritornello_server: LocalServer, lost: str
 ) -> None:
@@ -608,11 +607,7 @@ async def test_a_run_starts_other_runs_and_sends_messages_once(
     assert themes == {"ship": 1, "label": 2, "inbox": 1}
 
 
-async def test_runs_that_wait_for_runs_of_the_same_function_make_room(
-    app: ritornello.App, ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ritornello.functions.activation.WAIT_S", 0.05)
-
+async def test_runs_that_wait_for_runs_of_the_same_function_make_room(app: ritornello.App) -> None:
     @app.function
     async def count(depth: int) -> int:
         if not depth:
@@ -624,13 +619,7 @@ async def test_runs_that_wait_for_runs_of_the_same_function_make_room(
     await client.set_policy("count", max_active=2)
     async with working(app):
         run = await count.start(3)
-        async with asyncio.timeout(60):
-            while True:
-                try:
-                    assert await run.result(timeout=0.05) == 7
-                    break
-                except DeadlineExceeded:
-                    ritornello_server.clock.advance(10)
+        assert await run.result(timeout=9) == 7  # without waiting for a free place
 
 
 async def test_a_step_key_is_the_same_when_the_step_is_repeated(

@@ -15,7 +15,7 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound, WrongPhase
-from ritornello.functions.asking import current, within
+from ritornello.functions.execution.activation import current, within
 from ritornello.testing import LocalServer
 from ritornello_state.operations import Finish
 from tests.sdk.functions.working import ended, parked, stored, until, working
@@ -133,7 +133,7 @@ async def test_failed_runs_are_retried_as_the_policy_says(app: ritornello.App) -
 async def test_a_traceback_includes_the_client_if_the_client_has_failed(
     app: ritornello.App, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delattr("ritornello.functions.activation.encode")
+    monkeypatch.delattr("ritornello.functions.execution.activation.encode")
 
     @app.function
     async def pay() -> None:
@@ -141,7 +141,7 @@ async def test_a_traceback_includes_the_client_if_the_client_has_failed(
 
     async with working(app):
         await stored(app, await pay.start())
-    assert "functions/activation.py" in caplog.text
+    assert "execution/activation.py" in caplog.text
 
 
 async def test_sleeps_do_not_count_as_failures(
@@ -326,7 +326,7 @@ async def test_runs_of_a_missing_function_are_logged(
 async def test_a_step_that_blocks_the_event_loop_is_logged(
     app: ritornello.App, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ritornello.functions.tasks._BLOCKED_S", 0.2)
+    monkeypatch.setattr("ritornello.functions.execution.tasks._BLOCKED_S", 0.2)
 
     @app.function
     async def ship() -> None:
@@ -844,15 +844,17 @@ async def test_a_restarted_run_keeps_the_messages_that_it_has_not_received(
         await count(0)
 
 
-async def test_a_function_receives_no_message_after_its_restart(app: ritornello.App) -> None:
+async def test_a_function_cleans_up_before_its_restart(app: ritornello.App) -> None:
+    done: list[int] = []
+
     @app.function
     async def collect(*, again: bool = False) -> list[int]:
         if not again:
             try:
                 app.restart(again=True)
             finally:
-                await app.receive("number")
-        return [await app.receive("number") for _ in range(2)]
+                await app.step(done.append, await app.receive("number"))
+        return [*done, await app.receive("number")]
 
     for number in (1, 2):
         await collect.send("all", "number", number, start=())
@@ -1018,7 +1020,7 @@ async def test_a_finished_run_is_freed_without_the_garbage_collector(app: ritorn
     @app.function
     async def ship() -> Label:
         label = await app.step(print_label)
-        kept.extend((weakref.ref(label), weakref.ref(current.get().activation.session)))
+        kept.extend((weakref.ref(label), weakref.ref(current.get().activation.world.session)))
         return label
 
     gc.disable()

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from ritornello.functions.final import Raised
+from ritornello.functions.values.final import Raised
 
 LONG = "\x01" * 10_000_000
 

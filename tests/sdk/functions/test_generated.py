@@ -12,9 +12,9 @@ from uuid import uuid4
 import pytest
 
 from ritornello.functions import steps
-from ritornello.functions.arguments import Arguments
-from ritornello.functions.asking import Asked
-from ritornello.functions.tasks import TaskActivation
+from ritornello.functions.values.arguments import Arguments
+from ritornello.functions.execution.context import Asked
+from ritornello.functions.execution.tasks import TaskActivation
 from tests.sdk.functions.generator.lives import Wrong
 from tests.sdk.functions.generator.programs import Body, Part
 from tests.sdk.functions.generator.trials import attempt, program_of

@@ -56,11 +56,7 @@ async def test_runs_that_wait_for_others_leave_room_for_them(app: ritornello.App
         assert await (await count.start(5)).result(timeout=60) == 63
 
 
-async def test_a_worker_can_stop_while_its_run_waits_for_another(
-    app: ritornello.App, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ritornello.functions.activation.WAIT_S", 0.05)
-
+async def test_a_worker_can_stop_while_its_run_waits_for_another(app: ritornello.App) -> None:
     @app.function
     async def pack() -> None:
         await app.sleep("1d")
@@ -74,7 +70,7 @@ async def test_a_worker_can_stop_while_its_run_waits_for_another(
             run = await ship.start()
             await until(app, run, lambda found: found is not None and len(found.chunks) > 1)
     view = await (await app.opened()).get(run.id)
-    assert [one.cause for one in view.history] == ["shutdown"]
+    assert [one.cause for one in view.history] == ["requested"]
 
 
 async def test_each_group_has_its_own_limit(app: ritornello.App) -> None:

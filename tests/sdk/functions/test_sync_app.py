@@ -104,8 +104,6 @@ def test_waiting_runs_make_room_if_no_thread_can_start(
         return one.result() + 1
 
     monkeypatch.setattr(threading.Thread, "start", start_two)
-    monkeypatch.setattr("ritornello.functions.activation._SHORT_WAIT_S", 0.01)
-    monkeypatch.setattr("ritornello.functions.activation._NO_ROOM_S", 0)
     with working(app):
         runs = parent.start_many([(1,), (2,), (3,)])
         assert [one.result(timeout=60) for one in runs] == [2, 3, 4]

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from ritornello.functions.repairs import rewinding
-from ritornello.functions.timeline import status_of, steps_of
+from ritornello.functions.views.repairs import rewinding
+from ritornello.functions.views.timeline import status_of, steps_of
 from tests.sdk.functions.generator.cluster import Session
 
 # Entries of `timeline`: number, name, and how many records are left after a rewind to the entry.

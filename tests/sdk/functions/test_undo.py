@@ -147,10 +147,7 @@ async def test_a_parked_run_undoes_its_steps(ritornello_server: LocalServer) -> 
         assert await run.result() == "undone"
 
 
-async def test_a_run_that_waits_for_another_can_cancel_it(
-    ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ritornello.functions.activation.WAIT_S", 0.05)
+async def test_a_run_that_waits_for_another_can_cancel_it(ritornello_server: LocalServer) -> None:
     app = ritornello.App(ritornello_server.url)
     waits = asyncio.Event()
 

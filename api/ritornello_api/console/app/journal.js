@@ -9,7 +9,7 @@
 //     {"n": 3, "receive": "paid", "message": 0}
 //     {"rewind": 3}                               only the first three records count
 //
-// `sdk/ritornello/functions/journal.py` describes all records.
+// `sdk/ritornello/functions/core/journal.py` describes all records.
 
 import { parse, textOf } from "./data.js";
 
@@ -74,7 +74,7 @@ function numbered(entries) {
   return entries;
 }
 
-// Questions to people are messages: see `sdk/ritornello/functions/questions.py`.
+// Questions to people are messages: see `sdk/ritornello/functions/core/questions.py`.
 export const QUESTION = "ritornello.question";
 export const isAnswer = (name) => name?.startsWith("ritornello.answer.");
 

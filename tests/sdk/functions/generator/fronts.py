@@ -11,9 +11,9 @@ from typing import Any
 
 import ritornello
 from ritornello.core.requests import Held, Request
-from ritornello.functions.activation import Activation
-from ritornello.functions.tasks import TaskActivation, number_tasks
-from ritornello.functions.threads import ThreadActivation
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.tasks import TaskActivation, number_tasks
+from ritornello.functions.execution.threads import ThreadActivation
 from ritornello.models import SessionView
 from ritornello.session import Session
 from ritornello.sync.front import run

@@ -18,8 +18,8 @@ import msgspec
 from ritornello.core.mailbox import Mailbox
 from ritornello.core.requests import Held, Request
 from ritornello.errors import RequestError
-from ritornello.functions.activation import Activation
-from ritornello.functions.journal import Diverged
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.core.journal import Diverged
 from ritornello.limits import Options
 from ritornello.models import SessionView
 from ritornello.verdicts import Store, Verdict

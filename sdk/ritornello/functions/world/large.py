@@ -11,7 +11,6 @@ them if they are still unused.
 import re
 import time
 from collections.abc import Awaitable, Callable, Iterable
-from concurrent.futures import Future
 from functools import partial
 from hashlib import sha256
 from typing import Any, NamedTuple
@@ -20,10 +19,10 @@ import msgspec
 from msgspec.structs import replace
 
 from ritornello.client import Client
-from ritornello.core.frames import Message
-from ritornello.errors import LargeValueMissing, RitornelloError, SessionNotFound
-from ritornello.functions.journal import Call
-from ritornello.functions.stores import Store
+from ritornello.errors import LargeValueMissing
+from ritornello.functions.core.records import Call
+from ritornello.functions.world.others import read_all
+from ritornello.functions.world.stores import Store
 
 LARGE_BYTES = 1_000_000  # a little less than the limit of a chunk, which also has other fields
 ADVICE = "name a store for large values, with App(large_values=...)"
@@ -153,19 +152,9 @@ def _values(store: Store, folder: str) -> dict[str, float]:
 
 
 async def _hashes_in(client: Client, ids: Iterable[str]) -> set[str]:
-    answers: list[Future[Message | RitornelloError]] = []
-    for id in ids:
-        answers.append(Future())
-        answers[-1].set_running_or_notify_cancel()  # so that it cannot be cancelled
-        client.when_ended(id, 0, answers[-1].set_result)
     found: set[str] = set()
-    for one in answers:
-        answer = await client.front.wait(one)
-        if isinstance(answer, SessionNotFound):
-            continue
-        if isinstance(answer, RitornelloError):
-            raise answer
-        if answer.session is not None:
-            for data in (*answer.session.chunks, *(each.data for each in answer.session.messages)):
+    for view in await read_all([(client, one) for one in ids]):
+        if view is not None:
+            for data in (*view.chunks, *(each.data for each in view.messages)):
                 found.update(digest.decode() for digest in _REFERENCE.findall(data))
     return found

@@ -10,25 +10,21 @@ same idempotency key, so only the first one is done.
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
-from ritornello import fields as say
-from ritornello.errors import IdempotencyMismatch
 from ritornello.models import SessionMessage
 
-if TYPE_CHECKING:
-    from ritornello.functions.activation import Activation
-
 ASK, CLOSE = "app.ask", "app.ask.close"  # names of steps
-_QUESTION = "ritornello.question"
+QUESTION = "ritornello.question"
 _ANSWER = "ritornello.answer."
-_REMEMBER_S = 3_600
 _TEXT_CHARS, _CHOICE_CHARS, _CHOICES = 10_000, 100, 20
 
 
-class _Question(msgspec.Struct):
+class Question(msgspec.Struct):
+    """The data of the message that asks."""
+
     key: str  # of the step that asks
     text: str
     choices: list[str]
@@ -63,7 +59,7 @@ def question_of(message: SessionMessage) -> int | None:
 
 def belongs_to_question(message: SessionMessage) -> bool:
     """Whether a message is a question or an answer."""
-    return message.name == _QUESTION or question_of(message) is not None
+    return message.name == QUESTION or question_of(message) is not None
 
 
 def choice_in(data: Any) -> str | None:  # noqa: ANN401 - any JSON
@@ -80,62 +76,23 @@ def asked_in(results: Iterable[msgspec.Raw]) -> set[int]:
 def open_questions(messages: Sequence[SessionMessage]) -> list[int]:
     """The numbers of the questions that have no answer."""
     answered = set(map(question_of, messages))
-    return [one for one in _questions(messages) if one not in answered]
+    return [one for one in questions_in(messages) if one not in answered]
 
 
-def _questions(messages: Sequence[SessionMessage]) -> dict[int, _Question]:
-    found: dict[int, _Question] = {}
+def questions_in(messages: Sequence[SessionMessage]) -> dict[int, Question]:
+    """The questions among the messages, by their numbers."""
+    found: dict[int, Question] = {}
     for one in messages:
-        if one.name == _QUESTION:
+        if one.name == QUESTION:
             with suppress(ValueError):  # any client can send a message with this name
-                found[one.number] = msgspec.json.decode(one.data, type=_Question)
+                found[one.number] = msgspec.json.decode(one.data, type=Question)
     return found
 
 
-def _answer(messages: Sequence[SessionMessage], question: int) -> tuple[int, str | None] | None:
+def answer_in(messages: Sequence[SessionMessage], question: int) -> tuple[int, str | None] | None:
     """The number and the choice of the answer to a question, if it has one."""
     for one in messages:
         if question_of(one) == question:
             with suppress(ValueError):
                 return one.number, choice_in(msgspec.json.decode(one.data))
     return None
-
-
-async def post(
-    activation: "Activation", key: str, text: str, choices: list[str], until_ms: int | None
-) -> dict[str, Any]:
-    """Ask a question, unless an earlier attempt has asked it. Returns the result of the step."""
-    for _ in range(3):  # the question of an earlier attempt may still arrive
-        messages = await activation.read_messages()
-        mine = [one for one in _questions(messages).items() if one[1].key == key]
-        if mine:
-            number, question = mine[-1]
-            answer = _answer(messages, number)
-            # After a rewind, ask again if the question has changed, if nobody had answered in time,
-            # or if the answer was forgotten.
-            counts = answer is None or (answer[1] and answer[0] not in activation.journal.taken)
-            if counts and (question.text, question.choices) == (text, choices):
-                activation.questions.add(number)
-                return {"text": question.text, "question": number, "until": question.until}
-        asked = _Question(key, text, choices, until_ms)
-        await _send(activation, _QUESTION, asked, f"{key}.{mine[-1][0] if mine else ''}")
-    raise RuntimeError("the question was sent, but the run does not have it")
-
-
-async def close(activation: "Activation", number: int) -> str | None:
-    """Stop waiting for an answer. Returns the choice if somebody has answered first."""
-    messages = await activation.read_messages()
-    if _answer(messages, number) is None:
-        name = answer_name(number)
-        key = _questions(messages)[number].key
-        await _send(activation, name, {"choice": None}, f"{name}.{key}")
-        messages = await activation.read_messages()
-    _, choice = _answer(messages, number) or (0, None)
-    return choice
-
-
-async def _send(activation: "Activation", name: str, data: object, key: str) -> None:
-    client = await activation.app.opened()
-    fields = say.send(activation.session.id, name, msgspec.json.encode(data), None)
-    with suppress(IdempotencyMismatch):  # another message with this key came first
-        await client.once({**fields, "remember_for": _REMEMBER_S}, key)

@@ -26,7 +26,7 @@ from zlib import crc32
 
 import msgspec
 
-from ritornello.functions.readers import write
+from ritornello.functions.values.readers import write
 
 _MADE = re.compile(
     r"(?<![0-9A-Za-z])(?:\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?)?"  # dates and times
@@ -36,6 +36,7 @@ _MADE = re.compile(
     r"|(?=[A-Za-z]*\d)(?=\d*[A-Za-z])[0-9A-Za-z]{16,}"  # tokens
     r"|\d{9,})"  # times as numbers
 )
+_DECIMAL = re.compile(r"(?<![\d.])(?<!\d:)\d{1,8}\.\d+")
 _DIGIT = re.compile(r"\d")  # a quick test: every match of `_MADE` contains a digit
 _DEPTH_MAX = 4
 _SMALL = 10**8  # smaller numbers are never treated as times
@@ -76,6 +77,7 @@ class Arguments(NamedTuple):
     checksums: dict[str, int]  # by position or name
     data: int = 0  # checksum of all values without new ids and times; 0 if not needed
     exact: int = 0  # checksum of all values with new ids and times
+    amounts: int = 0  # checksum of the numbers that look like prices; 0 if there are none
 
 
 def arguments_of(
@@ -91,7 +93,15 @@ def arguments_of(
     if is_whole:
         return Arguments(found)
     text = ",".join(map(_json_of, (*args, *kwargs.values(), *captured)))
-    return Arguments(found, _sorted_checksum(known.without_new(text)), _sorted_checksum(text))
+    data, exact = _sorted_checksum(known.without_new(text)), _sorted_checksum(text)
+    return Arguments(found, data, exact, _amounts_in(text) if "." in text else 0)
+
+
+def _amounts_in(text: str) -> int:
+    """Compute a checksum of the numbers with up to four decimals. Times and chance have more."""
+    found = sorted(map(float, _DECIMAL.findall(text)))
+    amounts = [one for one in found if abs(one - round(one, 4)) < 1e-9 + one * 1e-15]
+    return crc32(repr(amounts).encode()) if amounts else 0
 
 
 def _sorted_checksum(text: str) -> int:

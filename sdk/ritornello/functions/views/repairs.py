@@ -1,8 +1,8 @@
 """Repairs of runs: rewind to an earlier step, and drop a message.
 
-A repair is a record in the journal: see `ritornello.functions.journal`. One transaction writes the
-record and makes the run due. If the run has changed meanwhile, the transaction fails, and the
-repair is retried.
+A repair is a record in the journal: see `ritornello.functions.core.records`. One transaction
+writes the record and makes the run due. If the run has changed meanwhile, the transaction fails,
+and the repair is retried.
 
 A rewind to 0 deletes all records, so it also helps if the journal is full.
 """
@@ -25,9 +25,10 @@ from ritornello.errors import (
     WrongPhase,
 )
 from ritornello.fields import Fields, Target, reason_of
-from ritornello.functions.journal import Journal, Record
-from ritornello.functions.questions import ASK, question_of
-from ritornello.functions.timeline import StepView, Timeline
+from ritornello.functions.core.journal import Journal
+from ritornello.functions.core.questions import ASK, question_of
+from ritornello.functions.core.records import Record
+from ritornello.functions.views.timeline import StepView, Timeline
 from ritornello.models import SessionView
 
 # These errors mean that the run has changed since it was read.
@@ -92,7 +93,8 @@ def rewinding(view: SessionView, to: int) -> Repair:
 def _call_after(view: SessionView, rewind: Record) -> bytes:
     """Return the call that replaces the journal for a rewind to 0."""
     journal = Journal([*view.chunks, msgspec.json.encode(rewind)])
-    call = replace(journal.call, received=sorted(journal.taken), anew=journal.anew)
+    taken = sorted(journal.taken)
+    call = replace(journal.call, received=taken, anew=journal.anew, amounts=journal.amounts)
     return msgspec.json.encode(call)
 
 

@@ -5,16 +5,27 @@ time when they ended, sleeps by the time when they began, and pending waits for 
 So entries keep their numbers when others are added.
 """
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
 import msgspec
 from msgspec import Struct
 
-from ritornello.functions.encoding import read_message
-from ritornello.functions.final import summary_of
-from ritornello.functions.journal import Call, Record, apply_rewinds, decoded
-from ritornello.functions.questions import ASK, answer_name, belongs_to_question
+from ritornello.errors import RunParked
+from ritornello.functions.core.questions import ASK, answer_name, belongs_to_question
+from ritornello.functions.core.records import (
+    ENDED,
+    FORMAT,
+    Call,
+    Kind,
+    Record,
+    apply_rewinds,
+    decoded,
+    kind_of,
+)
+from ritornello.functions.values.encoding import read_message
+from ritornello.functions.values.final import summary_of
 from ritornello.lines import one_line
 from ritornello.models import Cause, SessionMessage, SessionView
 from ritornello.times import utc
@@ -23,6 +34,8 @@ RunPhase = Literal[
     "planned", "ready", "running", "sleeping", "waiting", "failing", "parked", "returned"
 ]
 
+_YEARS_MS = 2 * 365 * 86_400_000
+_REASON_CHARS = 100
 _LOST = frozenset(("stale", "disconnected"))  # causes in the history: the worker was lost
 PAUSES = frozenset(("requested", "parked"))  # causes in the history that end a series of failures
 
@@ -59,7 +72,7 @@ class RunView(Struct, frozen=True, kw_only=True):
     | `ready` | waits for a worker |
     | `running` | is on a worker |
     | `sleeping` | is in an `app.sleep` |
-    | `waiting` | is in an `app.receive` |
+    | `waiting` | is in an `app.receive`, or waits for other runs |
     | `failing` | has failed, and will be retried |
     | `parked` | has stopped until somebody unparks, rewinds or removes it |
     | `returned` | has a result |
@@ -92,7 +105,7 @@ class Entry:
     label: str = ""
     is_over: bool = False
 
-    def view(self, number: int, messages: dict[int, bytes], now_ms: int) -> StepView:
+    def view(self, number: int, messages: dict[int, SessionMessage], now_ms: int) -> StepView:
         """Create the entry of the timeline."""
         last = self.last
         if last.cancelled == "run":
@@ -130,17 +143,17 @@ class Entry:
         ended_ms = until_ms if is_late else last.at
         is_over = self.is_over or is_late
         message = last.message if isinstance(last.message, int) else None
-        data = None if message is None else messages.get(message)
+        found = None if message is None else messages.get(message)
         return StepView(
             number=number,
             kind="message",
-            name=last.receive or last.wait or "",
+            name=found.name if found else last.receive or last.wait or "",
             task=last.task,
             is_over=is_over,
             begun_ms=begun_ms,
             took_ms=ended_ms - begun_ms if is_over and begun_ms and ended_ms else None,
             worker=self.worker,
-            value=None if data is None else read_message(data),
+            value=None if found is None else read_message(found.data),
             until_ms=until_ms,
             message=message,
         )
@@ -177,6 +190,8 @@ class Timeline:
     trouble: Record | None = None  # the note of the last failure
     slow: dict[str, str] = field(default_factory=dict)  # slow steps in progress, by task
     worker: str = ""  # the last known worker
+    awaits: str = ""  # the other runs that the function waits for
+    line: str = ""  # where a task waits for something that is no event of the run
 
     @classmethod
     def of(cls, view: SessionView) -> "Timeline":
@@ -189,44 +204,48 @@ class Timeline:
         for position, one in apply_rewinds(found):
             worker = one.worker or worker
             made._take(places, Entry(one, one, position + 1, worker))
+            made.awaits = made.awaits if one.line else one.awaits
+            made.line = one.line if one is not FORMAT else ""
         made.entries.sort(key=lambda one: (one.last.wait is not None, one.end))
         return made
 
     def _take(self, places: dict[tuple[str, int], Entry], found: Entry) -> None:
         one = found.last
         self.slow.pop(one.task, None)
-        if one.begun:
-            self.slow[one.task] = one.begun
-        if one.trouble is not None:
-            self.trouble = one
-        if one.forget is not None:
-            self.received.add(one.forget)
-        if isinstance(one.message, int) and one.of is not None:  # `receive` was cancelled
-            self.received.discard(one.message)
-        elif isinstance(one.message, int):
-            self.received.add(one.message)
-        if one.name is not None and one.of is not None:
-            places[one.task, one.of].label = one.name
-        elif one.n:
-            entry = places.get((one.task, one.n))
-            if entry is None:
-                found.is_over = one.is_answer
-                places[one.task, one.n] = found
+        match kind := kind_of(one):
+            case Kind.NOTE:
+                if one.begun:
+                    self.slow[one.task] = one.begun
+                if one.trouble is not None:
+                    self.trouble = one
+            case Kind.FORGET:
+                self.received.add(one.forget or 0)
+            case Kind.PUT_BACK:
+                self.received.discard(one.message)
+            case Kind.NAME:
+                places[one.task, one.of or 0].label = one.name or ""
+            case _ if not one.n:  # a patch, or a step with a name
+                found.label, found.is_over = one.name or "", True
                 self.entries.append(found)
-            elif one.sleep is not None and not one.cancelled:  # the end of the sleep
-                entry.is_over = True
-            else:  # the end of the wait for a message, or a cancellation
-                entry.last, entry.end, entry.is_over = one, found.end, True
-        elif one.name is not None or one.patch is not None:
-            found.label, found.is_over = one.name or "", True
-            self.entries.append(found)
+            case _:
+                if isinstance(one.message, int):
+                    self.received.add(one.message)
+                entry = places.get((one.task, one.n))
+                if entry is None:
+                    found.is_over = kind in {Kind.STEP, Kind.RECEIVE} or one.cancelled is not None
+                    places[one.task, one.n] = found
+                    self.entries.append(found)
+                elif kind is Kind.SLEEP and not one.cancelled:  # the end of the sleep
+                    entry.is_over = True
+                else:  # the end of the wait for a message, or a cancellation
+                    entry.last, entry.end, entry.is_over = one, found.end, True
 
     def steps(self, view: SessionView) -> list[StepView]:
         """Return all entries in their public form."""
         now_ms = view.updated_ms
         if view.phase == "ready":
             now_ms = max(now_ms, view.due_ms or 0)
-        messages = {one.number: one.data for one in view.messages}
+        messages = {one.number: one for one in view.messages}
         return [one.view(number, messages, now_ms) for number, one in enumerate(self.entries, 1)]
 
 
@@ -247,8 +266,8 @@ def status_of(view: SessionView) -> RunView:
     waits_for = tuple(one for one in steps if not one.is_over)
     phase = _phase(view, timeline, waits_for)
     due_ms = view.due_ms
-    if phase == "waiting" and all(one.until_ms is None for one in waits_for):
-        due_ms = None
+    if phase == "waiting" and (_is_for_ever(view) or timeline.line):
+        due_ms = min((one.until_ms for one in waits_for if one.until_ms), default=None)
     error, trace, failed_step = _last_failure(view, timeline)
     step = ", ".join(timeline.slow.values()) if phase == "running" else ""
     return RunView(
@@ -258,7 +277,7 @@ def status_of(view: SessionView) -> RunView:
         summary=(
             f"a worker is busy with the step {one_line(step)}"
             if step
-            else _summary(view, phase, steps, error, failed_step, has_raised=bool(trace))
+            else _summary(view, timeline, phase, steps, error, failed_step, has_raised=bool(trace))
         ),
         last=next((one for one in reversed(steps) if one.is_over), None),
         step=step,
@@ -272,7 +291,9 @@ def status_of(view: SessionView) -> RunView:
         messages=tuple(
             one
             for one in view.messages
-            if one.number not in timeline.received and not belongs_to_question(one)
+            if one.number not in timeline.received
+            and one.name != ENDED
+            and not belongs_to_question(one)
         ),
     )
 
@@ -303,10 +324,16 @@ def _phase(view: SessionView, timeline: Timeline, waits_for: tuple[StepView, ...
         return view.phase
     if view.history and view.history[-1].cause not in {*PAUSES, "shutdown"}:
         return "failing"
-    if any(one.kind == "message" for one in waits_for):
+    if any(one.kind == "message" for one in waits_for) or timeline.awaits or _is_for_ever(view):
         return "waiting"
     has_begun = timeline.entries or (view.history and timeline.call.at is None)
     return "sleeping" if has_begun else "planned"
+
+
+def _is_for_ever(view: SessionView) -> bool:
+    """Whether only a message or the end of another run wakes the run. Sleeps take up to a year."""
+    has_waited = bool(view.history) and view.history[-1].cause == "requested"
+    return has_waited and (view.due_ms or 0) - view.updated_ms > _YEARS_MS
 
 
 def _last_failure(view: SessionView, timeline: Timeline) -> tuple[str, str, str]:
@@ -325,6 +352,7 @@ def _last_failure(view: SessionView, timeline: Timeline) -> tuple[str, str, str]
 
 def _summary(
     view: SessionView,
+    timeline: Timeline,
     phase: RunPhase,
     steps: list[StepView],
     error: str,
@@ -354,8 +382,12 @@ def _summary(
                 for one in steps
                 if one.name == ASK and one.value
             }
-            found = " and ".join(_awaited(one, asked) for one in waits_for)
-            return f"it {found or f'continues at {due}'}"
+            found = [_awaited(one, asked) for one in waits_for]
+            if timeline.awaits or (not found and phase == "waiting"):
+                found.append(f"waits for {one_line(timeline.awaits) or 'another run'}")
+            if timeline.line:
+                found.append(f"waits at {one_line(timeline.line)}")
+            return f"it {' and '.join(found) or f'continues at {due}'}"
 
 
 def _awaited(one: StepView, asked: dict[str, str]) -> str:
@@ -365,3 +397,17 @@ def _awaited(one: StepView, asked: dict[str, str]) -> str:
     if one.name in asked:
         return f"waits{until} for an answer to: {one_line(asked[one.name])}"
     return f"waits for the message {one_line(one.name)}{until}"
+
+
+def parked_error(run: str, view: SessionView) -> RunParked:
+    """Create the error for the result of a parked run. `run` names the run."""
+    reason = view.history[-1].reason if view.history else ""
+    error = RunParked(f"{run} is parked: {reason}")
+    error.error_text = reason
+    with suppress(TypeError):  # the session is not a run
+        note = Timeline.of(view).trouble
+        summary = "" if note is None or note.trouble is None else note.trouble.error
+        last = reason.partition(" in a row, the last with ")[2] or reason
+        if summary and summary[:_REASON_CHARS] == last[:_REASON_CHARS]:  # a reason may be cut short
+            error.error_type, _, error.error_text = summary.partition(": ")
+    return error

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from ritornello.client import Client
 from ritornello.errors import KeyConflict, RitornelloError, SessionNotFound
 from ritornello.fields import Fields
-from ritornello.functions.timeline import StepView, steps_of
+from ritornello.functions.views.timeline import StepView, steps_of
 from ritornello.models import SessionView
 from ritornello.names import theme_name, theme_number
 

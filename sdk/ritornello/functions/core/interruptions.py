@@ -6,12 +6,11 @@ from email.utils import parsedate_to_datetime
 from typing import TypeVar
 
 from ritornello.fields import Seconds
+from ritornello.functions.core.records import CANCEL
 from ritornello.models import SessionMessage
 from ritornello.times import seconds_of
 
 E = TypeVar("E", bound=BaseException)
-
-CANCEL = "ritornello.cancel"  # name of the message that asks a run to undo its steps
 
 
 class Later(Exception):
@@ -42,8 +41,9 @@ class Later(Exception):
 class Cancelled(BaseException):
     """The run was cancelled. Only functions with `undo=True` get this exception.
 
-    It is raised instead of the next step, sleep or wait. Undo the earlier steps in an `except`
-    block, where steps work as usual. Like `asyncio.CancelledError`, this is not an `Exception`.
+    The options `cancel_children` and `deadline` also lead to it. It is raised instead of the next
+    step, sleep or wait. Undo the earlier steps in an `except` block, where steps work as usual.
+    Like `asyncio.CancelledError`, this is not an `Exception`.
     """
 
 

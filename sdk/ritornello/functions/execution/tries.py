@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 from ritornello.errors import Outcome, StepFailed
 from ritornello.fields import Seconds
-from ritornello.functions.final import summary_of
-from ritornello.functions.interruptions import Later
+from ritornello.functions.core.interruptions import Later
+from ritornello.functions.values.final import summary_of
 from ritornello.times import seconds_of
 from ritornello.verdicts import Park
 

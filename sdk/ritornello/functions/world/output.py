@@ -11,8 +11,8 @@ import msgspec
 from ritornello.core.frames import Message
 from ritornello.core.requests import Request
 from ritornello.errors import BadRequest, ClientClosed, RitornelloError
-from ritornello.functions.encoding import encode
-from ritornello.functions.readers import write
+from ritornello.functions.values.encoding import encode
+from ritornello.functions.values.readers import write
 from ritornello.held import HeldSession
 
 CHUNK_BYTES = 64 * 1024

@@ -6,8 +6,7 @@ long step. One thread watches the steps of all runs in this process.
 
 import threading
 import time
-
-from ritornello.functions.asking import Asked
+from collections.abc import Callable
 
 SLOW_S = 5.0
 _LOOK_S = 1.0
@@ -17,30 +16,30 @@ class SlowSteps:
     """The steps in progress."""
 
     def __init__(self) -> None:
-        self._since_s: dict[Asked, float] = {}
+        self._since_s: dict[object, tuple[float, Callable[[], None]]] = {}
         self._thread = threading.Thread()
 
-    def begin(self, asked: Asked) -> None:
+    def begin(self, step: object, if_slow: Callable[[], None]) -> None:
         """Register a step that begins."""
-        self._since_s[asked] = time.monotonic()
+        self._since_s[step] = time.monotonic(), if_slow
         if not self._thread.is_alive():  # the thread was not started yet, or was lost in a fork
             self._thread = threading.Thread(
                 target=self._watch, name="ritornello-steps", daemon=True
             )
             self._thread.start()
 
-    def end(self, asked: Asked) -> None:
+    def end(self, step: object) -> None:
         """Remove a step that has ended."""
-        self._since_s.pop(asked, None)
+        self._since_s.pop(step, None)
 
     def _watch(self) -> None:
         while True:
             time.sleep(_LOOK_S)
             now_s = time.monotonic()
-            for asked, since_s in self._since_s.copy().items():
+            for step, (since_s, if_slow) in self._since_s.copy().items():
                 if now_s - since_s >= SLOW_S:
-                    self.end(asked)
-                    asked.activation.report_slow(asked.record)
+                    self.end(step)
+                    if_slow()
 
 
 slow_steps = SlowSteps()

@@ -1,0 +1,97 @@
+"""Decides what becomes of a run when an activation has ended."""
+
+from enum import Enum, auto
+from typing import NamedTuple
+
+from ritornello.functions.core.interruptions import Later, found_in
+from ritornello.functions.values.final import first_error, summary_of
+from ritornello.times import seconds_of
+from ritornello.verdicts import Park, Store, Verdict
+
+
+class Outcome(NamedTuple):
+    """How an activation has ended. With none of these, the function has returned."""
+
+    error: Exception | None = None  # of the function, of a step, or of the worker
+    leaves: Store | None = None  # the function waits
+    is_cancelled: bool = False  # the function has let `Cancelled` pass
+    restarts: bool = False
+    is_told: bool = False  # an operation has raised `Cancelled`
+    has_new_cancel: bool = False  # the run was cancelled while the function failed
+    deadline: str = ""  # the function's deadline, unless somebody has cancelled the run
+
+
+class Circumstances(NamedTuple):
+    """What the decision depends on besides the outcome."""
+
+    failures: int  # in a row, if this attempt counts as one
+    attempts: int
+    final: tuple[type[Exception], ...]
+    is_scheduled: bool
+    has_group: bool
+    now_ms: int
+
+
+class Next(Enum):
+    """What happens to a run."""
+
+    FINISH = auto()  # its result is stored
+    RESTART = auto()
+    REMOVE = auto()  # it was cancelled
+    VERDICT = auto()  # it is stored or parked
+    NEXT_TIME = auto()  # it gives way to the next run of its schedule
+    RETRY = auto()
+
+
+class Ending(NamedTuple):
+    """The decision about a run."""
+
+    next: Next
+    verdict: Verdict | None = None  # for `VERDICT`
+    reason: str = ""  # for `NEXT_TIME`
+    failure: Exception | None = None  # set if the attempt counts as failed
+    is_final: bool = False  # whether retries cannot fix the failure
+
+
+def ending_of(outcome: Outcome, run: Circumstances) -> Ending:
+    """Decide how an attempt ends."""
+    error = outcome.error
+    if error is None:
+        if outcome.leaves is not None:
+            return Ending(Next.VERDICT, outcome.leaves)
+        # After a restart, it would be cancelled again and again.
+        if outcome.is_cancelled or (outcome.restarts and outcome.is_told):
+            if outcome.deadline:
+                return given_up(f"it has not ended within its deadline of {outcome.deadline}", run)
+            return Ending(Next.REMOVE)
+        if outcome.restarts:
+            return Ending(Next.RESTART)
+        return Ending(Next.NEXT_TIME if run.is_scheduled else Next.FINISH)
+    if outcome.has_new_cancel:  # undo the steps now, not after a pause
+        return Ending(Next.VERDICT, Store(0, "it was cancelled"))
+    if parked := found_in(error, Park):
+        return Ending(Next.VERDICT, parked)
+    if later := found_in(error, Later):
+        after_s = seconds_of(later.after, "after", run.now_ms / 1000)
+        pauses_group = later.group and run.has_group
+        reason = later.reason or (
+            "it has paused its group" if pauses_group else "it continues later"
+        )
+        return Ending(Next.VERDICT, Store(after_s, reason, pause_group=pauses_group))
+    if isinstance(first_error(error), run.final):
+        return given_up(summary_of(error), run)._replace(failure=error, is_final=True)
+    if run.failures >= run.attempts:
+        return given_up(in_a_row(run.failures, summary_of(error)), run)._replace(failure=error)
+    return Ending(Next.RETRY, failure=error)
+
+
+def given_up(reason: str, run: Circumstances) -> Ending:
+    """A scheduled run is not parked, because its next time is another chance."""
+    if run.is_scheduled:
+        return Ending(Next.NEXT_TIME, reason=reason)
+    return Ending(Next.VERDICT, Park(reason))
+
+
+def in_a_row(failures: int, last: str) -> str:
+    """The reason for giving up after too many failures."""
+    return f"{failures} failure{'s' * (failures > 1)} in a row, the last with {last}"

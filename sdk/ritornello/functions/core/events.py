@@ -1,0 +1,91 @@
+"""Sorts what happens to a run by time: deadlines, ends of steps and runs, and messages."""
+
+from collections import deque
+from heapq import heappop, heappush
+
+from ritornello.functions.core.waits import State, Wait
+from ritornello.models import SessionMessage
+
+Event = tuple[int, int, Wait]
+"""A time in ms, a number that decides between equal times, and who gets the event."""
+
+_MESSAGE = -1  # the number of each message's event: at equal times, messages come first
+
+
+class Events:
+    """The events that tasks wait for. Each operation takes logarithmic time."""
+
+    __slots__ = ("_matches", "_receivers", "_timed", "_unread", "steps")
+
+    def __init__(self) -> None:
+        self.steps: deque[Event] = deque()  # that have ended
+        self._timed: list[Event] = []  # a heap, also of waits that are over
+        self._unread: dict[str, deque[tuple[int, int]]] = {}  # numbers and times, by name
+        self._receivers: dict[str, dict[Wait, None]] = {}  # by name
+        self._matches: list[tuple[int, str]] = []  # a heap of messages that may have a receiver
+
+    def add(self, time_ms: int, number: int, wait: Wait) -> None:
+        """Add a deadline, or the end of another run."""
+        heappush(self._timed, (time_ms, number, wait))
+
+    def add_message(self, message: SessionMessage, time_ms: int) -> None:
+        """Add a message that the function has not received."""
+        unread = self._unread.setdefault(message.name, deque())
+        unread.append((message.number, time_ms))
+        if len(unread) == 1:
+            self._match(message.name)
+
+    def add_receiver(self, wait: Wait) -> None:
+        """Let a wait get the next message with one of its names, after earlier waits."""
+        for name in wait.names:
+            self._receivers.setdefault(name, {})[wait] = None
+            self._match(name)
+
+    def remove_receiver(self, wait: Wait) -> None:
+        """Undo `add_receiver`, if it was called."""
+        for name in wait.names:
+            self._receivers.get(name, {}).pop(wait, None)
+
+    def _match(self, name: str) -> None:
+        unread = self._unread.get(name)
+        if unread and self._receivers.get(name):
+            heappush(self._matches, (unread[0][0], name))
+
+    def take_message(self, wait: Wait) -> int | None:
+        """Remove the oldest message that a wait accepts, and return its number."""
+        found = [(unread[0][0], name) for name in wait.names if (unread := self._unread.get(name))]
+        if not found:
+            return None
+        number, name = min(found)
+        self._unread[name].popleft()
+        self._match(name)
+        return number
+
+    def clear(self) -> None:
+        """Drop all events."""
+        self.steps.clear()
+        self._timed.clear()
+
+    def first_step(self) -> Event | None:
+        """The step that ended first."""
+        steps = self.steps
+        while steps and steps[0][2].state is not State.ENDED:
+            steps.popleft()
+        return steps[0] if steps else None
+
+    def first(self) -> Event | None:
+        """The earliest event, which may lie in the future. It stays until its wait is over."""
+        found = self.first_step() if self.steps else None
+        timed, matches = self._timed, self._matches
+        while timed and timed[0][2].state is not State.WAITING:
+            heappop(timed)
+        if timed and (found is None or timed[0] < found):
+            found = timed[0]
+        while matches:
+            number, name = matches[0]
+            unread, receivers = self._unread[name], self._receivers[name]
+            if receivers and unread and unread[0][0] == number:
+                mail = unread[0][1], _MESSAGE, next(iter(receivers))
+                return mail if found is None or mail < found else found
+            heappop(matches)
+        return found

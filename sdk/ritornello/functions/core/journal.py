@@ -1,0 +1,356 @@
+"""Finds the recorded result of each operation, and notices if the function's code has changed."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from zlib import crc32
+
+import msgspec
+
+from ritornello.functions.core.records import (
+    FORMAT,
+    Alarm,
+    Kind,
+    Place,
+    Record,
+    Trouble,
+    apply_rewinds,
+    decoded,
+    kind_of,
+)
+from ritornello.functions.values.arguments import UNKNOWN
+
+_CHANGED = (
+    "the code has changed since the run began. Let a worker with the earlier code finish it, or "
+    "put new steps behind app.patched()"
+)
+_MIXED = (
+    "if the function loops over a set, sort the set, or name its steps with "
+    "app.step.options(name=...)"
+)
+
+_MOVED = (
+    "the function must use the same cluster as before. If the cluster has new addresses, name an "
+    "old one too"
+)
+
+
+class Diverged(Exception):
+    """The operations of the function do not match the journal."""
+
+    def __init__(self, what: str, advice: str = _CHANGED) -> None:
+        self.what = what
+        super().__init__(f"{what}: {advice}")
+
+
+@dataclass(slots=True, eq=False)
+class Entry:
+    """The last record of an operation or timer."""
+
+    record: Record
+    turn: int  # its position among the events of the run
+    is_over: bool  # whether the operation is complete
+    is_asked: bool = False  # whether the function has reached the operation in this activation
+
+
+class Journal:
+    """The records of a run, as they were when the activation began."""
+
+    def __init__(self, chunks: Sequence[bytes]) -> None:
+        """Decode the chunks of a run. Raises TypeError if they are not from a run."""
+        self.call, self._records = decoded(chunks)
+        self.length = len(self._records)
+        self.last = self._records[-1] if self._records else Record()
+        self.anew = self.call.anew
+        self.patches: dict[str, bool] = {}
+        self.large: set[str] = set()  # references to the large results of steps
+        self.taken = set(self.call.received)  # numbers of received messages
+        self.timers: dict[Alarm, Entry] = {}  # that have fired
+        self.deadlines: dict[Alarm, int] = {}
+        self.failed: set[Place] = set()  # steps that failed before later records were written
+        self.trouble: Trouble | None = None  # error of the last failed attempt
+        self.reports = 0  # notes that only people read
+        self.is_marked = False  # whether workers of earlier releases refuse the run
+        self.claimed: set[Place] = set()  # recorded without a name, but now have one
+        self.owners: dict[str, Place] = {}  # claimed in earlier attempts, by name
+        self._places: dict[Place, Entry] = {}
+        self._named: dict[str, Entry] = {}
+        self._ahead: list[Entry] = []  # named steps in order; the last ones are dropped once asked
+        # Recorded named steps that the run has not reached yet, by the function that they call.
+        self._unasked_named: dict[str | None, dict[str, Record]] = {}
+        self._steps: dict[str | None, list[Entry]] | None = None  # unnamed, by function
+        self._by_exact: dict[object, Record] | None = None
+        self._mistaken: set[object] = set()  # recorded steps whose results went to other calls
+        self._taken_over: set[object] = set()  # `call_key` of each step in `claimed`
+        self._numbers: dict[object, set[int]] | None = None
+        self._lowest: dict[object, int] = {}  # all lower numbers of a call are taken
+        self._amounts: dict[int, int] | None = None
+        self._turns = 0
+        for _, one in apply_rewinds(self._records):
+            self._read(one)
+        self.unasked = len(self._places)  # recorded operations that the function has not called yet
+
+    def _read(self, one: Record) -> None:
+        for task, label, first, last, threads in one.timers:
+            fired = Record(threads=threads)
+            for number in range(first, last + 1):
+                self._turns += 1
+                self.timers[task, label, number] = Entry(fired, self._turns, is_over=True)
+        for task, label, number, until_ms in one.deadlines:
+            self.deadlines[task, label, number] = until_ms
+        self._turns += 1
+        kind = kind_of(one)
+        if kind is Kind.STEP and one.name is not None:
+            entry = self._named[one.name] = Entry(one, self._turns, is_over=True)
+            self._ahead.append(entry)
+            self._unasked_named.setdefault(one.step, {})[one.name] = one
+        elif one.n:
+            place = one.task, one.n
+            is_over = kind is not Kind.WAIT
+            if kind is Kind.SLEEP:
+                is_over = place in self._places or one.cancelled is not None
+            elif isinstance(one.message, int):
+                self.taken.add(one.message)
+            self._places[place] = Entry(one, self._turns, is_over)
+        else:
+            self._read_note(kind, one)
+        if one.large:
+            self.large.add(one.large)
+
+    def _read_note(self, kind: Kind, one: Record) -> None:
+        place = one.task, one.of or 0
+        match kind:
+            case Kind.NAME:
+                self.owners[one.name or ""] = place
+            case Kind.PUT_BACK:
+                self.taken.discard(one.message)
+                if place in self._places:
+                    self._places[place].is_over = False
+            case Kind.PATCH:
+                self.patches[one.patch or ""] = True
+            case Kind.FORGET:
+                self.taken.add(one.forget or 0)
+            case _:
+                if one.failed:
+                    self.failed.add(place)
+                if one.unpatched:
+                    self.patches[one.unpatched] = False
+                self.is_marked |= one is FORMAT
+                self.reports += bool(one.begun or one.line)
+                self.anew = one.anew or self.anew
+                self.trouble = one.trouble or self.trouble
+
+    @property
+    def left(self) -> list[int]:
+        """The received messages to list in the call that replaces this journal.
+
+        The cluster drops received messages together with the journal, except for the session's
+        newest message. So only the highest number is needed.
+        """
+        return [max(self.taken)] if self.taken else []
+
+    @property
+    def amounts(self) -> dict[int, int]:
+        """The `amounts` of the first record of each step, also if a rewind has dropped it."""
+        if self._amounts is None:
+            found = {_digest(one): one.amounts for one in reversed(self._records) if one.amounts}
+            self._amounts = found | self.call.amounts
+        return self._amounts
+
+    def has_other_amounts(self, asked: Record) -> bool:
+        """Whether this step was done with other decimal numbers before a rewind."""
+        return bool(asked.amounts) and self.amounts.get(_digest(asked), 0) not in {0, asked.amounts}
+
+    def find(self, asked: Record) -> Entry | None:
+        """Find the record of an operation. Raises `Diverged` if the record does not match."""
+        if asked.name is not None:
+            entry = self._named.get(asked.name)
+            if entry is not None:
+                entry.is_asked = True
+                self._unasked_named[entry.record.step].pop(asked.name, None)
+            return entry
+        entry = self._places.get((asked.task, asked.n or 0))
+        if entry is not None:
+            change = _change(entry.record, asked)
+            if change:
+                is_same = str(entry.record) == str(asked)
+                raise Diverged(f"{_place(entry.record)} {change}", _MIXED if is_same else _CHANGED)
+            check_cluster(entry.record, asked.cluster)
+            self._compare(entry.record, asked)
+            self._ask(entry)
+        return entry
+
+    def _compare(self, found: Record, asked: Record) -> None:
+        """Allow changed mutable arguments, unless they are now those of another recorded step."""
+        if not found.exact or not asked.exact or found.exact == asked.exact:
+            return
+        if self._by_exact is None:
+            records = [one.record for one in reversed(self._places.values())]
+            self._by_exact = {(one.step, one.exact): one for one in records}
+        other = self._by_exact.get((asked.step, asked.exact))
+        if other is not None:
+            what = f"{_place(found)} was {found}, and now has the arguments of operation {other.n}"
+            raise Diverged(what, _MIXED)
+        self._mistaken.add((found.step, found.exact))
+
+    def _of(self, step: str | None) -> list[Entry]:
+        """Find the steps without a name that call this function."""
+        if self._steps is None:
+            self._steps = {}
+            for entry in self._places.values():
+                self._steps.setdefault(entry.record.step, []).append(entry)
+        return self._steps.get(step, [])
+
+    def results_of(self, step: str) -> list[msgspec.Raw]:
+        """The recorded results of the steps without a name that call this function."""
+        return [one.record.value for one in self._of(step) if one.record.value]
+
+    def has_named_after(self, turn: float) -> bool:
+        """Whether a named step was recorded after this turn, and was not called yet."""
+        ahead = self._ahead
+        while ahead and ahead[-1].is_asked:
+            ahead.pop()
+        return bool(ahead) and ahead[-1].turn > turn
+
+    def adopt(self, asked: Record, *, everywhere: bool = False) -> Entry | None:
+        """Find the record of a step that was recorded before it had a name.
+
+        Looks for the same call in the same task, or with `everywhere` in all tasks. Raises
+        `Diverged` if several records are possible.
+        """
+        if not self.unasked or asked.name is None:
+            return None
+        was = self._places.get(self.owners.get(asked.name, ("", 0)))
+        if was is not None and not was.is_asked and was.record.step == asked.step:
+            return self._claim(was)
+        unclear = []
+        for entry in self._of(asked.step):
+            one = entry.record
+            if entry.is_asked or _change(one, asked) or not (everywhere or one.task == asked.task):
+                continue
+            if one.args == asked.args and one.exact == asked.exact:
+                return self._claim(entry)
+            unclear.append(entry)
+        if len(unclear) == 1 and everywhere:
+            return self._claim(unclear[0])
+        if unclear and everywhere:
+            one = unclear[0].record
+            raise Diverged(
+                f"{_place(one)} was {one}, recorded without a name, and may or may not be the step "
+                f"that is now named {asked.name!r}",
+                'for such runs, keep the code without names: if app.patched("names"): … else: …',
+            )
+        return None
+
+    def _claim(self, entry: Entry) -> Entry:
+        self._ask(entry)
+        self.claimed.add((entry.record.task, entry.record.n or 0))
+        self._taken_over.add(call_key(entry.record))
+        return entry
+
+    def number(self, record: Record) -> int:
+        """Number a new step among the steps with the same function and arguments.
+
+        The step gets the lowest free number. So a repeated step gets the same number, even if the
+        function makes its calls in another order.
+        """
+        if self._numbers is None:
+            self._numbers = {}
+            for entry in self._places.values():
+                if entry.record.cancelled != "run":
+                    self._numbers.setdefault(call_key(entry.record), set()).add(entry.record.times)
+        key = call_key(record)
+        taken = self._numbers.setdefault(key, set())
+        number = self._lowest.get(key, 1)
+        while number in taken:
+            number += 1
+        taken.add(number)
+        self._lowest[key] = number
+        return number
+
+    def release(self, record: Record) -> None:
+        """Free the number of a step that will not be done."""
+        key = call_key(record)
+        if self._numbers is not None and key in self._lowest:
+            self._numbers[key].discard(record.times)
+            self._lowest[key] = min(self._lowest[key], record.times)
+
+    def _ask(self, entry: Entry) -> None:
+        if not entry.is_asked:
+            entry.is_asked = True
+            self.unasked -= 1
+
+    def check(self, asked: Record) -> None:
+        """Raise `Diverged` if a new operation may have been recorded already.
+
+        Before a new operation, the function must have called all recorded operations, except later
+        ones of the same task.
+        """
+        if self._mistaken and (asked.step, asked.exact) in self._mistaken:
+            raise Diverged(
+                f"{asked} already ran in an earlier attempt, but its recorded result was given to "
+                "another call",
+                _MIXED,
+            )
+        if self._taken_over and call_key(asked) in self._taken_over:
+            raise Diverged(f"{asked} is called with and without a name", "always give it a name")
+        for name, one in self._unasked_named.get(asked.step, {}).items():
+            if not _change(one, asked):
+                raise Diverged(f"{_place(asked)} is {asked}, which was done with the name {name!r}")
+        if self.unasked and (missing := self.missing(asked)) is not None:
+            raise missing
+
+    def missing(self, before: Record | None = None) -> Diverged | None:
+        """The error for the first recorded operation that the function has not called, if any.
+
+        `before` is a new operation. Later ones of its task do not count. Without it, steps that the
+        function has cancelled do not count: their task may now be cancelled before it begins.
+        """
+        unasked = [one for one in self._places.values() if not one.is_asked]
+        if before is None:
+            left = [one for one in unasked if not isinstance(one.record.cancelled, int)]
+        else:
+            task, n = before.task, before.n or 0
+            left = [one for one in unasked if one.record.task != task or (one.record.n or 0) < n]
+        if not left:
+            return None
+        first = min(left, key=lambda one: one.turn).record
+        return Diverged(f"{_place(first)} was {first}, and is missing now")
+
+
+def is_same_cluster(one: str, other: str) -> bool:
+    """Whether two lists of addresses belong to the same cluster: they share an address."""
+    return not set(one.split(",")).isdisjoint(other.split(","))
+
+
+def check_cluster(found: Record, cluster: str | None) -> None:
+    """Raise `Diverged` if a step is called for another cluster than before."""
+    was = found.cluster
+    if was is not None and cluster is not None and not is_same_cluster(was, cluster):
+        was, now = (one or "the cluster of this run" for one in (was, cluster))
+        raise Diverged(f"{_place(found)} was {found} in {was}, and is now in {now}", _MOVED)
+
+
+def _place(record: Record) -> str:
+    return f"operation {record.n}" + (f" of task {record.task}" if record.task else "")
+
+
+def call_key(record: Record) -> object:
+    """Return a key that is equal for steps with the same function and arguments."""
+    return record.step, record.data, *record.args.items()
+
+
+def _digest(record: Record) -> int:
+    return crc32(msgspec.json.encode((call_key(record), record.times)))
+
+
+def _change(found: Record, asked: Record) -> str:
+    """Describe how an operation differs from its record, or return an empty text."""
+    if (found.step is None or found.step != asked.step) and str(found) != str(asked):
+        return f"was {found}, and is now {asked}"
+    for name, checksum in asked.args.items():
+        before = found.args.get(name, UNKNOWN)
+        if checksum != before and UNKNOWN not in {checksum, before}:
+            which, _, part = name.partition(".")
+            which = f"argument {int(which) + 1}" if which.isdecimal() else which
+            return f"was {found} with another value of {which}" + f".{part}" * bool(part)
+    return ""

@@ -1,0 +1,948 @@
+"""The rules of an activation: which event a function gets next, and when steps begin.
+
+An *activation* is one execution of a run's function on a worker, from the top. Its driver tells
+`Order` what the function asks for and what happens. Whenever the function is at rest, the driver
+calls `decide`, and does what it says.
+
+The promise: events reach a run in the order in which they happened, one at a time, and a replay
+sees the same order. So a run does what its function would do in one asyncio process that was
+sometimes paused. The rules:
+
+1. Events come in the order of their times. But a wait with a timeout of its own takes a message or
+   a result that is there, even a late one.
+2. A cancelled step ends before the next event. Threads give their results in the order in which
+   they began, and hold up events for a second at most.
+3. An event counts when it is given. It is written before a step begins or the run leaves. A step
+   begins only after all that happened before its call.
+4. The deadline of a timer is written once an event or another wait has followed it.
+5. A replay gives the first recorded event that a task waits for. New operations wait until the
+   function has called all recorded ones. Otherwise, the code has changed.
+6. If a step fails, no other one begins, and those in progress end before the function gets the
+   error. The task that gets it, and its parents, cannot begin anything new.
+7. Timeouts and errors of other runs are not written if they only lead to the end of the attempt.
+   So the next attempt waits again.
+8. A cancellation is an event. After it, each operation that is not spared raises `Cancelled`, once
+   the steps in progress have ended.
+9. The run leaves its worker when no step runs and nothing is due soon. If a task waits for
+   something that is no event, the run first stays for a while, and comes back after delays that
+   double.
+"""
+
+from collections.abc import Callable, Iterable
+from enum import Enum, auto
+from heapq import heappop, heappush
+from itertools import islice
+from math import inf
+
+from msgspec.structs import replace
+
+from ritornello.functions.core.events import Event, Events
+from ritornello.functions.core.interruptions import Later
+from ritornello.functions.core.journal import Diverged, Entry, Journal
+from ritornello.functions.core.records import CANCEL, FORMAT, Record
+from ritornello.functions.core.unwritten import Item, Unwritten
+from ritornello.functions.core.waits import (
+    Begin,
+    Branch,
+    Decision,
+    End,
+    For,
+    Give,
+    Idle,
+    Look,
+    Outside,
+    Pace,
+    PassOn,
+    State,
+    Stop,
+    Wait,
+    Write,
+)
+from ritornello.models import SessionMessage
+from ritornello.verdicts import Park, Store
+
+ROOM = 10_000  # chunks that every cluster allows; an empty record tests if this one allows more
+_MORE_ROOM = 1_000
+_REPORTS_MAX = 200  # notes that only people read must not fill the journal
+_THREAD_MS = 1_000
+_LATE_MS = 10_000  # in a replay, the function may cancel a step this much later than before
+_GLANCE_MS = 100  # tasks that wait for I/O can go on without any event
+_POLL_MIN_MS, _POLL_MAX_MS = 10, 1_000  # duration of a round in a loop of short waits for messages
+_ASK_MIN_MS, _ASK_MAX_MS = 50, 30_000  # between two questions about a run in another cluster
+_BACK_MIN_MS = 1_000
+_SLEEP_MAX_MS = 365 * 86_400_000  # longer sleeps continue in another activation
+
+Inspect = Callable[[], tuple[Outside, str]]
+"""Tells what the function's tasks wait for besides events, and at which line."""
+
+
+class Phase(Enum):
+    """How far an activation has come. It only moves down this list."""
+
+    OPEN = auto()  # the function runs
+    CLOSING = auto()  # the function has ended, and its last steps end
+    STOPPING = auto()  # the function gets no more events, and its last steps end
+    OVER = auto()
+
+
+class Order:
+    """Decides the order of events in one activation. Times are the cluster's, in ms."""
+
+    __slots__ = (
+        "_begun_ms",
+        "_cleaning",
+        "_deferred",
+        "_doomed",
+        "_empty_polls",
+        "_events",
+        "_failed",
+        "_held_ms",
+        "_is_cancelled",
+        "_is_past",
+        "_last_ms",
+        "_listening",
+        "_looked",
+        "_moved_ms",
+        "_new",
+        "_number",
+        "_pace",
+        "_passed",
+        "_poll_ms",
+        "_recorded",
+        "_room",
+        "_running",
+        "_starting",
+        "_threads",
+        "_turn",
+        "_unlooked",
+        "_unnoted",
+        "_untold",
+        "_unwritten",
+        "_waits",
+        "ahead_ms",
+        "can_undo",
+        "cancel_ms",
+        "end",
+        "failure",
+        "has_tasks",
+        "is_stale",
+        "is_stopping",
+        "is_told",
+        "journal",
+        "length",
+        "needs_all_messages",
+        "phase",
+        "seen",
+        "unawaited",
+    )
+
+    def __init__(
+        self,
+        journal: Journal,
+        pace: Pace,
+        now_ms: int,
+        created_ms: int,
+        *,
+        can_undo: bool = False,
+        deadline_ms: int | None = None,
+    ) -> None:
+        self.journal = journal
+        self._pace = pace
+        self.phase = Phase.OPEN
+        self.end: End | None = None
+        self.failure: Wait | None = None  # the first failed step whose error the function has got
+        self.unawaited: BaseException | None = None  # of a step that failed after the function
+        # Set by the driver:
+        self.has_tasks = False  # whether the function has started a task
+        self.is_stale = False  # whether the cluster has announced a message that is not read yet
+        self.is_stopping = False  # whether the worker is about to stop
+        self.ahead_ms = 0  # in a test, how far the times are ahead of the cluster's frozen clock
+        # The waits that are not over, and some of them by their state:
+        self._waits: dict[Wait, None] = {}
+        self._new: dict[Wait, None] = {}
+        self._recorded: list[tuple[int, int, Wait]] = []  # a heap, by turn
+        self._starting: dict[Wait, None] = {}
+        self._running: dict[Wait, None] = {}  # with the steps that have ended
+        self._failed: dict[Wait, int] = {}  # with the time of the failure
+        self._cleaning: set[Wait] = set()  # cancelled steps that have not ended
+        self._threads: dict[Wait, None] = {}
+        self._events = Events()
+        self._number = 0
+        self._begun_ms = self._moved_ms = now_ms  # `_moved_ms`: the function's last call or event
+        self._passed = 0  # threads that have given their results
+        self._held_ms: int | None = None  # since when threads hold up events
+        # The replay
+        self._turn: float = 0  # of the last event; infinite after a new operation without a name
+        self._is_past = False  # whether a new operation may come before the recorded ones
+        self._deferred: list[Item] = []  # notes that wait until the code is known to fit
+        # Messages and other runs
+        self.seen = 0  # number of the next message
+        self.needs_all_messages = False  # whether the run must not end if it has unseen messages
+        self._listening = 0  # number of waits for messages and runs
+        self._unlooked: list[Wait] = []  # new waits for runs
+        self._looked = now_ms, -1  # the last `Look`, as an event's time and number
+        self._poll_ms: int | None = None  # when to ask again about runs in other clusters
+        self._empty_polls: dict[str | None, int] = {}  # since the last write, by name
+        # Cancellation
+        self.can_undo = can_undo  # whether the function gets `Cancelled` if its run is cancelled
+        self.cancel_ms = deadline_ms
+        self.is_told = False  # whether an operation has raised `Cancelled`
+        self._is_cancelled = False  # whether the cancellation has had its turn
+        self._doomed: dict[Wait, None] = {}
+        self._untold: list[Wait] = []  # those of them that no `PassOn` has named
+        # Writing
+        self.length = journal.length
+        self._room = ROOM + max(journal.length - ROOM + _MORE_ROOM, 0) // _MORE_ROOM * _MORE_ROOM
+        self._last_ms = journal.last.at or created_ms  # of the run's last record
+        self._unwritten = Unwritten()
+        self._unnoted: dict[Wait, None] = {}  # waits whose beginning or deadline is not written
+
+    # What the function does
+
+    def ask(self, wait: Wait, now_ms: int) -> None:
+        """Add a wait. Raises `Diverged`."""
+        self._number += 1
+        wait.number, wait.asked_ms = self._number, now_ms
+        if wait.length_ms is not None:
+            wait.until_ms = now_ms - self.ahead_ms + wait.length_ms
+        if wait.kind is For.THREAD:
+            wait.state = State.RUNNING
+            self._threads[wait] = None
+        elif wait.kind is For.TIMER:
+            entry = self.journal.timers.get(wait.alarm)  # type: ignore[arg-type] # it has one
+            if entry is None:
+                self._await(wait)
+            else:
+                self._replay(wait, entry)
+        else:
+            self._moved_ms = now_ms
+            entry = self.journal.find(wait.record) or self._adopt(wait.record)
+            if entry is not None:
+                self._is_past = False
+                self._replay(wait, entry)
+            elif wait.branch.failure is not None:
+                self.stop(_noted(*wait.branch.failure))
+            else:
+                self._new[wait] = None
+        self._waits[wait] = None
+
+    def drop(self, wait: Wait, now_ms: int) -> None:
+        """Remove a wait that the function has cancelled. If its step runs, `failed` must follow."""
+        state = wait.state
+        if state is State.OVER:
+            return
+        self._remove(wait)
+        if wait.kind is not For.STEP or state in {State.RECORDED, State.DOOMED}:
+            return
+        if state is State.RUNNING:
+            self._cleaning.add(wait)
+        if self.phase is Phase.OPEN and self.failure is None:
+            # The step may have had its effect in any attempt, so no later step may get its key.
+            if state is State.NEW:
+                self._count(wait)
+            # A timeout that cancels this step may have begun long before it.
+            self.note(replace(wait.record, cancelled=now_ms - self._begun_ms))
+
+    def patched(self, name: str) -> bool:
+        """Whether the run uses the new code of a patch: see `App.patched`."""
+        patches = self.journal.patches
+        if name not in patches:
+            if self.is_replaying:
+                patches[name] = False
+            elif self.journal.has_named_after(self._turn):
+                # That step may have been removed. Then a later replay could not tell.
+                patches[name] = False
+                self.note(Record(0, unpatched=name))
+            else:
+                patches[name] = True
+                self.note(Record(patch=name))
+        return patches[name]
+
+    def note(self, record: Record) -> None:
+        """Add a record to the next write."""
+        if self.is_replaying:
+            self._deferred.append(Item(record))
+        else:
+            self._unwritten.add(Item(record))
+
+    def report(self) -> bool:
+        """Whether the driver may append a note for people. If so, counts it."""
+        if self.phase is not Phase.OPEN or self.journal.reports >= _REPORTS_MAX:
+            return False
+        self.journal.reports += 1
+        self.length += 1
+        return True
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether the function is known to be behind its journal."""
+        return self.journal.unasked > 0 or self._first_recorded() is not None
+
+    @property
+    def is_new(self) -> bool:
+        """Whether no earlier activation is known to have come this far."""
+        has_written = self.length > self.journal.length or self._unwritten.firm
+        is_behind = not has_written and self.journal.has_named_after(self._turn)
+        return not is_behind and not self.is_replaying
+
+    def close(self, *, has_failed: bool) -> None:
+        """Note that the function has ended."""
+        if self.phase is not Phase.OPEN:
+            return
+        if not has_failed:
+            missing = self.journal.missing() if self.journal.unasked else None
+            # After a failed step, the function may well have taken another path.
+            if missing is not None and not self.journal.failed:
+                self.stop(missing)
+                return
+            self._admit([one for one in self._new if one.kind is For.STEP])
+        if has_failed or self.failure is not None:
+            self._starting.clear()
+        elif self._starting and self.cancel_ms is not None and self.cancel_ms <= self._moved_ms:
+            self._cancel()
+        if self.phase is Phase.OPEN:
+            self.phase = Phase.CLOSING
+        self._unnoted.clear()
+        if self._starting or len(self._unwritten.items) == self._unwritten.firm:
+            return
+        dropped = self._unwritten.drop_last()
+        self.needs_all_messages = any(one.record.receive is not None for one in dropped)
+        if has_failed:
+            ended = [one.alarm or one.timeout for one in dropped]
+            deadlines = self.journal.deadlines
+            anew = [(*one, 0) for one in ended if one and deadlines.get(one) and _is_timeout(one)]
+            if anew:
+                self._unwritten.add(Item(Record(0, deadlines=tuple(anew)), is_firm=True))
+
+    def stop(self, end: End, *, at_once: bool = False) -> None:
+        """End the activation early. Unless `at_once`, the steps in progress are recorded first."""
+        if self.phase in {Phase.OPEN, Phase.CLOSING}:
+            self.phase, self.end = Phase.STOPPING, end
+            self._held_ms = None
+            self._unnoted.clear()
+        if at_once and self.phase is not Phase.OVER:
+            self.phase, self.end = Phase.OVER, end
+
+    # What happens
+
+    def heard(self, messages: Iterable[SessionMessage], now_ms: int) -> None:
+        """Add new messages, oldest first."""
+        taken = self.journal.taken
+        for one in messages:
+            self.seen = one.number + 1
+            if one.number in taken:
+                continue
+            # A cluster of an earlier release has no times. Then assume the earliest possible one.
+            earliest_ms = self._looked[0] if self._looked[1] >= 0 else 0
+            time_ms = min(one.at_ms or earliest_ms, now_ms)
+            if one.name != CANCEL:
+                self._events.add_message(one, time_ms)
+            elif self.can_undo and (self.cancel_ms is None or time_ms < self.cancel_ms):
+                self.cancel_ms = time_ms
+
+    def looked(self, begun_ms: int, *, has_read: bool, has_polled: bool) -> None:
+        """End a `Look`. `has_polled`: some runs may end without a message from the cluster."""
+        if has_read:
+            self._looked = begun_ms, self._number
+        if not has_polled:
+            self._poll_ms = None
+        elif self._poll_ms is None:
+            idle_ms = begun_ms - self._last_ms
+            self._poll_ms = begun_ms + min(max(idle_ms // 2, _ASK_MIN_MS), _ASK_MAX_MS)
+
+    def ended(self, wait: Wait, event: Record, time_ms: int) -> None:
+        """Note the end of a step, of a thread, or of the runs that a task waits for."""
+        self._number += 1
+        if wait.state is State.WAITING:
+            wait.event = event
+            self._events.add(time_ms, self._number, wait)
+        elif wait.state is State.RUNNING:
+            wait.state, wait.event = State.ENDED, event
+            if wait.kind is For.STEP:
+                self._events.steps.append((time_ms, self._number, wait))
+        else:
+            self._cleaning.discard(wait)
+
+    def failed(self, wait: Wait, error: BaseException, now_ms: int) -> None:
+        """Note that a step has raised an error that is not final."""
+        if wait.state is State.RUNNING:
+            wait.state, wait.error = State.FAILED, error
+            del self._running[wait]
+            self._failed[wait] = now_ms
+        else:
+            self._cleaning.discard(wait)
+
+    # Decisions
+
+    def decide(self, now_ms: int, inspect: Inspect) -> Decision:
+        """Decide what to do next. The function must be at rest."""
+        decision: Decision | None = None
+        while decision is None:  # None: something has changed, so decide again
+            if self.phase is not Phase.OPEN:
+                decision = self._wind_up(now_ms)
+            elif self._cleaning:
+                decision = Idle()
+            else:
+                decision = self._go_on(now_ms, inspect)
+        return decision
+
+    def _go_on(self, now_ms: int, inspect: Inspect) -> Decision | None:
+        recorded = self._first_recorded() if self._recorded else None
+        if not self._threads:
+            self._held_ms = None
+        elif (decision := self._after_threads(recorded, now_ms)) is not None:
+            return decision
+        if recorded is not None:
+            assert recorded.event is not None  # noqa: S101 - for mypy
+            if isinstance(recorded.event.cancelled, int):  # the function must cancel it again
+                return self._stuck(now_ms, inspect, recorded.event)
+            self._turn = max(self._turn, heappop(self._recorded)[0])
+            return self._give(recorded, now_ms)
+        if self.journal.unasked and not self._is_past:
+            return self._stuck(now_ms, inspect, None)
+        if self._deferred:
+            for one in self._deferred:
+                self._unwritten.add(one)
+            self._deferred.clear()
+        if self._new:
+            self._admit([*self._new])
+            if self._recorded or self.phase is not Phase.OPEN:
+                return None
+        return self._live(now_ms, inspect)
+
+    def _after_threads(self, recorded: Wait | None, now_ms: int) -> Decision | None:
+        """Rule 2. Returns None if an event may overtake the threads."""
+        if recorded and recorded.event and 0 < recorded.event.threads <= self._passed + 1:
+            return None
+        first = next(iter(self._threads))
+        if first.state is State.ENDED:
+            self._passed += 1
+            self._remove(first)
+            return Give(first)
+        if self._held_ms is None:
+            self._held_ms = now_ms
+        until_ms = self._held_ms + (self._pace.patience_ms if self.is_replaying else _THREAD_MS)
+        return Idle(until_ms) if now_ms < until_ms else None
+
+    def _live(self, now_ms: int, inspect: Inspect) -> Decision | None:
+        """Decide when the replay is over."""
+        polls = self._poll_ms is not None and self._poll_ms <= now_ms
+        if self._unlooked or polls or (self.is_stale and (self._listening or self.can_undo)):
+            return self._look(reads=False, polls=polls)
+        event = self._events.first()
+        cancel_ms = None if self._is_cancelled else self.cancel_ms
+        is_cancelled = cancel_ms is not None and cancel_ms <= now_ms
+        if cancel_ms is not None and is_cancelled and (event is None or cancel_ms < event[0]):
+            self._cancel()
+            return None
+        if self._doomed and not self._running and not self._failed:
+            return self._tell(now_ms)
+        due = event if event is not None and event[0] <= now_ms else None
+        if self._starting and not self._failed:
+            step = next(iter(self._starting))
+            may_begin = due is None or not (is_cancelled or due[:2] < (step.asked_ms, step.number))
+            if may_begin and (decision := self._begin()) is not None:
+                return decision
+        if due is not None:
+            return self._happen(due, now_ms)
+        if self._unwritten.firm:
+            return self._write()
+        until_ms = _first(event and event[0], cancel_ms, self._poll_ms)
+        if self._failed:
+            return self._fail(now_ms, until_ms)
+        if any(one.kind is For.MESSAGE for one in self._unnoted):
+            return self._write()
+        if self._running or self._is_soon(event, now_ms):
+            return Idle(until_ms)
+        return self._leave(now_ms, until_ms, inspect)
+
+    def flush(self) -> Write | None:
+        """Write a result now that `decide` would write later."""
+        return self._write() if self._unwritten.firm else None
+
+    def _look(self, *, reads: bool, polls: bool = False) -> Look:
+        waits, self._unlooked, self.is_stale = self._unlooked, [], False
+        if polls:
+            self._poll_ms = None
+        return Look(waits, reads, polls)
+
+    # New events
+
+    def _happen(self, due: Event, now_ms: int) -> Decision:
+        """Rule 1: give an event whose time has come."""
+        _, number, wait = due
+        is_deadline = number == wait.number
+        if is_deadline and self._listening and due[:2] > self._looked:
+            # The announcement of an earlier message may be late.
+            return self._look(reads=True, polls=wait.kind is For.RUN)
+        item = self._event_of(wait)
+        if item is not None:
+            if self._threads:
+                item.record = replace(item.record, threads=self._passed + 1)
+            self._unwritten.add(item)
+        if wait.record.name is None and wait.kind is not For.TIMER:
+            self._turn = inf
+        return self._give(wait, now_ms)
+
+    def _event_of(self, wait: Wait) -> Item | None:
+        """Set the event of a wait, and return what to write."""
+        record = wait.record
+        if wait.kind is For.STEP:
+            return Item(wait.event or record, is_firm=True)
+        if wait.kind is For.TIMER:
+            return Item(record, is_newer=len(self._waits) > 1, alarm=wait.alarm)
+        if wait.kind is For.SLEEP:
+            wait.event = record
+            return Item(record) if self.has_tasks or len(self._waits) > 1 else None
+        if wait.kind is For.RUN:
+            is_late = wait.event is None
+            event = wait.event = wait.event or wait.late
+            has_error = event.error is not None
+            is_firm = not has_error and not is_late
+            return Item(event, is_firm, has_error, timeout=wait.alarm if is_late else None)
+        number = self._events.take_message(wait)
+        wait.event = replace(record, message=number)
+        if number is not None:
+            self.journal.taken.add(number)
+        elif wait.is_poll:
+            self._empty_polls[record.receive] = self._empty_polls.get(record.receive, 0) + 1
+        return Item(wait.event, is_firm=number is not None)
+
+    def _give(self, wait: Wait, now_ms: int) -> Give:
+        self._remove(wait)
+        if wait.kind is not For.TIMER:
+            self._moved_ms = now_ms
+        if wait.event is not None and wait.event.cancelled == "run":
+            self.is_told = True
+        if self._unnoted:
+            for one in reversed(self._unnoted):
+                if one.is_followed:
+                    break
+                one.is_followed = True
+        return Give(wait)
+
+    def _fail(self, now_ms: int, until_ms: int | None) -> Decision | None:
+        """Rule 6: give the error of a step."""
+        wait, failed_ms = next(iter(self._failed.items()))
+        # A step may go on until the function cancels it.
+        limit_ms = failed_ms + self._pace.patience_ms
+        if self._running and now_ms < limit_ms:
+            return Idle(_first(until_ms, limit_ms))
+        error = wait.error
+        assert error is not None  # noqa: S101 - for mypy
+        if isinstance(error, Park | Later):  # these are for the worker, not for the function
+            self.stop(error, at_once=bool(self._running))
+            return None
+        self.failure = self.failure or wait
+        branch: Branch | None = wait.branch
+        while branch is not None:
+            branch.failure = branch.failure or (wait.record.step or "", error)
+            branch = branch.parent
+        task, n = wait.record.task, wait.record.n
+        if n and self.has_tasks and (task, n) not in self.journal.failed:
+            self.note(Record(0, task, of=n, failed=True))
+        return self._give(wait, now_ms)
+
+    def _cancel(self) -> None:
+        """Rule 8: the cancellation has its turn."""
+        self._is_cancelled = True
+        for one in [*self._waits]:
+            if one.state in {State.WAITING, State.STARTING}:
+                self._doom(one)
+
+    def _doom(self, wait: Wait) -> None:
+        if wait.is_spared:
+            return
+        self._remove(wait)
+        if wait.kind is For.STEP and wait.record.name is None:
+            self.journal.release(wait.record)
+        wait.state = State.DOOMED
+        self._waits[wait] = self._doomed[wait] = None
+        self._untold.append(wait)
+
+    def _tell(self, now_ms: int) -> Decision:
+        if self._untold:
+            waits, self._untold = self._untold, []
+            return PassOn(waits)
+        wait = next(iter(self._doomed))
+        wait.event = replace(wait.record, cancelled="run")
+        self._unwritten.add(Item(wait.event))
+        return self._give(wait, now_ms)
+
+    # New operations
+
+    def _admit(self, waits: list[Wait]) -> None:
+        """Let operations without a record begin, unless the code does not fit the journal."""
+        try:
+            for wait in waits:
+                del self._new[wait]
+                self._admit_one(wait)
+                if self._is_cancelled and wait.state is not State.RECORDED:
+                    self._doom(wait)
+        except Diverged as error:
+            self.stop(error)
+
+    def _admit_one(self, wait: Wait) -> None:
+        record = wait.record
+        if record.name is not None:
+            entry = self._adopt(record, everywhere=True)
+            if entry is not None:
+                self._replay(wait, entry)
+                return
+            # It may come before recorded steps, which the function must undo too.
+            wait.is_spared |= self.is_replaying or self.journal.has_named_after(self._turn)
+        elif (record.task, record.n) not in self.journal.failed:
+            self.journal.check(record)
+            self._turn = inf
+        if wait.kind is For.STEP:
+            self._count(wait)
+            wait.state = State.STARTING
+            self._starting[wait] = None
+            return
+        if wait.kind is For.SLEEP:
+            wait.record = replace(record, sleep=wait.until_ms)
+            if wait.is_spared or not self._is_cancelled:
+                self._unwritten.add(Item(wait.record, is_firm=True))
+        elif wait.kind is For.MESSAGE:
+            if wait.length_ms is not None and wait.length_ms <= self._pace.poll_ms:
+                self._slow_down(wait, wait.length_ms)
+            else:
+                self._unnoted[wait] = None
+        self._await(wait)
+
+    def _count(self, step: Wait) -> None:
+        """Tell a step from others with the same function and arguments, for its key."""
+        if step.record.name is None and (times := self.journal.number(step.record)) > 1:
+            step.record = replace(step.record, times=times)
+
+    def _slow_down(self, wait: Wait, length_ms: int) -> None:
+        """In a loop of short waits for messages, each round takes longer, to spare the cluster."""
+        wait.is_poll = True
+        rounds = self._empty_polls.get(wait.record.receive, 0)
+        if rounds and rounds == max(self._empty_polls.values()):  # this call begins a new round
+            if self.is_stopping and not self._running:
+                self.stop(Store(0, "its worker is stopping", "shutdown"))
+            wait.length_ms = max(length_ms, min(_POLL_MIN_MS << min(rounds, 10), _POLL_MAX_MS))
+
+    def _await(self, wait: Wait, *, is_noted: bool = False) -> None:
+        """Wait for a new event. `is_noted`: `until_ms` is from the journal."""
+        wait.state = State.WAITING
+        if wait.alarm is not None and wait.until_ms is not None:
+            noted_ms = self.journal.deadlines.get(wait.alarm)
+            if noted_ms:
+                wait.until_ms, is_noted = noted_ms, True
+            else:
+                self._unnoted[wait] = None
+        if wait.until_ms is not None:
+            time_ms = wait.until_ms if is_noted else wait.asked_ms + (wait.length_ms or 0)
+            self._events.add(time_ms, wait.number, wait)
+        if wait.kind is For.MESSAGE:
+            self._listening += 1
+            self._events.add_receiver(wait)
+        elif wait.kind is For.RUN:
+            self._listening += 1
+            self._unlooked.append(wait)
+
+    def _begin(self) -> Decision | None:
+        """Rule 3: begin the steps that the journal has room for. None if all must wait."""
+        if self._unwritten.is_needed:
+            return self._write()
+        room = self._room - 1 - self.length - len(self._running)
+        if room <= 0:
+            if self._running:
+                return None
+            self.length += 1
+            self._room += _MORE_ROOM
+            return Write([Record(0)], next(iter(self._starting)))
+        steps = [*islice(self._starting, room)]
+        for one in steps:
+            del self._starting[one]
+            one.state = State.RUNNING
+            self._running[one] = None
+        return Begin(steps)
+
+    def _remove(self, wait: Wait) -> None:
+        state, wait.state = wait.state, State.OVER
+        self._waits.pop(wait, None)
+        if wait.kind is For.THREAD:
+            del self._threads[wait]
+        elif state is State.WAITING:
+            self._unnoted.pop(wait, None)
+            if wait.kind in {For.MESSAGE, For.RUN}:
+                self._listening -= 1
+                self._events.remove_receiver(wait)
+        elif state in {State.ENDED, State.RUNNING}:
+            del self._running[wait]
+        elif state is not State.RECORDED:
+            for waits in (self._new, self._starting, self._doomed, self._failed):
+                waits.pop(wait, None)
+
+    # The replay
+
+    def _replay(self, wait: Wait, entry: Entry) -> None:
+        """Let a wait get its recorded event, or go on waiting until its recorded deadline."""
+        if entry.is_over:
+            wait.state, wait.event = State.RECORDED, entry.record
+            heappush(self._recorded, (entry.turn, wait.number, wait))
+            return
+        if wait.kind is For.SLEEP:
+            wait.record = replace(wait.record, sleep=entry.record.sleep)
+        wait.until_ms = entry.record.sleep or entry.record.until
+        self._await(wait, is_noted=True)
+        if self._is_cancelled:
+            self._doom(wait)
+
+    def _first_recorded(self) -> Wait | None:
+        recorded = self._recorded
+        while recorded and recorded[0][2].state is not State.RECORDED:
+            heappop(recorded)
+        return recorded[0][2] if recorded else None
+
+    def _adopt(self, asked: Record, *, everywhere: bool = False) -> Entry | None:
+        """Find the record of a step that was recorded before it had a name."""
+        entry = None if asked.name is None else self.journal.adopt(asked, everywhere=everywhere)
+        if entry is not None and asked.name is not None:
+            record = entry.record
+            if self.journal.owners.get(asked.name) != (record.task, record.n):
+                self._deferred.append(Item(Record(0, record.task, name=asked.name, of=record.n)))
+        return entry
+
+    def _stuck(self, now_ms: int, inspect: Inspect, cancelled: Record | None) -> Decision | None:
+        """Rule 5: the journal has more, but no task waits for it.
+
+        `cancelled` is the next record, if it is of a step that the function has cancelled.
+        """
+        if (step := self._events.first_step()) is not None:
+            return self._happen(step, now_ms)
+        if self._unwritten.firm:
+            return self._write()
+        # Earlier releases did not record timers, so these take their time again.
+        timers = [
+            one for one in self._waits if one.kind is For.TIMER and one.state is State.WAITING
+        ]
+        timer = min(timers, key=_end_of, default=None)
+        timer_ms = None if timer is None else _end_of(timer)
+        if timer is not None and _end_of(timer) <= now_ms:
+            return self._give(timer, now_ms)
+        if self._failed:
+            return self._fail(now_ms, timer_ms)
+        if self._starting and (decision := self._begin()) is not None:
+            return decision
+        if self._running:
+            return Idle(timer_ms)
+        if cancelled is not None:
+            return self._until_cancelled(now_ms, timer_ms, cancelled, inspect)
+        return self._unrecorded(now_ms, timer_ms, inspect)
+
+    def _until_cancelled(
+        self, now_ms: int, timer_ms: int | None, record: Record, inspect: Inspect
+    ) -> Decision | None:
+        after_ms = record.cancelled if isinstance(record.cancelled, int) else 0
+        limit_ms = self._moved_ms + after_ms + _LATE_MS
+        named = [one for one in self._new if one.record.name is not None]
+        if named and timer_ms is None and inspect()[0] is not Outside.ANYTHING:
+            self._admit(named)
+        elif now_ms < limit_ms:
+            return Idle(_first(timer_ms, limit_ms))
+        else:
+            when = f"after {after_ms} ms in an earlier attempt"
+            self.stop(Diverged(f"{record} was cancelled {when}, but not in this one"))
+        return None
+
+    def _unrecorded(self, now_ms: int, timer_ms: int | None, inspect: Inspect) -> Decision | None:
+        """Wait for tasks that may still reach their records. Then judge the new operations."""
+        new = [*self._new]
+        repeated = [one for one in new if (one.record.task, one.record.n) in self.journal.failed]
+        if repeated:
+            self._admit(repeated)
+            return None
+        others = [one for one in self._waits if one.kind is not For.TIMER]
+        if not others:  # it is busy with code that has no records
+            return Idle(timer_ms)
+        named = [one for one in new if one.record.name is not None]
+        # The end of a sleep has no record if nothing could overtake it, or in release 0.1.0.
+        sleeps = [one for one in others if one.kind is For.SLEEP and one.state is State.WAITING]
+        sleep = min(sleeps, key=lambda one: one.until_ms or 0, default=None)
+        left_ms = inf if sleep is None else (sleep.until_ms or 0) - now_ms
+        limit_ms = self._moved_ms + self._pace.patience_ms
+        if self.has_tasks and now_ms < limit_ms:
+            least = Outside.ANYTHING if named or left_ms <= 0 else Outside.LOCK
+            if inspect()[0] >= least or (timer_ms is not None and timer_ms < limit_ms):
+                return Idle(_first(timer_ms, now_ms + _GLANCE_MS))
+        if named:
+            self._admit(named)
+        elif new and self.journal.missing(new[0].record) is None:
+            self._is_past = True
+        elif sleep is not None and left_ms <= 0:
+            sleep.event = sleep.record
+            return self._give(sleep, now_ms)
+        elif sleep is not None and left_ms <= self._pace.sleep_ms:  # this clock may be behind
+            return Idle(sleep.until_ms)
+        elif sleep is not None and len(sleeps) == len(others):
+            self.stop(Store(min(left_ms + self.ahead_ms, _SLEEP_MAX_MS) / 1000, "it sleeps"))
+        elif (missing := self.journal.missing(new[0].record if new else None)) is not None:
+            self.stop(missing)
+        else:
+            self._is_past = True
+        return None
+
+    # Writing and leaving
+
+    def _write(self, *, leaves: bool = False) -> Write:
+        """Rules 3 and 4: write the events, then the waits that have begun."""
+        unwritten, deadlines = self._unwritten, []
+        if self._unnoted and not (self.journal.unasked and not self._is_past):
+            deadlines = self._note_waits(leaves=leaves)
+        records, is_newer = unwritten.take()
+        if deadlines:
+            last = records.pop() if records else Record(0)
+            records.append(replace(last, deadlines=(*last.deadlines, *deadlines)))
+        if self._listening and records:
+            runs = [one.text for one in self._waits if one.kind is For.RUN]
+            if runs:
+                awaits = runs[0] + f" and {len(runs) - 1:,} more" * (len(runs) > 1)
+                records[-1] = replace(records[-1], awaits=awaits)
+        if (is_newer or (leaves and self._has_timers())) and not self.journal.is_marked:
+            self.journal.is_marked = True
+            records.insert(0, FORMAT)
+        if records:
+            self.length += len(records)
+            self._last_ms = max(self._last_ms, self._moved_ms)
+            self._empty_polls.clear()
+        return Write(records)
+
+    def _note_waits(self, *, leaves: bool) -> list[tuple[str, str, int, int]]:
+        """Add the beginnings of waits for messages. Returns the deadlines to write."""
+        # Otherwise only steps and timers have begun, and they begin together in the next attempt.
+        is_needed = (
+            leaves
+            or next(iter(self._unnoted)).is_followed
+            or len(self._waits) > len(self._unnoted) + len(self._starting)
+            or any(one.kind is not For.TIMER for one in self._unnoted)
+        )
+        if not is_needed:
+            return []
+        deadlines = []
+        for one in self._unnoted:
+            if one.alarm is None:
+                record = Record(one.record.n, one.record.task, wait=one.record.receive)
+                self._unwritten.add(Item(replace(record, until=one.until_ms)))
+            else:
+                self.journal.deadlines[one.alarm] = one.until_ms or 0
+                deadlines.append((*one.alarm, one.until_ms or 0))
+        self._unnoted.clear()
+        return deadlines
+
+    def _has_timers(self) -> bool:
+        return any(one.kind is For.TIMER for one in self._waits)
+
+    def _is_soon(self, event: Event | None, now_ms: int) -> bool:
+        """Whether the next event is worth staying for."""
+        if event is None:
+            return False
+        time_ms, _, wait = event
+        stay_ms = self._pace.timer_ms if wait.kind is For.TIMER else self._pace.sleep_ms
+        return wait.is_poll or (wait.kind in {For.TIMER, For.SLEEP} and time_ms - now_ms <= stay_ms)
+
+    def _leave(self, now_ms: int, until_ms: int | None, inspect: Inspect) -> Decision | None:
+        """Rule 9: no step runs, and nothing is due soon."""
+        pace, waits = self._pace, self._waits
+        is_durable = any(one.kind in {For.SLEEP, For.MESSAGE, For.RUN} for one in waits)
+        is_near = until_ms is None or until_ms - now_ms <= pace.lone_timer_ms
+        if any(one.is_poll for one in waits) or (not is_durable and (is_near or not waits)):
+            return Idle(until_ms)
+        outside, line = inspect()
+        back_ms = None
+        if outside is not Outside.NOTHING:
+            if not is_durable:  # nothing says that the function can begin again from the top
+                return Idle(until_ms)
+            idle_ms = max(self._moved_ms - self._last_ms, 0)
+            stay_ms = pace.outside_ms
+            if outside is Outside.LOCK:
+                stay_ms = min(idle_ms // 4, pace.lock_ms) if pace.comes_back else pace.lock_ms
+            if now_ms < self._moved_ms + stay_ms:
+                return Idle(_first(until_ms, self._moved_ms + stay_ms, now_ms + 10 * _GLANCE_MS))
+            if pace.comes_back:
+                back_ms = now_ms + max(now_ms - self._last_ms, _BACK_MIN_MS)
+            if idle_ms >= _BACK_MIN_MS and line != self.journal.last.line and self.report():
+                self.journal.last = Record(0, line=line)
+                return Write([self.journal.last])
+        if self.failure is not None and self.failure.error is not None:
+            self.stop(self.failure.error)  # repeat the step soon, not after the wait
+            return None
+        if (write := self._write(leaves=True)).records:
+            return write
+        cancel_ms = None if self._is_cancelled else self.cancel_ms
+        due_ms = _first(*(one.until_ms for one in waits), cancel_ms, self._poll_ms, back_ms)
+        after_s = None
+        if due_ms is not None:
+            after_s = min(max(due_ms - now_ms + self.ahead_ms, 0), _SLEEP_MAX_MS) / 1000
+        wakes = self._listening or (self.can_undo and not self._is_cancelled)
+        self.stop(Store(after_s, "it sleeps", seen=self.seen if wakes else None))
+        return None
+
+    def _wind_up(self, now_ms: int) -> Decision | None:
+        """Let the last steps end, and record them."""
+        if self.phase is Phase.OVER:
+            self._forget()
+            return Stop()
+        if (step := self._events.first_step()) is not None:
+            decision = self._happen(step, now_ms)
+            return decision if self.phase is Phase.CLOSING else None
+        if self._unwritten.firm:
+            if not self._starting:
+                self._unwritten.drop_last()
+            return self._write()
+        if self.phase is Phase.STOPPING:
+            if self._held_ms is None:
+                self._held_ms = now_ms
+            if self._running and now_ms < self._held_ms + self._pace.patience_ms:
+                return Idle(self._held_ms + self._pace.patience_ms)
+        elif self._starting and not self._failed and (begin := self._begin()) is not None:
+            return begin
+        elif self._running or self._cleaning:
+            return Idle()
+        elif self._failed:
+            self._starting.clear()
+            if self.failure is None:
+                self.unawaited = next(iter(self._failed)).error
+            return self._fail(now_ms, None)
+        self.phase = Phase.OVER
+        return None
+
+    def _forget(self) -> None:
+        """Drop the references to waits, so that the run's data is freed at once."""
+        for one in [*self._waits]:
+            self._remove(one)
+        self._recorded.clear()
+        self._unlooked.clear()
+        self._untold.clear()
+        self._events.clear()
+
+
+def _first(*times_ms: int | None) -> int | None:
+    return min((one for one in times_ms if one is not None), default=None)
+
+
+def _end_of(timer: Wait) -> int:
+    return timer.asked_ms + (timer.length_ms or 0)
+
+
+def _is_timeout(alarm: tuple[str, str, int]) -> bool:
+    return not alarm[1].endswith("sleep")
+
+
+def _noted(step: str, failure: BaseException) -> Exception:
+    """Return the error for a function that tries to continue after a failed step."""
+    why = (
+        f"the step {step} failed, so the run cannot continue after it: the next attempt repeats "
+        "the step. To catch this error and continue, write @app.function(final="
+        f"{type(failure).__name__})"
+    )
+    if isinstance(failure, Exception):
+        if why not in getattr(failure, "__notes__", ()):
+            failure.add_note(why)
+        return failure
+    error = RuntimeError(why)
+    error.__cause__ = failure
+    return error

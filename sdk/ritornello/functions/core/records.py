@@ -1,0 +1,234 @@
+"""The format of a run's journal: the call, and records of the operations of its function.
+
+An *operation* is a step, a sleep, the receipt of a message, or a patch. A wait for another run is
+recorded as a step.
+
+    {"function": "ship", "args": ["order-1"], "kwargs": {}}
+    {"n": 1, "step": "label_for", "args": {"0": 2913447585}, "value": "L-17", "at": 1790000000000}
+    {"n": 1, "step": "charge", "error": {"types": ["bank.Declined", ...], "text": "no funds"}}
+    {"n": 2, "sleep": 1790000000000}
+    {"n": 3, "wait": "paid", "until": 1790000000000}
+    {"n": 3, "receive": "paid", "message": 0}
+
+`n` numbers the operations of a task, from 1. Tasks run concurrently, so each has its own numbers.
+The `task` "2.1" is the first task that the function's second task has started. Records of the main
+task have no `task`. An operation can have several records, and the last one counts: a second
+`sleep` means that the sleep is over. A function with one task needs no second one.
+
+Steps with a name, patches and repairs have no `n`. So workers of releases that do not know these
+records refuse the run.
+
+    {"step": "charge", "name": "charge-anna", "value": "paid"}
+    {"patch": "fraud-check"}
+    {"rewind": 3}                               drop all but the first three records
+    {"forget": 0}                               drop message 0
+
+Records with `"n": 0` are notes:
+
+    {"n": 0, "name": "charge-anna", "of": 1}    operation 1 is this step, recorded without its name
+    {"n": 0, "message": 0, "of": 3}             the function cancelled operation 3 before it got the
+                                                message; only earlier releases write this
+    {"n": 0, "of": 4, "failed": true}           the function went on after operation 4 had failed
+    {"n": 0, "unpatched": "fraud-check"}        `app.patched` was false
+    {"n": 0, "begun": "charge"}                 this slow step is in progress
+    {"n": 0, "line": "shop.py:12"}              a task waits here, for a lock or for I/O
+
+The timers of asyncio are fields of other records, so they need no room in the journal. "3 sleep"
+is `asyncio.sleep` after operation 3 of its task, and the numbers count these calls.
+
+    {..., "timers": [["2", "3 sleep", 1, 4, 0]]}    four of them fired before this record
+    {..., "deadlines": [["2", "3 timeout", 1, 1790000000000]]}
+
+A step that uses runs also names its `cluster`, because ids repeat between clusters. The text is
+empty for the run's own cluster, and missing in records of earlier releases.
+
+    {"n": 4, "step": "ship.start", "cluster": "http://b1:7601,http://b2:7601", "value": "5"}
+
+Workers of earlier releases cannot decode the next two records, so they refuse the run. The first
+says that an operation raised `Cancelled`. The second comes before records that they would misread.
+
+    {"n": 5, "step": "hand_over", "cancelled": "run"}
+    {"n":"format 6"}
+
+A large result of a step, or a call with large arguments, is a reference: see
+`ritornello.functions.world.large`.
+
+    {"function": "ship", "args": "ritornello:large:sha256:9f86…"}
+    {"n": 6, "step": "render", "large": "ritornello:large:sha256:2c26…"}
+
+When a run restarts, a new call replaces the journal. It lists the messages that were already
+received.
+"""
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from typing import Literal
+
+import msgspec
+
+from ritornello.functions.values.final import Raised
+
+CANCEL = "ritornello.cancel"  # name of the message that asks a run to undo its steps
+ENDED = "ritornello.ended"  # name of the message in which the cluster reports another run's end
+
+Place = tuple[str, int]  # an operation's task and number
+Alarm = tuple[str, str, int]  # a timer's task and label, and its number among those timers
+
+
+class Call(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The function and its arguments. The first chunk of a run."""
+
+    function: str
+    args: list[msgspec.Raw] | str = []  # a text refers to a large value: the whole call
+    kwargs: dict[str, msgspec.Raw] = {}
+    at: int | None = None  # the planned time of a scheduled run, in ms since 1970
+    received: list[int] = []  # numbers of the messages that were received before this call
+    restarted: bool = False
+    anew: str = ""  # a random value, new for each restart
+    amounts: dict[int, int] = {}  # of steps that a rewind to 0 has deleted: see `Journal.amounts`
+
+
+class Trouble(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The error of a failed attempt."""
+
+    error: str  # type of the error, and first line of its text
+    trace: str
+    step: str = ""  # the failed step, if any
+
+
+class Kind(Enum):
+    """What a record says."""
+
+    STEP = auto()  # a step has ended, or was cancelled
+    SLEEP = auto()  # a sleep has begun, or has ended
+    WAIT = auto()  # a wait for a message has begun
+    RECEIVE = auto()  # it has ended
+    PATCH = auto()
+    FORGET = auto()
+    NAME = auto()  # an earlier step has a name now
+    PUT_BACK = auto()  # a recorded message was not received after all
+    NOTE = auto()  # no operation
+    NEWER = auto()  # an operation of a newer release
+
+
+NO_VALUE = msgspec.Raw()
+
+
+class Record(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The result of an operation, the beginning of a sleep or wait, or a note."""
+
+    n: int | None = None
+    task: str = ""
+    step: str | None = None
+    # A checksum for each argument, see `ritornello.functions.values.arguments`
+    args: dict[str, int] = {}
+    name: str | None = None  # name of a step, unique in its run
+    data: int = 0  # a checksum of all arguments, if `args` does not cover them
+    exact: int = 0  # like `data`, but with the ids and times that are new in each attempt
+    amounts: int = 0  # a checksum of the decimal numbers among the arguments
+    times: int = 1  # number among steps with the same function and arguments
+    cluster: str | None = None  # addresses of the cluster whose runs the step uses
+    value: msgspec.Raw = NO_VALUE
+    large: str = ""  # a reference to a large value, instead of `value`
+    error: Raised | None = None  # a final error of the step, instead of `value`
+    lost: str = ""  # why the value cannot be stored or read back
+    kind: str = ""  # the annotated type, if the value is lost
+    existed: tuple[str, ...] = ()  # runs that the step was to start, but which existed already
+    # The ms until the function cancelled the step, or "run" if the operation raised `Cancelled`
+    cancelled: int | Literal["run"] | None = None
+    sleep: int | None = None  # end of the sleep, in ms since 1970
+    wait: str | None = None  # name of a message that the run waits for; several as "a or b"
+    until: int | None = None  # end of the wait, in ms since 1970
+    receive: str | None = None  # the same as `wait`, after the wait
+    message: int | msgspec.UnsetType | None = msgspec.UNSET  # message number; None after a timeout
+    of: int | None = None  # the operation that a note refers to
+    failed: bool = False
+    patch: str | None = None
+    unpatched: str = ""
+    rewind: int | None = None
+    forget: int | None = None
+    anew: str = ""  # as in `Call`, for a run that an earlier release has restarted
+    trouble: Trouble | None = None
+    begun: str = ""  # a slow step in progress
+    line: str = ""
+    awaits: str = ""  # the other runs that the function waits for, in words
+    # Task, label, first and last number, and `threads`, of the timers that fired before this record
+    timers: tuple[tuple[str, str, int, int, int], ...] = ()
+    deadlines: tuple[tuple[str, str, int, int], ...] = ()  # an `Alarm` and its time; 0: none
+    threads: int = 0  # the number of the function's first thread that had not ended, from 1
+    at: int = 0  # time of the record, in ms since 1970
+    took: int = 0  # duration of the step in ms
+    worker: str = ""  # worker that wrote this record and the next records
+
+    def __str__(self) -> str:
+        """Name the operation, for errors."""
+        if self.step is not None:
+            return f"the step {self.step}"
+        if self.sleep is not None:
+            return "a sleep"
+        name = self.wait or self.receive
+        return f"the message {name}" if name else "an operation of a newer release"
+
+
+FORMAT = Record(0, line="format 6")  # is written as `_FORMAT`
+_FORMAT = b'{"n":"format 6"}'
+
+_decode_call = msgspec.json.Decoder(Call).decode
+_decode_record = msgspec.json.Decoder(Record).decode
+_encode = msgspec.json.Encoder().encode
+
+
+def kind_of(record: Record) -> Kind:
+    """Tell what a record says. All readers of a journal use this."""
+    if record.step is not None:
+        return Kind.STEP
+    if record.n:
+        if record.sleep is not None:
+            return Kind.SLEEP
+        if record.receive is not None:
+            return Kind.RECEIVE
+        return Kind.NEWER if record.wait is None else Kind.WAIT
+    if record.of is not None and not record.failed:
+        return Kind.PUT_BACK if record.name is None else Kind.NAME
+    if record.patch is not None:
+        return Kind.PATCH
+    return Kind.NOTE if record.forget is None else Kind.FORGET
+
+
+def encoded(record: Record, at_ms: int, worker: str) -> bytes:
+    """Encode a record with its time and worker."""
+    if record is FORMAT:
+        return _FORMAT
+    return _encode(msgspec.structs.replace(record, at=at_ms, worker=worker))
+
+
+def decoded(chunks: Sequence[bytes]) -> tuple[Call, list[Record]]:
+    """Decode the call and the records of a run. Raises TypeError if the session is not a run."""
+    try:
+        records = [FORMAT if one == _FORMAT else _decode_record(one) for one in chunks[1:]]
+        return _decode_call(chunks[0]), records
+    except (IndexError, msgspec.MsgspecError) as error:
+        if any(one.startswith(b'{"n":"format ') and one != _FORMAT for one in chunks):
+            raise TypeError("a newer release has written this run: upgrade this program") from None
+        raise TypeError(
+            "the session is not a run of a function: start one with `start`, or create a session "
+            'with a first chunk such as {"function": "ship", "args": ["order-1"]}'
+        ) from error
+
+
+def apply_rewinds(found: Sequence[Record]) -> list[tuple[int, Record]]:
+    """Apply the rewinds. Returns the remaining records with their positions.
+
+    A rewind keeps `forget`, and keeps `anew`, because `step_key` needs it. Timers begin anew.
+    """
+    records: list[tuple[int, Record]] = []
+    for position, one in enumerate(found):
+        if one.rewind is None:
+            records.append((position, one))
+        else:
+            records = [
+                (at, msgspec.structs.replace(each, deadlines=()) if each.deadlines else each)
+                for at, each in records
+                if at < one.rewind or each.forget is not None or each.anew
+            ]
+    return records

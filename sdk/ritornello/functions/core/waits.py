@@ -1,0 +1,163 @@
+"""What a function waits for, and what `Order` decides about it."""
+
+from enum import Enum, IntEnum, auto
+from typing import Any, NamedTuple
+
+from msgspec import Struct
+
+from ritornello.functions.core.records import Alarm, Record
+from ritornello.verdicts import Store
+
+
+class Branch:
+    """A task of a function."""
+
+    __slots__ = ("asked", "begun", "failure", "parent", "path", "timers", "undoes")
+
+    def __init__(self, parent: "Branch | None" = None) -> None:
+        self.parent = parent
+        self.path = ""
+        self.asked = 0  # number of operations
+        self.begun = 0  # number of child tasks
+        self.timers: dict[str, int] = {}  # number of timers, by label
+        # The failed step of this task or of a child task, with its error
+        self.failure: tuple[str, BaseException] | None = None
+        self.undoes = False  # whether no later operation of this task raises `Cancelled`
+        if parent is not None:
+            parent.begun += 1
+            self.path = f"{parent.path}.{parent.begun}" if parent.path else str(parent.begun)
+            self.failure = parent.failure
+
+    def alarm(self, kind: str) -> Alarm:
+        """Name the task's next timer of this kind."""
+        label = f"{self.asked} {kind}"
+        number = self.timers[label] = self.timers.get(label, 0) + 1
+        return self.path, label, number
+
+
+class For(Enum):
+    """What a task waits for."""
+
+    STEP = auto()
+    SLEEP = auto()
+    MESSAGE = auto()
+    RUN = auto()  # the end of other runs, or a value of one
+    TIMER = auto()  # of asyncio
+    THREAD = auto()  # of `run_in_executor`
+
+
+class State(Enum):
+    """How far a wait has come."""
+
+    NEW = auto()  # it has no record, so it must wait for the end of the replay
+    RECORDED = auto()  # it gets its recorded event, in the recorded order
+    WAITING = auto()  # for its event to happen
+    STARTING = auto()  # the step waits for earlier events and writes
+    RUNNING = auto()
+    ENDED = auto()  # the step or thread waits for its turn
+    FAILED = auto()  # the step waits for the other steps to end
+    DOOMED = auto()  # it gets `Cancelled` when no step runs
+    OVER = auto()  # it has its event, or the function has cancelled it
+
+
+_NOTHING = Record()
+
+
+class Wait(Struct, eq=False):
+    """One call in which a task waits."""
+
+    kind: For
+    branch: Branch
+    record: Record = _NOTHING  # what the function has asked for; of a wait for runs, as a step
+    length_ms: int | None = None  # of the sleep, timer or timeout
+    is_spared: bool = False  # whether it never raises `Cancelled`
+    names: tuple[str, ...] = ()  # of messages
+    alarm: Alarm | None = None  # names the deadline of a timer, or of a wait for runs
+    late: Record = _NOTHING  # the event of a wait for runs after its timeout
+    text: str = ""  # names these runs for people
+    # For the code that executes the function:
+    work: Any = None
+    future: Any = None
+    # Set by `Order`:
+    state: State = State.NEW
+    number: int = 0  # decides between equal times
+    asked_ms: int = 0
+    until_ms: int | None = None  # its deadline
+    is_poll: bool = False  # a wait for a message that is too short to leave the worker
+    is_followed: bool = False  # whether the function has got an event since it began
+    event: Record | None = None
+    error: BaseException | None = None  # of the step, also if `event` has it
+
+
+class Outside(IntEnum):
+    """What tasks wait for besides their run's events. A higher one hides the others."""
+
+    NOTHING = 0
+    LOCK = 1  # a lock, event or queue, which other runs may share
+    ANYTHING = 2
+
+
+class Pace(NamedTuple):
+    """How long a run stays on its worker, in ms."""
+
+    sleep_ms: int = 1_000  # for a sleep
+    timer_ms: int = 1_000  # for a timer of asyncio, if it could leave for another wait
+    lone_timer_ms: int = 60_000  # and if it has no other wait
+    poll_ms: int = 100  # for a message; a loop of longer waits would block other runs
+    lock_ms: int = 60_000  # at most, for a lock
+    outside_ms: int = 60_000  # for anything that is no event
+    patience_ms: int = 60_000  # for a replay to go on, and for other steps after a failure
+    comes_back: bool = True  # whether a run that left a lock or I/O tries it again later
+
+
+End = BaseException | Store
+"""Why an activation ends before its function does."""
+
+
+# Decisions
+
+
+class Give(Struct):
+    """Let a task continue with the `event` or `error` of its wait."""
+
+    wait: Wait
+
+
+class Begin(Struct):
+    """Begin these steps, and call `Order.ended` or `Order.failed` for each."""
+
+    steps: list[Wait]
+
+
+class Write(Struct):
+    """Append these records. If they only test whether a step has room, `before` is that step."""
+
+    records: list[Record]
+    before: Wait | None = None
+
+
+class Look(Struct):
+    """Find out what has happened in the cluster, and call `Order.looked`."""
+
+    waits: list[Wait]  # new waits for runs
+    reads: bool  # whether to read the messages even if the cluster has announced none
+    polls: bool  # whether to ask again about runs whose end the cluster does not report
+
+
+class PassOn(Struct):
+    """Cancel the run's children, because these waits are about to raise `Cancelled`."""
+
+    waits: list[Wait]
+
+
+class Idle(Struct):
+    """Do nothing until something happens, or until this time."""
+
+    until_ms: int | None = None
+
+
+class Stop(Struct):
+    """The activation is over. `Order.end` says why, unless the function has ended."""
+
+
+Decision = Give | Begin | Write | Look | PassOn | Idle | Stop

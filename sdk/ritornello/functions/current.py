@@ -1,0 +1,71 @@
+"""What a function and its steps can find out about their own run."""
+
+from datetime import UTC, datetime
+
+from ritornello.functions.execution.activation import Activation, current, doing
+from ritornello.functions.views.timeline import failures_in_a_row
+
+
+class CurrentRun:
+    """The run whose function or step has called `current_run`."""
+
+    def __init__(self, activation: Activation) -> None:
+        """Not for users: `current_run` makes it."""
+        self._activation = activation
+
+    @property
+    def id(self) -> str:
+        """The run's id."""
+        return self._activation.world.view.id
+
+    @property
+    def key(self) -> str | None:
+        """The run's key. If a function has started the run without one, it is a generated key."""
+        return self._activation.world.view.key
+
+    @property
+    def attempt(self) -> int:
+        """1, plus the number of failures in a row. It changes, so let only steps depend on it."""
+        view = self._activation.world.view
+        return failures_in_a_row(view.history, view.attempts)
+
+    @property
+    def scheduled(self) -> datetime | None:
+        """The time for which a schedule has planned this run, in UTC. None for other runs."""
+        at_ms = self._activation.journal.call.at
+        return None if at_ms is None else datetime.fromtimestamp(at_ms / 1000, UTC)
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the run was cancelled, or has passed its deadline. Use this only in steps.
+
+        A long step can look from time to time, and return early.
+        """
+        activation = self._activation
+        loss = activation.world.loss
+        if loss is not None:
+            return loss.cause == "removed"
+        if activation.order.can_undo:
+            activation.refresh()
+        cancel_ms = activation.order.cancel_ms
+        return cancel_ms is not None and cancel_ms <= activation.clock_ms
+
+
+def current_run() -> CurrentRun:
+    """Return the run that the caller belongs to. Raises RuntimeError outside of a run."""
+    caller = doing.get() or current.get()
+    if caller is None:
+        raise RuntimeError("current_run() works only in a run: start one with `start`")
+    return CurrentRun(caller.activation)
+
+
+def step_key() -> str:
+    """Return an idempotency key for the current step. A repeated step has the same key.
+
+    Pass the key to a payment provider, for example. Then a customer is not charged twice if the
+    worker dies after the charge, but before the result is recorded.
+    """
+    work = doing.get()
+    if work is None:
+        raise RuntimeError("step_key() works only in a function that app.step() calls")
+    return work.key

@@ -1,0 +1,545 @@
+"""Executes a run's function once, and does what its `Order` decides.
+
+The subclasses run functions with an event loop (`tasks`) and without one (`threads`).
+"""
+
+import asyncio
+import contextlib
+import os
+import sys
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from functools import partial
+from hashlib import blake2b
+from inspect import isawaitable
+from pathlib import Path
+from types import FrameType
+from typing import Any, NoReturn, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from ritornello.errors import LimitExceeded, RitornelloError
+from ritornello.functions.core import questions
+from ritornello.functions.core.ending import Outcome
+from ritornello.functions.core.interruptions import Cancelled, Later, follows_cancel
+from ritornello.functions.core.journal import Diverged, Journal, call_key
+from ritornello.functions.core.order import Order, Phase
+from ritornello.functions.core.records import ENDED, NO_VALUE, Call, Record
+from ritornello.functions.core.waits import (
+    Begin,
+    Branch,
+    Decision,
+    End,
+    For,
+    Give,
+    Idle,
+    Look,
+    Outside,
+    PassOn,
+    State,
+    Wait,
+    Write,
+)
+from ritornello.functions.definition import Definition
+from ritornello.functions.execution.children import Children
+from ritornello.functions.execution.tries import Tries
+from ritornello.functions.values.arguments import Known
+from ritornello.functions.values.encoding import NotKept, encode
+from ritornello.functions.values.final import Raised
+from ritornello.functions.world.interface import Interrupted, World
+from ritornello.functions.world.large import ADVICE, LARGE_BYTES, reference_in
+from ritornello.models import SessionMessage
+from ritornello.verdicts import Park, Store
+
+_PACKAGE = str(Path(__file__).parents[2])
+_REPORTED_MAX = 5  # slow steps that a run shows at a time
+
+C = TypeVar("C", bound=Coroutine[Any, Any, Any])
+
+
+class Task(Branch):
+    """A task of a function, in an activation."""
+
+    __slots__ = ("activation",)
+
+    def __init__(self, activation: "Activation", parent: "Task | None" = None) -> None:
+        super().__init__(parent)
+        self.activation = activation
+        if parent is not None:
+            self.undoes = parent.is_undoing()
+
+    def count(self) -> int:
+        """Return the number of the task's next operation."""
+        activation = self.activation
+        activation.check_caller()
+        self.asked += 1
+        while (self.path, self.asked) in activation.journal.claimed:
+            self.asked += 1
+        return self.asked
+
+    def is_undoing(self) -> bool:
+        """Whether a step or sleep that the function calls now must not raise `Cancelled`.
+
+        While the function handles any exception, its steps may be undoing others.
+        """
+        error = sys.exception()
+        if error is None or error is self.activation.outer_error:
+            return self.undoes
+        self.undoes = self.undoes or follows_cancel(error)
+        return True
+
+
+class Work(msgspec.Struct, eq=False):
+    """What a step does."""
+
+    activation: "Activation"
+    call: Callable[[], Any]
+    tries: Tries
+    kind: Any  # the annotated type of the result
+    context: Any = None
+    record: Record = Record()  # set when the step begins, which may add to it
+    # For a step that starts runs: returns their function and keys, given the step's key
+    starts: Callable[[str], tuple[Definition, list[str]]] | None = None
+
+    @property
+    def key(self) -> str:
+        """An idempotency key, which stays the same even if the step moves in the code."""
+        view, journal, record = self.activation.world.view, self.activation.journal, self.record
+        step = record.name or (call_key(record), record.times)
+        parts: tuple[object, ...] = view.created_ms, journal.call.at, journal.anew, step
+        if record.name is None and journal.has_other_amounts(record):
+            parts = (*parts, record.amounts)
+        return f"{view.id}-{blake2b(msgspec.json.encode(parts), digest_size=10).hexdigest()}"
+
+
+current: ContextVar[Task | None] = ContextVar("ritornello_task", default=None)
+"""The current task. None outside a run, and inside a step."""
+
+doing: ContextVar[Work | None] = ContextVar("ritornello_step", default=None)
+"""The current step."""
+
+
+@contextmanager
+def within(task: Task | None) -> Iterator[None]:
+    """Set the current task for the calls in this block."""
+    token = current.set(task)
+    try:
+        yield
+    finally:
+        current.reset(token)
+
+
+def exit_error(error: SystemExit) -> RuntimeError:
+    """Turn a `SystemExit` into an error: otherwise each attempt would end another worker."""
+    return RuntimeError(f"a function must not call exit({error}): return, or raise an error")
+
+
+class Activation(ABC):
+    """One execution of a function, from the top."""
+
+    def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
+        self.world = world
+        self.definition = definition
+        self.journal = journal
+        view = world.view
+        deadline_ms = None
+        if definition.deadline_s is not None:
+            begun_ms = view.created_ms if journal.call.at is None else journal.call.at
+            deadline_ms = begun_ms + round(1000 * definition.deadline_s)
+        self.order = Order(
+            journal,
+            world.pace,
+            world.now_ms,
+            view.created_ms,
+            can_undo=definition.can_undo,
+            deadline_ms=deadline_ms,
+        )
+        self._children: Children | None = None
+        self.known = Known()
+        self.inbox: dict[int, SessionMessage] = {}
+        self.names: set[str] = set()  # names of steps
+        self.questions: set[int] = set()  # numbers of the questions whose answers it awaits
+        self.outer_error = sys.exception()  # if the whole worker runs in an `except` block
+        self.answer: Any = None  # the function's return value
+        self.anew: Call | None = None  # if set, the run restarts with this call
+        # Large results and messages by reference, or why they cannot be read. They are read early,
+        # because tasks must get their results in the recorded order.
+        self._loaded: dict[str, bytes | Exception] = {}
+        self._reads = 0  # of messages, in progress
+        self._reported: set[Wait] = set()  # slow steps
+
+    # Methods that differ with and without an event loop
+
+    @abstractmethod
+    async def _run(self, function: Callable[[], Any]) -> BaseException | None:
+        """Call the function, and do what `Order` decides until it stops.
+
+        Sets `answer`, and returns what the function has raised, except for what `leave` raises.
+        """
+
+    @abstractmethod
+    def leave(self) -> NoReturn:
+        """Interrupt the current task with an exception that `except Exception` does not catch."""
+
+    @abstractmethod
+    async def _idle(self, seconds: float | None) -> None:
+        """Wait until something happens, or for this time."""
+
+    @abstractmethod
+    async def _pause(self, seconds: float) -> None:
+        """Sleep in a step."""
+
+    @abstractmethod
+    def _report_slow(self, step: Wait) -> None:
+        """Start `_record_slow`. Called by the thread that watches slow steps."""
+
+    def check_caller(self) -> None:  # noqa: B027 - for threads
+        """Raise RuntimeError if the caller must not begin an operation."""
+
+    def awaitable(self, call: C, name: str) -> C:  # noqa: ARG002 - for event loops
+        """Remember a coroutine, to detect a missing `await`."""
+        return call
+
+    def interrupt(self) -> NoReturn:
+        """Like `leave`, for all tasks."""
+        self.leave()
+
+    def refresh(self) -> None:  # noqa: B027 - for threads
+        """Read new messages now, unless that happens in the background."""
+
+    def _inspect(self) -> tuple[Outside, str]:
+        return Outside.NOTHING, ""
+
+    def _give(self, wait: Wait) -> None:  # noqa: B027 - for event loops
+        """Wake the task of a wait that is over."""
+
+    async def _begin(self, steps: list[Wait]) -> None:
+        for one in steps:
+            await self._do(one)
+
+    def _is_cancelling(self, step: Wait) -> bool:  # noqa: ARG002 - for event loops
+        """Whether a `CancelledError` in this step was asked for."""
+        return False
+
+    def _called(self, step: str, seconds: float) -> None:  # noqa: B027 - for event loops
+        """Called when a step's function has returned, even if it returned a coroutine."""
+
+    # The activation
+
+    async def execute(self, function: Callable[[], Any]) -> Outcome:
+        """Run the function."""
+        order, journal, messages = self.order, self.journal, self.world.view.messages
+        self.known.add(self.world.view.chunks[0])
+        if journal.large:
+            await self._load(journal.large)
+        if messages:
+            self.questions = questions.asked_in(journal.results_of(questions.ASK))
+            await self._add_messages(messages)
+        if journal.call.restarted and not journal.anew:  # restarted by an old release
+            journal.anew = os.urandom(8).hex()
+            order.note(Record(0, anew=journal.anew))
+        raised = await self._run(function)
+        end, is_cancelled = order.end, isinstance(raised, Cancelled)
+        if isinstance(raised, BaseExceptionGroup):
+            cancels, others = raised.split(Cancelled)
+            if cancels is not None:
+                is_cancelled, raised = True, others
+        elif is_cancelled:
+            raised = None
+        error = end if isinstance(end, BaseException) else raised or order.unawaited
+        if error is not None and not isinstance(error, Exception):
+            raise error
+        if error is None and end is None and not is_cancelled and self.anew is None:
+            return _RETURNED
+        return Outcome(
+            error,
+            end if isinstance(end, Store) else None,
+            is_cancelled,
+            self.anew is not None,
+            order.is_told,
+        )
+
+    def _close(self, raised: BaseException | None) -> None:
+        """Tell `Order` that the function has ended."""
+        self.order.close(has_failed=isinstance(raised, Exception))
+
+    @property
+    def children(self) -> Children:
+        """The other runs that the function has started, or waits for."""
+        if self._children is None:
+            self._children = Children(self.world, self.definition.app, self.order)
+        return self._children
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the function still gets events."""
+        return self.order.phase is Phase.OPEN
+
+    @property
+    def clock_ms(self) -> int:
+        """The time for `Order`, which also runs in a test."""
+        world = self.world
+        if not world.is_test:
+            return world.now_ms
+        ahead_ms = self.order.ahead_ms = world.ahead_ms
+        return world.now_ms + ahead_ms
+
+    def stop(self, end: End) -> NoReturn:
+        """End the activation before its function returns."""
+        self.order.stop(end)
+        self.leave()
+
+    def ask(self, wait: Wait) -> None:
+        """Tell `Order` about a wait. Does not return if the function must not go on."""
+        order = self.order
+        # After `restart`, only the clean-up of the function goes on.
+        if self.is_open and (self.anew is None or sys.exception() is not None):
+            try:
+                order.ask(wait, self.clock_ms)
+            except Diverged as error:
+                order.stop(error.with_traceback(None))
+            if order.phase is Phase.OPEN:
+                return
+            self._locate()
+        self.leave()
+
+    async def wait(self, wait: Wait) -> None:
+        """Wait for an event, after `ask`. The function has only this task, which drives the run."""
+        token = current.set(None)
+        try:
+            while self.order.phase is Phase.OPEN:
+                decision = self._decide()
+                if isinstance(decision, Give) and decision.wait is wait:
+                    break
+                await self._perform(decision)
+            else:
+                self._locate()
+                self.leave()
+            # If the function blocks next, a result would wait. Starting a run twice does no harm.
+            is_new = wait.kind is For.STEP and wait.work.starts is None
+            if is_new and (write := self.order.flush()) is not None:
+                await self._perform(write)
+        except asyncio.CancelledError:
+            self.order.drop(wait, self.clock_ms)
+            self.order.failed(wait, RuntimeError(), 0)  # its step has ended too
+            raise
+        finally:
+            current.reset(token)
+        if not self.is_open:
+            self.leave()
+
+    def _locate(self) -> None:
+        """If the code has changed, add the user's line to the error."""
+        error = self.order.end
+        if isinstance(error, Diverged) and not hasattr(error, "__notes__"):
+            frame: FrameType | None = sys._getframe()  # noqa: SLF001 - as `traceback` does
+            while frame is not None and _is_ours(frame.f_code.co_filename):
+                frame = frame.f_back
+            if frame is not None:
+                error.add_note(f"in {frame.f_code.co_filename}, line {frame.f_lineno}")
+
+    def _decide(self) -> Decision:
+        order = self.order
+        if self._reads or self.world.has_mail:
+            order.is_stale = True
+        return order.decide(self.clock_ms, self._inspect)
+
+    async def _perform(self, decision: Decision) -> None:
+        """Do what `Order` has decided."""
+        try:
+            match decision:
+                case Write():
+                    await self._write(decision.records, decision.before)
+                case Begin():
+                    await self._begin(decision.steps)
+                case Give():
+                    self._give(decision.wait)
+                case Idle(until_ms=None):
+                    await self._idle(None)
+                case Idle(until_ms=int(until_ms)):
+                    await self._idle(max(until_ms - self.clock_ms, 1) / 1000)
+                case Look():
+                    await self._look(decision)
+                case PassOn() if self.definition.cancels_children:
+                    await self.children.cancel(decision.waits)
+                case _:
+                    pass
+        except Interrupted as interrupted:
+            self.order.stop(interrupted.verdict)
+        except Exception as error:  # noqa: BLE001 - also of any store for large values
+            # After a failed write, later records would leave a gap.
+            self.order.stop(error, at_once=isinstance(decision, Write))
+
+    # Steps
+
+    async def _do(self, step: Wait) -> None:
+        """Do a step, and tell `Order` how it has ended."""
+        work: Work = step.work
+        work.record = step.record
+        name = step.record.name or step.record.step or ""
+
+        async def once() -> Any:  # noqa: ANN401 - of any function
+            called_ms = self.clock_ms
+            found = work.call()
+            self._called(name, (self.clock_ms - called_ms) / 1000)
+            return await found if isawaitable(found) else found
+
+        begun_ms = self.clock_ms
+        token = doing.set(work)
+        try:
+            self.world.step_begins(step, partial(self._report_slow, step))
+            try:
+                found = await work.tries.call(
+                    once, name, self.definition.final, self._pause_between
+                )
+            except (Park, Later, Interrupted):
+                raise
+            except self.definition.final as error:
+                event, step.error = replace(work.record, error=Raised.of(error)), error
+            else:
+                event = await self._with_result(work.record, found, work.kind)
+        except (KeyboardInterrupt, GeneratorExit):
+            raise
+        except BaseException as error:  # noqa: BLE001 - of any step
+            self.order.failed(step, self._failure_of(step, error), self.clock_ms)
+        else:
+            now_ms = self.clock_ms
+            self.order.ended(step, replace(event, took=now_ms - begun_ms), now_ms)
+        finally:
+            self.world.step_ends(step)
+            self._reported.discard(step)
+            doing.reset(token)
+
+    def _failure_of(self, step: Wait, error: BaseException) -> BaseException:
+        """Return the error that the function gets for a step."""
+        failure = error
+        if isinstance(error, Interrupted):
+            self.order.stop(error.verdict)
+        elif isinstance(error, SystemExit):
+            failure = exit_error(error)
+        elif isinstance(error, asyncio.CancelledError):
+            if self._is_cancelling(step):
+                raise error
+            failure = RuntimeError(f"{step.record} has raised CancelledError by itself")
+        if failure is not error:
+            failure.__cause__ = error
+        return failure
+
+    async def _pause_between(self, seconds: float) -> None:
+        """Pause between two attempts of a step. In a test, time passes only between runs."""
+        if not self.world.is_test:
+            await self._pause(seconds)
+
+    async def _with_result(self, record: Record, found: Any, kind: Any) -> Record:  # noqa: ANN401 - of any function
+        """Add a result to the record of a step, or why the result cannot be stored."""
+        try:
+            value = encode(found, kind, f"the result of the step {record.step}")
+        except NotKept as error:
+            value = error.written or NO_VALUE
+            record = replace(record, lost=str(error), kind=str(kind))
+        if len(value) > LARGE_BYTES and (large := await self.definition.large.put(bytes(value))):
+            self._loaded[large] = bytes(value)
+            return replace(record, large=large)
+        return replace(record, value=value)
+
+    async def _record_slow(self, step: Wait) -> None:
+        """Record that a slow step is in progress, so that `Run.status` shows it."""
+        is_shown = step.state is State.RUNNING and len(self._reported) < _REPORTED_MAX
+        if is_shown and self.order.report():
+            self._reported.add(step)
+            with suppress(RitornelloError):
+                await self.world.append([Record(0, step.record.task, begun=step.record.step or "")])
+
+    async def _write(self, records: list[Record], before: Wait | None) -> None:
+        """Append records. If a result is too large, record that its step was done."""
+        refusal = await self.world.append(records) if records else None
+        while refusal is not None:
+            error = refusal.error
+            record, *rest = records[refusal.count :]
+            if before is not None:
+                raise Park(f"the step {before.record.step} was not done: {error}")
+            if record.step is None or record.cancelled is not None:
+                raise error
+            if not record.value and record.error is None and isinstance(error, LimitExceeded):
+                raise Park(f"the step {record.step} was done, but cannot be recorded: {error}")
+            if not record.value and record.error is None:
+                raise error
+            why = f"{error}; {ADVICE}" if len(record.value) > LARGE_BYTES else str(error)
+            records = [replace(record, value=NO_VALUE, error=None, lost=why), *rest]
+            refusal = await self.world.append(records)
+            if refusal is None or refusal.count:
+                self.order.stop(not_stored(records[0]))
+
+    # Messages
+
+    @property
+    def messages(self) -> list[SessionMessage]:
+        """The messages that the run is known to have."""
+        return [*self.inbox.values()]
+
+    async def read_messages(self) -> Sequence[SessionMessage]:
+        """Read new messages, and return all."""
+        await self._read()
+        return self.messages
+
+    async def _read(self) -> None:
+        self._reads += 1
+        try:
+            found = await self.world.read_messages(self.order.seen)
+            for one in await self._add_messages(found):
+                if one.name == ENDED:
+                    self.children.noticed(one.data.decode(errors="replace"))
+                    self.order.is_stale = True
+        finally:
+            self._reads -= 1
+
+    async def _add_messages(self, found: Sequence[SessionMessage]) -> list[SessionMessage]:
+        """Add those of the messages that are new, and return them."""
+        await self._load(filter(None, (reference_in(one.data) for one in found)))
+        new = [one for one in found if one.number >= self.order.seen]
+        self.inbox.update((one.number, one) for one in new)
+        self.order.heard(new, self.clock_ms)
+        return new
+
+    async def _look(self, look: Look) -> None:
+        begun_ms = self.clock_ms
+        reads = look.reads or self._reads > 0 or self.world.has_mail
+        if reads:
+            await self._read()
+        has_polled = False
+        if self._children is not None:
+            has_polled = await self._children.look(look, self._with_result, self.clock_ms)
+        self.order.looked(begun_ms, has_read=reads, has_polled=has_polled)
+
+    async def _load(self, references: Iterable[str]) -> None:
+        """Read large values. An error counts only if the function needs the value."""
+        for one in references:
+            if one not in self._loaded:
+                try:
+                    self._loaded[one] = await self.definition.large.get(one)
+                except Exception as error:  # noqa: BLE001 - of any store
+                    self._loaded[one] = error
+
+    def large_value(self, reference: str) -> bytes:
+        """Return a large result or message. Ends the activation if it could not be read."""
+        found = self._loaded[reference]
+        if isinstance(found, Exception):
+            self.stop(found)
+        return found
+
+
+_RETURNED = Outcome()
+
+
+def not_stored(record: Record) -> Park:
+    """The verdict for a run whose step has a result that is lost."""
+    return Park(
+        f"the step {record.step} was done, but its result could not be stored: {record.lost}"
+    )
+
+
+def _is_ours(file: str) -> bool:
+    return file.startswith(_PACKAGE) or file == contextlib.__file__

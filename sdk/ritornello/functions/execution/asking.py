@@ -1,0 +1,68 @@
+"""Asks people questions, and closes those whose answers the function would not get."""
+
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from ritornello import fields as say
+from ritornello.errors import IdempotencyMismatch
+from ritornello.functions.core.questions import (
+    QUESTION,
+    Question,
+    answer_in,
+    answer_name,
+    open_questions,
+    questions_in,
+)
+from ritornello.functions.execution.activation import Activation
+
+_REMEMBER_S = 3_600
+
+
+async def post(
+    activation: Activation, key: str, text: str, choices: list[str], until_ms: int | None
+) -> dict[str, Any]:
+    """Ask a question, unless an earlier attempt has asked it. Returns the result of the step."""
+    for _ in range(3):  # the question of an earlier attempt may still arrive
+        messages = await activation.read_messages()
+        mine = [one for one in questions_in(messages).items() if one[1].key == key]
+        if mine:
+            number, question = mine[-1]
+            answer = answer_in(messages, number)
+            # After a rewind, ask again if the question has changed, if nobody had answered in time,
+            # or if the answer was forgotten.
+            counts = answer is None or (answer[1] and answer[0] not in activation.journal.taken)
+            if counts and (question.text, question.choices) == (text, choices):
+                activation.questions.add(number)
+                return {"text": question.text, "question": number, "until": question.until}
+        asked = Question(key, text, choices, until_ms)
+        await _send(activation, QUESTION, asked, f"{key}.{mine[-1][0] if mine else ''}")
+    raise RuntimeError("the question was sent, but the run does not have it")
+
+
+async def close(activation: Activation, number: int) -> str | None:
+    """Stop waiting for an answer. Returns the choice if somebody has answered first."""
+    messages = await activation.read_messages()
+    if answer_in(messages, number) is None:
+        name = answer_name(number)
+        key = questions_in(messages)[number].key
+        await _send(activation, name, {"choice": None}, f"{name}.{key}")
+        messages = await activation.read_messages()
+    _, choice = answer_in(messages, number) or (0, None)
+    return choice
+
+
+async def close_all(activation: Activation, but: Collection[int] = ()) -> None:
+    """Close the open questions of a run."""
+    for number in open_questions(activation.messages):
+        if number not in but:
+            await close(activation, number)
+
+
+async def _send(activation: Activation, name: str, data: object, key: str) -> None:
+    client = await activation.definition.app.opened()
+    fields = say.send(activation.world.view.id, name, msgspec.json.encode(data), None)
+    with suppress(IdempotencyMismatch):  # another message with this key came first
+        await client.once({**fields, "remember_for": _REMEMBER_S}, key)

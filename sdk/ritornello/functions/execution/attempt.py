@@ -1,0 +1,351 @@
+"""One attempt of a run: reads its journal, executes its function, and ends the worker's hold."""
+
+import logging
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from functools import partial
+from traceback import format_exception
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from ritornello.errors import BadRequest, LimitExceeded, RitornelloError, UnseenMessages
+from ritornello.functions.core import questions
+from ritornello.functions.core.ending import (
+    Circumstances,
+    Ending,
+    Next,
+    Outcome,
+    ending_of,
+    given_up,
+    in_a_row,
+)
+from ritornello.functions.core.interruptions import is_cancel_in
+from ritornello.functions.core.journal import Journal
+from ritornello.functions.core.order import ROOM
+from ritornello.functions.core.records import ENDED, Call, Record, Trouble
+from ritornello.functions.definition import Definition, time_text
+from ritornello.functions.execution import asking
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.values.encoding import encode
+from ritornello.functions.values.final import summary_of
+from ritornello.functions.views.kept import keep_steps
+from ritornello.functions.views.timeline import PAUSES, failures_in_a_row
+from ritornello.functions.world.interface import World
+from ritornello.functions.world.large import ADVICE
+from ritornello.lines import one_line
+from ritornello.tracebacks import hide_ours
+from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
+
+_log = logging.getLogger("ritornello.functions")
+_UPGRADE_S = 10.0  # retry delay for storing a result while the cluster is being upgraded
+_RESULT_BYTES = 1 << 20  # default, if the cluster does not report its limit
+_TRACE_CHARS = 8_000
+
+_CANNOT_UNDO = (
+    "the run was asked to undo its steps, but this worker's function has no undo=True: deploy "
+    "that, or end the run with cancel(force=True)"
+)
+
+Activate = Callable[[World, Definition, Journal], Activation]
+
+
+async def function_of(activation: Activation) -> Callable[[], Any]:
+    """Bind the arguments of a run to its function. Raises TypeError for wrong arguments."""
+    definition, call = activation.definition, activation.journal.call
+    if isinstance(call.args, str):
+        call = await definition.large.with_arguments(call)
+        activation.known.add(msgspec.json.encode(call))  # steps are told apart by their ids
+    args, kwargs = definition.arguments(call)
+    return partial(definition.call, *args, **kwargs)
+
+
+class Attempt:
+    """Handles a run that a worker has taken."""
+
+    def __init__(self, definition: Definition, world: World, activate: Activate) -> None:
+        self._definition = definition.newest
+        self._world = world
+        self._activate = activate
+        self._failures = failures_in_a_row(world.view.history, world.view.attempts)
+        self.activation: Activation | None = None  # None if the journal cannot be read
+
+    async def work(self) -> Verdict | None:
+        """Run the function once. Returns the verdict for the run, or raises the function's error.
+
+        Returns None if the run has ended already.
+        """
+        world = self._world
+        try:
+            try:
+                ending = await self._execute()
+                if ending.failure is None:
+                    return await self._end(ending)
+            except Exception as error:
+                if world.loss is not None:
+                    raise
+                ending = ending_of(Outcome(error), self._circumstances())
+                if ending.failure is None:
+                    return await self._end(ending)
+            assert ending.failure is not None  # noqa: S101 - for mypy
+            if world.loss is None:
+                await self._fail(ending, ending.failure)
+            raise ending.failure  # noqa: TRY301 - for the worker, which counts failures
+        except BaseException as error:
+            self._log_interruption(error)
+            raise
+
+    @property
+    def _run(self) -> str:
+        view = self._world.view
+        return f"run {one_line(view.key or view.id)} of {self._definition.name}"
+
+    def _circumstances(self) -> Circumstances:
+        definition, activation = self._definition, self.activation
+        return Circumstances(
+            self._failures,
+            definition.attempts,
+            definition.final,
+            activation is not None and activation.journal.call.at is not None,
+            bool(self._world.view.group),
+            self._world.now_ms,
+        )
+
+    async def _execute(self) -> Ending:
+        definition, world = self._definition, self._world
+        journal = Journal(world.view.chunks)
+        activation = self.activation = self._activate(world, definition, journal)
+        if definition.timeout_s is not None:
+            world.limit(definition.timeout_s)
+        if journal.call.at is not None:
+            ending = await self._unless_due(activation, journal.call.at)
+            if ending is not None:
+                return ending
+            activation = self.activation
+            journal = activation.journal
+        if self._failures > definition.attempts:  # perhaps the run crashes its workers
+            reason = in_a_row(self._failures - 1, self._last_failure())
+            return given_up(reason, self._circumstances())
+        was_cancelled = is_cancel_in(world.view.messages, journal.taken)
+        if was_cancelled and not definition.can_undo:
+            raise TypeError(_CANNOT_UNDO)
+        outcome = await activation.execute(await function_of(activation))
+        if activation.inbox:
+            await asking.close_all(activation, but=activation.questions)
+        await world.close_output()
+        if outcome.error is not None and not was_cancelled and await self._has_cancel():
+            outcome = outcome._replace(has_new_cancel=True)
+        if definition.deadline_s is not None and outcome.is_told and not await self._has_cancel():
+            outcome = outcome._replace(deadline=time_text(definition.deadline_s))
+        ending = ending_of(outcome, self._circumstances())
+        is_put_off = outcome.error is not None and isinstance(ending.verdict, Store)
+        if is_put_off and journal.call.at is not None and not activation.order.length:
+            await world.append([Record(0)])  # so that the scheduled run does not count as missed
+        return ending
+
+    async def _has_cancel(self) -> bool:
+        """Whether a message asks the function to undo its steps."""
+        activation = self.activation
+        if activation is None or not self._definition.can_undo or self._world.loss is not None:
+            return False
+        messages = await activation.read_messages() if self._world.has_mail else activation.messages
+        return is_cancel_in((*self._world.view.messages, *messages), activation.journal.taken)
+
+    async def _end(self, ending: Ending) -> Verdict | None:
+        """Do what was decided. Returns the verdict, unless it is given already."""
+        activation, verdict = self.activation, ending.verdict
+        if ending.next is Next.REMOVE:
+            _log.info("%s was cancelled", self._run)
+            return Remove()
+        if activation is not None and ending.next is Next.FINISH:
+            verdict = await self._finish(activation)
+        elif activation is not None and ending.next is Next.NEXT_TIME:
+            verdict = await self._until_next(activation, ending.reason)
+        elif activation is not None and activation.anew is not None and ending.next is Next.RESTART:
+            verdict = await self._restart(activation, activation.anew)
+        elif isinstance(verdict, Store) and verdict.pause_group:
+            verdict = await self._pause_group(verdict)
+        if isinstance(verdict, Park) and ending.failure is None:
+            _log.warning("%s is parked: %s", self._run, one_line(verdict.reason))
+        return verdict
+
+    async def _fail(self, ending: Ending, error: Exception) -> None:
+        """Log and record a failure, and give up the run if that was decided."""
+        world, attempts = self._world, self._definition.attempts
+        follows = {Next.RETRY: "will be retried", Next.VERDICT: "is parked"}.get(
+            ending.next, "waits for its next scheduled time"
+        )
+        hide_ours(error)
+        # In a test, attempts follow each other at once, so log only the first and last traceback.
+        is_news = not world.is_test or self._failures in {1, attempts}
+        _log.warning(
+            "%s failed, and %s; this was attempt %d of %d",
+            self._run,
+            follows + ", because this error is final" * ending.is_final,
+            self._failures,
+            attempts,
+            exc_info=error if is_news else None,
+        )
+        if self.activation is not None:
+            await self._record_failure(self.activation, error)
+        world.note_failure(summary_of(error))
+        if ending.next is not Next.RETRY and (verdict := await self._end(ending)) is not None:
+            await world.give(verdict)
+
+    async def _record_failure(self, activation: Activation, error: Exception) -> None:
+        """Record the traceback of a failure, unless the last failure was the same."""
+        failure = activation.order.failure
+        step = "" if failure is None else failure.record.step or ""
+        trace = "".join(format_exception(error))[-_TRACE_CHARS:]
+        trouble = Trouble(summary_of(error), trace, step)
+        if trouble != activation.journal.trouble and activation.order.length < ROOM:
+            with suppress(RitornelloError, TypeError):
+                await self._world.append([Record(0, trouble=trouble)])
+
+    def _log_interruption(self, error: BaseException) -> None:
+        loss = self._world.loss
+        if loss is None:
+            if not isinstance(error, Exception):
+                _log.info("%s was interrupted, and will continue later", self._run)
+        elif loss.cause == "removed":
+            _log.info("%s was cancelled", self._run)
+        elif loss.cause == "overdue":
+            _log.warning("%s was interrupted, and has failed: %s", self._run, loss)
+        else:
+            _log.warning(
+                "this worker has lost %s, which will continue on any worker: %s", self._run, loss
+            )
+
+    def _last_failure(self) -> str:
+        history = self._world.view.history
+        last = next((one for one in reversed(history) if one.cause != "shutdown"), None)
+        if last is not None and last.cause == "failed" and last.reason:
+            return last.reason
+        return "the loss of its worker"
+
+    async def _finish(self, activation: Activation) -> Verdict | None:
+        """Store the result of a run. Returns None, or a verdict if the run does not end."""
+        definition, world, order = self._definition, self._world, activation.order
+        if isinstance(activation.answer, Verdict):
+            return _no_verdict(activation.answer)
+        what = f"{definition.name}: its result"
+        try:
+            result = encode(activation.answer, definition.result_type, what)
+        except TypeError as error:  # another attempt would not help
+            return Park(str(error))
+        if definition.keeps_steps and definition.keep_s:
+            client = await definition.app.opened()
+            await keep_steps(
+                client, definition.name, world.view.id, definition.keep_s, world.now_ms
+            )
+        # If the last wait for a message has timed out, the run must not end if one has come since.
+        seen = order.seen if order.needs_all_messages else None
+        try:
+            data = await definition.large.fitted(bytes(result))
+            await world.give(Finish(data, definition.keep_s, seen))
+        except UnseenMessages:
+            return Store(0, "it has another message to receive")
+        except (BadRequest, LimitExceeded) as error:
+            if error.retryable:
+                raise
+            if error.code == "unknown_operation" or "newer server" in error.detail:
+                _log.warning("%s cannot be stored yet, and the run is retried: %s", what, error)
+                return Store(_UPGRADE_S, "its result could not be stored yet")
+            # Another attempt would not help.
+            return Park(f"{what} {_refused(len(result), definition.keep_s, error)}")
+        return None
+
+    async def _restart(self, activation: Activation, call: Call) -> Verdict:
+        try:
+            call = replace(call, received=activation.journal.left)
+            await self._begin_anew(activation, await self._definition.large.chunk_of(call))
+        except (BadRequest, LimitExceeded) as error:
+            if error.retryable:
+                raise
+            return Park(f"the run cannot restart: {error}")
+        return Store(0, "it restarts")
+
+    async def _begin_anew(self, activation: Activation, call: bytes) -> Collection[int]:
+        """Replace the journal with a new call. Drops and returns the received messages."""
+        await asking.close_all(activation)
+        messages = (*self._world.view.messages, *activation.messages)
+        taken = activation.journal.taken | {
+            one.number
+            for one in messages
+            if one.name == ENDED or questions.belongs_to_question(one)
+        }
+        try:
+            await self._world.replace(call, taken)
+        except BadRequest:  # an older cluster cannot drop messages, so list those received
+            known = replace(msgspec.json.decode(call, type=Call), received=sorted(taken))
+            await self._world.replace(msgspec.json.encode(known), ())
+        return taken
+
+    async def _pause_group(self, verdict: Store) -> Store | None:
+        """Store a run, and pause its group. If the cluster cannot, return another verdict."""
+        try:
+            await self._world.give(verdict)
+        except BadRequest as error:
+            _log.warning("%s continues later, but its group is not paused: %s", self._run, error)
+            return Store(verdict.after, "it continues later")
+        return None
+
+    # Schedules
+
+    async def _unless_due(self, activation: Activation, at_ms: int) -> Ending | None:
+        """Decide about a scheduled run that must not begin now. None for a due run."""
+        definition, world = self._definition, self._world
+        schedule, view, journal = definition.schedule, world.view, activation.journal
+        if schedule is None or (not journal.length and await self._has_cancel()):
+            return Ending(Next.VERDICT, Remove())  # it has no schedule, or nothing to undo
+        now_ms = world.now_ms
+        if now_ms < at_ms:  # the worker died after planning this run, but before storing it
+            return Ending(Next.VERDICT, _store_until(at_ms, now_ms))
+        has_failed = bool(view.history) and view.history[-1].cause not in PAUSES
+        if journal.length or journal.call.restarted or has_failed:
+            return None
+        if schedule.is_skipped(at_ms, now_ms):
+            return Ending(Next.NEXT_TIME, reason="it missed its time")
+        if schedule.next_ms(at_ms, now_ms) <= now_ms:  # one run makes up for all missed times
+            call = definition.planned(now_ms, journal.left)
+            taken = await self._begin_anew(activation, call)
+            world.view = replace(view, chunks=(call,))
+            journal = Journal(world.view.chunks)
+            journal.taken.update(taken)
+            self.activation = self._activate(world, definition, journal)
+        return None
+
+    async def _until_next(self, activation: Activation, reason: str) -> Verdict:
+        """Replace this run with the next one of the schedule."""
+        if isinstance(activation.answer, Verdict):
+            return _no_verdict(activation.answer)
+        definition = self._definition
+        schedule = definition.newest.schedule  # the schedule may have changed during the run
+        if schedule is None or await self._has_cancel():
+            return Remove()
+        now_ms = self._world.now_ms
+        next_ms = schedule.next_ms(activation.journal.call.at or 0, now_ms)
+        await self._begin_anew(activation, definition.planned(next_ms, activation.journal.left))
+        return _store_until(next_ms, now_ms, reason)
+
+
+def _no_verdict(answer: Verdict) -> Park:
+    return Park(
+        f"it returned {type(answer).__name__}(), which only handlers may do: "
+        "return the result or nothing, and raise Park() to park the run"
+    )
+
+
+def _store_until(at_ms: int, now_ms: int, reason: str = "") -> Store:
+    return Store(max(at_ms - now_ms, 0) / 1000, reason or "it waits for its next scheduled time")
+
+
+def _refused(size_bytes: int, keep_s: float, error: BadRequest | LimitExceeded) -> str:
+    """Explain why a result cannot be stored, and what to do."""
+    bound = _RESULT_BYTES if error.code == "too_large" else None
+    if isinstance(error, LimitExceeded) and error.limit in {"chunk_bytes", "session_bytes"}:
+        bound = error.bound
+    if bound is None:
+        return f"cannot be kept for {keep_s:g} s: {error.detail}"
+    return f"has {size_bytes:,} bytes, and the limit is {bound:,}: {ADVICE}"

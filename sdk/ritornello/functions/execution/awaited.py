@@ -1,0 +1,141 @@
+"""The ways in which a function waits for other runs."""
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from heapq import heappop, heappush
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from ritornello.core.frames import Linked
+from ritornello.errors import RunParked, SessionNotFound
+from ritornello.functions.core.records import Record
+from ritornello.functions.execution.children import Awaited, Children
+from ritornello.functions.values.final import Raised
+
+_RECORD_BYTES = 900_000  # leaves room for other fields: a record can have up to 1 MiB
+
+Value = Callable[[], Awaitable[Any]]
+
+
+class One(Awaited):
+    """Waits for the result of a run, or for one of its published values."""
+
+    def __init__(
+        self,
+        children: Children,
+        run: Any,  # noqa: ANN401 - of either front
+        until_ms: int | None,
+        value: str = "",
+    ) -> None:
+        text = f"the value {value} of {run}" if value else str(run)
+        super().__init__(children.cluster_of(run.app), text, until_ms)
+        self.value = value
+        self._run = run
+        self._found = None if value else children.ended.pop(run, None)
+        if self._found is None:
+            self.unasked.append(run)
+
+    def hear(self, run: Any, found: Linked) -> None:  # noqa: ANN401, ARG002
+        self._found = found
+
+    async def outcome(self, children: Children) -> tuple[int, Value] | None:  # noqa: ARG002
+        found = self._found
+        if found is None:
+            return None
+        return found.at_ms, partial(self._run.read_in, found, is_value=bool(self.value))
+
+    def late(self, record: Record) -> Record:
+        return replace(record, value=msgspec.Raw(b"null")) if self.value else super().late(record)
+
+
+class Next(Awaited):
+    """Waits for each of some runs, in the order of their ends."""
+
+    def __init__(
+        self,
+        cluster: str | None,
+        runs: dict[Any, None],
+        until_ms: int | None,
+        name_of: Callable[[Any], str],
+    ) -> None:
+        """`runs` are those that the function has not got yet. `name_of` is for the journal."""
+        super().__init__(cluster, "", until_ms)
+        self.unasked = [*runs]
+        self._runs = runs
+        self._name_of = name_of
+        self._numbers = {run: number for number, run in enumerate(runs)}
+        self._ended: list[tuple[int, int, Any, Linked]] = []  # a heap
+
+    def hear(self, run: Any, found: Linked) -> None:  # noqa: ANN401
+        heappush(self._ended, (found.at_ms, self._numbers[run], run, found))
+
+    def wanted(self) -> list[Any]:
+        return [one for one in super().wanted() if one in self._runs]
+
+    async def outcome(self, children: Children) -> tuple[int, Value] | None:
+        while self._ended and self._ended[0][2] not in self._runs:
+            heappop(self._ended)
+        if not self._ended:
+            return None
+        time_ms, _, run, found = self._ended[0]
+        children.ended[run] = found
+
+        async def name() -> str:
+            return self._name_of(run)
+
+        return time_ms, name
+
+
+class Page(Awaited):
+    """Waits until some runs have ended. Its value has as many of their results as fit in a record.
+
+    It watches only the last open run, so the function wakes up a few times, not once for each run.
+    """
+
+    def __init__(self, cluster: str | None, runs: Sequence[Any], until_ms: int | None) -> None:
+        super().__init__(cluster, f"{runs[-1]}" + " and others" * (len(runs) > 1), until_ms)
+        self._runs = runs
+        self._found: dict[Any, Linked] = {}
+        self._watched: Any = None
+
+    def hear(self, run: Any, found: Linked) -> None:  # noqa: ANN401
+        self._found[run] = found
+        self._watched = None
+
+    async def outcome(self, children: Children) -> tuple[int, Value] | None:
+        if self._watched is not None:
+            return None
+        left = [one for one in self._runs if one not in self._found]
+        for run, found in zip(left, (await children.read(left))[0], strict=True):
+            if found.phase == "open":
+                self._watched = run
+            else:
+                self._found[run] = found
+        if self._watched is not None:
+            self.unasked.append(self._watched)
+            return None
+        return max(one.at_ms for one in self._found.values()), self._results
+
+    async def _results(self) -> list[Any]:
+        """A list with one value for each result, and a `Raised` for each error."""
+        results: list[Any] = []
+        size_bytes = 0
+        for run in self._runs:
+            try:
+                found = [await run.read_in(self._found[run])]
+            except (RunParked, SessionNotFound) as error:
+                found = msgspec.to_builtins(Raised.of(error))
+            data = msgspec.json.encode(found)
+            size_bytes += len(data) + 1
+            if results and size_bytes > _RECORD_BYTES:
+                break
+            results.append(msgspec.json.decode(data))
+        return results
+
+
+def cluster_of_all(children: Children, apps: Iterable[Any]) -> str | None:
+    """The cluster of some apps, for a record. None if there are several apps."""
+    first, *others = dict.fromkeys(apps)
+    return None if others else children.cluster_of(first)

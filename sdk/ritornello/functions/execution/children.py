@@ -1,0 +1,195 @@
+"""The other runs that an activation has started, or waits for.
+
+The cluster reports the end of such a run with a message, so the waiting run needs no worker. For
+runs in another cluster, or in one below level 6, the activation asks from time to time.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from ritornello.core.frames import Linked
+from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
+from ritornello.functions.core.journal import is_same_cluster
+from ritornello.functions.core.order import Order
+from ritornello.functions.core.records import Alarm, Record
+from ritornello.functions.core.waits import Look, State, Wait
+from ritornello.functions.definition import Definition
+from ritornello.functions.values.final import Raised
+from ritornello.functions.world.interface import World
+from ritornello.functions.world.others import cancel_open, state_of
+
+PAGE = 1_000  # the cluster's limit for the targets of a `link`
+
+WithResult = Callable[[Record, Any, Any], Awaitable[Record]]
+
+
+class Awaited(ABC):
+    """What a function wants to know about other runs. It may serve several waits, one by one."""
+
+    value = ""  # the name of a published value, if the function waits for one
+
+    def __init__(self, cluster: str | None, text: str, until_ms: int | None) -> None:
+        self.cluster = cluster  # of all the runs, if there is only one
+        self.text = text  # names the runs for people
+        self.until_ms = until_ms
+        self.alarm: Alarm | None = None  # names the deadline in the journal
+        self.unasked: list[Any] = []  # runs whose end it wants to hear of, but has not asked for
+        self.wait: Wait | None = None
+
+    def wanted(self) -> list[Any]:
+        """Return the runs in `unasked`, and empty it."""
+        found, self.unasked = self.unasked, []
+        return found
+
+    @abstractmethod
+    def hear(self, run: Any, found: Linked) -> None:  # noqa: ANN401 - of either front
+        """Called when a run from `unasked` has ended, or has the value."""
+
+    @abstractmethod
+    async def outcome(
+        self, children: "Children"
+    ) -> tuple[int, Callable[[], Awaitable[Any]]] | None:
+        """Return the time of the event, and a function that returns its value or raises.
+
+        Returns None if the wait goes on. It may have added runs to `unasked` then.
+        """
+
+    def late(self, record: Record) -> Record:
+        """The event after the timeout."""
+        error = DeadlineExceeded(f"{self.text} did not end before the timeout")
+        return replace(record, error=Raised.of(error))
+
+
+class Children:
+    """Asks the cluster about other runs, for all waits of an activation together."""
+
+    def __init__(self, world: World, app: Any, order: Order) -> None:  # noqa: ANN401 - of either front
+        self._world = world
+        self._app = app
+        self._order = order
+        self.started: dict[Any, Definition | None] = {}  # runs that the function has created
+        self._passed_on: set[Any] = set()
+        self.ended: dict[Any, Linked] = {}  # runs that `as_completed` has just returned
+        self._watched: dict[str, list[tuple[Awaited, Any]]] = {}  # by id
+        self._polled: list[tuple[Awaited, Any]] = []
+        self._noticed: dict[Awaited, None] = {}
+
+    def cluster_of(self, app: Any) -> str:  # noqa: ANN401 - of either front
+        """The addresses of an app's cluster, or an empty text for the cluster of this run."""
+        if app is self._app or is_same_cluster(app.addresses, self._app.addresses):
+            return ""
+        found: str = app.addresses
+        return found
+
+    def noticed(self, id: str) -> None:
+        """Note that the cluster has reported the end or a value of a run."""
+        self._ask_again(self._watched.pop(id, ()))
+
+    def _ask_again(self, pairs: Iterable[tuple[Awaited, Any]]) -> None:
+        for awaited, run in pairs:
+            awaited.unasked.append(run)
+            self._noticed[awaited] = None
+
+    async def look(self, look: Look, with_result: WithResult, now_ms: int) -> bool:
+        """Tell `Order` about the runs that have ended. Returns whether others must be polled."""
+        if look.polls:
+            self._ask_again(self._polled)
+            self._polled = []
+        for wait in look.waits:
+            wait.work.wait = wait
+            self._noticed[wait.work] = None
+        while self._noticed:
+            noticed, self._noticed = self._noticed, {}
+            waiting = [one for one in noticed if one.wait and one.wait.state is State.WAITING]
+            await self._ask(waiting)
+            for one in waiting:
+                await self._settle(one, with_result, now_ms)
+        return any(one.wait and one.wait.state is State.WAITING for one, _ in self._polled)
+
+    async def _ask(self, waiting: list[Awaited]) -> None:
+        by_value: dict[str, list[tuple[Awaited, Any]]] = {}
+        for awaited in waiting:
+            by_value.setdefault(awaited.value, []).extend(
+                (awaited, one) for one in awaited.wanted()
+            )
+        for value, pairs in by_value.items():
+            # From now on, because a step may read the cluster's message before this has its answer.
+            for pair in pairs:
+                self._watched.setdefault(pair[1].id, []).append(pair)
+            found, polled = await self.read([run for _, run in pairs], notify=True, value=value)
+            for pair, state in zip(pairs, found, strict=True):
+                awaited, run = pair
+                if state.phase != "open" or run in polled:
+                    watched = self._watched.get(run.id, [])
+                    if pair in watched:
+                        watched.remove(pair)
+                if state.phase != "open":
+                    awaited.hear(run, state)
+                elif run in polled:
+                    self._polled.append(pair)
+
+    async def read(
+        self, runs: Sequence[Any], *, notify: bool = False, value: str = ""
+    ) -> tuple[list[Linked], set[Any]]:
+        """Read the state of runs. Also returns those that the cluster will not report."""
+        found: dict[Any, Linked] = {}
+        near = [one for one in runs if not self.cluster_of(one.app)]
+        done = 0
+        while done < len(near):
+            page = near[done : done + PAGE]
+            linked = await self._world.link([one.id for one in page], notify=notify, value=value)
+            if linked is None:
+                break
+            found.update(zip(page, linked, strict=False))  # large results cut the answer short
+            done += len(linked)
+        polled = [*dict.fromkeys(one for one in runs if one not in found)]
+        for start in range(0, len(polled), PAGE):
+            page = polled[start : start + PAGE]
+            found.update(zip(page, await state_of(page, value), strict=True))
+        return [found[one] for one in runs], set(polled)
+
+    async def _settle(self, awaited: Awaited, with_result: WithResult, now_ms: int) -> None:
+        wait = awaited.wait
+        outcome = await awaited.outcome(self)
+        if outcome is None or wait is None:
+            if awaited.unasked:
+                self._noticed[awaited] = None
+            return
+        time_ms, value = outcome
+        try:
+            event = await with_result(wait.record, await value(), Any)
+        except (RunParked, SessionNotFound) as error:
+            event = replace(wait.record, error=Raised.of(error))
+        awaited.wait = None
+        took_ms = max(now_ms - wait.asked_ms, 0)
+        self._order.ended(
+            wait,
+            replace(event, took=took_ms),
+            min(time_ms or now_ms, max(now_ms, self._world.now_ms)),
+        )
+
+    async def cancel(self, doomed: list[Wait]) -> None:
+        """Cancel the runs that the function has created, and those of steps without a record."""
+        by_function: dict[Definition, list[str]] = {}
+        for run, definition in self.started.items():
+            if definition is not None and run not in self._passed_on:
+                self._passed_on.add(run)
+                by_function.setdefault(definition, []).append(run.id)
+        for wait in doomed:
+            starts = getattr(wait.work, "starts", None)
+            if starts is None or wait.record.cluster:
+                continue
+            wait.work.record = wait.record
+            definition, keys = starts(wait.work.key)
+            for start in range(0, len(keys), PAGE):
+                to = [{"theme": definition.theme, "key": one} for one in keys[start : start + PAGE]]
+                while to and (linked := await self._world.link(to)):
+                    by_function.setdefault(definition, []).extend(
+                        one.id for one in linked if one.own
+                    )
+                    to = to[len(linked) :]
+        for definition, ids in by_function.items():
+            await cancel_open(await definition.app.opened(), ids, asks=definition.can_undo)

@@ -1,0 +1,187 @@
+"""The operations of a function: steps, sleeps, and waits for messages and for other runs.
+
+Each gets its number when the function calls it, and begins when the function awaits it.
+"""
+
+import os
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from contextvars import copy_context
+from math import ceil
+from typing import Any, NamedTuple, NoReturn
+
+import msgspec
+from msgspec.structs import replace
+
+from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
+from ritornello.fields import Seconds
+from ritornello.functions.core.interruptions import Cancelled
+from ritornello.functions.core.records import Call, Record
+from ritornello.functions.core.waits import For, State, Wait
+from ritornello.functions.execution.activation import Activation, Task, Work, not_stored
+from ritornello.functions.execution.children import Awaited
+from ritornello.functions.execution.tries import ONCE, Tries
+from ritornello.functions.values.arguments import Arguments
+from ritornello.functions.values.encoding import check_kind, decode, type_of_answer
+from ritornello.functions.world.large import reference_in
+from ritornello.times import seconds_of
+from ritornello.verdicts import Park
+
+OF_RUNS = (RunParked, SessionNotFound, DeadlineExceeded)  # errors of a wait for other runs
+
+
+class Received(NamedTuple):
+    """A message, with its data in place of a reference."""
+
+    number: int
+    name: str
+    data: bytes
+
+
+def step_of(
+    task: Task,
+    step: str,
+    args: Arguments,
+    call: Callable[[], Any],
+    *,
+    name: str | None = None,
+    cluster: str | None = None,
+    tries: Tries = ONCE,
+) -> Wait:
+    """Create the wait for a step, for `do`. `cluster` is for a step that uses runs."""
+    activation, n = task.activation, None
+    if name is None:
+        n = task.count()
+    elif name in activation.names:
+        raise Park(f"two steps have the name {name!r}: give each step of a run its own name")
+    else:
+        activation.names.add(name)
+    record = Record(n, task.path, step, args.checksums, name, *args[1:], cluster=cluster)
+    work = Work(activation, call, tries, type_of_answer(call))
+    return Wait(For.STEP, task, record, is_spared=task.is_undoing(), work=work)
+
+
+async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
+    """Return the result of a step from the journal, or do the step."""
+    work: Work = step.work
+    activation = work.activation
+    activation.ask(step)
+    if step.state is State.NEW:
+        try:
+            check_kind(work.kind, f"the result of the step {step.record.step}")
+        except TypeError as error:
+            activation.stop(Park(f"the step {step.record.step} was not done: {error}"))
+        work.context = copy_context()
+    await activation.wait(step)
+    return _result_of(activation, step, work.kind, activation.definition.final)
+
+
+def _event_of(wait: Wait) -> Record:
+    """Return the event of a wait that is over. Raises `Cancelled`, or the error of its step."""
+    event = wait.event
+    if event is None:
+        assert wait.error is not None  # noqa: S101 - for mypy
+        raise wait.error
+    if event.cancelled == "run":
+        raise Cancelled
+    return event
+
+
+def _result_of(
+    activation: Activation,
+    wait: Wait,
+    kind: Any,  # noqa: ANN401 - any type
+    final: tuple[type[Exception], ...],
+) -> Any:  # noqa: ANN401
+    record = _event_of(wait)
+    what = f"the result of the step {record.step}"
+    value = msgspec.Raw(activation.large_value(record.large)) if record.large else record.value
+    if record.lost:
+        # The value did not fit the step's annotation. If the annotation was changed after that,
+        # perhaps the value can be decoded now.
+        if value and record.kind != str(kind):
+            with suppress(TypeError):
+                return decode(value, kind, what)
+        activation.stop(not_stored(record))
+    if record.error is not None:
+        try:
+            error = record.error.error(final)
+        except LookupError:
+            why = f"raised {record.error.types[0]}, which `final` no longer includes"
+            activation.stop(Park(f"the step {record.step} {why}"))
+        raise error.with_traceback(None if wait.error is None else wait.error.__traceback__)
+    activation.known.add(value)
+    try:
+        return decode(value, kind, what)
+    except TypeError as error:  # the code has changed, so the function must not catch this
+        activation.stop(error)
+
+
+def length_ms(task: Task, time: Seconds, name: str) -> int:
+    """Convert a duration or date to ms from now."""
+    return ceil(1000 * seconds_of(time, name, task.activation.world.now_ms / 1000) - 1e-6)
+
+
+def sleep(task: Task, time: Seconds) -> Coroutine[Any, Any, None]:
+    """Sleep. After a long sleep, the function runs again from the top."""
+    wait = Wait(For.SLEEP, task, Record(task.count(), task.path, sleep=0), None, task.is_undoing())
+    return _sleep(task, wait, time)
+
+
+async def _sleep(task: Task, wait: Wait, time: Seconds) -> None:
+    wait.length_ms = length_ms(task, time, "time")
+    task.activation.ask(wait)
+    await task.activation.wait(wait)
+    _event_of(wait)
+
+
+def receiving(task: Task, names: tuple[str, ...]) -> Wait:
+    """Create the wait for a message with one of these names, for `receive`."""
+    record = Record(task.count(), task.path, receive=" or ".join(names))
+    # A wait for a message may never end, so only the undoing of a cancellation is spared.
+    return Wait(For.MESSAGE, task, record, None, task.is_undoing() and task.undoes, names)
+
+
+async def receive(task: Task, wait: Wait, timeout: Seconds | None) -> Received | None:
+    """Wait for the next message. None after the timeout."""
+    activation = task.activation
+    if timeout is not None:
+        wait.length_ms = length_ms(task, timeout, "timeout")
+        activation.order.is_stopping = activation.world.is_stopping
+    activation.ask(wait)
+    await activation.wait(wait)
+    number = _event_of(wait).message
+    if not isinstance(number, int):
+        return None
+    message = activation.inbox[number]
+    reference = reference_in(message.data)
+    data = message.data if reference is None else activation.large_value(reference)
+    activation.known.add(data)
+    return Received(number, message.name, data)
+
+
+async def await_runs(task: Task, step: str, args: Arguments, awaited: Awaited) -> Any:  # noqa: ANN401 - any JSON
+    """Wait for other runs. The journal has the outcome as a step."""
+    activation, n = task.activation, task.count()
+    record = Record(n, task.path, step, args.checksums, None, *args[1:], cluster=awaited.cluster)
+    wait = Wait(For.RUN, task, record, None, task.is_undoing(), text=awaited.text, work=awaited)
+    if awaited.until_ms is not None:
+        wait.length_ms = max(awaited.until_ms - activation.world.now_ms, 0)
+        wait.alarm = awaited.alarm = awaited.alarm or (task.path, str(n), 0)
+        wait.late = awaited.late(record)
+    activation.ask(wait)
+    await activation.wait(wait)
+    return _result_of(activation, wait, Any, (*OF_RUNS, *activation.definition.final))
+
+
+def restart(task: Task, call: Call) -> NoReturn:
+    """Restart the run with another call, when the function has unwound."""
+    activation = task.activation
+    task.count()
+    if task.failure is not None:
+        activation.ask(Wait(For.STEP, task, Record(task.asked, task.path, "restart")))
+    if not activation.is_open:
+        activation.leave()
+    anew = os.urandom(8).hex()
+    activation.anew = replace(call, at=activation.journal.call.at, restarted=True, anew=anew)
+    activation.interrupt()

@@ -1,0 +1,60 @@
+"""Receives messages in a function, and checks the types of their data."""
+
+from collections.abc import Coroutine, Iterable, Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ritornello.errors import InvalidMessage
+from ritornello.fields import Seconds
+from ritornello.functions.core.waits import Wait
+from ritornello.functions.execution import operations
+from ritornello.functions.execution.activation import Task
+from ritornello.functions.values.encoding import check_kind, decode, read_message
+
+
+class Message(NamedTuple):
+    """What `App.receive` returns for several names."""
+
+    name: str
+    data: Any
+
+
+def receive(
+    task: Task,
+    names: str | Iterable[str] | Mapping[str, Any],
+    timeout: Seconds | None,
+    kind: Any,  # noqa: ANN401 - any type
+) -> Coroutine[Any, Any, Any]:
+    """Number a wait for a message, and return the coroutine that waits."""
+    if isinstance(names, Mapping):
+        if kind is not Any:
+            raise TypeError("receive has a type for each name already, so leave out `type`")
+        kinds = dict(names)
+    else:
+        kinds = dict.fromkeys([names] if isinstance(names, str) else names, kind)
+    if not kinds or not all(isinstance(one, str) for one in kinds):
+        raise TypeError('receive takes a name, or a list of names such as ["paid", "cancelled"]')
+    for name, one in kinds.items():
+        if one is not Any:
+            check_kind(one, f"the message {name}")
+    wait = operations.receiving(task, tuple(sorted(kinds)))  # a set has no stable order
+    return _receive(task, wait, timeout, kinds, has_one=isinstance(names, str))
+
+
+async def _receive(
+    task: Task, wait: Wait, timeout: Seconds | None, kinds: dict[str, Any], *, has_one: bool
+) -> Any:  # noqa: ANN401
+    found = await operations.receive(task, wait, timeout)
+    if found is None:
+        return None
+    data, kind = read_message(found.data), kinds[found.name]
+    if kind is not Any:
+        what = f"message {found.number}, named {found.name}, does not fit"
+        try:
+            data = decode(msgspec.Raw(msgspec.json.encode(data)), kind, what)
+        except TypeError as error:
+            invalid = InvalidMessage(str(error))
+            invalid.name, invalid.number = found.name, found.number
+            raise invalid from None
+    return data if has_one else Message(found.name, data)

@@ -1,0 +1,1 @@
+"""Writes, reads and compares the arguments, results and errors of functions."""

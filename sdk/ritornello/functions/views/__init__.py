@@ -1,0 +1,1 @@
+"""Shows runs to people, and repairs runs for them."""

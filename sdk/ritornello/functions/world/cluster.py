@@ -1,0 +1,153 @@
+"""The world of a run that a worker holds in a cluster."""
+
+import threading
+from collections.abc import Callable, Collection, Sequence
+from typing import Any
+
+from ritornello.core.clock import now_s
+from ritornello.core.frames import Linked
+from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, RitornelloError
+from ritornello.fields import Fields
+from ritornello.functions.core.records import FORMAT, Record, encoded
+from ritornello.functions.world.interface import Refusal, World
+from ritornello.functions.world.output import Emitter
+from ritornello.functions.world.slow import slow_steps
+from ritornello.handlers import WorkerBase
+from ritornello.held import HeldSession
+from ritornello.models import SessionMessage
+from ritornello.verdicts import Verdict
+
+# Timeout for writing a record. It is long, because a step whose record is not written is repeated.
+# In practice, the worker retries until the record is written or the lease is lost.
+_RECORD_S = 86_400.0
+
+_making = threading.Lock()
+
+
+class ClusterWorld(World):
+    """Does everything through the run's session."""
+
+    def __init__(self, session: HeldSession, worker: WorkerBase[Any, Any]) -> None:
+        self.view = session.view
+        self.session = session
+        self.worker = worker.name  # empty after the first record: later ones are of the same one
+        self._worker = worker
+        self._held = session.core_held
+        self._behind_ms = self.view.updated_ms - now_s() * 1000
+        self._is_older = False  # whether the server lacks what level 6 has brought
+        self._can_link = True
+        self._emitter: Emitter | None = None  # made for the first chunk
+
+    @property
+    def now_ms(self) -> int:
+        return round(self._behind_ms + now_s() * 1000)
+
+    def _has_passed(self, time_ms: int) -> None:
+        """Move the clock forward if the cluster's is ahead."""
+        self._behind_ms = max(self._behind_ms, time_ms - now_s() * 1000)
+
+    async def pause(self, seconds: float) -> None:
+        has_come = threading.Event()
+        self._held.on_mail = has_come.set
+        has_come.wait(min(seconds, 0.01) if self._held.has_mail else seconds)
+        self._held.on_mail = None
+
+    @property
+    def has_mail(self) -> bool:
+        return self._held.has_mail
+
+    def watch_mail(self, call: Callable[[], None] | None) -> None:
+        self._held.on_mail = call
+
+    async def read_messages(self, first: int) -> Sequence[SessionMessage]:
+        self._held.has_mail = False
+        fields: Fields = {"op": "get"} if self._is_older else {"op": "get", "messages_from": first}
+        try:
+            found = (await self.session.ask_about(fields)).session
+        except BaseException as error:
+            self._held.has_mail = True
+            if self._is_older or not isinstance(error, BadRequest):
+                raise
+            self._is_older = True
+            return await self.read_messages(first)
+        messages = () if found is None else found.messages
+        if messages:
+            self._has_passed(messages[-1].at_ms)
+        return messages
+
+    async def link(
+        self, to: Sequence[str | Fields], *, notify: bool = False, value: str = ""
+    ) -> Sequence[Linked] | None:
+        if not self._can_link:
+            return None
+        fields: Fields = {"op": "link", "to": to, "notify": notify}
+        if value:
+            fields["value"] = value
+        try:
+            linked = (await self.session.ask_about(fields)).linked
+        except (BadRequest, Forbidden):
+            self._can_link = False
+            return None
+        self._has_passed(max(one.at_ms for one in linked))
+        return linked
+
+    async def append(self, records: Sequence[Record]) -> Refusal | None:
+        now_ms, chunks = self.now_ms, []
+        for one in records:
+            chunks.append(encoded(one, now_ms, self.worker))
+            if one is not FORMAT:
+                self.worker = ""
+        error: RitornelloError | None = None
+        count = 0
+        if len(chunks) > 1:
+            count, error = await self.session.append_all(chunks, _RECORD_S)
+        else:
+            try:
+                await self.session.change("append", chunks[0], _RECORD_S, is_kept=True)
+            except (BadRequest, LimitExceeded) as refused:
+                error = refused
+        if error is None:
+            return None
+        if error.retryable or not isinstance(error, BadRequest | LimitExceeded):
+            raise error
+        return Refusal(count, error)
+
+    async def replace(self, call: bytes, taken: Collection[int]) -> None:
+        await self.session.change("replace", call, taken=taken)
+
+    async def give(self, verdict: Verdict) -> None:
+        await self.session.give(verdict)
+
+    async def publish(self, name: str, data: bytes) -> None:
+        fields = {"op": "publish", "epoch": self.session.epoch, "name": name, "data": data}
+        await self.session.ask_about(fields)
+
+    def emit(self, chunk: tuple[Any, int]) -> None:
+        with _making:  # steps may emit from threads of their own
+            emitter = self._emitter = self._emitter or Emitter(self.session)
+        emitter.emit(chunk)
+
+    async def close_output(self) -> None:
+        if self._emitter is not None:
+            await self._emitter.close()
+
+    def step_begins(self, step: object, if_slow: Callable[[], None]) -> None:
+        slow_steps.begin(step, if_slow)
+
+    def step_ends(self, step: object) -> None:
+        slow_steps.end(step)
+
+    def limit(self, seconds: float) -> None:
+        self.session.bound(total=seconds)
+
+    def note_failure(self, summary: str) -> None:
+        self.session.is_reported = True
+        self.session.trouble = summary
+
+    @property
+    def loss(self) -> LeaseLost | None:
+        return self._held.loss
+
+    @property
+    def is_stopping(self) -> bool:
+        return self._worker.is_stopping

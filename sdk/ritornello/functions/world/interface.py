@@ -1,0 +1,133 @@
+"""What an activation needs from outside: its run, a clock, and a place for records."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Sequence
+from typing import Any, NamedTuple
+
+from ritornello.core.frames import Linked
+from ritornello.errors import BadRequest, LeaseLost, LimitExceeded, RitornelloError
+from ritornello.fields import Fields
+from ritornello.functions.core.records import Record
+from ritornello.functions.core.waits import Pace
+from ritornello.models import SessionMessage, SessionView
+from ritornello.verdicts import Store, Verdict
+
+
+class Refusal(NamedTuple):
+    """The cluster has appended only the first `count` records, and will never take the next."""
+
+    count: int  # type: ignore[assignment] # hides a method of tuples
+    error: BadRequest | LimitExceeded
+
+
+class Interrupted(Exception):
+    """Raised by a world that ends the activation, as if its worker had died."""
+
+    def __init__(self, verdict: Store) -> None:
+        super().__init__(verdict.reason)
+        self.verdict = verdict
+
+
+class World(ABC):
+    """One run, while a worker has it. Its coroutines raise `RitornelloError`.
+
+    For a function without an event loop, the coroutines block their thread.
+    """
+
+    pace = Pace()
+    worker = ""  # the worker's name, for records
+    is_test = False  # whether time passes only between activations
+
+    def __init__(self, view: SessionView) -> None:
+        self.view = view  # the run as it was when the worker got it
+
+    # The clock
+
+    @property
+    @abstractmethod
+    def now_ms(self) -> int:
+        """The cluster's time."""
+
+    @property
+    def ahead_ms(self) -> int:
+        """The real time that has passed in this activation without moving `now_ms`."""
+        return 0
+
+    @abstractmethod
+    async def pause(self, seconds: float) -> None:
+        """For functions without an event loop: let time pass, or less if a message comes."""
+
+    # Messages and other runs
+
+    @property
+    def has_mail(self) -> bool:
+        """Whether a message may have arrived since the last `read_messages` began."""
+        return False
+
+    def watch_mail(self, call: Callable[[], None] | None) -> None:  # noqa: B027 - optional
+        """Call a function, in any thread, when `has_mail` becomes true. None ends that."""
+
+    @abstractmethod
+    async def read_messages(self, first: int) -> Sequence[SessionMessage]:
+        """Read the messages from the number `first` on. May return earlier ones too."""
+
+    async def link(
+        self,
+        to: Sequence[str | Fields],  # noqa: ARG002
+        *,
+        notify: bool = False,  # noqa: ARG002
+        value: str = "",  # noqa: ARG002
+    ) -> Sequence[Linked] | None:
+        """Keep the results of other runs, and read their state: see `link` in the protocol.
+
+        Returns None if the cluster cannot do that.
+        """
+        return None
+
+    # Changes
+
+    @abstractmethod
+    async def append(self, records: Sequence[Record]) -> Refusal | None:
+        """Append records, in order."""
+
+    @abstractmethod
+    async def replace(self, call: bytes, taken: Collection[int]) -> None:
+        """Replace the journal with a call, and drop the messages with these numbers."""
+
+    @abstractmethod
+    async def give(self, verdict: Verdict) -> None:
+        """End the worker's hold on the run."""
+
+    async def publish(self, name: str, data: bytes) -> None:  # noqa: ARG002
+        """Set a named value of the run."""
+        raise RitornelloError("this run cannot publish values")
+
+    def emit(self, chunk: tuple[Any, int]) -> None:  # noqa: B027 - optional
+        """Send a chunk of live output. Any thread can call this."""
+
+    async def close_output(self) -> None:  # noqa: B027 - optional
+        """Send the rest of the live output."""
+
+    # The worker
+
+    def step_begins(self, step: object, if_slow: Callable[[], None]) -> None:  # noqa: B027 - optional
+        """Called before a step. If it is slow, `if_slow` may be called in any thread."""
+
+    def step_ends(self, step: object) -> None:  # noqa: B027 - optional
+        """Called after a step."""
+
+    def limit(self, seconds: float) -> None:  # noqa: B027 - optional
+        """Take the run away from this worker after this time."""
+
+    def note_failure(self, summary: str) -> None:  # noqa: B027 - optional
+        """Note that the attempt has failed, and that the log says so already."""
+
+    @property
+    def loss(self) -> LeaseLost | None:
+        """Why the worker has lost the run, if it has."""
+        return None
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the worker is about to stop."""
+        return False

@@ -1,0 +1,125 @@
+"""Reads and cancels runs that this worker does not hold."""
+
+from collections.abc import Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any
+
+from ritornello.client import Client
+from ritornello.core.frames import Linked, Message
+from ritornello.errors import (
+    LeaseLost,
+    RevisionMismatch,
+    RitornelloError,
+    SessionNotFound,
+    WrongPhase,
+)
+from ritornello.fields import Fields
+from ritornello.functions.core.records import CANCEL
+from ritornello.models import SessionView
+
+_PAGE = 500
+
+
+async def read_all(asked: Sequence[tuple[Client, str]]) -> list[SessionView | None]:
+    """Read sessions by their ids, concurrently. None for those that do not exist."""
+    answers: list[Future[Message | RitornelloError]] = []
+    for client, id in asked:
+        answers.append(Future())
+        answers[-1].set_running_or_notify_cancel()  # so that it cannot be cancelled
+        client.when_ended(id, 0, answers[-1].set_result)
+    found: list[SessionView | None] = []
+    for (client, _), one in zip(asked, answers, strict=True):
+        answer = await client.front.wait(one)
+        if isinstance(answer, RitornelloError) and not isinstance(answer, SessionNotFound):
+            raise answer
+        found.append(answer.session if isinstance(answer, Message) else None)
+    return found
+
+
+async def state_of(runs: Sequence[Any], value: str = "") -> list[Linked]:
+    """Read the state of runs as `link` does, in any cluster."""
+    asked = [(await one.app.opened(), one.id) for one in runs]
+    if not value:
+        views = await read_all(asked)
+    else:
+        views = []
+        for client, id in asked:
+            try:
+                views.append((await client.ask({"op": "get", "id": id, "value": value})).session)
+            except SessionNotFound:
+                views.append(None)
+    return [linked_of(id, view) for (_, id), view in zip(asked, views, strict=True)]
+
+
+def linked_of(id: str, view: SessionView | None) -> Linked:
+    """Convert the view of a run to the answer of a `link`."""
+    if view is None:
+        return Linked(id, "removed")
+    if view.value is not None:
+        return Linked(id, "published", data=view.value)
+    if view.phase not in {"done", "parked"}:
+        return Linked(id, "open")
+    return Linked(id, view.phase, view.updated_ms, data=view.data if view.phase == "done" else b"")
+
+
+async def remove(client: Client, id: str) -> None:
+    """Remove a run, even if a worker has it."""
+    while True:
+        try:
+            return await Client.remove(client, id)
+        except WrongPhase as error:
+            if error.phase != "active":
+                raise
+        try:
+            epoch = (await Client.get(client, id)).epoch
+            return await Client.remove(client, id, epoch=epoch)
+        except LeaseLost:
+            pass  # another worker has just taken the run: try again
+
+
+async def ask_to_cancel(client: Client, id: str) -> None:
+    """Ask a run to undo its steps. Raises `WrongPhase` if the run has returned."""
+    try:
+        await Client.send(client, id, CANCEL)
+    except WrongPhase as error:
+        error.detail = "the run has returned already, so it cannot undo its steps"
+        raise
+    # The message wakes only sleeping and waiting runs. Make a failed or postponed run due, too.
+    with suppress(RevisionMismatch, SessionNotFound, WrongPhase):  # a worker has taken it
+        view = await Client.get(client, id)
+        if view.phase == "parked":
+            await Client.unpark(client, id, if_revision=view.revision)
+        elif view.phase == "stored":
+            await Client.store(client, id, if_revision=view.revision)
+
+
+async def cancel_open(client: Client, ids: Sequence[str], *, asks: bool) -> None:
+    """Cancel those of the runs that have not returned."""
+    for start in range(0, len(ids), _PAGE):
+        views = await read_all([(client, one) for one in ids[start : start + _PAGE]])
+        found = [one for one in views if one is not None and one.phase != "done"]
+        await cancel_these(client, found, asks=asks)
+
+
+async def cancel_these(client: Client, found: Sequence[SessionView], *, asks: bool) -> int:
+    """Cancel runs, or ask them to undo their steps. Returns how many had not ended."""
+    count = 0
+    if asks:
+        for one in found:
+            with suppress(SessionNotFound, WrongPhase):
+                await ask_to_cancel(client, one.id)
+                count += 1
+        return count
+    changes: list[Fields] = [{"op": "remove", "id": one.id} for one in found]
+    for one, change in zip(found, changes, strict=True):
+        if one.phase == "active":
+            change["epoch"] = one.epoch
+    for one, answer in zip(found, await client.ask_all(changes), strict=True):
+        with suppress(SessionNotFound):
+            if isinstance(answer, WrongPhase | LeaseLost):  # a worker has taken the run meanwhile
+                await remove(client, one.id)
+            elif isinstance(answer, RitornelloError):
+                raise answer
+            count += 1
+    return count

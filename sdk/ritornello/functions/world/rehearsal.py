@@ -1,0 +1,84 @@
+"""The world of a run in a test, which controls the clock: see `ritornello.testing`."""
+
+import time
+from collections.abc import Sequence
+from typing import Any, Protocol
+
+from ritornello.functions.core.records import Record
+from ritornello.functions.core.waits import Pace
+from ritornello.functions.world.cluster import ClusterWorld
+from ritornello.functions.world.interface import Interrupted, Refusal, World
+from ritornello.handlers import WorkerBase
+from ritornello.held import HeldSession
+from ritornello.verdicts import Store
+
+
+class Rehearsal(Protocol):
+    """A test that runs an app's functions, and controls the clock."""
+
+    @property
+    def now_ms(self) -> int:
+        """The time of the test, in ms since 1970."""
+
+    def begun(self, session: HeldSession) -> None:
+        """Register a run that a worker has taken."""
+
+    def kills(self, record: Record) -> bool:
+        """Whether to kill the function after this record."""
+
+    async def settle(self) -> None:
+        """Wait until no run is due."""
+
+    async def go_on(self, until_ms: int | None) -> bool:
+        """Advance the clock until the next run is due, and wait for it.
+
+        Returns False if no run is due until `until_ms`. The clock does not stop for scheduled runs,
+        because there is always a next one. So they may begin late.
+        """
+
+
+class RehearsedWorld(ClusterWorld):
+    """The clock stands still while a run is on its worker. So runs leave for each wait."""
+
+    is_test = True
+    pace = Pace(
+        sleep_ms=0,
+        lone_timer_ms=1_000,
+        poll_ms=0,
+        lock_ms=20,
+        outside_ms=2_000,
+        patience_ms=20_000,
+        comes_back=False,  # `advance()` would stop at those times
+    )
+
+    def __init__(
+        self, session: HeldSession, worker: WorkerBase[Any, Any], rehearsal: Rehearsal
+    ) -> None:
+        super().__init__(session, worker)
+        self._rehearsal = rehearsal
+        self._begun_s = time.monotonic()
+        rehearsal.begun(session)
+
+    @property
+    def now_ms(self) -> int:
+        return self._rehearsal.now_ms
+
+    @property
+    def ahead_ms(self) -> int:
+        return round(1000 * (time.monotonic() - self._begun_s))
+
+    async def append(self, records: Sequence[Record]) -> Refusal | None:
+        refusal = await super().append(records)
+        operations = [one for one in records if one.n or one.step is not None]
+        if refusal is None and [one for one in operations if self._rehearsal.kills(one)]:
+            raise Interrupted(Store(0, "killed by its test"))
+        return refusal
+
+
+def world_of(
+    session: HeldSession, worker: WorkerBase[Any, Any], rehearsal: Rehearsal | None
+) -> World:
+    """Create the world of a run that a worker has taken."""
+    if rehearsal is None:
+        return ClusterWorld(session, worker)
+    return RehearsedWorld(session, worker, rehearsal)
