@@ -183,13 +183,16 @@ class Children:
             if starts is None or wait.record.cluster:
                 continue
             wait.work.record = wait.record
-            definition, keys = starts(wait.work.key)
-            for start in range(0, len(keys), PAGE):
-                to = [{"theme": definition.theme, "key": one} for one in keys[start : start + PAGE]]
-                while to and (linked := await self._world.link(to)):
-                    by_function.setdefault(definition, []).extend(
-                        one.id for one in linked if one.own
-                    )
-                    to = to[len(linked) :]
+            own = wait.work.key
+            definition, keys = starts(own)
+            while keys:
+                to = [{"theme": definition.theme, "key": one} for one in keys[:PAGE]]
+                linked = await self._world.link(to) or ()
+                by_function.setdefault(definition, []).extend(
+                    one.id
+                    for one, key in zip(linked, keys, strict=False)
+                    if one.own or (one.id and key.startswith(own))
+                )
+                keys = keys[len(linked) :] if linked else []
         for definition, ids in by_function.items():
             await cancel_open(await definition.app.opened(), ids, asks=definition.can_undo)

@@ -1,0 +1,112 @@
+"""A worker for `benchmarks.activations`, with the client of any release. Prints its CPU time."""
+
+import asyncio
+import os
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from threading import Thread
+from typing import Any
+from uuid import uuid4
+
+import ritornello
+import ritornello.sync
+
+URL, LOAD, COUNT = sys.argv[1], sys.argv[2], int(sys.argv[3])
+NAME = f"{LOAD}-{os.getpid()}"  # a theme of its own
+app = ritornello.App(URL)
+blocking_app = ritornello.sync.App(URL)
+
+
+async def echo(value: object) -> str:
+    return str(value)
+
+
+async def plain() -> None: ...
+
+
+async def steps() -> None:
+    for number in range(3):
+        await app.step(echo, number)
+
+
+async def timeouts() -> None:
+    for number in range(3):
+        async with asyncio.timeout(60):
+            await app.step(echo, number)
+
+
+def blocking() -> None:
+    for number in range(3):
+        blocking_app.step(str, number)
+
+
+async def after_steps() -> None:
+    for _ in range(COUNT):
+        await app.step(bool, uuid4())
+    await app.receive("wake")
+
+
+async def after_messages() -> None:
+    for _ in range(COUNT):
+        await app.receive("item")
+    await app.receive("wake")
+
+
+async def gather() -> None:
+    await asyncio.gather(*(app.step(echo, one) for one in range(COUNT)))
+
+
+async def gather_children() -> None:
+    await asyncio.gather(*(one.result() for one in await child.start_many([()] * COUNT)))
+
+
+async def results() -> None:
+    await app.results(await child.start_many([()] * COUNT))
+
+
+child = app.function(name=f"child-{NAME}", keep="1m")(plain)
+
+
+async def until(has_come: Callable[[Any], bool]) -> None:
+    async with ritornello.Client(URL) as client:
+        while not has_come(await client.theme(NAME)):  # noqa: ASYNC110 - there is no event
+            await asyncio.sleep(0.2)
+
+
+async def timed(work: Awaitable[object]) -> None:
+    begun_s = time.process_time()
+    await work
+    print(time.process_time() - begun_s)
+
+
+async def main() -> None:
+    is_blocking = LOAD == "blocking"
+    call: Any = globals()[LOAD]
+    function: Any = (blocking_app if is_blocking else app).function(name=NAME, keep="5m")(call)
+    if is_blocking:
+        function.start_many([()] * COUNT)
+        threads = blocking_app.worker()
+        Thread(target=threads.run).start()
+        await timed(until(lambda theme: theme.done == COUNT))
+        threads.stop()
+        return
+    is_many = LOAD in {"plain", "steps", "timeouts"}
+    runs = await function.start_many({str(one): () for one in range(COUNT if is_many else 1)})
+    for _ in range(COUNT if LOAD == "after_messages" else 0):
+        await function.send("0", "item")
+    worker = app.worker()
+    working = asyncio.create_task(worker.run())
+    if is_many:
+        await timed(until(lambda theme: theme.done == COUNT))
+    elif LOAD.startswith("after"):
+        await until(lambda theme: theme.stored)
+        await timed(asyncio.gather(function.send("0", "wake"), runs[0].result()))
+    else:
+        await timed(runs[0].result())
+    worker.stop()
+    await working
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

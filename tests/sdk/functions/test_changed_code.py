@@ -1,0 +1,80 @@
+"""Open runs meet code that has changed."""
+
+import pytest
+
+import ritornello
+from ritornello import Cancelled
+from ritornello.errors import RunParked
+from ritornello.testing import LocalServer
+
+
+@pytest.mark.parametrize("way", ["return", "restart"])
+async def test_code_that_ends_before_recorded_steps_is_refused(
+    ritornello_server: LocalServer, way: str
+) -> None:
+    app, is_new = ritornello.App(), False
+
+    @app.function(attempts=1)
+    async def sell() -> str:
+        if is_new:
+            return "refused" if way == "return" else app.restart()
+        await app.step(str, "charged")
+        await app.sleep("1h")
+        return await app.step(str, "shipped")
+
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        run = await sell.start()
+        await running.advance(0)
+        is_new = True
+        with pytest.raises(RunParked, match="operation 1 was the step str, and is missing now"):
+            await run.result()
+        is_new = False
+        await client.unpark(run.id)
+        assert await run.result() == "shipped"
+
+
+async def test_a_removed_named_step_changes_nothing_else(ritornello_server: LocalServer) -> None:
+    app, is_new = ritornello.App(), False
+
+    @app.function(undo=True)
+    async def sell() -> list[object]:
+        if not is_new:
+            await app.step.options(name="audit")(str)
+        await app.sleep("1h")
+        app.emit("awake")
+        found: list[object] = [app.patched("new")]
+        try:
+            await app.step.options(name="stop")(stop)
+            await app.step.options(name="ship")(pytest.fail, "the run was cancelled")
+        except Cancelled:
+            found.append("cancelled")
+        return found
+
+    async def stop() -> None:
+        await run.cancel()
+
+    async with ritornello_server.run(app) as running:
+        run = await sell.start()
+        await running.advance(0)
+        is_new = True
+        assert await run.result() == [True, "cancelled"]
+        assert [one async for one in run.follow()] == ["awake"]
+
+
+async def test_patched_has_one_value_in_a_function_and_its_steps(
+    ritornello_server: LocalServer,
+) -> None:
+    app, is_new = ritornello.App(), False
+
+    @app.function
+    async def sell() -> list[bool]:
+        before = is_new and app.patched("x")
+        await app.sleep("1h")
+        return [before, await app.step(app.patched, "x")]
+
+    async with ritornello_server.run(app) as running:
+        old = await sell.start()
+        await running.advance(0)
+        is_new = True
+        new = await sell.start()
+        assert [await old.result(), await new.result()] == [[False, False], [True, True]]

@@ -1,0 +1,185 @@
+"""What a run knows and tells about itself, its deadline, and its turn in its group."""
+
+import asyncio
+import threading
+import time
+from datetime import UTC, datetime
+
+import pytest
+
+import ritornello
+import ritornello.sync
+from ritornello import Cancelled, current_run
+from ritornello.errors import RunParked, SessionNotFound
+from ritornello.testing import LocalServer
+from tests.sdk.functions.working import working
+
+
+async def test_a_function_reads_its_key_attempt_and_time(ritornello_server: LocalServer) -> None:
+    app, seen = ritornello.App(), []
+
+    def note() -> None:
+        run = current_run()
+        seen.append((run.key, run.attempt, run.scheduled))
+        if run.attempt == 1:
+            raise ConnectionError
+
+    @app.function(cron="0 6 * * *")
+    async def report() -> None:
+        await app.step(note)
+
+    async with ritornello_server.run(app) as running:
+        await (await report.start(key="now")).result()
+        del seen[:1]
+        await running.advance("25h")
+    six = seen[1][2]
+    assert (six.hour, six.minute, six.tzinfo) == (6, 0, UTC)
+    assert seen[:3] == [("now", 2, None), ("schedule", 1, six), ("schedule", 2, six)]
+    with pytest.raises(RuntimeError, match="works only in a run"):
+        current_run()
+
+
+@pytest.mark.parametrize("undo", [False, True])
+def test_a_step_in_a_thread_sees_its_cancellation(
+    ritornello_server: LocalServer, *, undo: bool
+) -> None:
+    app, begun, ended = ritornello.sync.App(), threading.Event(), threading.Event()
+
+    def render() -> None:
+        begun.set()
+        while not current_run().is_cancelled:
+            time.sleep(0.005)
+        ended.set()
+
+    @app.function(undo=undo)
+    def film() -> None:
+        app.step(render)
+
+    with ritornello_server.run(app):
+        run = film.start()
+        begun.wait()
+        assert not ended.is_set()
+        run.cancel()
+        assert ended.wait(60)
+
+
+async def test_an_async_step_sees_its_cancellation(ritornello_server: LocalServer) -> None:
+    app, begun = ritornello.App(), asyncio.Event()
+
+    async def render() -> None:
+        begun.set()
+        while not current_run().is_cancelled:  # noqa: ASYNC110 - as a long step does
+            await asyncio.sleep(0.005)
+
+    @app.function(undo=True)
+    async def film() -> None:
+        await app.step(render)
+        await app.step(pytest.fail, "the run was cancelled")
+
+    async with ritornello_server.run(app):
+        run = await film.start()
+        await begun.wait()
+        await run.cancel()
+        with pytest.raises(SessionNotFound):
+            await run.result()
+
+
+@pytest.mark.parametrize("way", ["sleep", "receive", "restart", "failures"])
+async def test_a_run_is_parked_at_its_deadline(ritornello_server: LocalServer, way: str) -> None:
+    app, undone = ritornello.App(), []
+
+    @app.function(deadline="3h", attempts=100, pause="10m", pause_max="10m")
+    async def collect() -> None:
+        try:
+            if way == "failures":
+                await app.step(int, "x")
+            await (app.receive("paid") if way == "receive" else app.sleep("2h"))
+            if way == "restart":
+                app.restart()
+            await app.sleep("2h")
+        except Cancelled:
+            await app.step(undone.append, "undone")
+            raise
+
+    async with ritornello_server.run(app) as running:
+        run = await collect.start()
+        await running.advance("179m")
+        assert not undone
+        with pytest.raises(RunParked, match="it has not ended within its deadline of 3h"):
+            await run.result(timeout="15m" if way == "failures" else "1m")
+        with pytest.raises(ValueError, match="must end within 3h of its `start`"):
+            await collect.start(after="1d")
+    assert undone == ["undone"]
+
+
+@pytest.mark.parametrize("deadline", [0, "soon", datetime(2040, 1, 1, tzinfo=UTC)])
+def test_a_deadline_must_be_a_duration(deadline: object) -> None:
+    async def collect() -> None: ...
+
+    with pytest.raises((TypeError, ValueError), match="deadline"):
+        ritornello.App().function(deadline=deadline)(collect)
+
+
+async def test_others_read_and_wait_for_published_values(ritornello_server: LocalServer) -> None:
+    app = ritornello.App()
+
+    @app.function
+    async def checkout() -> None:
+        await app.sleep("1h")
+        await app.publish("url", "/pay/1")
+        await app.sleep("1h")
+        await app.step(app.publish, "url", "/pay/2")
+
+    @app.function
+    async def watch() -> list[object]:
+        run = await checkout.get("a")
+        found = [await run.value("url", timeout="1m"), await run.value("url")]
+        return [*found, await run.value("other"), await run.value("url")]
+
+    async with ritornello_server.run(app) as running:
+        running.kill()
+        run = await checkout.start(key="a")
+        watcher = await watch.start()
+        assert await run.value("url", timeout=0) is None
+        assert await run.value("url") == "/pay/1"
+        assert not (await run.status()).messages
+        assert await watcher.result() == [None, "/pay/1", None, "/pay/2"]
+        assert (await run.value("url"), await run.value("other")) == ("/pay/2", None)
+
+
+async def test_a_program_waits_for_a_value(ritornello_server: LocalServer) -> None:
+    app = ritornello.App(ritornello_server.url)
+
+    @app.function
+    async def checkout() -> None:
+        await app.publish("url", await app.receive("cart"))
+        await app.receive("paid")
+
+    async with working(app):
+        run = await checkout.start(key="a")
+        assert await run.value("url", timeout=0.02) is None
+        url, _ = await asyncio.gather(run.value("url", timeout=60), checkout.send("a", "cart", [1]))
+    assert url == [1]
+
+
+async def test_runs_of_a_group_go_one_at_a_time_in_order(ritornello_server: LocalServer) -> None:
+    app, done = ritornello.App(), []
+
+    def begin(name: str) -> None:
+        if name == "a1" and current_run().attempt == 1:
+            raise ConnectionError
+        done.append(f"begin {name}")
+
+    @app.function(in_order=True)
+    async def post(name: str) -> None:
+        await app.step(begin, name)
+        await app.sleep("1h")
+        await app.step(done.append, f"end {name}")
+
+    async with ritornello_server.run(app):
+        names = [("a1",), ("a2",), ("b1",), ("a3",)]
+        await app.results(await post.start_many(names, group=lambda name: name[0]))
+    assert done[0] == "begin b1"
+    assert [one for one in done if "b1" not in one] == [
+        f"{what} a{number}" for number in (1, 2, 3) for what in ("begin", "end")
+    ]
