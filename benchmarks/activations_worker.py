@@ -9,6 +9,8 @@ from threading import Thread
 from typing import Any
 from uuid import uuid4
 
+import uvloop
+
 import ritornello
 import ritornello.sync
 
@@ -109,4 +111,4 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(main())
+    uvloop.run(main())  # as `ritornello run` does

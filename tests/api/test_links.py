@@ -250,7 +250,7 @@ async def test_a_session_that_waits_for_its_turn_is_no_work(
     await new(ws, group="g", repeat_after=0)
     assert (await ws.ask("acquire", themes=[7]))["sessions"] == []
     assert (await caller.get("/v1/themes/7")).json["oldest_due_ms"] is None
-    assert node.next_ms([7], {}) == node.now_ms + 60_000
+    assert node.next_ms([7]) == node.now_ms + 60_000
     waiting = ws.request("acquire", themes=[7], wait=50)
     await ws.send(waiting)
     await ws.ask("remove", id=first["id"])

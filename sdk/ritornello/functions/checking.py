@@ -20,7 +20,7 @@ from typing import Any, NoReturn
 from ritornello.functions.core.ending import Outcome
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.core.records import Record
-from ritornello.functions.core.waits import Pace
+from ritornello.functions.core.waits import Pace, Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation, current
 from ritornello.functions.execution.attempt import Activate, function_of
@@ -199,5 +199,5 @@ class _Replay(World):
     async def give(self, verdict: Verdict) -> NoReturn:  # noqa: ARG002
         raise Interrupted(_GOES_ON)
 
-    def step_begins(self, step: object, if_slow: Callable[[], None]) -> NoReturn:  # noqa: ARG002
+    def step_begins(self, step: Wait, if_slow: Callable[[Wait], None]) -> NoReturn:  # noqa: ARG002
         raise Interrupted(_GOES_ON)

@@ -155,7 +155,7 @@ class Definition:
         convert: Callable[[Any, Any, str], Any],
     ) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Encode or decode each argument by its annotation."""
-        if self._is_simple and not kwargs and len(args) == len(self._signature.parameters):
+        if self._is_simple and not kwargs and len(args) == len(self._places[0]):
             return tuple(map(convert, args, *self._places)), {}  # `bind` is slow
         try:
             bound = self._signature.bind(*args, **kwargs)

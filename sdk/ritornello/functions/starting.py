@@ -92,7 +92,7 @@ class Start:
             return found[0][0] if self._is_one else _packed([id for id, _ in found])
 
         step = step_for(task, self._app, f"{self._definition.name}.{name}", start, args, kwargs)
-        step.work.starts = keys_of
+        step.work.starts, step.is_repeatable = keys_of, True
         self._parent = "" if step.record.cluster else task.activation.world.view.id
         try:
             value = await do(step)

@@ -41,7 +41,7 @@ class StepBase:
     def _do(self, task: Task, work: partial[Any]) -> Coroutine[Any, Any, Any]:
         """Number a step that a function calls, and return the coroutine that does it."""
         args = arguments_of(work.args, work.keywords, task.activation.known, captured_by(work.func))
-        return do(step_of(task, name_of(work), args, work, name=self._name, tries=self._tries))
+        return do(step_of(task, name_of(work.func), args, work, name=self._name, tries=self._tries))
 
     def options(
         self,
@@ -105,7 +105,8 @@ class Step(StepBase):
         work = bind_call(call, *args, **kwargs)
         task = current.get()
         tries = self._tries
-        tries.check(work, name_of(work))
+        if tries.timeout_s is not None:
+            tries.check(work, name_of(work))
         if task is None:
             return _simply(work, tries.timeout_s)
         return task.activation.awaitable(self._do(task, work), "app.step")

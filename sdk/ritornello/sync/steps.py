@@ -33,7 +33,8 @@ class Step(StepBase):
             )
         task = current.get()
         work = bind_call(call, *args, **kwargs)
-        self._tries.check(work, name_of(work))
+        if self._tries.timeout_s is not None:
+            self._tries.check(work, name_of(work))
         if task is None:
             check_thread()
             return call(*args, **kwargs)

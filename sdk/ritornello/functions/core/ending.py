@@ -1,8 +1,9 @@
 """Decides what becomes of a run when an activation has ended."""
 
-from enum import Enum, auto
+from enum import auto
 from typing import NamedTuple
 
+from ritornello.functions.core.choices import Choices
 from ritornello.functions.core.interruptions import Later, found_in
 from ritornello.functions.values.final import first_error, summary_of
 from ritornello.times import seconds_of
@@ -32,7 +33,7 @@ class Circumstances(NamedTuple):
     now_ms: int
 
 
-class Next(Enum):
+class Next(Choices):
     """What happens to a run."""
 
     FINISH = auto()  # its result is stored

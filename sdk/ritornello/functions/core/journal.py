@@ -85,8 +85,9 @@ class Journal:
         self._lowest: dict[object, int] = {}  # all lower numbers of a call are taken
         self._amounts: dict[int, int] | None = None
         self._turns = 0
-        for _, one in apply_rewinds(self._records):
-            self._read(one)
+        if self._records:
+            for _, one in apply_rewinds(self._records):
+                self._read(one)
         self.unasked = len(self._places)  # recorded operations that the function has not called yet
 
     def _read(self, one: Record) -> None:

@@ -12,8 +12,9 @@ sometimes paused. The rules:
    a result that is there, even a late one.
 2. A cancelled step ends before the next event. Threads give their results in the order in which
    they began, and hold up events for a second at most.
-3. An event counts when it is given. It is written before a step begins or the run leaves. A step
-   begins only after all that happened before its call.
+3. An event counts when it is given. It is written before a step begins or the run leaves. Results
+   of steps are written before the last of them is given. A step begins only after all that
+   happened before its call.
 4. The deadline of a timer is written once an event or another wait has followed it.
 5. A replay gives the first recorded event that a task waits for. New operations wait until the
    function has called all recorded ones. Otherwise, the code has changed.
@@ -29,13 +30,14 @@ sometimes paused. The rules:
 """
 
 from collections.abc import Callable, Iterable
-from enum import Enum, auto
+from enum import auto
 from heapq import heappop, heappush
 from itertools import islice
 from math import inf
 
 from msgspec.structs import replace
 
+from ritornello.functions.core.choices import Choices
 from ritornello.functions.core.events import Event, Events
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.core.journal import Diverged, Entry, Journal
@@ -76,7 +78,7 @@ Inspect = Callable[[], tuple[Outside, str]]
 """Tells what the function's tasks wait for besides events, and at which line."""
 
 
-class Phase(Enum):
+class Phase(Choices):
     """How far an activation has come. It only moves down this list."""
 
     OPEN = auto()  # the function runs
@@ -216,7 +218,9 @@ class Order:
                 self._replay(wait, entry)
         else:
             self._moved_ms = now_ms
-            entry = self.journal.find(wait.record) or self._adopt(wait.record)
+            entry = self.journal.find(wait.record) if self.journal.length else None
+            if entry is None and wait.record.name is not None:
+                entry = self._adopt(wait.record)
             if entry is not None:
                 self._is_past = False
                 self._replay(wait, entry)
@@ -289,7 +293,7 @@ class Order:
         """Note that the function has ended."""
         if self.phase is not Phase.OPEN:
             return
-        if not has_failed:
+        if not has_failed and (self._new or self.journal.unasked):
             missing = self.journal.missing() if self.journal.unasked else None
             # After a failed step, the function may well have taken another path.
             if missing is not None and not self.journal.failed:
@@ -456,10 +460,6 @@ class Order:
             return Idle(until_ms)
         return self._leave(now_ms, until_ms, inspect)
 
-    def flush(self) -> Write | None:
-        """Write a result now that `decide` would write later."""
-        return self._write() if self._unwritten.firm else None
-
     def _look(self, *, reads: bool, polls: bool = False) -> Look:
         waits, self._unlooked, self.is_stale = self._unlooked, [], False
         if polls:
@@ -482,12 +482,17 @@ class Order:
             self._unwritten.add(item)
         if wait.record.name is None and wait.kind is not For.TIMER:
             self._turn = inf
-        return self._give(wait, now_ms)
+        give = self._give(wait, now_ms)
+        is_last = wait.kind is For.STEP and not wait.is_repeatable and not self._events.steps
+        if is_last and self.phase is Phase.OPEN:  # the function may block or crash next
+            give.records = self._write().records
+        return give
 
     def _event_of(self, wait: Wait) -> Item | None:
         """Set the event of a wait, and return what to write."""
         record = wait.record
         if wait.kind is For.STEP:
+            self._events.steps.popleft()
             return Item(wait.event or record, is_firm=True)
         if wait.kind is For.TIMER:
             return Item(record, is_newer=len(self._waits) > 1, alarm=wait.alarm)
@@ -592,7 +597,8 @@ class Order:
             # It may come before recorded steps, which the function must undo too.
             wait.is_spared |= self.is_replaying or self.journal.has_named_after(self._turn)
         elif (record.task, record.n) not in self.journal.failed:
-            self.journal.check(record)
+            if self.journal.length:
+                self.journal.check(record)
             self._turn = inf
         if wait.kind is For.STEP:
             self._count(wait)
@@ -666,13 +672,13 @@ class Order:
         self._waits.pop(wait, None)
         if wait.kind is For.THREAD:
             del self._threads[wait]
+        elif state is State.ENDED or state is State.RUNNING:
+            del self._running[wait]
         elif state is State.WAITING:
             self._unnoted.pop(wait, None)
             if wait.kind in {For.MESSAGE, For.RUN}:
                 self._listening -= 1
                 self._events.remove_receiver(wait)
-        elif state in {State.ENDED, State.RUNNING}:
-            del self._running[wait]
         elif state is not State.RECORDED:
             for waits in (self._new, self._starting, self._doomed, self._failed):
                 waits.pop(wait, None)
@@ -908,10 +914,13 @@ class Order:
                 self.unawaited = next(iter(self._failed)).error
             return self._fail(now_ms, None)
         self.phase = Phase.OVER
-        return None
+        self._forget()
+        return Stop()
 
     def _forget(self) -> None:
         """Drop the references to waits, so that the run's data is freed at once."""
+        if not self._number:
+            return
         for one in [*self._waits]:
             self._remove(one)
         self._recorded.clear()

@@ -61,11 +61,12 @@ received.
 """
 
 from collections.abc import Sequence
-from enum import Enum, auto
+from enum import auto
 from typing import Literal
 
 import msgspec
 
+from ritornello.functions.core.choices import Choices
 from ritornello.functions.values.final import Raised
 
 CANCEL = "ritornello.cancel"  # name of the message that asks a run to undo its steps
@@ -96,7 +97,7 @@ class Trouble(msgspec.Struct, frozen=True, omit_defaults=True):
     step: str = ""  # the failed step, if any
 
 
-class Kind(Enum):
+class Kind(Choices):
     """What a record says."""
 
     STEP = auto()  # a step has ended, or was cancelled

@@ -1,10 +1,11 @@
 """What a function waits for, and what `Order` decides about it."""
 
-from enum import Enum, IntEnum, auto
+from enum import IntEnum, auto
 from typing import Any, NamedTuple
 
 from msgspec import Struct
 
+from ritornello.functions.core.choices import Choices
 from ritornello.functions.core.records import Alarm, Record
 from ritornello.verdicts import Store
 
@@ -35,7 +36,7 @@ class Branch:
         return self.path, label, number
 
 
-class For(Enum):
+class For(Choices):
     """What a task waits for."""
 
     STEP = auto()
@@ -46,7 +47,7 @@ class For(Enum):
     THREAD = auto()  # of `run_in_executor`
 
 
-class State(Enum):
+class State(Choices):
     """How far a wait has come."""
 
     NEW = auto()  # it has no record, so it must wait for the end of the replay
@@ -75,6 +76,7 @@ class Wait(Struct, eq=False):
     alarm: Alarm | None = None  # names the deadline of a timer, or of a wait for runs
     late: Record = _NOTHING  # the event of a wait for runs after its timeout
     text: str = ""  # names these runs for people
+    is_repeatable: bool = False  # whether the step does no harm if it is done twice
     # For the code that executes the function:
     work: Any = None
     future: Any = None
@@ -118,9 +120,10 @@ End = BaseException | Store
 
 
 class Give(Struct):
-    """Let a task continue with the `event` or `error` of its wait."""
+    """Let a task continue with the `event` or `error` of its wait, after appending `records`."""
 
     wait: Wait
+    records: list[Record] | None = None
 
 
 class Begin(Struct):

@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import os
 import sys
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -15,7 +16,7 @@ from functools import partial
 from hashlib import blake2b
 from inspect import isawaitable
 from pathlib import Path
-from types import FrameType
+from types import CoroutineType, FrameType
 from typing import Any, NoReturn, TypeVar
 
 import msgspec
@@ -33,7 +34,6 @@ from ritornello.functions.core.waits import (
     Branch,
     Decision,
     End,
-    For,
     Give,
     Idle,
     Look,
@@ -45,7 +45,7 @@ from ritornello.functions.core.waits import (
 )
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.children import Children
-from ritornello.functions.execution.tries import Tries
+from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.values.arguments import Known
 from ritornello.functions.values.encoding import NotKept, encode
 from ritornello.functions.values.final import Raised
@@ -168,6 +168,7 @@ class Activation(ABC):
         # Large results and messages by reference, or why they cannot be read. They are read early,
         # because tasks must get their results in the recorded order.
         self._loaded: dict[str, bytes | Exception] = {}
+        self._known_ms = 0  # the time of the last call or result, until the next decision
         self._reads = 0  # of messages, in progress
         self._reported: set[Wait] = set()  # slow steps
 
@@ -296,39 +297,39 @@ class Activation(ABC):
         """Tell `Order` about a wait. Does not return if the function must not go on."""
         order = self.order
         # After `restart`, only the clean-up of the function goes on.
-        if self.is_open and (self.anew is None or sys.exception() is not None):
+        if order.phase is Phase.OPEN and (self.anew is None or sys.exception() is not None):
             try:
-                order.ask(wait, self.clock_ms)
+                self._known_ms = self.clock_ms
+                order.ask(wait, self._known_ms)
             except Diverged as error:
                 order.stop(error.with_traceback(None))
-            if order.phase is Phase.OPEN:
+            if order.end is None:
                 return
             self._locate()
         self.leave()
 
     async def wait(self, wait: Wait) -> None:
         """Wait for an event, after `ask`. The function has only this task, which drives the run."""
-        token = current.set(None)
+        order, token = self.order, current.set(None)
         try:
-            while self.order.phase is Phase.OPEN:
+            while order.end is None:
                 decision = self._decide()
-                if isinstance(decision, Give) and decision.wait is wait:
+                if type(decision) is Begin:
+                    await self._begin(decision.steps)
+                elif type(decision) is Give and decision.wait is wait:
+                    if decision.records:
+                        await self._perform(decision)
                     break
-                await self._perform(decision)
-            else:
-                self._locate()
-                self.leave()
-            # If the function blocks next, a result would wait. Starting a run twice does no harm.
-            is_new = wait.kind is For.STEP and wait.work.starts is None
-            if is_new and (write := self.order.flush()) is not None:
-                await self._perform(write)
+                else:
+                    await self._perform(decision)
         except asyncio.CancelledError:
-            self.order.drop(wait, self.clock_ms)
-            self.order.failed(wait, RuntimeError(), 0)  # its step has ended too
+            order.drop(wait, self.clock_ms)
+            order.failed(wait, RuntimeError(), 0)  # its step has ended too
             raise
         finally:
             current.reset(token)
-        if not self.is_open:
+        if order.end is not None:
+            self._locate()
             self.leave()
 
     def _locate(self) -> None:
@@ -345,18 +346,22 @@ class Activation(ABC):
         order = self.order
         if self._reads or self.world.has_mail:
             order.is_stale = True
-        return order.decide(self.clock_ms, self._inspect)
+        now_ms, self._known_ms = self._known_ms or self.clock_ms, 0
+        return order.decide(now_ms, self._inspect)
 
     async def _perform(self, decision: Decision) -> None:
         """Do what `Order` has decided."""
         try:
             match decision:
+                case Give():
+                    if decision.records:
+                        await self._write(decision.records, None)
+                    if self.order.end is None:
+                        self._give(decision.wait)
                 case Write():
                     await self._write(decision.records, decision.before)
                 case Begin():
                     await self._begin(decision.steps)
-                case Give():
-                    self._give(decision.wait)
                 case Idle(until_ms=None):
                     await self._idle(None)
                 case Idle(until_ms=int(until_ms)):
@@ -371,7 +376,7 @@ class Activation(ABC):
             self.order.stop(interrupted.verdict)
         except Exception as error:  # noqa: BLE001 - also of any store for large values
             # After a failed write, later records would leave a gap.
-            self.order.stop(error, at_once=isinstance(decision, Write))
+            self.order.stop(error, at_once=isinstance(decision, Write | Give))
 
     # Steps
 
@@ -381,37 +386,41 @@ class Activation(ABC):
         work.record = step.record
         name = step.record.name or step.record.step or ""
 
-        async def once() -> Any:  # noqa: ANN401 - of any function
-            called_ms = self.clock_ms
-            found = work.call()
-            self._called(name, (self.clock_ms - called_ms) / 1000)
-            return await found if isawaitable(found) else found
-
-        begun_ms = self.clock_ms
+        begun_s = time.monotonic()
         token = doing.set(work)
         try:
-            self.world.step_begins(step, partial(self._report_slow, step))
+            self.world.step_begins(step, self._report_slow)
             try:
-                found = await work.tries.call(
-                    once, name, self.definition.final, self._pause_between
-                )
+                if work.tries is ONCE:
+                    found = await self._call_step(work.call, name)
+                else:
+                    once = partial(self._call_step, work.call, name)
+                    final = self.definition.final
+                    found = await work.tries.call(once, name, final, self._pause_between)
             except (Park, Later, Interrupted):
                 raise
             except self.definition.final as error:
-                event, step.error = replace(work.record, error=Raised.of(error)), error
+                step.error = error
+                event = replace(work.record, error=Raised.of(error), took=_ms_since(begun_s))
             else:
-                event = await self._with_result(work.record, found, work.kind)
+                event = await self._with_result(work.record, found, work.kind, _ms_since(begun_s))
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # noqa: BLE001 - of any step
             self.order.failed(step, self._failure_of(step, error), self.clock_ms)
         else:
-            now_ms = self.clock_ms
-            self.order.ended(step, replace(event, took=now_ms - begun_ms), now_ms)
+            self._known_ms = self.clock_ms
+            self.order.ended(step, event, self._known_ms)
         finally:
             self.world.step_ends(step)
             self._reported.discard(step)
             doing.reset(token)
+
+    async def _call_step(self, call: Callable[[], Any], name: str) -> Any:  # noqa: ANN401 - of any function
+        called_s = time.monotonic()
+        found = call()
+        self._called(name, time.monotonic() - called_s)
+        return await found if type(found) is CoroutineType or isawaitable(found) else found
 
     def _failure_of(self, step: Wait, error: BaseException) -> BaseException:
         """Return the error that the function gets for a step."""
@@ -433,7 +442,7 @@ class Activation(ABC):
         if not self.world.is_test:
             await self._pause(seconds)
 
-    async def _with_result(self, record: Record, found: Any, kind: Any) -> Record:  # noqa: ANN401 - of any function
+    async def _with_result(self, record: Record, found: Any, kind: Any, took_ms: int) -> Record:  # noqa: ANN401 - of any function
         """Add a result to the record of a step, or why the result cannot be stored."""
         try:
             value = encode(found, kind, f"the result of the step {record.step}")
@@ -442,8 +451,8 @@ class Activation(ABC):
             record = replace(record, lost=str(error), kind=str(kind))
         if len(value) > LARGE_BYTES and (large := await self.definition.large.put(bytes(value))):
             self._loaded[large] = bytes(value)
-            return replace(record, large=large)
-        return replace(record, value=value)
+            return replace(record, large=large, took=took_ms)
+        return replace(record, value=value, took=took_ms)
 
     async def _record_slow(self, step: Wait) -> None:
         """Record that a slow step is in progress, so that `Run.status` shows it."""
@@ -539,6 +548,10 @@ def not_stored(record: Record) -> Park:
     return Park(
         f"the step {record.step} was done, but its result could not be stored: {record.lost}"
     )
+
+
+def _ms_since(time_s: float) -> int:
+    return round(1000 * (time.monotonic() - time_s))
 
 
 def _is_ours(file: str) -> bool:

@@ -127,7 +127,8 @@ class Attempt:
         if self._failures > definition.attempts:  # perhaps the run crashes its workers
             reason = in_a_row(self._failures - 1, self._last_failure())
             return given_up(reason, self._circumstances())
-        was_cancelled = is_cancel_in(world.view.messages, journal.taken)
+        messages = world.view.messages
+        was_cancelled = bool(messages) and is_cancel_in(messages, journal.taken)
         if was_cancelled and not definition.can_undo:
             raise TypeError(_CANNOT_UNDO)
         outcome = await activation.execute(await function_of(activation))

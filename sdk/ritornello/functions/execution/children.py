@@ -23,7 +23,7 @@ from ritornello.functions.world.others import cancel_open, state_of
 
 PAGE = 1_000  # the cluster's limit for the targets of a `link`
 
-WithResult = Callable[[Record, Any, Any], Awaitable[Record]]
+WithResult = Callable[[Record, Any, Any, int], Awaitable[Record]]
 
 
 class Awaited(ABC):
@@ -159,15 +159,15 @@ class Children:
                 self._noticed[awaited] = None
             return
         time_ms, value = outcome
-        try:
-            event = await with_result(wait.record, await value(), Any)
-        except (RunParked, SessionNotFound) as error:
-            event = replace(wait.record, error=Raised.of(error))
-        awaited.wait = None
         took_ms = max(now_ms - wait.asked_ms, 0)
+        try:
+            event = await with_result(wait.record, await value(), Any, took_ms)
+        except (RunParked, SessionNotFound) as error:
+            event = replace(wait.record, error=Raised.of(error), took=took_ms)
+        awaited.wait = None
         self._order.ended(
             wait,
-            replace(event, took=took_ms),
+            event,
             min(time_ms or now_ms, max(now_ms, self._world.now_ms)),
         )
 

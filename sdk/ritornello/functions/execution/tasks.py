@@ -19,7 +19,7 @@ from ritornello.errors import RitornelloError
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.records import Record
-from ritornello.functions.core.waits import For, Outside, State, Stop, Wait
+from ritornello.functions.core.waits import For, Give, Outside, State, Stop, Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation, Task, current, exit_error
 from ritornello.functions.execution.blocked import outside_of
@@ -112,7 +112,7 @@ class TaskActivation(Activation):
         return self._missing_await()
 
     async def _drive(self, main: asyncio.Task[Any]) -> None:
-        order, has_ended = self.order, False
+        order, has_ended, has_given = self.order, False, False
         while True:
             if self._is_inline or (self._is_simple and not main.done() and self.is_open):
                 await self._idle(None)
@@ -120,14 +120,16 @@ class TaskActivation(Activation):
                     with suppress(RitornelloError):  # for `CurrentRun.is_cancelled`
                         await self._read()
                 continue
-            if not self._is_simple:
+            if not self._is_simple and (has_given or self._tasks or not _has_turn(main)):
                 await self._hooks.rest(self)
             if main.done() and not has_ended:
                 has_ended = True
                 self._close(None if main.cancelled() else main.exception())
+            self._known_ms = 0
             decision = self._decide()
             if type(decision) is Stop:
                 return
+            has_given = type(decision) is Give
             await self._perform(decision)
 
     async def _cancel_all(self, main: asyncio.Task[Any]) -> None:
@@ -191,7 +193,8 @@ class TaskActivation(Activation):
         return is_task or type(future) is _Turn or future in self._sleeping
 
     def _give(self, wait: Wait) -> None:
-        del self._waiting[wait]
+        if self._waiting.pop(wait, True):  # its task drives, or was cancelled during a write
+            return
         if wait.kind is For.TIMER:
             timer: _Timer = wait.work
             self._sleeping.discard(wait.future)
@@ -205,13 +208,13 @@ class TaskActivation(Activation):
     # The function's tasks
 
     async def wait(self, wait: Wait) -> None:
-        if self._is_simple and asyncio.current_task() is self._main:
+        if self._is_simple and asyncio.current_task(self._loop) is self._main:
             self._is_inline = True
             try:
                 return await super().wait(wait)
             finally:
                 self._is_inline = False
-                if self._waiting or not self.is_open:
+                if self._waiting or self.order.end is not None:
                     self._wake()
         self.expect_anything()
         wait.future = _Turn(loop=self._loop)
@@ -368,6 +371,12 @@ async def _call(function: Callable[[], Coroutine[Any, Any, Any]]) -> Any:  # noq
         return await function()
     except SystemExit as error:  # would stop the event loop
         raise exit_error(error) from error
+
+
+def _has_turn(task: asyncio.Task[Any]) -> bool:
+    """Whether a task waits for an event of its run."""
+    future = getattr(task, "_fut_waiter", None)
+    return type(future) is _Turn and not future.done()
 
 
 def _pass_on(result: asyncio.Future[Any], job: asyncio.Future[Any]) -> None:

@@ -62,6 +62,7 @@ class ThreadActivation(Activation):
         finally:
             _busy.discard(self)
         self._close(raised)
+        self._known_ms = 0
         while type(decision := self._decide()) is not Stop:
             await self._perform(decision)
         return raised

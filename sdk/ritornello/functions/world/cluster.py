@@ -9,6 +9,7 @@ from ritornello.core.frames import Linked
 from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
 from ritornello.functions.core.records import FORMAT, Record, encoded
+from ritornello.functions.core.waits import Wait
 from ritornello.functions.world.interface import Refusal, World
 from ritornello.functions.world.output import Emitter
 from ritornello.functions.world.slow import slow_steps
@@ -131,10 +132,10 @@ class ClusterWorld(World):
         if self._emitter is not None:
             await self._emitter.close()
 
-    def step_begins(self, step: object, if_slow: Callable[[], None]) -> None:
+    def step_begins(self, step: Wait, if_slow: Callable[[Wait], None]) -> None:
         slow_steps.begin(step, if_slow)
 
-    def step_ends(self, step: object) -> None:
+    def step_ends(self, step: Wait) -> None:
         slow_steps.end(step)
 
     def limit(self, seconds: float) -> None:

@@ -8,7 +8,7 @@ from ritornello.core.frames import Linked
 from ritornello.errors import BadRequest, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
 from ritornello.functions.core.records import Record
-from ritornello.functions.core.waits import Pace
+from ritornello.functions.core.waits import Pace, Wait
 from ritornello.models import SessionMessage, SessionView
 from ritornello.verdicts import Store, Verdict
 
@@ -110,10 +110,10 @@ class World(ABC):
 
     # The worker
 
-    def step_begins(self, step: object, if_slow: Callable[[], None]) -> None:  # noqa: B027 - optional
+    def step_begins(self, step: Wait, if_slow: Callable[[Wait], None]) -> None:  # noqa: B027 - optional
         """Called before a step. If it is slow, `if_slow` may be called in any thread."""
 
-    def step_ends(self, step: object) -> None:  # noqa: B027 - optional
+    def step_ends(self, step: Wait) -> None:  # noqa: B027 - optional
         """Called after a step."""
 
     def limit(self, seconds: float) -> None:  # noqa: B027 - optional

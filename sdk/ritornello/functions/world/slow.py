@@ -8,6 +8,8 @@ import threading
 import time
 from collections.abc import Callable
 
+from ritornello.functions.core.waits import Wait
+
 SLOW_S = 5.0
 _LOOK_S = 1.0
 
@@ -16,10 +18,10 @@ class SlowSteps:
     """The steps in progress."""
 
     def __init__(self) -> None:
-        self._since_s: dict[object, tuple[float, Callable[[], None]]] = {}
+        self._since_s: dict[Wait, tuple[float, Callable[[Wait], None]]] = {}
         self._thread = threading.Thread()
 
-    def begin(self, step: object, if_slow: Callable[[], None]) -> None:
+    def begin(self, step: Wait, if_slow: Callable[[Wait], None]) -> None:
         """Register a step that begins."""
         self._since_s[step] = time.monotonic(), if_slow
         if not self._thread.is_alive():  # the thread was not started yet, or was lost in a fork
@@ -28,7 +30,7 @@ class SlowSteps:
             )
             self._thread.start()
 
-    def end(self, step: object) -> None:
+    def end(self, step: Wait) -> None:
         """Remove a step that has ended."""
         self._since_s.pop(step, None)
 
@@ -39,7 +41,7 @@ class SlowSteps:
             for step, (since_s, if_slow) in self._since_s.copy().items():
                 if now_s - since_s >= SLOW_S:
                     self.end(step)
-                    if_slow()
+                    if_slow(step)
 
 
 slow_steps = SlowSteps()
