@@ -104,3 +104,46 @@ async def test_rewinding_a_hanging_run_starts_no_other_run_twice(
     assert done == ["reserve", "charge", "print", "charge", "print"]
     assert len(children) == 2
     assert len(set(children)) == 1
+
+
+async def test_a_parent_shows_what_it_waits_for(tmp_path: Path, page: "Page") -> None:
+    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+
+    async with server(tmp_path) as running:
+        app = ritornello.App(running.url)
+
+        @app.function
+        async def pack() -> None:
+            await app.receive("packed")
+
+        @app.function
+        async def order() -> None:
+            child = await pack.start(key="box-1")
+            async with asyncio.timeout(3600):  # so the journal gets the marker of format 6
+                await child.result()
+            await app.receive(["paid", "withdrawn"])
+            await app.receive("called")
+
+        async with working(app):
+            await order.start(key="order-1")
+            await page.goto(f"{running.url}/#/themes/order/keys/order-1")
+            why = page.locator(".why")
+            await expect(why).to_contain_text("Waits for <run box-1 of pack>. At the latest, it")
+
+            await pack.send("box-1", "packed")
+            await expect(why).to_have_text("Waits for the message paid or withdrawn.")
+            await expect(page.get_by_text("ritornello.ended")).to_be_hidden()
+            await page.get_by_role("button", name="Send paid or withdrawn…").click()
+            dialog = page.get_by_role("dialog")
+            await expect(dialog.get_by_label("Name")).to_have_value("paid")
+            await dialog.get_by_label("Name").fill("withdrawn")
+            await dialog.get_by_role("button", name="Send").click()
+
+            await expect(page.locator(".timeline .entry > p")).to_have_text(
+                [
+                    "pack.start",
+                    "pack.result",
+                    "Received the message withdrawn",
+                    "Waits for the message called",
+                ]
+            )

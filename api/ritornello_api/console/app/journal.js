@@ -9,23 +9,33 @@
 //     {"n": 3, "receive": "paid", "message": 0}
 //     {"rewind": 3}                               only the first three records count
 //
-// `sdk/ritornello/functions/core/journal.py` describes all records.
+// `sdk/ritornello/functions/core/records.py` describes all records.
 
 import { parse, textOf } from "./data.js";
+
+const FORMAT = "format 6"; // the `n` of a record that only keeps earlier workers away
+export const ENDED = "ritornello.ended"; // the cluster reports the end of another run
 
 // The call and the timeline of a run, or null if the chunks are not a journal. Steps and messages
 // are listed where their answer was recorded, sleeps where they began, and open waits come last. So
 // the entries have the same numbers as in `ritornello runs show`.
-export function journalOf(chunks) {
+export function journalOf(chunks, messages) {
   const [call, ...records] = chunks.map((one) => parse(textOf(one) ?? ""));
   if (typeof call?.function !== "string" || records.includes(undefined)) return null;
   const found = new Map(); // entries by place; by record if the record has no place
   const forgotten = new Set(); // numbers of forgotten messages
   const slow = new Map(); // steps that take long and are not done yet, by task
   let trouble; // the error of the last failed attempt
+  let awaits = ""; // the other runs that the function waits for
+  let line = ""; // where a task waits for a lock or for I/O
+  const names = new Map((messages ?? []).map((one) => [one.number, one.name]));
   for (const one of kept(records)) {
     trouble = one.trouble ?? trouble;
     slow.delete(one.task);
+    line = one.line ?? "";
+    if (one.n === FORMAT) continue;
+    if (!line) awaits = one.awaits ?? "";
+    if (one.receive !== undefined) one.receive = names.get(one.message) ?? one.receive; // of several
     if (one.begun) slow.set(one.task, one.begun);
     if (one.forget !== undefined) forgotten.add(one.forget);
     const place = one.of ?? one.n;
@@ -36,7 +46,7 @@ export function journalOf(chunks) {
     else if (one.n || (one.name ?? one.patch) !== undefined) found.set(key, entryOf(one, before));
   }
   const busy = [...slow.values()].join(", ");
-  return { call, entries: numbered([...found.values()]), forgotten, busy, trouble };
+  return { call, entries: numbered([...found.values()]), forgotten, busy, trouble, awaits, line };
 }
 
 // The records that no rewind has dropped, each with its worker and its position (`end`, from 1).

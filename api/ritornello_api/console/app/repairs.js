@@ -8,7 +8,8 @@ const HOUR_MS = 3_600_000; // how long the cluster remembers the keys of sent me
 const SHOWN = 5; // maximum number of names in a sentence
 const CHANGED = new Set([404, 409, 412]);
 const STARTS = /\.start(_many)?$/;
-const ASKS = /\.(get|result)$|^as_completed$/; // steps that only read, so repeating them is harmless
+// Steps that only read, so repeating them is harmless.
+const ASKS = /\.(get|result|value)$|^(as_completed|app\.results)$/;
 
 // Add records to the journal of a run, and make it due now, even if a worker holds it.
 /** @type {(session: Api.SessionView, records: object[]) => Promise<Api.TxnAnswer>} */

@@ -3,7 +3,7 @@
 import { html, useState } from "../vendor/preact.js";
 import { change, path } from "../app/api.js";
 import { Data, decoded } from "../app/data.js";
-import { QUESTION, isAnswer } from "../app/journal.js";
+import { ENDED, QUESTION, isAnswer } from "../app/journal.js";
 import { mistakeIn } from "../app/json.js";
 import { Act, Dialog } from "../app/parts.js";
 import { titleOf } from "../app/words.js";
@@ -14,8 +14,9 @@ import { Forget } from "./run.js";
 export function Messages({ journal, session, reload }) {
   const entries = journal?.entries ?? [];
   const taken = new Set([...(journal?.call.received ?? []), ...entries.map((one) => one.message)]);
+  const isInternal = (name) => name === QUESTION || isAnswer(name) || (journal && name === ENDED);
   const messages = (session.messages ?? []).filter(
-    ({ number, name }) => !taken.has(number) && name !== QUESTION && !isAnswer(name),
+    ({ number, name }) => !taken.has(number) && !isInternal(name),
   );
   if (!messages.length) return null;
   return html`<section>
@@ -42,7 +43,7 @@ export function Messages({ journal, session, reload }) {
 
 /** @param {{ session: Api.SessionView, awaited?: string, close: () => void }} props */
 export function Send({ session, awaited = "", close }) {
-  const [name, setName] = useState(awaited);
+  const [name, setName] = useState(awaited.split(" or ")[0]); // a run can wait for several
   const [text, setText] = useState("");
   const [warned, setWarned] = useState(); // the text that the user was warned about
   const mistake = mistakeIn(text);

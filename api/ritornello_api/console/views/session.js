@@ -23,6 +23,8 @@ import { Output } from "./output.js";
 import { Asked } from "./questions.js";
 import { Run } from "./run.js";
 
+const YEARS_MS = 2 * 365 * 86_400_000; // a run that is due later has no time: sleeps take up to a year
+
 // Large sessions are reloaded less often.
 /** @param {Api.SessionView | null} [session] */
 const pauseMs = (session) => ((session?.size_bytes ?? 0) > 100_000 ? 30_000 : 2000);
@@ -64,7 +66,7 @@ function Found({ session, reload }) {
     [session.revision, session.chunks?.length],
   );
   const journal = useMemo(
-    () => (session.phase === "done" ? null : journalOf(chunks)),
+    () => (session.phase === "done" ? null : journalOf(chunks, session.messages)),
     [chunks, session.phase],
   );
   const [isOpen, setOpen] = useState(false);
@@ -74,16 +76,15 @@ function Found({ session, reload }) {
     document.title = `${title} · Ritornello`;
   }, [title]);
   const hasFailed = TROUBLE.has(lastCause(session)?.cause ?? "");
-  const waits = session.phase === "stored" && !hasFailed && journal?.entries.find((one) => one.wait);
-  const { wait: awaited, until } = waits || {};
+  const waits = session.phase === "stored" && !hasFailed && journal ? waitsOf(session, journal) : null;
+  const awaited = waits?.message;
   return html`<section class="session-head">
       <p class="where"><a href=${href(["themes", theme])}>${theme}</a></p>
       <div class="title">
         <h1>${title}</h1>
         <${Phase} name=${session.phase} />
       </div>
-      <${Why} session=${session} awaited=${awaited} isPatient=${!until}
-        hasTrace=${Boolean(journal?.trouble)} />
+      <${Why} session=${session} waits=${waits} hasTrace=${Boolean(journal?.trouble)} />
       ${
         may("operate") &&
         html`<${Actions} session=${session} awaited=${isAnswer(awaited) ? undefined : awaited}
@@ -132,8 +133,35 @@ function failures(session) {
   return times;
 }
 
-/** @param {{ session: Api.SessionView, awaited?: string, isPatient: boolean, hasTrace: boolean }} props */
-function Why({ session, awaited, isPatient, hasTrace }) {
+// What a stored run waits for besides its time, and until when. Null if it only sleeps.
+/** @type {(session: Api.SessionView, journal: any) => any} */
+function waitsOf(session, { entries, awaits, line }) {
+  const message = entries.find((one) => one.wait)?.wait;
+  const hasWaited = session.history.at(-1)?.cause === "requested";
+  const isForEver = hasWaited && (session.due_ms ?? 0) - session.updated_ms > YEARS_MS;
+  const runs = awaits || (isForEver && !message && !line ? "another run" : "");
+  if (!message && !runs && !line) return null;
+  // With a `line`, the run is due earlier, only to try that line again.
+  const ends = entries.map((one) => ((one.wait ?? one.sleep) ? one.until : 0));
+  const nextMs = Math.min(...ends.filter((one) => one > session.updated_ms));
+  const untilMs = isForEver || line ? nextMs : session.due_ms;
+  return { message, runs, line, untilMs: Number.isFinite(untilMs) ? untilMs : undefined };
+}
+
+function Waits({ message, runs, line, untilMs }) {
+  const parts = [
+    message && (isAnswer(message) ? "for an answer" : html`for the message <b>${message}</b>`),
+    runs && html`for <b>${runs}</b>`,
+    line && html`at <b>${line}</b>`,
+  ].filter(Boolean);
+  const otherwise = message && !runs && !line ? "If none arrives" : "At the latest";
+  return html`Waits ${parts.map((part, at) => [at > 0 && " and ", part])}.${
+    untilMs && html` ${otherwise}, it continues <${Time} ms=${untilMs} />.`
+  }`;
+}
+
+/** @param {{ session: Api.SessionView, waits: any, hasTrace: boolean }} props */
+function Why({ session, waits, hasTrace }) {
   const last = lastCause(session);
   const isTrouble = last && TROUBLE.has(last.cause);
   const times = failures(session);
@@ -145,8 +173,8 @@ function Why({ session, awaited, isPatient, hasTrace }) {
       }. It stays parked until somebody unparks or removes it.`,
     ready: () => html`Due ${due}. <${Queue} session=${session} />`,
     stored: () =>
-      awaited
-        ? html`Waits for ${isAnswer(awaited) ? "an answer" : html`the message <b>${awaited}</b>`}.${isPatient ? "" : html` If none arrives, it continues ${due}.`}`
+      waits
+        ? html`<${Waits} ...${waits} />`
         : html`Comes back ${due}${times ? `, after ${count(times, "failure")}` : ""}.`,
     active: () => html`A worker is working on it. The last progress was <${Time}
         ms=${session.updated_ms} />. If the worker
