@@ -13,7 +13,8 @@ continues from its last step, whatever dies meanwhile. It needs no database.
 
 To write a function, read `python/functions.md` first. Everything with an effect belongs in \
 `app.step(call, *args)`, because the code between steps runs again after each sleep or crash. \
-`python/reference.md` has all signatures. All pages are Markdown, and links are relative to the \
+`python/replay.md` has the rules, `python/recipes.md` the common patterns, and \
+`python/reference.md` all signatures. All pages are Markdown, and links are relative to the \
 repository. A running server describes its HTTP interface at `/openapi.json`.
 
 ## Docs

@@ -4,10 +4,11 @@ The conventions, for `docs/python/*.md` and `sdk/README.md`:
 
 - A `python` block runs in an event loop, so it can use `await` at the top level, as in
   `python -m asyncio`.
-- All pages use one server, as readers do. So each has themes of its own.
-- On `how-to.md`, each section (from one `##` to the next) runs on its own: first the blocks above
-  the first section, then the section's blocks. On other pages, all blocks run together. Blocks
-  that run together share one namespace.
+- All pages use one server, as readers do. So each has themes of its own. Only `recipes.md` starts
+  servers of the test kit.
+- On `how-to.md` and `recipes.md`, each section (from one `##` to the next) runs on its own: first
+  the blocks above the first section, then the section's blocks. On other pages, all blocks run
+  together. Blocks that run together share one namespace.
 - A `text` block is the output of the block before it, where `…` stands for any text. Each block
   that prints something is followed by a `text` block.
 - A block that begins with a comment like `# works.py` is written to that file, and not run.
@@ -19,8 +20,8 @@ The conventions, for `docs/python/*.md` and `sdk/README.md`:
   by an address without a server, so that the tests do not use a cluster that runs on this machine.
 - `toml` and `sh` blocks are not run.
 
-`README.md`, `http.md` and the pages about functions run in a shell, as does `tutorial.md`: see
-`test_tutorial.py`. The reference has only declarations (`py`). `clusters.md`, `testing.md` and
+`README.md`, `http.md` and the other pages about functions run in a shell, as does `tutorial.md`:
+see `test_tutorial.py`. The reference has only declarations (`py`). `clusters.md`, `testing.md` and
 `cli.md` have tests elsewhere.
 """
 
@@ -47,10 +48,12 @@ AWAY = "http://127.0.0.1:7602"
 SECURE = "https://orders.example.org:7601"
 NO_SERVER = "http://127.0.0.1:9"
 RECIPES = PAGES / "how-to.md"
+FUNCTION_RECIPES = PAGES / "recipes.md"
 STORIES = (PAGES / "delivery.md", ROOT / "sdk" / "README.md")
 FOLLOWED = (
     ROOT / "README.md",
     PAGES / "functions.md",
+    PAGES / "replay.md",
     PAGES / "agents.md",
     PAGES / "people.md",
     PAGES / "large-values.md",
@@ -72,11 +75,15 @@ class Case:
         return "".join(block.text for block in self.blocks)
 
 
-def cases() -> Iterator[Case]:
-    before, *recipes = sections(RECIPES)
+def recipes_of(page: Path) -> Iterator[Case]:
+    before, *recipes = sections(page)
     for section in recipes:
         if section.blocks:
             yield Case(section.title, (*before.blocks, *section.blocks))
+
+
+def cases() -> Iterator[Case]:
+    yield from recipes_of(RECIPES)
     for path in STORIES:
         blocks = [block for section in sections(path) for block in section.blocks]
         yield Case(str(path.relative_to(ROOT)), tuple(blocks))
@@ -128,6 +135,16 @@ async def test_the_output_of_a_page_is_correct(
             module.client.close()
 
 
+@pytest.mark.parametrize("case", list(recipes_of(FUNCTION_RECIPES)), ids=lambda case: case.title)
+async def test_the_output_of_a_recipe_for_functions_is_correct(case: Case) -> None:
+    names: dict[str, object] = {"__name__": "__main__"}
+    try:
+        await run(case.blocks, names, {})
+    finally:
+        if isinstance(local := names.get("server"), LocalServer):
+            local.stop()
+
+
 _THEME = re.compile(
     r"""(?:\bnew|acquire|handler|events|set_policy)\(\s*"([\w-]+)"  # in Python
     |/themes/([\w-]+)  # with curl
@@ -162,7 +179,7 @@ def test_the_program_for_users_of_other_systems_runs(
 
 
 def test_all_blocks_have_a_known_language() -> None:
-    for path in (RECIPES, *STORIES, *FOLLOWED):
+    for path in (RECIPES, FUNCTION_RECIPES, *STORIES, *FOLLOWED):
         for section in sections(path):
             for block in section.blocks:
                 assert block.language in {"python", "text", "console", "toml", "sh"}, block.place

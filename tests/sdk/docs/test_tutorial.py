@@ -31,7 +31,7 @@ def blocks_of(page: Path) -> list[Block]:
 @pytest.mark.parametrize(
     "pages",
     [
-        (README, PAGES / "functions.md", PAGES / "coming-from.md"),
+        (README, PAGES / "functions.md", PAGES / "replay.md", PAGES / "coming-from.md"),
         (PAGES / "tutorial.md", ROOT / "docs" / "http.md"),
         (PAGES / "people.md", PAGES / "large-values.md", PAGES / "agents.md"),
     ],
