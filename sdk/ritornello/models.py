@@ -130,7 +130,8 @@ class Policy(Struct, frozen=True, kw_only=True):
     limits the active sessions of the theme, and `max_sessions` all sessions that are not done.
 
     `max_active_per_group` limits the active sessions of each group. `max_starts_per_minute` limits
-    how many sessions are handed out, and spreads them evenly.
+    how many sessions are handed out, and spreads them evenly. With `in_order=1`, only the oldest
+    unfinished session of each group is handed out.
     """
 
     repeat_ms: int
@@ -144,6 +145,7 @@ class Policy(Struct, frozen=True, kw_only=True):
     max_sessions: int
     max_active_per_group: int = 0
     max_starts_per_minute: int = 0
+    in_order: int = 0
 
 
 class ThemeView(Struct, frozen=True, kw_only=True):
@@ -322,6 +324,7 @@ class PolicyChanges(TypedDict, total=False):
     max_sessions: int
     max_active_per_group: int
     max_starts_per_minute: int
+    in_order: int
 
 
 class SessionPage(Struct, frozen=True, kw_only=True):

@@ -52,7 +52,7 @@ _SLOW = Obstacle(f"the code between its steps took longer than {_LIMIT_S:g} s")
 _UNTRIED = Obstacle(
     f"not tried, because {_SLOW_MAX} runs before it took longer than {_LIMIT_S:g} s"
 )
-_UNREACHED = Obstacle("a new step with a name comes before steps that the run has recorded")
+_UNREACHED = Obstacle("a new step with a name comes before operations that are recorded")
 _GOES_ON = Store(0, "the function begins a new operation")
 
 

@@ -164,8 +164,9 @@ def test_runs_are_replayed_up_to_the_first_new_step(shop: Shop, client: Client) 
             "async def pack(order: int) -> int: ...\nawait app.step(pack, number)",
             "the result of the step pack: Expected `int`, got `str`",
         ),
+        ("return", "operation 1 was the step pack, and is missing now"),
     ],
-    ids=["step", "message", "answer"],
+    ids=["step", "message", "answer", "return"],
 )
 def test_a_run_that_does_not_fit_fails_the_check(shop: Shop, today: str, why: str) -> None:
     shop.begin_runs(count=2)
@@ -175,6 +176,18 @@ def test_a_run_that_does_not_fit_fails_the_check(shop: Shop, today: str, why: st
     assert result.status == 1
     assert summary == f"{shop.name}: 2 open runs, 2 do not"
     assert re.match(rf"  order-\d and 1 more  {why}", problem)
+
+
+def test_a_new_named_step_hides_what_comes_after_it(shop: Shop) -> None:
+    shop.begin_runs()
+    shop.change_to(
+        "await app.step.options(name='write')(write, number)\nawait app.step(weigh, number)"
+    )
+    assert shop.check().out.splitlines() == [
+        f"{shop.name}: 1 open run, 1 unknown",
+        "  order-1  unknown: a new step with a name comes before operations that are recorded",
+    ]
+    assert not Path("written").exists()
 
 
 def test_a_next_step_with_an_unsupported_result_type_fails_the_check(shop: Shop) -> None:

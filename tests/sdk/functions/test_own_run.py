@@ -147,6 +147,18 @@ async def test_others_read_and_wait_for_published_values(ritornello_server: Loca
         assert (await run.value("url"), await run.value("other")) == ("/pay/2", None)
 
 
+async def test_a_value_that_is_too_large_parks_its_run(ritornello_server: LocalServer) -> None:
+    app = ritornello.App()
+
+    @app.function
+    async def render() -> None:
+        await app.publish("page", "x" * 2_000_000)
+
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked, match="is parked: the value page cannot be published: "):
+            await (await render.start()).result()
+
+
 async def test_a_program_waits_for_a_value(ritornello_server: LocalServer) -> None:
     app = ritornello.App(ritornello_server.url)
 

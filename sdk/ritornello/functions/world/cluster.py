@@ -16,7 +16,7 @@ from ritornello.functions.world.slow import slow_steps
 from ritornello.handlers import WorkerBase
 from ritornello.held import HeldSession
 from ritornello.models import SessionMessage
-from ritornello.verdicts import Verdict
+from ritornello.verdicts import Park, Verdict
 
 # Timeout for writing a record. It is long, because a step whose record is not written is repeated.
 # In practice, the worker retries until the record is written or the lease is lost.
@@ -121,7 +121,13 @@ class ClusterWorld(World):
 
     async def publish(self, name: str, data: bytes) -> None:
         fields = {"op": "publish", "epoch": self.session.epoch, "name": name, "data": data}
-        await self.session.ask_about(fields)
+        try:
+            await self.session.ask_about(fields)
+        except (BadRequest, LimitExceeded) as error:
+            is_too_large = isinstance(error, LimitExceeded) or error.code == "too_large"
+            if is_too_large and not error.retryable:  # another attempt would not help
+                raise Park(f"the value {name} cannot be published: {error.detail}") from error
+            raise
 
     def emit(self, chunk: tuple[Any, int]) -> None:
         with _making:  # steps may emit from threads of their own
