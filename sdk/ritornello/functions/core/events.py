@@ -1,5 +1,6 @@
 """Sorts what happens to a run by time: deadlines, ends of steps and runs, and messages."""
 
+from bisect import insort
 from collections import deque
 from heapq import heappop, heappush
 
@@ -31,8 +32,11 @@ class Events:
     def add_message(self, message: SessionMessage, time_ms: int) -> None:
         """Add a message that the function has not received."""
         unread = self._unread.setdefault(message.name, deque())
-        unread.append((message.number, time_ms))
-        if len(unread) == 1:
+        if unread and message.number < unread[-1][0]:  # it was put back
+            insort(unread, (message.number, time_ms))
+        else:
+            unread.append((message.number, time_ms))
+        if unread[0][0] == message.number:
             self._match(message.name)
 
     def add_receiver(self, wait: Wait) -> None:

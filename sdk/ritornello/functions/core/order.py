@@ -110,6 +110,7 @@ class Order:
         "_pace",
         "_passed",
         "_poll_ms",
+        "_received",
         "_recorded",
         "_room",
         "_running",
@@ -180,6 +181,7 @@ class Order:
         # Messages and other runs
         self.seen = 0  # number of the next message
         self.needs_all_messages = False  # whether the run must not end if it has unseen messages
+        self._received: dict[object, SessionMessage] = {}  # in earlier activations, by number
         self._listening = 0  # number of waits for messages and runs
         self._unlooked: list[Wait] = []  # new waits for runs
         self._looked = now_ms, -1  # the last `Look`, as an event's time and number
@@ -236,6 +238,8 @@ class Order:
         if state is State.OVER:
             return
         self._remove(wait)
+        if wait.kind is For.MESSAGE and state is State.RECORDED and self.phase is Phase.OPEN:
+            self._put_back(wait, now_ms)
         if wait.kind is not For.STEP or state in {State.RECORDED, State.DOOMED}:
             return
         if state is State.RUNNING:
@@ -335,6 +339,7 @@ class Order:
         for one in messages:
             self.seen = one.number + 1
             if one.number in taken:
+                self._received[one.number] = one
                 continue
             # A cluster of an earlier release has no times. Then assume the earliest possible one.
             earliest_ms = self._looked[0] if self._looked[1] >= 0 else 0
@@ -697,6 +702,17 @@ class Order:
         self._await(wait, is_noted=True)
         if self._is_cancelled:
             self._doom(wait)
+
+    def _put_back(self, wait: Wait, now_ms: int) -> None:
+        """Free a recorded message that the function has not got: it has cancelled the wait.
+
+        Earlier releases recorded a message before they gave it.
+        """
+        message = self._received.pop(wait.event and wait.event.message, None)
+        if message is not None:
+            self.journal.taken.discard(message.number)
+            self._events.add_message(message, min(message.at_ms, now_ms))
+            self.note(Record(0, wait.record.task, of=wait.record.n, message=message.number))
 
     def _first_recorded(self) -> Wait | None:
         recorded = self._recorded

@@ -27,7 +27,7 @@ Records with `"n": 0` are notes:
 
     {"n": 0, "name": "charge-anna", "of": 1}    operation 1 is this step, recorded without its name
     {"n": 0, "message": 0, "of": 3}             the function cancelled operation 3 before it got the
-                                                message; only earlier releases write this
+                                                message, which an earlier release had recorded
     {"n": 0, "of": 4, "failed": true}           the function went on after operation 4 had failed
     {"n": 0, "unpatched": "fraud-check"}        `app.patched` was false
     {"n": 0, "begun": "charge"}                 this slow step is in progress

@@ -1,0 +1,51 @@
+"""Ordinary programs and their open runs, which worked with earlier releases."""
+
+import asyncio
+import json
+from typing import Any
+
+import pytest
+
+import ritornello
+from ritornello.testing import LocalServer
+
+
+@pytest.fixture
+def app(ritornello_server: LocalServer) -> ritornello.App:
+    return ritornello.App(ritornello_server.url)
+
+
+async def continued(
+    app: ritornello.App, function: Any, *records: dict[str, Any]
+) -> ritornello.Run[Any]:
+    """Create a run that has these records already."""
+    run: ritornello.Run[Any] = await function.start(key="old")
+    client = await app.opened()
+    for one in records:
+        await client.append(run.id, json.dumps(one))
+    return run
+
+
+async def test_a_recorded_message_is_not_lost_if_its_wait_is_cancelled(
+    ritornello_server: LocalServer, app: ritornello.App
+) -> None:
+    @app.function(attempts=1)
+    async def sell() -> list[int]:
+        paid, packed = (asyncio.create_task(app.receive(one)) for one in ("paid", "packed"))
+        found = [await paid]
+        packed.cancel()
+        found.append(await app.receive("packed"))
+        await app.sleep("1h")
+        return [*found, await app.receive("packed")]
+
+    # A worker of release 0.6.0 has taken both messages, and has died.
+    run = await continued(
+        app,
+        sell,
+        {"n": 1, "receive": "paid", "message": 0},
+        {"n": 2, "receive": "packed", "message": 1},
+    )
+    for number, name in enumerate(("paid", "packed", "packed")):
+        await sell.send("old", name, number)
+    async with ritornello_server.run(app):
+        assert await run.result() == [0, 1, 2]
