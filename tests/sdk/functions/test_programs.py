@@ -49,3 +49,20 @@ async def test_a_recorded_message_is_not_lost_if_its_wait_is_cancelled(
         await sell.send("old", name, number)
     async with ritornello_server.run(app):
         assert await run.result() == [0, 1, 2]
+
+
+async def test_a_patch_between_a_sleep_and_a_named_step_is_not_for_old_runs(
+    ritornello_server: LocalServer, app: ritornello.App
+) -> None:
+    @app.function(attempts=1)
+    async def sell() -> bool:
+        await app.sleep("1h")
+        is_new = app.patched("fraud-check")
+        await app.step.options(name="charge")(int)
+        return is_new
+
+    run = await continued(
+        app, sell, {"n": 1, "sleep": 1}, {"step": "int", "name": "charge", "value": 0}
+    )
+    async with ritornello_server.run(app):
+        assert await run.result() is False

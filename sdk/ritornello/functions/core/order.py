@@ -485,7 +485,7 @@ class Order:
             if self._threads:
                 item.record = replace(item.record, threads=self._passed + 1)
             self._unwritten.add(item)
-        if wait.record.name is None and wait.kind is not For.TIMER:
+        if item is not None and wait.record.name is None and wait.kind is not For.TIMER:
             self._turn = inf
         give = self._give(wait, now_ms)
         is_last = wait.kind is For.STEP and not wait.is_repeatable and not self._events.steps
@@ -698,6 +698,8 @@ class Order:
             return
         if wait.kind is For.SLEEP:
             wait.record = replace(wait.record, sleep=entry.record.sleep)
+            if not self.has_tasks:  # its end has no record, so named steps may have followed it
+                self._turn = max(self._turn, entry.turn)
         wait.until_ms = entry.record.sleep or entry.record.until
         self._await(wait, is_noted=True)
         if self._is_cancelled:
