@@ -66,3 +66,22 @@ async def test_a_patch_between_a_sleep_and_a_named_step_is_not_for_old_runs(
     )
     async with ritornello_server.run(app):
         assert await run.result() is False
+
+
+async def test_an_unrecorded_asyncio_sleep_is_repeated_only_once(
+    ritornello_server: LocalServer, app: ritornello.App
+) -> None:
+    slept_s = []
+
+    @app.function(attempts=1)
+    async def poll() -> None:
+        begun_s = asyncio.get_running_loop().time()
+        await asyncio.sleep(0.3)
+        slept_s.append(asyncio.get_running_loop().time() - begun_s)
+        await app.step(int)
+        await asyncio.sleep(120)
+
+    run = await continued(app, poll, {"n": 1, "step": "int", "value": 0})
+    async with ritornello_server.run(app):
+        await run.result()
+    assert slept_s[0] > 0.29 > slept_s[1]

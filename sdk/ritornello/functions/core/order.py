@@ -405,7 +405,9 @@ class Order:
             assert recorded.event is not None  # noqa: S101 - for mypy
             if isinstance(recorded.event.cancelled, int):  # the function must cancel it again
                 return self._stuck(now_ms, inspect, recorded.event)
-            self._turn = max(self._turn, heappop(self._recorded)[0])
+            turn = heappop(self._recorded)[0]
+            if recorded.kind is not For.TIMER:  # it may be recorded late: see `_stuck`
+                self._turn = max(self._turn, turn)
             return self._give(recorded, now_ms)
         if self.journal.unasked and not self._is_past:
             return self._stuck(now_ms, inspect, None)
@@ -740,13 +742,15 @@ class Order:
             return self._happen(step, now_ms)
         if self._unwritten.firm:
             return self._write()
-        # Earlier releases did not record timers, so these take their time again.
+        # Earlier releases did not record timers, so these take their time once more.
         timers = [
             one for one in self._waits if one.kind is For.TIMER and one.state is State.WAITING
         ]
         timer = min(timers, key=_end_of, default=None)
         timer_ms = None if timer is None else _end_of(timer)
         if timer is not None and _end_of(timer) <= now_ms:
+            if cancelled is None:  # or its record would come after the step that it cancels
+                self._deferred.append(Item(timer.record, alarm=timer.alarm))
             return self._give(timer, now_ms)
         if self._failed:
             return self._fail(now_ms, timer_ms)
