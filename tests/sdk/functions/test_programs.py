@@ -2,12 +2,14 @@
 
 import asyncio
 import json
+import threading
 from typing import Any
 
 import pytest
 
 import ritornello
 from ritornello.testing import LocalServer
+from tests.sdk.functions.working import working
 
 
 @pytest.fixture
@@ -85,3 +87,36 @@ async def test_an_unrecorded_asyncio_sleep_is_repeated_only_once(
     async with ritornello_server.run(app):
         await run.result()
     assert slept_s[0] > 0.29 > slept_s[1]
+
+
+@pytest.mark.slow
+async def test_a_thread_can_wait_for_the_result_of_a_later_one(app: ritornello.App) -> None:
+    @app.function(attempts=1)
+    async def convert() -> bool:
+        is_done = threading.Event()
+        watching = asyncio.create_task(asyncio.to_thread(is_done.wait, 10))
+        await asyncio.create_task(asyncio.to_thread(int))
+        is_done.set()
+        return await watching
+
+    async with working(app):
+        assert await (await convert.start()).result()
+
+
+async def test_a_short_timeout_ends_the_wait_for_a_thread(
+    ritornello_server: LocalServer, app: ritornello.App
+) -> None:
+    is_done = threading.Event()
+
+    @app.function(attempts=1)
+    async def look_up() -> str:
+        try:
+            await asyncio.wait_for(asyncio.to_thread(is_done.wait, 0.9), 0.05)
+        except TimeoutError:
+            is_done.set()  # so in the replay, the thread is faster than the timeout
+            await app.sleep("1h")
+            return "late"
+        return "in time"
+
+    async with ritornello_server.run(app):
+        assert await (await look_up.start()).result() == "late"

@@ -11,7 +11,7 @@ sometimes paused. The rules:
 1. Events come in the order of their times. But a wait with a timeout of its own takes a message or
    a result that is there, even a late one.
 2. A cancelled step ends before the next event. Threads give their results in the order in which
-   they began, and hold up events for a second at most.
+   they began. They hold up events and each other for a second at most, and no timeout.
 3. An event counts when it is given. It is written before a step begins or the run leaves. Results
    of steps are written before the last of them is given. A step begins only after all that
    happened before its call.
@@ -425,14 +425,20 @@ class Order:
         """Rule 2. Returns None if an event may overtake the threads."""
         if recorded and recorded.event and 0 < recorded.event.threads <= self._passed + 1:
             return None
-        first = next(iter(self._threads))
-        if first.state is State.ENDED:
-            self._passed += 1
-            self._remove(first)
-            return Give(first)
         if self._held_ms is None:
             self._held_ms = now_ms
-        until_ms = self._held_ms + (self._pace.patience_ms if self.is_replaying else _THREAD_MS)
+        until_ms = self._held_ms + _THREAD_MS
+        # The first thread may wait for what the function does with the result of another one.
+        for one in islice(self._threads, 1 if now_ms < until_ms else None):
+            if one.state is State.ENDED:
+                self._passed += 1
+                self._remove(one)
+                return Give(one)
+        if self.is_replaying and until_ms <= now_ms:
+            until_ms = self._held_ms + self._pace.patience_ms
+        event = None if recorded else self._events.first()
+        if event and event[2].alarm and _is_timeout(event[2].alarm) and event[0] > self._held_ms:
+            until_ms = min(until_ms, event[0])
         return Idle(until_ms) if now_ms < until_ms else None
 
     def _live(self, now_ms: int, inspect: Inspect) -> Decision | None:
