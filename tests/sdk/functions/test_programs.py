@@ -3,6 +3,7 @@
 import asyncio
 import json
 import threading
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -120,3 +121,27 @@ async def test_a_short_timeout_ends_the_wait_for_a_thread(
 
     async with ritornello_server.run(app):
         assert await (await look_up.start()).result() == "late"
+
+
+async def test_a_cancelled_step_cleans_up_before_the_function_goes_on(
+    ritornello_server: LocalServer, app: ritornello.App
+) -> None:
+    done = []
+
+    async def transfer() -> None:
+        try:
+            await asyncio.sleep(60)
+        finally:
+            await asyncio.sleep(0.01)
+            done.append("roll back")
+
+    @app.function(attempts=1)
+    async def pay() -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0.1):
+                await app.step(transfer)
+        done.append("close the connection")
+
+    async with ritornello_server.run(app):
+        await (await pay.start()).result()
+    assert done == ["roll back", "close the connection"]

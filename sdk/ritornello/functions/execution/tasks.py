@@ -224,9 +224,10 @@ class TaskActivation(Activation):
         except asyncio.CancelledError:
             self._waiting.pop(wait, None)
             self.order.drop(wait, self.clock_ms)
-            if wait in self._steps:
-                self._steps[wait].cancel()
             self._wake()
+            if (step := self._steps.get(wait)) is not None:
+                step.cancel()
+                await asyncio.wait((step,))  # the function may close what the step still uses
             raise
         return None
 
