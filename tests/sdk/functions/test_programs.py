@@ -4,6 +4,7 @@ import asyncio
 import json
 import threading
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import pytest
@@ -145,3 +146,17 @@ async def test_a_cancelled_step_cleans_up_before_the_function_goes_on(
     async with ritornello_server.run(app):
         await (await pay.start()).result()
     assert done == ["roll back", "close the connection"]
+
+
+async def test_a_task_factory_can_be_added_while_the_worker_runs(
+    ritornello_server: LocalServer, app: ritornello.App, caplog: pytest.LogCaptureFixture
+) -> None:
+    @app.function(attempts=1)
+    async def count() -> list[int]:
+        return [*await asyncio.gather(app.step(int, 1), app.step(int, 2))]
+
+    async with ritornello_server.run(app):
+        loop = asyncio.get_running_loop()
+        loop.set_task_factory(partial(loop.get_task_factory()))  # as tracing libraries wrap it
+        assert await (await count.start()).result() == [1, 2]
+    assert not caplog.records

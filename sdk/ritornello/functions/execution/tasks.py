@@ -266,7 +266,7 @@ class TaskActivation(Activation):
         return task
 
     def _task_ended(self, parent: asyncio.Task[Any] | None, task: asyncio.Task[Any]) -> None:
-        del self._tasks[task]
+        self._tasks.pop(task, None)  # it comes twice if another task factory has wrapped ours
         self._wake()
         if self.order.is_told and not task.cancelled():
             # `gather(return_exceptions=True)` must not hide the cancellation of the run.
