@@ -1,0 +1,158 @@
+"""Durable functions with real workers and servers of the last release before format 6."""
+
+import asyncio
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import ritornello
+import ritornello.testing
+from ritornello.errors import RunParked
+from ritornello.testing import LocalServer
+from tests.crash.test_upgrades import source
+from tests.sdk.functions.working import stored, until, working
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform == "win32", reason="needs `env`")]
+
+EARLIER = "d4861e5"  # 0.6.0, with level 5
+
+SHOP = """
+import asyncio, sys
+import ritornello
+
+def define(url, release):
+    app = ritornello.App(url)
+
+    def work(what):
+        return f"{what} by {release}"
+
+    @app.function
+    async def label():
+        return await app.receive("text")
+
+    @app.function
+    async def ship():
+        found = [await app.step(work, "pack")]
+        run = await label.start(key="a")
+        found += [await run.result(), await app.step(work, "weigh")]
+        return [*found, await app.receive("paid"), await app.step(work, "send")]
+
+    @app.function
+    async def remind():
+        try:
+            await asyncio.wait_for(app.receive("paid"), 86_400)
+        except TimeoutError:
+            return "too late"
+        return await app.step(work, "thank")
+
+    return app, label, ship, remind
+
+if __name__ == "__main__":
+    asyncio.run(define(sys.argv[1], "old")[0].worker().run())
+"""
+
+
+@pytest.fixture(scope="module")
+def earlier(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """The `PYTHONPATH` of the earlier release."""
+    root = source(EARLIER, tmp_path_factory.mktemp("earlier"))
+    return os.pathsep.join(str(root / one) for one in ("api", "cluster", "sdk", "state"))
+
+
+async def test_an_earlier_worker_continues_a_run_or_hands_it_back(
+    ritornello_server: LocalServer, earlier: str, tmp_path: Path
+) -> None:
+    names: dict[str, Any] = {"__name__": "shop"}
+    exec(SHOP, names)  # noqa: S102 - our own
+    app, label, ship, remind = names["define"](ritornello_server.url, "new")
+    shipping, reminding = await ship.start(key="a"), await remind.start(key="a")
+    async with ritornello_server.run(app) as running:
+        await running.advance(0)
+
+    command = sys.executable, "-c", SHOP, ritornello_server.url
+    env = {**os.environ, "PYTHONPATH": earlier}
+    old = await asyncio.create_subprocess_exec(*command, env=env, cwd=tmp_path)
+    try:
+        await label.send("a", "text", "fragile")
+        await remind.send("a", "paid")
+        await until(app, shipping, lambda view: view is not None and b'"paid"' in view.data)
+        await stored(app, shipping)
+        await until(
+            app, reminding, lambda view: view is not None and view.history[-1].cause == "failed"
+        )
+    finally:
+        old.kill()
+        await old.wait()
+
+    await ship.send("a", "paid", 99)
+    async with ritornello_server.run(app):
+        assert await shipping.result() == [
+            "pack by new",
+            "fragile",
+            "weigh by old",
+            99,
+            "send by new",
+        ]
+        assert await reminding.result() == "thank by new"
+
+
+async def use_functions(url: str) -> None:
+    """Use what needs no level 6, and check the error of `publish`."""
+    app = ritornello.App(url)
+    undone = asyncio.Event()
+
+    @app.function(attempts=1)
+    async def label(text: str) -> str:
+        await app.sleep(0.1)
+        return text[0]
+
+    @app.function(undo=True)
+    async def watch() -> None:
+        try:
+            await app.receive("never")
+        finally:
+            await app.step(undone.set)
+
+    @app.function(attempts=1, cancel_children=True)
+    async def ship() -> list[Any]:
+        runs = [await label.start("book"), *await label.start_many([("pen",), ("",)])]
+        found: list[Any] = [len([one async for one in app.as_completed(runs)])]
+        found += [getattr(one, "error_type", one) for one in await app.results(runs)]
+        found += await app.receive(["paid", "packed"])
+        await watch.start(key=ritornello.current_run().id)
+        try:
+            await app.receive("never")
+        except ritornello.Cancelled:
+            return found
+        return []
+
+    @app.function(attempts=1)
+    async def report() -> None:
+        await app.publish("state", 1)
+
+    async with working(app), asyncio.timeout(30):
+        run = await ship.start(key=os.urandom(4).hex())
+        await ship.send(run.key or "", "paid", 99)
+        await until(app, run, lambda view: view is not None and b'"never"' in view.data)
+        await stored(app, await watch.get(run.id))
+        await run.cancel()
+        assert await run.result() == [3, "b", "p", "IndexError", "paid", 99]
+        await undone.wait()
+        reporting = await report.start()
+        with pytest.raises(RunParked, match=r"newer server|all its nodes are upgraded"):
+            await reporting.result()
+
+
+async def test_functions_work_below_level_6(earlier: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    child = [sys.executable, "-m", "ritornello_api.commands.child", str(os.getpid())]
+    command = ["/usr/bin/env", f"PYTHONPATH={earlier}", *child]
+    monkeypatch.setattr("ritornello_api.dev.local_cluster.server_command", command.copy)
+    with ritornello.testing.Cluster(1) as cluster:
+        await use_functions(cluster.urls[0])
+        command[1] = "RITORNELLO_NODE_HOLD_LEVEL=true"  # with this release
+        await asyncio.to_thread(cluster.stop_node, 0)
+        await asyncio.to_thread(cluster.restart, 0)
+        await use_functions(cluster.urls[0])
