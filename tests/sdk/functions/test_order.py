@@ -144,6 +144,27 @@ async def test_timers_need_no_room_in_the_journal(app: ritornello.App) -> None:
     assert len(view.chunks) <= 1 + 2 * 20 + 2
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("seconds", [0.01, 5])
+async def test_a_ticking_task_neither_keeps_the_worker_nor_fills_the_journal(
+    app: ritornello.App, ritornello_server: LocalServer, seconds: float
+) -> None:
+    async def tick() -> None:
+        while True:  # noqa: ASYNC110 - as a heartbeat does
+            await asyncio.sleep(seconds)
+
+    @app.function(attempts=1)
+    async def collect() -> object:
+        return (await first_of(ticked=tick(), paid=app.receive("paid")))[1]
+
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        run = await collect.start(key="a")
+        await running.advance("100d")
+        assert len((await client.get(run.id)).chunks) < 150
+        await collect.send("a", "paid", 5)
+        assert await run.result() == 5
+
+
 async def test_a_thread_keeps_its_place_in_a_replay(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:

@@ -26,7 +26,7 @@ sometimes paused. The rules:
    the steps in progress have ended.
 9. The run leaves its worker when no step runs and nothing is due soon. If a task waits for
    something that is no event, the run first stays for a while, and comes back after delays that
-   double.
+   double. So does a run in which only a loop of timers goes on beside a long wait.
 """
 
 from collections.abc import Callable, Iterable
@@ -72,6 +72,7 @@ _GLANCE_MS = 100  # tasks that wait for I/O can go on without any event
 _POLL_MIN_MS, _POLL_MAX_MS = 10, 1_000  # duration of a round in a loop of short waits for messages
 _ASK_MIN_MS, _ASK_MAX_MS = 50, 30_000  # between two questions about a run in another cluster
 _BACK_MIN_MS = 1_000
+_TICKS_MAX = 100  # timers of one loop without another event, before the run takes them for idling
 _SLEEP_MAX_MS = 365 * 86_400_000  # longer sleeps continue in another activation
 
 Inspect = Callable[[], tuple[Outside, str]]
@@ -116,6 +117,7 @@ class Order:
         "_running",
         "_starting",
         "_threads",
+        "_ticks",
         "_turn",
         "_unlooked",
         "_unnoted",
@@ -172,6 +174,7 @@ class Order:
         self._events = Events()
         self._number = 0
         self._begun_ms = self._moved_ms = now_ms  # `_moved_ms`: the function's last call or event
+        self._ticks = 0  # timers since the last other event
         self._passed = 0  # threads that have given their results
         self._held_ms: int | None = None  # since when threads hold up events
         # The replay
@@ -528,8 +531,10 @@ class Order:
 
     def _give(self, wait: Wait, now_ms: int) -> Give:
         self._remove(wait)
-        if wait.kind is not For.TIMER:
-            self._moved_ms = now_ms
+        if wait.kind is For.TIMER:
+            self._ticks += 1
+        else:
+            self._moved_ms, self._ticks = now_ms, 0
         if wait.event is not None and wait.event.cancelled == "run":
             self.is_told = True
         if self._unnoted:
@@ -875,8 +880,19 @@ class Order:
         if event is None:
             return False
         time_ms, _, wait = event
+        if self._idle_ticks(wait):
+            return False
         stay_ms = self._pace.timer_ms if wait.kind is For.TIMER else self._pace.sleep_ms
         return wait.is_poll or (wait.kind in {For.TIMER, For.SLEEP} and time_ms - now_ms <= stay_ms)
+
+    def _idle_ticks(self, wait: Wait) -> int:
+        """By how many rounds a loop of timers has exceeded its limit.
+
+        Such a loop would keep the worker for ever, or fill the journal.
+        """
+        if wait.kind is not For.TIMER or wait.alarm is None:
+            return 0
+        return max(min(self._ticks, wait.alarm[2] - 1) - _TICKS_MAX, 0)
 
     def _leave(self, now_ms: int, until_ms: int | None, inspect: Inspect) -> Decision | None:
         """Rule 9: no step runs, and nothing is due soon."""
@@ -907,13 +923,22 @@ class Order:
         if (write := self._write(leaves=True)).records:
             return write
         cancel_ms = None if self._is_cancelled else self.cancel_ms
-        due_ms = _first(*(one.until_ms for one in waits), cancel_ms, self._poll_ms, back_ms)
+        times_ms = [self._due_ms(one, now_ms) if is_durable else one.until_ms for one in waits]
+        due_ms = _first(*times_ms, cancel_ms, self._poll_ms, back_ms)
         after_s = None
         if due_ms is not None:
             after_s = min(max(due_ms - now_ms + self.ahead_ms, 0), _SLEEP_MAX_MS) / 1000
         wakes = self._listening or (self.can_undo and not self._is_cancelled)
         self.stop(Store(after_s, "it sleeps", seen=self.seen if wakes else None))
         return None
+
+    def _due_ms(self, wait: Wait, now_ms: int) -> int | None:
+        """When a run that leaves must come back for a wait."""
+        rounds = self._idle_ticks(wait)
+        if not rounds:
+            return wait.until_ms
+        delay_ms = _BACK_MIN_MS << min(rounds, 32)
+        return None if delay_ms > _SLEEP_MAX_MS else max(wait.until_ms or 0, now_ms + delay_ms)
 
     def _wind_up(self, now_ms: int) -> Decision | None:
         """Let the last steps end, and record them."""
