@@ -70,7 +70,7 @@ async def test_the_loser_of_a_race_keeps_its_message_over_a_restart(
         if not left:
             return balance
         name, cents = await first_of(paid=app.receive("deposit"), taken=app.receive("withdraw"))
-        app.restart(balance + (cents if name == "paid" else -cents), left - 1)
+        return app.restart(balance + (cents if name == "paid" else -cents), left - 1)
 
     await account.send("a", "deposit", 100, start=())
     await account.send("a", "withdraw", 30)
@@ -255,7 +255,7 @@ async def test_the_other_steps_end_before_a_failure_counts(
 async def test_tasks_go_on_after_another_has_caught_a_failure(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    """The failed step blocks the others, so the next attempt must repeat it before their records."""
+    """The failed step blocks the others, so the next attempt must repeat it first."""
     begun: list[int] = []
 
     def work(number: int) -> None:
