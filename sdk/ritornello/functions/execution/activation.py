@@ -85,9 +85,17 @@ class Task(Branch):
 
         While the function handles any exception, its steps may be undoing others.
         """
+        return self.handles_error() or self.undoes
+
+    def handles_error(self) -> bool:
+        """Whether the task is in an `except` block. If that is for `Cancelled`, sets `undoes`.
+
+        If a wait ends with an exception, Python hides the `except` blocks of the callers until the
+        task waits again. So call this before such waits too.
+        """
         error = sys.exception()
         if error is None or error is self.activation.outer_error:
-            return self.undoes
+            return False
         self.undoes = self.undoes or follows_cancel(error)
         return True
 

@@ -13,7 +13,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from inspect import CORO_CREATED, getcoroutinestate
 from math import ceil
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar, cast
 
 from ritornello.errors import RitornelloError
 from ritornello.functions.core.interruptions import Cancelled
@@ -208,6 +208,8 @@ class TaskActivation(Activation):
     # The function's tasks
 
     async def wait(self, wait: Wait) -> None:
+        if self.order.is_told and not wait.is_spared:
+            await self._spare_undoing(wait)
         if self._is_simple and asyncio.current_task(self._loop) is self._main:
             self._is_inline = True
             try:
@@ -230,6 +232,16 @@ class TaskActivation(Activation):
                 await asyncio.wait((step,))  # the function may close what the step still uses
             raise
         return None
+
+    async def _spare_undoing(self, wait: Wait) -> None:
+        """Look again for an `except` block, which may be hidden: see `Task.handles_error`."""
+        try:
+            await asyncio.sleep(0)
+        except asyncio.CancelledError:
+            self.order.drop(wait, self.clock_ms)
+            raise
+        task = cast("Task", wait.branch)
+        wait.is_spared = task.handles_error() and task.undoes
 
     def awaitable(self, call: C, name: str) -> C:
         self._calls.append((call, name))
@@ -283,6 +295,7 @@ class TaskActivation(Activation):
         self, task: Task, kind: str, delay_s: float, call: tuple[Any, ...], context: Context | None
     ) -> object:
         """Create a timer, and return its handle."""
+        task.handles_error()
         length_ms = ceil(1000 * min(max(delay_s, 0), _DELAY_MAX_S) - 1e-3)
         wait = Wait(For.TIMER, task, length_ms=length_ms, is_spared=True, alarm=task.alarm(kind))
         wait.work = _Timer(self, wait, call, context or copy_context())
@@ -302,6 +315,7 @@ class TaskActivation(Activation):
 
     def start_thread(self, task: Task, job: asyncio.Future[Any]) -> asyncio.Future[Any]:
         """Return a future that gets the result of a thread in its turn."""
+        task.handles_error()
         self.expect_anything()
         result = self._loop.create_future()
         wait = Wait(For.THREAD, task, is_spared=True, work=job, future=result)

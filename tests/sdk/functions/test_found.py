@@ -1,0 +1,42 @@
+"""Errors that random functions have found."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+import ritornello
+from ritornello import Cancelled
+from ritornello.testing import LocalServer
+
+
+@pytest.mark.parametrize("first", ["timeout", "task"])
+async def test_a_helper_undoes_steps_after_it_has_caught_an_error(
+    ritornello_server: LocalServer, first: str
+) -> None:
+    app = ritornello.App()
+
+    async def release(other: asyncio.Task[bool]) -> list[str]:
+        if first == "task":
+            other.cancel()
+            with suppress(asyncio.CancelledError):
+                await other
+            return [await app.step(str.upper, "car")]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0.001):
+                await other
+        return await asyncio.gather(app.step(str.upper, "car"))
+
+    @app.function(undo=True)
+    async def book() -> list[str]:
+        other = asyncio.create_task(asyncio.Event().wait())
+        try:
+            await app.sleep("1d")
+        except Cancelled:
+            return await release(other)
+        return []
+
+    async with ritornello_server.run(app):
+        run = await book.start()
+        await run.cancel()
+        assert await run.result() == ["CAR"]
