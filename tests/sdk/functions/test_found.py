@@ -1,6 +1,7 @@
 """Errors that random functions have found."""
 
 import asyncio
+import time
 from contextlib import suppress
 
 import pytest
@@ -40,3 +41,24 @@ async def test_a_helper_undoes_steps_after_it_has_caught_an_error(
         run = await book.start()
         await run.cancel()
         assert await run.result() == ["CAR"]
+
+
+async def test_a_caught_timeout_does_not_begin_anew_when_a_step_fails(
+    ritornello_server: LocalServer,
+) -> None:
+    app = ritornello.App()
+    tries, timeouts_s = iter((0, 1)), []
+
+    @app.function
+    async def remind() -> float:
+        begun_s = time.monotonic()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0.5):
+                await app.step(str)
+                await asyncio.Event().wait()
+        timeouts_s.append(time.monotonic() - begun_s)
+        return await app.step(lambda: 1 / next(tries))
+
+    async with ritornello_server.run(app):
+        assert await (await remind.start()).result() == 1
+    assert timeouts_s[1] < 0.4

@@ -318,7 +318,7 @@ class Order:
             return
         dropped = self._unwritten.drop_last()
         self.needs_all_messages = any(one.record.receive is not None for one in dropped)
-        if has_failed:
+        if has_failed and self.failure is None:  # otherwise, no timeout was the cause
             ended = [one.alarm or one.timeout for one in dropped]
             deadlines = self.journal.deadlines
             anew = [(*one, 0) for one in ended if one and deadlines.get(one) and _is_timeout(one)]
