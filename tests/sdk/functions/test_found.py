@@ -62,3 +62,35 @@ async def test_a_caught_timeout_does_not_begin_anew_when_a_step_fails(
     async with ritornello_server.run(app):
         assert await (await remind.start()).result() == 1
     assert timeouts_s[1] < 0.4
+
+
+@pytest.mark.parametrize("kills", [False, True])
+async def test_an_old_message_does_not_overtake_a_cancellation_in_a_replay(
+    ritornello_server: LocalServer, *, kills: bool
+) -> None:
+    app = ritornello.App()
+    begun = asyncio.Event()
+
+    async def reserve() -> None:
+        begun.set()
+        while not ritornello.current_run().is_cancelled:  # noqa: ASYNC110 - as the docs have it
+            await asyncio.sleep(0.005)
+        await asyncio.sleep(0.005)
+
+    @app.function(undo=True)
+    async def book() -> str:
+        try:
+            await app.step(reserve)
+            await app.receive("paid")
+        except Cancelled:
+            return "released"
+        return "booked"
+
+    async with ritornello_server.run(app) as running:
+        if kills:
+            running.kill()
+        run = await book.start(key="car")
+        await book.send("car", "paid")
+        await begun.wait()
+        await run.cancel()
+        assert await run.result() == "released"

@@ -70,6 +70,7 @@ class Journal:
         self.trouble: Trouble | None = None  # error of the last failed attempt
         self.reports = 0  # notes that only people read
         self.is_marked = False  # whether workers of earlier releases refuse the run
+        self.is_cancelled = False  # whether the run's cancellation has had its turn
         self.claimed: set[Place] = set()  # recorded without a name, but now have one
         self.owners: dict[str, Place] = {}  # claimed in earlier attempts, by name
         self._places: dict[Place, Entry] = {}
@@ -99,6 +100,7 @@ class Journal:
         for task, label, number, until_ms in one.deadlines:
             self.deadlines[task, label, number] = until_ms
         self._turns += 1
+        self.is_cancelled |= one.cancelled == "run"
         kind = kind_of(one)
         if kind is Kind.STEP and one.name is not None:
             entry = self._named[one.name] = Entry(one, self._turns, is_over=True)

@@ -452,7 +452,7 @@ class Order:
         event = self._events.first()
         cancel_ms = None if self._is_cancelled else self.cancel_ms
         is_cancelled = cancel_ms is not None and cancel_ms <= now_ms
-        if cancel_ms is not None and is_cancelled and (event is None or cancel_ms < event[0]):
+        if cancel_ms is not None and is_cancelled and not self._precedes(event, cancel_ms):
             self._cancel()
             return None
         if self._doomed and not self._running and not self._failed:
@@ -566,12 +566,22 @@ class Order:
             self.note(Record(0, task, of=n, failed=True))
         return self._give(wait, now_ms)
 
+    def _precedes(self, event: Event | None, cancel_ms: int) -> bool:
+        """Whether an event comes before the cancellation."""
+        if event is None or cancel_ms < event[0]:
+            return False
+        # An old message or result is too late for a wait that began after the cancellation's turn.
+        return not (self.journal.is_cancelled and event[2].kind in {For.MESSAGE, For.RUN})
+
     def _cancel(self) -> None:
         """Rule 8: the cancellation has its turn."""
         self._is_cancelled = True
         for one in [*self._waits]:
             if one.state in {State.WAITING, State.STARTING}:
                 self._doom(one)
+        # Otherwise the next record is of an operation that raises `Cancelled`.
+        if not self.journal.is_cancelled and (self._running or self._failed or not self._doomed):
+            self.note(Record(0, cancelled="run"))
 
     def _doom(self, wait: Wait) -> None:
         if wait.is_spared:

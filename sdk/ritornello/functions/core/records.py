@@ -44,10 +44,12 @@ empty for the run's own cluster, and missing in records of earlier releases.
 
     {"n": 4, "step": "ship.start", "cluster": "http://b1:7601,http://b2:7601", "value": "5"}
 
-Workers of earlier releases cannot decode the next two records, so they refuse the run. The first
-says that an operation raised `Cancelled`. The second comes before records that they would misread.
+Workers of earlier releases cannot decode the next three records, so they refuse the run. The first
+says that an operation raised `Cancelled`, and the second that later ones must. The third comes
+before records that they would misread.
 
     {"n": 5, "step": "hand_over", "cancelled": "run"}
+    {"n": 0, "cancelled": "run"}
     {"n":"format 6"}
 
 A large result of a step, or a call with large arguments, is a reference: see
