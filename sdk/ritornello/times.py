@@ -4,7 +4,7 @@ import re
 import time
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from math import isfinite
+from math import inf, isfinite
 
 _UNITS_S = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
 _UNIT = r"(ms|s(?:ec(?:ond)?s?)?|m(?:in(?:ute)?s?)?|h(?:ours?)?|d(?:ays?)?|w(?:eeks?)?)"
@@ -24,7 +24,7 @@ def seconds_of(
         if found.tzinfo is None:
             raise ValueError(f"{name} is {said}, which has no time zone: write it like 09:00+01:00")
         return max(found.timestamp() - (time.time() if now_s is None else now_s), 0.0)
-    if not 0 <= found < float("inf"):
+    if not 0 <= found < inf:
         raise ValueError(f"{name} is {said}; it must be 0 or more")
     return float(found)
 

@@ -3,6 +3,8 @@
 from enum import auto
 from typing import NamedTuple
 
+from msgspec import Struct
+
 from ritornello.functions.core.choices import Choices
 from ritornello.functions.core.interruptions import Later, found_in
 from ritornello.functions.values.final import first_error, summary_of
@@ -22,7 +24,10 @@ class Outcome(NamedTuple):
     deadline: str = ""  # the function's deadline, unless somebody has cancelled the run
 
 
-class Circumstances(NamedTuple):
+RETURNED = Outcome()
+
+
+class Circumstances(Struct, frozen=True):
     """What the decision depends on besides the outcome."""
 
     failures: int  # in a row, if this attempt counts as one
@@ -54,6 +59,9 @@ class Ending(NamedTuple):
     is_final: bool = False  # whether retries cannot fix the failure
 
 
+_FINISH = Ending(Next.FINISH)
+
+
 def ending_of(outcome: Outcome, run: Circumstances) -> Ending:
     """Decide how an attempt ends."""
     error = outcome.error
@@ -67,7 +75,7 @@ def ending_of(outcome: Outcome, run: Circumstances) -> Ending:
             return Ending(Next.REMOVE)
         if outcome.restarts:
             return Ending(Next.RESTART)
-        return Ending(Next.NEXT_TIME if run.is_scheduled else Next.FINISH)
+        return Ending(Next.NEXT_TIME) if run.is_scheduled else _FINISH
     if outcome.has_new_cancel:  # undo the steps now, not after a pause
         return Ending(Next.VERDICT, Store(0, "it was cancelled"))
     if parked := found_in(error, Park):

@@ -19,6 +19,7 @@ from ritornello.functions.core.records import (
 )
 from ritornello.functions.values.arguments import UNKNOWN
 
+_NONE = Record()
 _CHANGED = (
     "the code has changed since the run began. Let a worker with the earlier code finish it, or "
     "put new steps behind app.patched()"
@@ -55,11 +56,46 @@ class Entry:
 class Journal:
     """The records of a run, as they were when the activation began."""
 
+    # Without slots, Python needs longer for an object with more than 30 attributes.
+    __slots__ = (
+        "_ahead",
+        "_amounts",
+        "_by_exact",
+        "_lowest",
+        "_mistaken",
+        "_named",
+        "_numbers",
+        "_places",
+        "_records",
+        "_steps",
+        "_taken_over",
+        "_turns",
+        "_unasked_named",
+        "anew",
+        "call",
+        "claimed",
+        "deadlines",
+        "failed",
+        "has_doubts",
+        "is_cancelled",
+        "is_marked",
+        "large",
+        "last",
+        "length",
+        "owners",
+        "patches",
+        "reports",
+        "taken",
+        "timers",
+        "trouble",
+        "unasked",
+    )
+
     def __init__(self, chunks: Sequence[bytes]) -> None:
         """Decode the chunks of a run. Raises TypeError if they are not from a run."""
         self.call, self._records = decoded(chunks)
         self.length = len(self._records)
-        self.last = self._records[-1] if self._records else Record()
+        self.last = self._records[-1] if self._records else _NONE
         self.anew = self.call.anew
         self.patches: dict[str, bool] = {}
         self.large: set[str] = set()  # references to the large results of steps
@@ -86,6 +122,7 @@ class Journal:
         self._lowest: dict[object, int] = {}  # all lower numbers of a call are taken
         self._amounts: dict[int, int] | None = None
         self._turns = 0
+        self.has_doubts = False  # whether `check` may refuse an operation after the replay
         if self._records:
             for _, one in apply_rewinds(self._records):
                 self._read(one)
@@ -105,6 +142,7 @@ class Journal:
         if kind is Kind.STEP and one.name is not None:
             entry = self._named[one.name] = Entry(one, self._turns, is_over=True)
             self._ahead.append(entry)
+            self.has_doubts = True
             self._unasked_named.setdefault(one.step, {})[one.name] = one
         elif one.n:
             place = one.task, one.n
@@ -193,6 +231,7 @@ class Journal:
         if other is not None:
             what = f"{_place(found)} was {found}, and now has the arguments of operation {other.n}"
             raise Diverged(what, _MIXED)
+        self.has_doubts = True
         self._mistaken.add((found.step, found.exact))
 
     def _of(self, step: str | None) -> list[Entry]:
@@ -247,6 +286,7 @@ class Journal:
     def _claim(self, entry: Entry) -> Entry:
         self._ask(entry)
         self.claimed.add((entry.record.task, entry.record.n or 0))
+        self.has_doubts = True
         self._taken_over.add(call_key(entry.record))
         return entry
 

@@ -74,6 +74,7 @@ _ASK_MIN_MS, _ASK_MAX_MS = 50, 30_000  # between two questions about a run in an
 _BACK_MIN_MS = 1_000
 _TICKS_MAX = 100  # timers of one loop without another event, before the run takes them for idling
 _SLEEP_MAX_MS = 365 * 86_400_000  # longer sleeps continue in another activation
+_STOP = Stop()
 
 Inspect = Callable[[], tuple[Outside, str]]
 """Tells what the function's tasks wait for besides events, and at which line."""
@@ -199,7 +200,9 @@ class Order:
         self._untold: list[Wait] = []  # those of them that no `PassOn` has named
         # Writing
         self.length = journal.length
-        self._room = ROOM + max(journal.length - ROOM + _MORE_ROOM, 0) // _MORE_ROOM * _MORE_ROOM
+        self._room = ROOM
+        while self.length >= self._room:
+            self._room += _MORE_ROOM
         self._last_ms = journal.last.at or created_ms  # of the run's last record
         self._unwritten = Unwritten()
         self._unnoted: dict[Wait, None] = {}  # waits whose beginning or deadline is not written
@@ -300,6 +303,9 @@ class Order:
         """Note that the function has ended."""
         if self.phase is not Phase.OPEN:
             return
+        if not self._waits and not self._unwritten.items and not self.journal.unasked:
+            self.phase = Phase.CLOSING if self._cleaning else Phase.OVER
+            return
         if not has_failed and (self._new or self.journal.unasked):
             missing = self.journal.missing() if self.journal.unasked else None
             # After a failed step, the function may well have taken another path.
@@ -384,10 +390,50 @@ class Order:
         else:
             self._cleaning.discard(wait)
 
+    # A short way for the usual case. It does the same as `ask`, `ended` and `decide`.
+
+    def begin_alone(self, step: Wait) -> bool:
+        """Let a new step begin, if no rule has anything to say. The function has only one task."""
+        journal = self.journal
+        if (
+            self._waits
+            or journal.unasked
+            or journal.has_doubts
+            or self._deferred
+            or self._unwritten.items
+            or self.can_undo
+            or self.cancel_ms is not None
+            or self.failure is not None
+            or self.phase is not Phase.OPEN
+            or self.length + 1 >= self._room
+            or step.record.name is not None
+        ):
+            return False
+        self._turn, self._ticks = inf, 0
+        self._count(step)
+        step.state = State.RUNNING
+        self._waits[step] = self._running[step] = None
+        return True
+
+    def end_alone(self, step: Wait, event: Record, now_ms: int) -> bool:
+        """Give the step its event, if the driver only has to append that first."""
+        is_plain = len(self._waits) == 1 and not self._unwritten.items and not step.is_repeatable
+        if not is_plain or step.state is not State.RUNNING or self.phase is not Phase.OPEN:
+            return False
+        del self._waits[step], self._running[step]
+        step.state, step.event = State.OVER, event
+        self.length += 1
+        self._moved_ms = self._last_ms = now_ms
+        self._empty_polls.clear()
+        return True
+
     # Decisions
 
     def decide(self, now_ms: int, inspect: Inspect) -> Decision:
         """Decide what to do next. The function must be at rest."""
+        if self.phase is Phase.OVER:
+            self._forget()
+            return _STOP
         decision: Decision | None = None
         while decision is None:  # None: something has changed, so decide again
             if self.phase is not Phase.OPEN:
@@ -954,7 +1000,7 @@ class Order:
         """Let the last steps end, and record them."""
         if self.phase is Phase.OVER:
             self._forget()
-            return Stop()
+            return _STOP
         if (step := self._events.first_step()) is not None:
             decision = self._happen(step, now_ms)
             return decision if self.phase is Phase.CLOSING else None
@@ -978,11 +1024,11 @@ class Order:
             return self._fail(now_ms, None)
         self.phase = Phase.OVER
         self._forget()
-        return Stop()
+        return _STOP
 
     def _forget(self) -> None:
         """Drop the references to waits, so that the run's data is freed at once."""
-        if not self._number:
+        if not self._number and not self._waits:
             return
         for one in [*self._waits]:
             self._remove(one)

@@ -117,7 +117,7 @@ class Kind(Choices):
 NO_VALUE = msgspec.Raw()
 
 
-class Record(msgspec.Struct, frozen=True, omit_defaults=True):
+class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The result of an operation, the beginning of a sleep or wait, or a note."""
 
     n: int | None = None
@@ -208,6 +208,8 @@ def encoded(record: Record, at_ms: int, worker: str) -> bytes:
 def decoded(chunks: Sequence[bytes]) -> tuple[Call, list[Record]]:
     """Decode the call and the records of a run. Raises TypeError if the session is not a run."""
     try:
+        if len(chunks) == 1:
+            return _decode_call(chunks[0]), []
         records = [FORMAT if one == _FORMAT else _decode_record(one) for one in chunks[1:]]
         return _decode_call(chunks[0]), records
     except (IndexError, msgspec.MsgspecError) as error:

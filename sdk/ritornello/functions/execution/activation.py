@@ -24,7 +24,7 @@ from msgspec.structs import replace
 
 from ritornello.errors import LimitExceeded, RitornelloError
 from ritornello.functions.core import questions
-from ritornello.functions.core.ending import Outcome
+from ritornello.functions.core.ending import RETURNED, Outcome
 from ritornello.functions.core.interruptions import Cancelled, Later, follows_cancel
 from ritornello.functions.core.journal import Diverged, Journal, call_key
 from ritornello.functions.core.order import Order, Phase
@@ -49,12 +49,13 @@ from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.values.arguments import Known
 from ritornello.functions.values.encoding import NotKept, encode
 from ritornello.functions.values.final import Raised
-from ritornello.functions.world.interface import Interrupted, World
+from ritornello.functions.world.interface import Interrupted, Refusal, World
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES, reference_in
 from ritornello.models import SessionMessage
 from ritornello.verdicts import Park, Store
 
 _PACKAGE = str(Path(__file__).parents[2])
+_NOTABLE_S = 0.1
 _REPORTED_MAX = 5  # slow steps that a run shows at a time
 
 C = TypeVar("C", bound=Coroutine[Any, Any, Any])
@@ -208,6 +209,10 @@ class Activation(ABC):
     def check_caller(self) -> None:  # noqa: B027 - for threads
         """Raise RuntimeError if the caller must not begin an operation."""
 
+    def is_alone(self) -> bool:
+        """Whether the caller is the function's only task, and nothing can interrupt it."""
+        return self.anew is None
+
     def awaitable(self, call: C, name: str) -> C:  # noqa: ARG002 - for event loops
         """Remember a coroutine, to detect a missing `await`."""
         return call
@@ -234,7 +239,7 @@ class Activation(ABC):
         return False
 
     def _called(self, step: str, seconds: float) -> None:  # noqa: B027 - for event loops
-        """Called when a step's function has returned, even if it returned a coroutine."""
+        """Called when a step's function has taken long to return, if only a coroutine."""
 
     # The activation
 
@@ -251,6 +256,8 @@ class Activation(ABC):
             journal.anew = os.urandom(8).hex()
             order.note(Record(0, anew=journal.anew))
         raised = await self._run(function)
+        if raised is None and order.end is None and self.anew is None and not order.unawaited:
+            return RETURNED
         end, is_cancelled = order.end, isinstance(raised, Cancelled)
         if isinstance(raised, BaseExceptionGroup):
             cancels, others = raised.split(Cancelled)
@@ -261,8 +268,6 @@ class Activation(ABC):
         error = end if isinstance(end, BaseException) else raised or order.unawaited
         if error is not None and not isinstance(error, Exception):
             raise error
-        if error is None and end is None and not is_cancelled and self.anew is None:
-            return _RETURNED
         return Outcome(
             error,
             end if isinstance(end, Store) else None,
@@ -331,14 +336,18 @@ class Activation(ABC):
                 else:
                     await self._perform(decision)
         except asyncio.CancelledError:
-            order.drop(wait, self.clock_ms)
-            order.failed(wait, RuntimeError(), 0)  # its step has ended too
+            self._abandon(wait)
             raise
         finally:
             current.reset(token)
         if order.end is not None:
             self._locate()
             self.leave()
+
+    def _abandon(self, wait: Wait) -> None:
+        """Drop a wait whose task drives the run, and was cancelled."""
+        self.order.drop(wait, self.clock_ms)
+        self.order.failed(wait, RuntimeError(), 0)  # its step has ended too
 
     def _locate(self) -> None:
         """If the code has changed, add the user's line to the error."""
@@ -380,55 +389,97 @@ class Activation(ABC):
                     await self.children.cancel(decision.waits)
                 case _:
                     pass
-        except Interrupted as interrupted:
-            self.order.stop(interrupted.verdict)
         except Exception as error:  # noqa: BLE001 - also of any store for large values
             # After a failed write, later records would leave a gap.
-            self.order.stop(error, at_once=isinstance(decision, Write | Give))
+            self._broken(error, at_once=isinstance(decision, Write | Give))
+
+    def _broken(self, error: Exception, *, at_once: bool) -> None:
+        """End the activation because of an error of its world."""
+        if isinstance(error, Interrupted):
+            self.order.stop(error.verdict)
+        else:
+            self.order.stop(error, at_once=at_once)
 
     # Steps
 
-    async def _do(self, step: Wait) -> None:
-        """Do a step, and tell `Order` how it has ended."""
+    async def do_alone(self, step: Wait) -> None:
+        """Do a step after `Order.begin_alone`, instead of `ask` and `wait`."""
+        order, token = self.order, current.set(None)
+        try:
+            if await self._do(step, is_alone=True) and step.event is not None:
+                try:
+                    refusal = await self.world.append((step.event,))
+                    if refusal is not None:
+                        await self._write_rest([step.event], refusal, None)
+                except Exception as error:  # noqa: BLE001 - of any world
+                    self._broken(error, at_once=True)
+                if order.end is not None:
+                    self.leave()
+                return
+        except asyncio.CancelledError:
+            self._abandon(step)
+            raise
+        finally:
+            current.reset(token)
+        await self.wait(step)
+
+    async def _do(self, step: Wait, *, is_alone: bool = False) -> bool:
+        """Do a step, and tell `Order` how it has ended. Returns True after `Order.end_alone`."""
         work: Work = step.work
         work.record = step.record
-        name = step.record.name or step.record.step or ""
-
         begun_s = time.monotonic()
         token = doing.set(work)
         try:
             self.world.step_begins(step, self._report_slow)
             try:
                 if work.tries is ONCE:
-                    found = await self._call_step(work.call, name)
+                    found = self._call_step(step, begun_s)
+                    if type(found) is CoroutineType or isawaitable(found):
+                        found = await found
                 else:
-                    once = partial(self._call_step, work.call, name)
-                    final = self.definition.final
-                    found = await work.tries.call(once, name, final, self._pause_between)
+                    name, once = (
+                        step.record.name or step.record.step or "",
+                        partial(self._once, step),
+                    )
+                    found = await work.tries.call(
+                        once, name, self.definition.final, self._pause_between
+                    )
             except (Park, Later, Interrupted):
                 raise
             except self.definition.final as error:
                 step.error = error
                 event = replace(work.record, error=Raised.of(error), took=_ms_since(begun_s))
             else:
-                event = await self._with_result(work.record, found, work.kind, _ms_since(begun_s))
+                event = _with_value(work.record, found, work.kind, _ms_since(begun_s))
+                if len(event.value) > LARGE_BYTES:
+                    event = await self._fitted(event)
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # noqa: BLE001 - of any step
             self.order.failed(step, self._failure_of(step, error), self.clock_ms)
-        else:
-            self._known_ms = self.clock_ms
-            self.order.ended(step, event, self._known_ms)
+            return False
         finally:
             self.world.step_ends(step)
-            self._reported.discard(step)
+            if self._reported:
+                self._reported.discard(step)
             doing.reset(token)
+        now_ms = self.clock_ms
+        if is_alone and self.order.end_alone(step, event, now_ms):
+            return True
+        self._known_ms = now_ms
+        self.order.ended(step, event, now_ms)
+        return False
 
-    async def _call_step(self, call: Callable[[], Any], name: str) -> Any:  # noqa: ANN401 - of any function
-        called_s = time.monotonic()
-        found = call()
-        self._called(name, time.monotonic() - called_s)
-        return await found if type(found) is CoroutineType or isawaitable(found) else found
+    def _call_step(self, step: Wait, called_s: float) -> Any:  # noqa: ANN401 - of any function
+        found = step.work.call()
+        seconds = time.monotonic() - called_s
+        if seconds > _NOTABLE_S:
+            self._called(step.record.name or step.record.step or "", seconds)
+        return found
+
+    async def _once(self, step: Wait) -> Any:  # noqa: ANN401 - of any function
+        found = self._call_step(step, time.monotonic())
+        return await found if isawaitable(found) else found
 
     def _failure_of(self, step: Wait, error: BaseException) -> BaseException:
         """Return the error that the function gets for a step."""
@@ -451,16 +502,18 @@ class Activation(ABC):
             await self._pause(seconds)
 
     async def _with_result(self, record: Record, found: Any, kind: Any, took_ms: int) -> Record:  # noqa: ANN401 - of any function
-        """Add a result to the record of a step, or why the result cannot be stored."""
-        try:
-            value = encode(found, kind, f"the result of the step {record.step}")
-        except NotKept as error:
-            value = error.written or NO_VALUE
-            record = replace(record, lost=str(error), kind=str(kind))
-        if len(value) > LARGE_BYTES and (large := await self.definition.large.put(bytes(value))):
-            self._loaded[large] = bytes(value)
-            return replace(record, large=large, took=took_ms)
-        return replace(record, value=value, took=took_ms)
+        """Add the outcome of a wait for other runs to its record."""
+        event = _with_value(record, found, kind, took_ms)
+        return await self._fitted(event) if len(event.value) > LARGE_BYTES else event
+
+    async def _fitted(self, record: Record) -> Record:
+        """Replace a large result with a reference, if the app has a store."""
+        data = bytes(record.value)
+        large = await self.definition.large.put(data)
+        if large is None:
+            return record
+        self._loaded[large] = data
+        return replace(record, value=NO_VALUE, large=large)
 
     async def _record_slow(self, step: Wait) -> None:
         """Record that a slow step is in progress, so that `Run.status` shows it."""
@@ -471,8 +524,13 @@ class Activation(ABC):
                 await self.world.append([Record(0, step.record.task, begun=step.record.step or "")])
 
     async def _write(self, records: list[Record], before: Wait | None) -> None:
-        """Append records. If a result is too large, record that its step was done."""
-        refusal = await self.world.append(records) if records else None
+        if records and (refusal := await self.world.append(records)) is not None:
+            await self._write_rest(records, refusal, before)
+
+    async def _write_rest(
+        self, records: list[Record], refusal: Refusal | None, before: Wait | None
+    ) -> None:
+        """Go on after a refusal. If a result is too large, record that its step was done."""
         while refusal is not None:
             error = refusal.error
             record, *rest = records[refusal.count :]
@@ -548,14 +606,21 @@ class Activation(ABC):
         return found
 
 
-_RETURNED = Outcome()
-
-
 def not_stored(record: Record) -> Park:
     """The verdict for a run whose step has a result that is lost."""
     return Park(
         f"the step {record.step} was done, but its result could not be stored: {record.lost}"
     )
+
+
+def _with_value(record: Record, found: Any, kind: Any, took_ms: int) -> Record:  # noqa: ANN401 - of any function
+    """Add a result to the record of a step, or why the result cannot be stored."""
+    try:
+        value = encode(found, kind, f"the result of the step {record.step}")
+    except NotKept as error:
+        value = error.written or NO_VALUE
+        record = replace(record, lost=str(error), kind=str(kind))
+    return replace(record, value=value, took=took_ms)
 
 
 def _ms_since(time_s: float) -> int:

@@ -33,7 +33,7 @@ from ritornello.functions.values.final import summary_of
 from ritornello.functions.views.kept import keep_steps
 from ritornello.functions.views.timeline import PAUSES, failures_in_a_row
 from ritornello.functions.world.interface import World
-from ritornello.functions.world.large import ADVICE
+from ritornello.functions.world.large import ADVICE, LARGE_BYTES
 from ritornello.lines import one_line
 from ritornello.tracebacks import hide_ours
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
@@ -243,7 +243,9 @@ class Attempt:
         # If the last wait for a message has timed out, the run must not end if one has come since.
         seen = order.seen if order.needs_all_messages else None
         try:
-            data = await definition.large.fitted(bytes(result))
+            data = bytes(result)
+            if len(data) > LARGE_BYTES:
+                data = await definition.large.fitted(data)
             await world.give(Finish(data, definition.keep_s, seen))
         except UnseenMessages:
             return Store(0, "it has another message to receive")

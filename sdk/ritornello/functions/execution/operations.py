@@ -23,6 +23,7 @@ from ritornello.functions.execution.children import Awaited
 from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.encoding import check_kind, decode, type_of_answer
+from ritornello.functions.values.kinds import fault_of
 from ritornello.functions.world.large import reference_in
 from ritornello.times import seconds_of
 from ritornello.verdicts import Park
@@ -65,14 +66,18 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
     """Return the result of a step from the journal, or do the step."""
     work: Work = step.work
     activation = work.activation
-    activation.ask(step)
-    if step.state is State.NEW:
-        try:
-            check_kind(work.kind, f"the result of the step {step.record.step}")
-        except TypeError as error:
-            activation.stop(Park(f"the step {step.record.step} was not done: {error}"))
-        work.context = copy_context()
-    await activation.wait(step)
+    is_usable = work.kind is Any or fault_of(work.kind) is None
+    if is_usable and activation.is_alone() and activation.order.begin_alone(step):
+        await activation.do_alone(step)
+    else:
+        activation.ask(step)
+        if step.state is State.NEW:
+            try:
+                check_kind(work.kind, f"the result of the step {step.record.step}")
+            except TypeError as error:
+                activation.stop(Park(f"the step {step.record.step} was not done: {error}"))
+            work.context = copy_context()
+        await activation.wait(step)
     return _result_of(activation, step, work.kind, activation.definition.final)
 
 

@@ -152,6 +152,8 @@ class TaskActivation(Activation):
 
     def _missing_await(self) -> Park | None:
         """The verdict if the function has not awaited one of its calls."""
+        if not self._calls:
+            return None
         forgotten = [one for one in self._calls if getcoroutinestate(one[0]) == CORO_CREATED]
         for call, _ in forgotten:
             call.close()
@@ -206,6 +208,10 @@ class TaskActivation(Activation):
             wait.future.set_result(None)
 
     # The function's tasks
+
+    def is_alone(self) -> bool:
+        is_main = self._is_simple and asyncio.current_task(self._loop) is self._main
+        return is_main and self.anew is None
 
     async def wait(self, wait: Wait) -> None:
         if self.order.is_told and not wait.is_spared:

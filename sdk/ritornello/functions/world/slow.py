@@ -4,6 +4,8 @@ A step is recorded only when it is done. Without these reports, a worker would s
 long step. One thread watches the steps of all runs in this process.
 """
 
+import os
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -19,16 +21,19 @@ class SlowSteps:
 
     def __init__(self) -> None:
         self._since_s: dict[Wait, tuple[float, Callable[[Wait], None]]] = {}
-        self._thread = threading.Thread()
+        self._is_watching = False
+        if sys.platform != "win32":
+            os.register_at_fork(after_in_child=self._forked)
+
+    def _forked(self) -> None:
+        self._is_watching = False  # the thread stays in the parent
 
     def begin(self, step: Wait, if_slow: Callable[[Wait], None]) -> None:
         """Register a step that begins."""
         self._since_s[step] = time.monotonic(), if_slow
-        if not self._thread.is_alive():  # the thread was not started yet, or was lost in a fork
-            self._thread = threading.Thread(
-                target=self._watch, name="ritornello-steps", daemon=True
-            )
-            self._thread.start()
+        if not self._is_watching:
+            self._is_watching = True
+            threading.Thread(target=self._watch, name="ritornello-steps", daemon=True).start()
 
     def end(self, step: Wait) -> None:
         """Remove a step that has ended."""
