@@ -365,13 +365,16 @@ class HeldSession:
             self._core.ask(request, self._held.home)
             asked.append((request, answer))
         await self._front.wait(asked[-1][1])
-        for count, (request, answer) in enumerate(asked):
+        count, error = 0, None
+        for request, answer in asked:
             found = answer.result() if answer.done() else await self._front.wait(answer)
             if isinstance(found, RitornelloError):
                 self._note(request, found)
-                return count, found
-            self._took("append", chunks[count])
-        return len(chunks), None
+                error = error or found
+            elif error is None:
+                self._took("append", chunks[count])
+                count += 1
+        return count, error
 
     async def ask_about(self, fields: Fields) -> Message:
         """Send a request about this session that changes no revision. Not for users."""

@@ -21,12 +21,14 @@ from ritornello.functions.execution.activation import Activation, current, doing
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.execution.hooks import Hooks
 from ritornello.functions.execution.tasks import TaskActivation
+from ritornello.functions.execution.threads import check_thread
 from ritornello.functions.function import Function
 from ritornello.functions.messages import receive
 from ritornello.functions.runs import Run, as_step, check_name, step_for
 from ritornello.functions.steps import Step
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import Final
+from ritornello.functions.values.readers import write
 from ritornello.functions.world.large import Cleaned
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerOptions
@@ -159,12 +161,19 @@ class App(AppBase):
         """Set a named value of the run, which others read or wait for with `Run.value`.
 
         It replaces an earlier value with this name, and is kept as long as the run or its result.
-        In a function, this is a step. A step can call it too. Outside of a run, it does nothing.
+        Readers get plain JSON values. In a function, this is a step. A step can call it too.
+        Outside of a run, it does nothing.
         """
         check_name(name, "value")
-        data = bytes(encode(value, Any, f"the value {name}"))
+        try:
+            data = write(value)
+        except Exception:
+            encode(value, Any, f"the value {name}")  # raises an error that names the field
+            raise
         task = current.get()
         caller = task or doing.get()
+        if caller is None:
+            check_thread()
 
         async def publish() -> None:
             if caller is not None:

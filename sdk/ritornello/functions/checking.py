@@ -169,7 +169,7 @@ def _alarm() -> Iterator[None]:
 class _Replay(World):
     """A world that ends the activation before anything is read or changed."""
 
-    pace = Pace(lone_timer_ms=1_000, lock_ms=0, outside_ms=0)
+    pace = Pace(lone_timer_ms=1_000, child_ms=0, lock_ms=0, outside_ms=0)
 
     def __init__(self, view: SessionView) -> None:
         super().__init__(view)
@@ -194,6 +194,9 @@ class _Replay(World):
         raise Interrupted(_GOES_ON)
 
     async def replace(self, call: bytes, taken: Collection[int]) -> NoReturn:  # noqa: ARG002
+        raise Interrupted(_GOES_ON)
+
+    async def cancel_runs(self, *_: object, **__: object) -> NoReturn:
         raise Interrupted(_GOES_ON)
 
     async def give(self, verdict: Verdict) -> NoReturn:  # noqa: ARG002

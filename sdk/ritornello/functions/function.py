@@ -45,6 +45,10 @@ class FunctionBase:
         if key == KEY and self._definition.schedule is not None:
             raise ValueError(f"the key {KEY!r} is reserved for the schedule of {self.__name__}")
 
+    def _check_group(self, group: str | None) -> None:
+        if not group and self._definition.defaults.get("in_order"):
+            raise ValueError(f"{self.__name__} has in_order=True, so start its runs with group=...")
+
     def _start(self, after: Seconds, priority: int | None) -> Start:
         definition = self._definition
         after_s = seconds_of(after, "after", definition.now_ms / 1000)
@@ -86,6 +90,7 @@ class Function(FunctionBase, Generic[P, R]):
         `Client.new`. Raises TypeError if the arguments do not fit the function.
         """
         self._check_key(key)
+        self._check_group(group)
         first = First(key, self._definition.call_with(args, kwargs), group)
         start = self._start(after, priority)
         run: Run[R] = await start.one(first, (key, *args), kwargs, self._run)
@@ -118,6 +123,7 @@ class Function(FunctionBase, Generic[P, R]):
                     f'the arguments of a run must be a tuple, such as ("order-1",), not {kind}'
                 )
             own_group = group(*args) if callable(group) else group
+            self._check_group(own_group)
             firsts.append(First(key, self._definition.call_with(args, {}), own_group))
         compared = tuple((key, *args) for key, args in named)
         return await self._start(after, priority).many(firsts, (compared,), self._run)
@@ -186,6 +192,8 @@ class Function(FunctionBase, Generic[P, R]):
         for webhooks, which may arrive twice.
         """
         definition = self._definition
+        if start is not None:
+            self._check_group(None)
         json = bytes(encode(data, Any, f"the message {name}"))
         call = None if start is None else definition.call_with(start, {})
 

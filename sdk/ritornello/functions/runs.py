@@ -116,7 +116,7 @@ class RunBase:
             wait_s = min(max(end_s - time.monotonic(), 0.0), most_s)
             most_s = limits.WAIT_MAX_S
             with if_missing(self._gone):
-                timeout_s = None if timeout is None else wait_s + _LATE_S
+                timeout_s = None if timeout is None else max(end_s - time.monotonic(), 0) + _LATE_S
                 view = session_of(await client.ask(fields, wait_s, timeout_s))
             if (found := linked_of(self.id, view)).phase != "open":
                 return found

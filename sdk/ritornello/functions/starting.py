@@ -169,21 +169,22 @@ def _pages(runs: list[tuple[First, bytes]]) -> Iterator[list[tuple[First, bytes]
 
 
 def _packed(ids: list[str]) -> list[str]:
-    """Write many ids as ranges, such as "5-131", so that they fit into a record."""
+    """Write many ids as ranges, such as "5-8f", so that they fit into a record."""
     if len(ids) <= _LISTED_MAX:
         return ids
     ranges: list[list[int]] = []
-    for id in map(int, ids):
+    for id in (int(one, 16) for one in ids):
         if ranges and ranges[-1][1] == id - 1:
             ranges[-1][1] = id
         else:
             ranges.append([id, id])
-    return [str(first) if first == last else f"{first}-{last}" for first, last in ranges]
+    return [f"{first:x}" if first == last else f"{first:x}-{last:x}" for first, last in ranges]
 
 
 def _unpacked(packed: Iterable[str]) -> list[str]:
     ids: list[str] = []
     for one in packed:
         first, is_range, last = one.partition("-")
-        ids += map(str, range(int(first), int(last) + 1)) if is_range else (one,)
+        numbers = range(int(first, 16), int(last, 16) + 1) if is_range else ()
+        ids += [f"{each:x}" for each in numbers] or [one]
     return ids

@@ -10,6 +10,8 @@ import ritornello
 import ritornello.sync
 from ritornello import Cancelled
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
+from ritornello.functions.checking import Checker
+from ritornello.functions.execution.tasks import TaskActivation
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import stored, working
 
@@ -229,6 +231,30 @@ async def test_a_cancellation_can_be_passed_on(
     assert left == {"quick", "shared", *("own", "plain") * (not passes_on)}
 
 
+async def test_a_parked_parent_passes_its_cancellation_on_but_a_check_does_not(
+    app: ritornello.App, ritornello_server: LocalServer
+) -> None:
+    @app.function
+    async def child() -> None:
+        await app.sleep("1d")
+
+    @app.function(cancel_children=True, final=ValueError)
+    async def parent(*, fails: bool) -> None:
+        await child.start(key=str(fails))
+        await app.sleep(int("x") if fails else "1d")
+
+    async with ritornello_server.client() as client:
+        async with ritornello_server.run(app) as running:
+            runs = [await parent.start(fails=one) for one in (False, True)]
+            await running.advance(0)
+            await runs[1].cancel()
+            await running.advance(0)
+        await runs[0].cancel()
+        view = await client.get(runs[0].id)
+        assert await Checker(app.definitions[1])._replay(view, TaskActivation) is None  # noqa: SLF001
+        assert [one.key async for one in client.list("child")] == ["False"]
+
+
 async def test_a_child_without_a_record_is_cancelled_too(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
@@ -330,7 +356,10 @@ async def test_results_of_any_size_are_collected(
     "count",
     [pytest.param(2_100, marks=pytest.mark.slow), pytest.param(100_000, marks=pytest.mark.long)],
 )
-async def test_a_parent_can_have_many_children(app: ritornello.App, count: int) -> None:
+async def test_a_parent_can_have_many_children(
+    app: ritornello.App, count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ritornello.functions.starting._LISTED_MAX", 2_000)
     activations: list[None] = []
 
     @app.function(keep=0)

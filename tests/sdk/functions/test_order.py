@@ -144,11 +144,15 @@ async def test_timers_need_no_room_in_the_journal(app: ritornello.App) -> None:
     assert len(view.chunks) <= 1 + 2 * 20 + 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.01, 5])
 async def test_a_ticking_task_neither_keeps_the_worker_nor_fills_the_journal(
-    app: ritornello.App, ritornello_server: LocalServer, seconds: float
+    app: ritornello.App,
+    ritornello_server: LocalServer,
+    seconds: float,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setattr("ritornello.functions.core.order._TICKS_MAX", 3)
+
     async def tick() -> None:
         while True:  # noqa: ASYNC110 - as a heartbeat does
             await asyncio.sleep(seconds)
@@ -159,8 +163,9 @@ async def test_a_ticking_task_neither_keeps_the_worker_nor_fills_the_journal(
 
     async with ritornello_server.run(app) as running, ritornello_server.client() as client:
         run = await collect.start(key="a")
-        await running.advance("100d")
-        assert len((await client.get(run.id)).chunks) < 150
+        await running.advance("3h")
+        assert len((await client.get(run.id)).chunks) < 25
+        assert (await run.status()).summary.endswith("a loop of timers, which is slowed down")
         await collect.send("a", "paid", 5)
         assert await run.result() == 5
 
@@ -280,6 +285,25 @@ async def test_tasks_go_on_after_another_has_caught_a_failure(
     assert begun == [0, 1, 2, 0]
 
 
+async def test_a_result_that_is_too_large_repeats_no_step_beside_it(
+    app: ritornello.App, ritornello_server: LocalServer
+) -> None:
+    begun: list[int] = []
+
+    def render(size: int) -> str:
+        begun.append(size)
+        return "x" * size
+
+    @app.function
+    async def spread() -> None:
+        await asyncio.gather(*(app.step(render, one) for one in (2_000_000, 1, 2)))
+
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked, match="render was done, but its result could not be stored"):
+            await (await spread.start()).result()
+    assert begun == [2_000_000, 1, 2]
+
+
 async def test_a_step_that_raises_cancelled_error_has_failed(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
@@ -297,7 +321,7 @@ async def test_a_step_that_raises_cancelled_error_has_failed(
                 await (await load.start(in_group=in_group)).result()
 
 
-@pytest.mark.parametrize("way", ["gather", "except"])
+@pytest.mark.parametrize("way", ["gather", "wait", "except"])
 async def test_a_cancellation_cannot_be_overlooked(
     app: ritornello.App, ritornello_server: LocalServer, way: str
 ) -> None:
@@ -308,6 +332,8 @@ async def test_a_cancellation_cannot_be_overlooked(
         try:
             if way == "gather":
                 await asyncio.gather(app.sleep("1d"), app.receive("x"), return_exceptions=True)
+            elif way == "wait":
+                await asyncio.wait([asyncio.create_task(app.receive(one)) for one in "xy"])
             else:
                 try:
                     int("x")
@@ -325,7 +351,7 @@ async def test_a_cancellation_cannot_be_overlooked(
         await run.cancel()
         with pytest.raises(SessionNotFound):
             await run.result()
-    assert done == ["undone"]
+    assert done == ["undone"] * (way != "wait")
 
 
 async def test_a_run_leaves_a_shared_lock_and_comes_back(

@@ -84,15 +84,20 @@ async def test_an_async_step_sees_its_cancellation(ritornello_server: LocalServe
             await run.result()
 
 
-@pytest.mark.parametrize("way", ["sleep", "receive", "restart", "failures"])
+@pytest.mark.parametrize("way", ["sleep", "receive", "restart", "failures", "later"])
 async def test_a_run_is_parked_at_its_deadline(ritornello_server: LocalServer, way: str) -> None:
     app, undone = ritornello.App(), []
+
+    def put_off() -> None:
+        raise ritornello.Later("7d")
 
     @app.function(deadline="3h", attempts=100, pause="10m", pause_max="10m")
     async def collect() -> None:
         try:
             if way == "failures":
                 await app.step(int, "x")
+            if way == "later":
+                await app.step(put_off)
             await (app.receive("paid") if way == "receive" else app.sleep("2h"))
             if way == "restart":
                 app.restart()
@@ -110,6 +115,29 @@ async def test_a_run_is_parked_at_its_deadline(ritornello_server: LocalServer, w
         with pytest.raises(ValueError, match="must end within 3h of its `start`"):
             await collect.start(after="1d")
     assert undone == ["undone"]
+
+
+async def test_a_run_is_not_removed_with_its_deadline(ritornello_server: LocalServer) -> None:
+    app = ritornello.App()
+
+    async def collect() -> object:
+        try:
+            return await app.receive("paid")
+        except Cancelled:
+            await app.step(str, "undone")
+            raise
+
+    function = app.function(deadline="1h")(collect)
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        run = await function.start(key="a")
+        await running.advance("2h")
+        app.definitions[0].deadline_s = None  # as after a deployment
+        await client.unpark(run.id)
+        with pytest.raises(RunParked, match="at an earlier deadline: rewind it"):
+            await run.result()
+        await run.rewind(to=0)
+        await function.send("a", "paid", 5)
+        assert await run.result() == 5
 
 
 @pytest.mark.parametrize("deadline", [0, "soon", datetime(2040, 1, 1, tzinfo=UTC)])
@@ -189,6 +217,8 @@ async def test_runs_of_a_group_go_one_at_a_time_in_order(ritornello_server: Loca
         await app.step(done.append, f"end {name}")
 
     async with ritornello_server.run(app):
+        with pytest.raises(ValueError, match="start its runs with group="):
+            await post.start("c1")
         names = [("a1",), ("a2",), ("b1",), ("a3",)]
         await app.results(await post.start_many(names, group=lambda name: name[0]))
     assert done[0] == "begin b1"

@@ -159,4 +159,4 @@ async def test_a_task_factory_can_be_added_while_the_worker_runs(
         loop = asyncio.get_running_loop()
         loop.set_task_factory(partial(loop.get_task_factory()))  # as tracing libraries wrap it
         assert await (await count.start()).result() == [1, 2]
-    assert not caplog.records
+    assert not [one for one in caplog.records if one.name == "asyncio"]

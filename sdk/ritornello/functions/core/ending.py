@@ -21,7 +21,7 @@ class Outcome(NamedTuple):
     restarts: bool = False
     is_told: bool = False  # an operation has raised `Cancelled`
     has_new_cancel: bool = False  # the run was cancelled while the function failed
-    deadline: str = ""  # the function's deadline, unless somebody has cancelled the run
+    overdue: str = ""  # why the function got `Cancelled`, if nobody has cancelled the run
 
 
 RETURNED = Outcome()
@@ -36,6 +36,7 @@ class Circumstances(Struct, frozen=True):
     is_scheduled: bool
     has_group: bool
     now_ms: int
+    deadline_ms: int | None = None
 
 
 class Next(Choices):
@@ -70,9 +71,7 @@ def ending_of(outcome: Outcome, run: Circumstances) -> Ending:
             return Ending(Next.VERDICT, outcome.leaves)
         # After a restart, it would be cancelled again and again.
         if outcome.is_cancelled or (outcome.restarts and outcome.is_told):
-            if outcome.deadline:
-                return given_up(f"it has not ended within its deadline of {outcome.deadline}", run)
-            return Ending(Next.REMOVE)
+            return given_up(outcome.overdue, run) if outcome.overdue else Ending(Next.REMOVE)
         if outcome.restarts:
             return Ending(Next.RESTART)
         return Ending(Next.NEXT_TIME) if run.is_scheduled else _FINISH
@@ -82,6 +81,8 @@ def ending_of(outcome: Outcome, run: Circumstances) -> Ending:
         return Ending(Next.VERDICT, parked)
     if later := found_in(error, Later):
         after_s = seconds_of(later.after, "after", run.now_ms / 1000)
+        if run.deadline_ms is not None and run.deadline_ms > run.now_ms:
+            after_s = min(after_s, (run.deadline_ms - run.now_ms) / 1000)
         pauses_group = later.group and run.has_group
         reason = later.reason or (
             "it has paused its group" if pauses_group else "it continues later"

@@ -72,7 +72,9 @@ _GLANCE_MS = 100  # tasks that wait for I/O can go on without any event
 _POLL_MIN_MS, _POLL_MAX_MS = 10, 1_000  # duration of a round in a loop of short waits for messages
 _ASK_MIN_MS, _ASK_MAX_MS = 50, 30_000  # between two questions about a run in another cluster
 _BACK_MIN_MS = 1_000
-_TICKS_MAX = 100  # timers of one loop without another event, before the run takes them for idling
+_TICKS_MAX = 1_000  # timers of one loop without another event, before the run slows them down
+_TICK_MAX_MS = 3_600_000
+_RECORDS_PER_MS = 5  # that a worker replays, on a slow machine
 _SLEEP_MAX_MS = 365 * 86_400_000  # longer sleeps continue in another activation
 _STOP = Stop()
 
@@ -157,7 +159,7 @@ class Order:
         self.phase = Phase.OPEN
         self.end: End | None = None
         self.failure: Wait | None = None  # the first failed step whose error the function has got
-        self.unawaited: BaseException | None = None  # of a step that failed after the function
+        self.unawaited: BaseException | None = None  # of a step; counts if the function returns
         # Set by the driver:
         self.has_tasks = False  # whether the function has started a task
         self.is_stale = False  # whether the cluster has announced a message that is not read yet
@@ -600,8 +602,10 @@ class Order:
         error = wait.error
         assert error is not None  # noqa: S101 - for mypy
         if isinstance(error, Park | Later):  # these are for the worker, not for the function
-            self.stop(error, at_once=bool(self._running))
-            return None
+            if not self._running:
+                self.stop(error)
+                return None
+            self.unawaited = error  # the function may have to cancel the other steps
         self.failure = self.failure or wait
         branch: Branch | None = wait.branch
         while branch is not None:
@@ -860,9 +864,10 @@ class Order:
         sleep = min(sleeps, key=lambda one: one.until_ms or 0, default=None)
         left_ms = inf if sleep is None else (sleep.until_ms or 0) - now_ms
         limit_ms = self._moved_ms + self._pace.patience_ms
+        outside, line = inspect() if self.has_tasks else (Outside.NOTHING, "")
         if self.has_tasks and now_ms < limit_ms:
             least = Outside.ANYTHING if named or left_ms <= 0 else Outside.LOCK
-            if inspect()[0] >= least or (timer_ms is not None and timer_ms < limit_ms):
+            if outside >= least or (timer_ms is not None and timer_ms < limit_ms):
                 return Idle(_first(timer_ms, now_ms + _GLANCE_MS))
         if named:
             self._admit(named)
@@ -876,7 +881,8 @@ class Order:
         elif sleep is not None and len(sleeps) == len(others):
             self.stop(Store(min(left_ms + self.ahead_ms, _SLEEP_MAX_MS) / 1000, "it sleeps"))
         elif (missing := self.journal.missing(new[0].record if new else None)) is not None:
-            self.stop(missing)
+            advice = f"a task waits too long at {line}, or else the code has changed"
+            self.stop(Diverged(missing.what, advice) if line else missing)
         else:
             self._is_past = True
         return None
@@ -897,6 +903,8 @@ class Order:
             if runs:
                 awaits = runs[0] + f" and {len(runs) - 1:,} more" * (len(runs) > 1)
                 records[-1] = replace(records[-1], awaits=awaits)
+        if leaves and records and any(map(self._idle_ticks, self._waits)):
+            records[-1] = replace(records[-1], line="a loop of timers, which is slowed down")
         if (is_newer or (leaves and self._has_timers())) and not self.journal.is_marked:
             self.journal.is_marked = True
             records.insert(0, FORMAT)
@@ -957,6 +965,9 @@ class Order:
         is_near = until_ms is None or until_ms - now_ms <= pace.lone_timer_ms
         if any(one.is_poll for one in waits) or (not is_durable and (is_near or not waits)):
             return Idle(until_ms)
+        busy_ms = self._moved_ms + min(self.length // _RECORDS_PER_MS, pace.child_ms)
+        if now_ms < busy_ms and any(one.kind is For.RUN for one in waits):
+            return Idle(_first(until_ms, busy_ms))
         outside, line = inspect()
         back_ms = None
         if outside is not Outside.NOTHING:
@@ -993,8 +1004,7 @@ class Order:
         rounds = self._idle_ticks(wait)
         if not rounds:
             return wait.until_ms
-        delay_ms = _BACK_MIN_MS << min(rounds, 32)
-        return None if delay_ms > _SLEEP_MAX_MS else max(wait.until_ms or 0, now_ms + delay_ms)
+        return max(wait.until_ms or 0, now_ms + min(_BACK_MIN_MS << min(rounds, 20), _TICK_MAX_MS))
 
     def _wind_up(self, now_ms: int) -> Decision | None:
         """Let the last steps end, and record them."""

@@ -106,6 +106,7 @@ class Pace(NamedTuple):
     timer_ms: int = 1_000  # for a timer of asyncio, if it could leave for another wait
     lone_timer_ms: int = 60_000  # and if it has no other wait
     poll_ms: int = 100  # for a message; a loop of longer waits would block other runs
+    child_ms: int = 1_000  # at most, for other runs, if a replay would take as long
     lock_ms: int = 60_000  # at most, for a lock
     outside_ms: int = 60_000  # for anything that is no event
     patience_ms: int = 60_000  # for a replay to go on, and for other steps after a failure

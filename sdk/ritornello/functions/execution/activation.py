@@ -154,17 +154,17 @@ class Activation(ABC):
         self.definition = definition
         self.journal = journal
         view = world.view
-        deadline_ms = None
+        self.deadline_ms: int | None = None
         if definition.deadline_s is not None:
             begun_ms = view.created_ms if journal.call.at is None else journal.call.at
-            deadline_ms = begun_ms + round(1000 * definition.deadline_s)
+            self.deadline_ms = begun_ms + round(1000 * definition.deadline_s)
         self.order = Order(
             journal,
             world.pace,
             world.now_ms,
             view.created_ms,
             can_undo=definition.can_undo,
-            deadline_ms=deadline_ms,
+            deadline_ms=self.deadline_ms,
         )
         self._children: Children | None = None
         self.known = Known()
@@ -178,6 +178,7 @@ class Activation(ABC):
         # because tasks must get their results in the recorded order.
         self._loaded: dict[str, bytes | Exception] = {}
         self._known_ms = 0  # the time of the last call or result, until the next decision
+        self.told = 0  # operations that have raised `Cancelled`
         self._reads = 0  # of messages, in progress
         self._reported: set[Wait] = set()  # slow steps
 
@@ -566,7 +567,7 @@ class Activation(ABC):
             found = await self.world.read_messages(self.order.seen)
             for one in await self._add_messages(found):
                 if one.name == ENDED:
-                    self.children.noticed(one.data.decode(errors="replace"))
+                    self.children.noticed(one)
                     self.order.is_stale = True
         finally:
             self._reads -= 1

@@ -24,7 +24,7 @@ from ritornello.functions.core.ending import (
 from ritornello.functions.core.interruptions import is_cancel_in
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.order import ROOM
-from ritornello.functions.core.records import ENDED, Call, Record, Trouble
+from ritornello.functions.core.records import CANCEL, ENDED, Call, Record, Trouble
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution import asking
 from ritornello.functions.execution.activation import Activation
@@ -110,6 +110,7 @@ class Attempt:
             activation is not None and activation.journal.call.at is not None,
             bool(self._world.view.group),
             self._world.now_ms,
+            None if activation is None else activation.deadline_ms,
         )
 
     async def _execute(self) -> Ending:
@@ -137,13 +138,27 @@ class Attempt:
         await world.close_output()
         if outcome.error is not None and not was_cancelled and await self._has_cancel():
             outcome = outcome._replace(has_new_cancel=True)
-        if definition.deadline_s is not None and outcome.is_told and not await self._has_cancel():
-            outcome = outcome._replace(deadline=time_text(definition.deadline_s))
+        if definition.cancels_children and await self._has_cancel():
+            await activation.children.cancel([])  # also if no operation has raised `Cancelled`
+        if outcome.is_told and all(one.name != CANCEL for one in activation.messages):
+            outcome = outcome._replace(overdue=self._overdue(activation))
         ending = ending_of(outcome, self._circumstances())
+        if outcome.overdue and ending.next is Next.NEXT_TIME and ending.reason == outcome.overdue:
+            _log.warning("%s waits for its next scheduled time: %s", self._run, ending.reason)
         is_put_off = outcome.error is not None and isinstance(ending.verdict, Store)
         if is_put_off and journal.call.at is not None and not activation.order.length:
             await world.append([Record(0)])  # so that the scheduled run does not count as missed
         return ending
+
+    def _overdue(self, activation: Activation) -> str:
+        deadline_s, deadline_ms = self._definition.deadline_s, activation.deadline_ms
+        if (
+            deadline_s is not None
+            and deadline_ms is not None
+            and deadline_ms <= activation.clock_ms
+        ):
+            return f"it has not ended within its deadline of {time_text(deadline_s)}"
+        return "it has undone its steps at an earlier deadline: rewind it to before that"
 
     async def _has_cancel(self) -> bool:
         """Whether a message asks the function to undo its steps."""

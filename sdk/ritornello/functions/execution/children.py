@@ -14,12 +14,13 @@ from ritornello.core.frames import Linked
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
 from ritornello.functions.core.journal import is_same_cluster
 from ritornello.functions.core.order import Order
-from ritornello.functions.core.records import Alarm, Record
+from ritornello.functions.core.records import ENDED, Alarm, Record
 from ritornello.functions.core.waits import Look, State, Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.values.final import Raised
 from ritornello.functions.world.interface import World
-from ritornello.functions.world.others import cancel_open, state_of
+from ritornello.functions.world.others import state_of
+from ritornello.models import SessionMessage
 
 PAGE = 1_000  # the cluster's limit for the targets of a `link`
 
@@ -74,6 +75,8 @@ class Children:
         self._passed_on: set[Any] = set()
         self.ended: dict[Any, Linked] = {}  # runs that `as_completed` has just returned
         self._watched: dict[str, list[tuple[Awaited, Any]]] = {}  # by id
+        notices = (one for one in world.view.messages if one.name == ENDED)
+        self._notices = {one.data.decode(errors="replace"): one.at_ms for one in notices}
         self._polled: list[tuple[Awaited, Any]] = []
         self._noticed: dict[Awaited, None] = {}
 
@@ -84,8 +87,10 @@ class Children:
         found: str = app.addresses
         return found
 
-    def noticed(self, id: str) -> None:
+    def noticed(self, notice: SessionMessage) -> None:
         """Note that the cluster has reported the end or a value of a run."""
+        id = notice.data.decode(errors="replace")
+        self._notices[id] = notice.at_ms
         self._ask_again(self._watched.pop(id, ()))
 
     def _ask_again(self, pairs: Iterable[tuple[Awaited, Any]]) -> None:
@@ -126,7 +131,11 @@ class Children:
                     watched = self._watched.get(run.id, [])
                     if pair in watched:
                         watched.remove(pair)
-                if state.phase != "open":
+                if state.phase in {"removed", "published"} and run not in polled:
+                    # The answer has no time of a removal, and only that of the newest value.
+                    at_ms = self._notices.get(run.id, state.at_ms)
+                    awaited.hear(run, replace(state, at_ms=min(at_ms, state.at_ms or at_ms)))
+                elif state.phase != "open":
                     awaited.hear(run, state)
                 elif run in polled:
                     self._polled.append(pair)
@@ -195,4 +204,4 @@ class Children:
                 )
                 keys = keys[len(linked) :] if linked else []
         for definition, ids in by_function.items():
-            await cancel_open(await definition.app.opened(), ids, asks=definition.can_undo)
+            await self._world.cancel_runs(definition.app, ids, asks=definition.can_undo)

@@ -81,13 +81,14 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
     return _result_of(activation, step, work.kind, activation.definition.final)
 
 
-def _event_of(wait: Wait) -> Record:
+def _event_of(activation: Activation, wait: Wait) -> Record:
     """Return the event of a wait that is over. Raises `Cancelled`, or the error of its step."""
     event = wait.event
     if event is None:
         assert wait.error is not None  # noqa: S101 - for mypy
         raise wait.error
     if event.cancelled == "run":
+        activation.told += 1
         raise Cancelled
     return event
 
@@ -98,7 +99,7 @@ def _result_of(
     kind: Any,  # noqa: ANN401 - any type
     final: tuple[type[Exception], ...],
 ) -> Any:  # noqa: ANN401
-    record = _event_of(wait)
+    record = _event_of(activation, wait)
     what = f"the result of the step {record.step}"
     value = msgspec.Raw(activation.large_value(record.large)) if record.large else record.value
     if record.lost:
@@ -137,7 +138,7 @@ async def _sleep(task: Task, wait: Wait, time: Seconds) -> None:
     wait.length_ms = length_ms(task, time, "time")
     task.activation.ask(wait)
     await task.activation.wait(wait)
-    _event_of(wait)
+    _event_of(task.activation, wait)
 
 
 def receiving(task: Task, names: tuple[str, ...]) -> Wait:
@@ -155,7 +156,7 @@ async def receive(task: Task, wait: Wait, timeout: Seconds | None) -> Received |
         activation.order.is_stopping = activation.world.is_stopping
     activation.ask(wait)
     await activation.wait(wait)
-    number = _event_of(wait).message
+    number = _event_of(activation, wait).message
     if not isinstance(number, int):
         return None
     message = activation.inbox[number]
@@ -169,7 +170,10 @@ async def await_runs(task: Task, step: str, args: Arguments, awaited: Awaited) -
     """Wait for other runs. The journal has the outcome as a step."""
     activation, n = task.activation, task.count()
     record = Record(n, task.path, step, args.checksums, None, *args[1:], cluster=awaited.cluster)
-    wait = Wait(For.RUN, task, record, None, task.is_undoing(), text=awaited.text, work=awaited)
+    # With `undo` alone, a child may be the step that undoes others after an error.
+    is_strict = activation.definition.cancels_children or activation.deadline_ms is not None
+    is_spared = task.is_undoing() and (task.undoes or not is_strict)
+    wait = Wait(For.RUN, task, record, None, is_spared, text=awaited.text, work=awaited)
     if awaited.until_ms is not None:
         wait.length_ms = max(awaited.until_ms - activation.world.now_ms, 0)
         wait.alarm = awaited.alarm = awaited.alarm or (task.path, str(n), 0)

@@ -79,6 +79,7 @@ class TaskActivation(Activation):
         self._is_simple = True  # whether the function has had one task, and no timer
         self._is_inline = False  # whether that task drives now
         self._reporting: set[asyncio.Task[None]] = set()  # they record slow steps
+        self._cancelled: list[asyncio.Task[Any]] = []  # that have ended with `Cancelled`
         self.is_stirred = False
 
     # The worker's task
@@ -109,7 +110,7 @@ class TaskActivation(Activation):
             return error
         finally:
             del main
-        return self._missing_await()
+        return self._overlooked() or self._missing_await()
 
     async def _drive(self, main: asyncio.Task[Any]) -> None:
         order, has_ended, has_given = self.order, False, False
@@ -149,6 +150,14 @@ class TaskActivation(Activation):
         for one in left:
             one.cancel()
         await asyncio.wait(left)
+
+    def _overlooked(self) -> BaseException | None:
+        """Return `Cancelled` if only tasks have got it, and nobody has asked for their errors."""
+        tasks, self._cancelled = self._cancelled, []
+        is_unseen = all(getattr(one, "_log_traceback", False) for one in tasks)
+        if not tasks or len(tasks) < self.told or not is_unseen:
+            return None
+        return [one.exception() for one in tasks][0]  # noqa: RUF015 - asyncio logs the others
 
     def _missing_await(self) -> Park | None:
         """The verdict if the function has not awaited one of its calls."""
@@ -289,6 +298,8 @@ class TaskActivation(Activation):
         if self.order.is_told and not task.cancelled():
             # `gather(return_exceptions=True)` must not hide the cancellation of the run.
             gather, error = getattr(parent, "_fut_waiter", None), getattr(task, "_exception", None)
+            if isinstance(error, Cancelled):
+                self._cancelled.append(task)
             is_waiting = gather is not None and not gather.done()
             if (
                 isinstance(error, Cancelled)

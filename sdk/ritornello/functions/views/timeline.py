@@ -367,7 +367,7 @@ def _summary(
         case "running":
             return "a worker is busy with it"
         case "ready":
-            return "no worker has taken it yet"
+            return "no worker has taken it yet" + ", or its group is not free" * bool(view.group)
         case "planned":
             return f"it starts at {due}"
         case "parked":

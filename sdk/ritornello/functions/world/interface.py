@@ -9,6 +9,7 @@ from ritornello.errors import BadRequest, LeaseLost, LimitExceeded, RitornelloEr
 from ritornello.fields import Fields
 from ritornello.functions.core.records import Record
 from ritornello.functions.core.waits import Pace, Wait
+from ritornello.functions.world.others import cancel_open
 from ritornello.models import SessionMessage, SessionView
 from ritornello.verdicts import Store, Verdict
 
@@ -97,6 +98,10 @@ class World(ABC):
     @abstractmethod
     async def give(self, verdict: Verdict) -> None:
         """End the worker's hold on the run."""
+
+    async def cancel_runs(self, app: Any, ids: Sequence[str], *, asks: bool) -> None:  # noqa: ANN401 - of either front
+        """Cancel those runs in an app's cluster that have not returned, or ask them to undo."""
+        await cancel_open(await app.opened(), ids, asks=asks)
 
     async def publish(self, name: str, data: bytes) -> None:  # noqa: ARG002
         """Set a named value of the run."""

@@ -45,6 +45,7 @@ class RehearsedWorld(ClusterWorld):
         sleep_ms=0,
         lone_timer_ms=1_000,
         poll_ms=0,
+        child_ms=0,
         lock_ms=20,
         outside_ms=2_000,
         patience_ms=20_000,
