@@ -1,75 +1,151 @@
-"""Random functions whose workers die.
+"""Random functions whose workers are late, or die.
 
 A failure names its seed N. `python -m tests.sdk.functions.generator --seed N` then finds a smaller
-program with the same failure.
+function with the same failure.
 """
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import Callable, Iterable
 from typing import Any
 from unittest.mock import patch
 from uuid import uuid4
 
 import pytest
+from msgspec.structs import replace
 
 from ritornello.functions import steps
-from ritornello.functions.values.arguments import Arguments
-from ritornello.functions.execution.context import Asked
+from ritornello.functions.core.journal import Entry, Journal
+from ritornello.functions.core.order import Order
+from ritornello.functions.core.unwritten import Item, Unwritten
+from ritornello.functions.core.waits import Branch, For, Wait
+from ritornello.functions.execution.activation import Work
+from ritornello.functions.execution.hooks import Hooks
 from ritornello.functions.execution.tasks import TaskActivation
-from tests.sdk.functions.generator.lives import Wrong
-from tests.sdk.functions.generator.programs import Body, Part
-from tests.sdk.functions.generator.trials import attempt, program_of
+from ritornello.functions.values.arguments import Arguments
+from tests.sdk.functions.generator.changed import trials as changed
+from tests.sdk.functions.generator.changed.programs import Part
+from tests.sdk.functions.generator.clock import Wrong
+from tests.sdk.functions.generator.oracle import trials as oracle
 
-SEEDS = 15  # per block
-
-
-@pytest.mark.parametrize("block", range(4))
-def test_a_run_finishes_wherever_its_worker_dies(block: int) -> None:
-    for seed in range(100 + block, 100 + block + 4 * SEEDS, 4):
-        attempt(program_of(seed), seed)
+Check = Callable[[int], object]
 
 
-# The random functions must fail if the replay of runs breaks one of its rules
+def _try(check: Check, seeds: Iterable[int]) -> None:
+    for seed in seeds:
+        try:
+            check(seed)
+        except Wrong as error:
+            error.add_note(f"seed {seed}")
+            raise
 
 
-async def _no_wait(_: TaskActivation, __: float) -> None:
-    """Replace `wait_for_turn`: do not wait."""
+def test_a_run_finishes_wherever_its_worker_dies() -> None:
+    _try(changed.check, range(40))
 
 
-def _random_key(asked: Asked) -> str:
-    """Replace `Asked.key`: return a random key for runs and messages."""
-    is_elsewhere = "." in (asked.record.step or "")
-    return uuid4().hex if is_elsewhere else _real_key(asked)
+def test_a_run_does_what_plain_asyncio_does() -> None:
+    _try(oracle.check, range(100))
 
 
-_real_key: Any = Asked.key.fget  # type: ignore[attr-defined] # a property
+@pytest.mark.slow
+@pytest.mark.parametrize("check", [changed.check, oracle.check], ids=["changed", "oracle"])
+def test_more_seeds(check: Check) -> None:
+    _try(check, range(100, 400))
 
 
-def _program_with_moved_step() -> Body:
-    """A program whose new version does a step in another task."""
+def _moved_step(luck: int) -> None:
+    """Try a program whose new version does a step in another task."""
     step = Part("step", ("pack", "'a'"))
     before, after = (Part("only", (version,), ((step,),)) for version in "01")
-    return (Part("all", ("gather",), ((before,), (Part("sleep", ("60",)), after))),)
-
-
-def _programs(first: int) -> Iterable[tuple[Body, int]]:
-    return ((program_of(seed), seed) for seed in range(first, first + 100))
-
-
-@pytest.mark.parametrize(
-    ("rule", "programs"),
-    [
-        (patch.object(TaskActivation, "wait_for_turn", _no_wait), _programs(1000)),
-        (patch.object(steps, "arguments_of", lambda *_: Arguments({})), _programs(100)),
-        (patch.object(Asked, "key", property(_random_key)), _programs(1004)),
-    ],
-    ids=["order of results", "arguments", "keys"],
-)
-def test_a_missing_rule_is_found(rule: Any, programs: Iterable[tuple[Body, int]]) -> None:
-    with rule, pytest.raises(Wrong):
-        for program, luck in programs:
-            attempt(program, luck)
+    program = (Part("all", ("gather",), ((before,), (Part("sleep", ("60",)), after))),)
+    changed.attempt(program, luck)
 
 
 def test_a_step_may_move_to_another_task() -> None:
-    for luck in range(30):
-        attempt(_program_with_moved_step(), luck)
+    _try(_moved_step, range(30))
+
+
+# The random functions must fail if a rule of `Order` is taken away. Each function below replaces
+# a method, and gets the real one first.
+
+
+def _around(owner: type, name: str, call: Callable[..., Any]) -> Any:
+    real = getattr(owner, name)
+    return patch.object(owner, name, lambda *args, **kwargs: call(real, *args, **kwargs))
+
+
+def _messages_come_when_read(real: Any, order: Order, messages: Any, now_ms: int) -> None:
+    real(order, [replace(one, at_ms=now_ms) for one in messages], now_ms)
+
+
+def _cancelled_steps_end_at_once(real: Any, order: Order, wait: Wait, now_ms: int) -> None:
+    real(order, wait, now_ms)
+    order.failed(wait, RuntimeError(), now_ms)
+
+
+async def _ten_rounds(*_: object) -> None:
+    for _round in range(10):
+        await asyncio.sleep(0)
+
+
+def _steps_need_no_write(real: Any, unwritten: Unwritten, item: Item) -> None:
+    real(unwritten, item)
+    unwritten.is_needed = False
+
+
+def _steps_come_first(real: Any, order: Order, wait: Wait, now_ms: int) -> None:
+    real(order, wait, now_ms)
+    if wait.kind is For.STEP:
+        wait.asked_ms = 0
+
+
+def _no_deadlines(real: Any, order: Order, *, leaves: bool) -> list[object]:
+    real(order, leaves=leaves)
+    return []
+
+
+def _records_have_no_order(real: Any, order: Order, wait: Wait, entry: Entry) -> None:
+    real(order, wait, Entry(entry.record, 0, entry.is_over))
+
+
+def _timeouts_are_written(real: Any, unwritten: Unwritten, item: Item) -> None:
+    real(unwritten, replace(item, is_firm=True))
+
+
+def _random_key(work: Work) -> str:
+    """Runs and messages get a random key."""
+    return uuid4().hex if "." in (work.record.step or "") else _real_key(work)
+
+
+_real_key: Any = Work.key.fget  # type: ignore[attr-defined] # a property
+_NO_FAILURE = property(lambda _: None, lambda *_: None)
+
+# Each has a seed that finds it. If a change moves that seed, the test only takes longer.
+RULES: dict[str, tuple[Any, Check, int]] = {
+    "1: times": (_around(Order, "heard", _messages_come_when_read), oracle.check, 58),
+    "2: cancelled steps": (_around(Order, "drop", _cancelled_steps_end_at_once), oracle.check, 118),
+    "2: threads": (
+        patch.object(TaskActivation, "start_thread", lambda *it: it[2]),
+        oracle.check,
+        13,
+    ),
+    "2: rest": (patch.object(Hooks, "rest", _ten_rounds), oracle.check, 7),
+    "3: write first": (_around(Unwritten, "add", _steps_need_no_write), oracle.check, 272),
+    "3: events first": (_around(Order, "ask", _steps_come_first), oracle.check, 25),
+    "4: deadlines": (_around(Order, "_note_waits", _no_deadlines), oracle.check, 16),
+    "5: order": (_around(Order, "_replay", _records_have_no_order), oracle.check, 4),
+    "5: changed code": (patch.object(Journal, "missing", lambda *_: None), _moved_step, 2),
+    "6: failure": (patch.object(Branch, "failure", _NO_FAILURE), oracle.check, 0),
+    "7: timeouts": (_around(Unwritten, "add", _timeouts_are_written), oracle.check, 79),
+    "8: cancellation": (patch.object(Order, "_doom", lambda *_: None), oracle.check, 3),
+    "9: leaving": (patch.object(Order, "_is_soon", lambda *_: True), oracle.check, 5),
+    "arguments": (patch.object(steps, "arguments_of", lambda *_: Arguments({})), changed.check, 0),
+    "keys": (patch.object(Work, "key", property(_random_key)), changed.check, 8),
+}
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_a_missing_rule_is_found(rule: str) -> None:
+    missing, check, seed = RULES[rule]
+    with missing, pytest.raises(Wrong):
+        _try(check, range(seed, seed + 1_000))

@@ -1,8 +1,7 @@
-"""Test random durable functions whose workers die.
+"""Test random durable functions whose workers are late, or die.
 
-- `programs` writes the functions, and `changes` changes them while their run is open.
-- `model` predicts the calls that a function makes, and `calls` defines what a function can call.
-- `cluster` keeps the runs in memory, and `lives` has the workers that execute the runs, in an event
-  loop or without one (see `fronts`).
-- `trials` runs a function, and compares its calls with the model.
+- `changed` changes a function while its run is open, and counts its calls.
+- `oracle` compares the order of events in a run with that in plain asyncio.
+
+Both use a `stage`: an app, a `cluster` in memory, a virtual `clock`, and the `lives` of workers.
 """

@@ -1,20 +1,24 @@
 # ruff: noqa: T201 - a program of its own: it prints its result
 """Try many random functions, or one:
 
-python -m tests.sdk.functions.generator --seeds 10000
-python -m tests.sdk.functions.generator --seed 4711     # and show the smallest program that fails
+python -m tests.sdk.functions.generator --seeds 10000 --first 0
+python -m tests.sdk.functions.generator --seed 4711
+
+After a failure, it shows the smallest function that fails too.
 """
 
 import argparse
-import logging
 import sys
+import time
+from collections import Counter
 from random import SystemRandom
 
-from tests.sdk.functions.generator.lives import Wrong
-from tests.sdk.functions.generator.programs import code_of, version_of
-from tests.sdk.functions.generator.trials import attempt, program_of, smallest
+from tests.sdk.functions.generator.changed import trials as changed
+from tests.sdk.functions.generator.clock import Wrong
+from tests.sdk.functions.generator.oracle import trials as oracle
 
 SEED_MAX = 2**40
+PROGRESS = 250  # seeds between two lines
 
 
 def main() -> int:
@@ -27,24 +31,26 @@ def main() -> int:
     parser.add_argument("--first", type=int, help="the first seed (default random)")
     parser.add_argument("--seed", type=int, help="try only this seed")
     arguments = parser.parse_args()
-    logging.disable()  # otherwise, each refused run is logged
     first = arguments.first
     if first is None:
         first = SystemRandom().randrange(SEED_MAX)
     seeds = range(first, first + arguments.seeds)
     if arguments.seed is not None:
         seeds = range(arguments.seed, arguments.seed + 1)
-    for seed in seeds:
-        try:
-            attempt(program_of(seed), seed)
-        except Wrong as error:
-            print(f"seed {seed}: {error}", flush=True)
-            body, luck, why = smallest(program_of(seed), seed)
-            print(f"smallest failure, with luck={luck}: {why}\n{code_of(version_of(body, 0))}")
-            if version_of(body, 0) != version_of(body, 1):
-                print(f"and changed:\n{code_of(version_of(body, 1))}")
-            return 1
+    outcomes: Counter[str] = Counter()
+    for done, seed in enumerate(seeds, 1):
+        for part in (changed, oracle):
+            try:
+                outcomes[part.check(seed)] += 1
+            except Wrong as error:
+                print(f"seed {seed}: {error}", flush=True)
+                print(part.explained(seed))
+                return 1
+        if not done % PROGRESS:
+            print(f"up to seed {seed}: {time.process_time():.0f} s of CPU", flush=True)
     print(f"{len(seeds)} seeds: no failure")
+    for outcome, times in sorted(outcomes.items()):
+        print(f"{times:>7} runs {outcome}")
     return 0
 
 

@@ -1,94 +1,117 @@
-"""A clock that jumps to the next event when there is nothing else to do."""
+"""Virtual time: a clock that jumps to the next scheduled call, and an event loop that uses it."""
 
 import asyncio
-import heapq
-import selectors
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections import deque
+from collections.abc import Callable
+from contextvars import Context
+from heapq import heappop, heappush
 from itertools import count
 from math import inf
+from random import Random
 from typing import Any
-from unittest.mock import patch
 
-from ritornello.core import clock
-from ritornello.functions import activation, definition, ends, runs, slow, tasks, threads
-
-_BEGIN_S = 1_800_000_000
-_MODULES = (clock, activation, definition, ends, runs, tasks, threads)  # modules that use `time`
+BEGIN_MS = 1_800_000_000_000
 
 
-class Stuck(Exception):
-    """Everything waits, but no event is scheduled."""
+class Wrong(Exception):
+    """A run or a worker has behaved incorrectly."""
 
 
 class Clock:
-    """Replaces the module `time`."""
+    """Makes scheduled calls one at a time, in the order of their times."""
 
     def __init__(self) -> None:
-        self.now_s = 0.0
-        self._calls: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
+        self.now_ms = BEGIN_MS
+        self._calls: list[tuple[int, int, Callable[..., object], tuple[Any, ...]]] = []
         self._numbers = count()
 
-    def monotonic(self) -> float:
-        return self.now_s
+    def call_at(self, when_ms: int, call: Callable[..., object], *args: object) -> None:
+        heappush(self._calls, (when_ms, next(self._numbers), call, args))
 
-    def clock_gettime(self, _: int) -> float:
-        return self.now_s
+    def call_later(self, delay_ms: int, call: Callable[..., object], *args: object) -> None:
+        self.call_at(self.now_ms + delay_ms, call, *args)
 
-    def time(self) -> float:
-        return _BEGIN_S + self.now_s
-
-    @property
-    def now_ms(self) -> int:
-        return round(self.time() * 1000)
-
-    def sleep(self, seconds: float) -> None:
-        """Let time pass for a thread that blocks."""
-        self.now_s += seconds
-
-    def call_at(self, when_s: float, call: Callable[..., object], *args: object) -> None:
-        """Schedule a call for `run_next`, for programs without an event loop."""
-        heapq.heappush(self._calls, (when_s, next(self._numbers), call, args))
-
-    def run_next(self, until_s: float = float("inf")) -> bool:
-        """Make the next scheduled call, at its time. Returns False if no call is scheduled."""
-        if not self._calls or self._calls[0][0] > until_s:
+    def run_next(self, until_ms: float = inf) -> bool:
+        """Make the next call, at its time. Returns False if there is none until `until_ms`."""
+        if not self._calls or self._calls[0][0] > until_ms:
             return False
-        when_s, _, call, args = heapq.heappop(self._calls)
-        self.now_s = max(self.now_s, when_s)
+        when_ms, _, call, args = heappop(self._calls)
+        self.now_ms = max(self.now_ms, when_ms)
         call(*args)
         return True
 
-    @contextmanager
-    def installed(self) -> Iterator[None]:
-        """Let durable functions use this clock."""
-        with ExitStack() as stack:
-            # The thread that reports slow steps measures real time.
-            stack.enter_context(patch.object(slow, "SLOW_S", inf))
-            for module in _MODULES:
-                if hasattr(module, "time"):
-                    stack.enter_context(patch.object(module, "time", self))
-            yield
+    def advance(self) -> None:
+        """Make the next call, because nothing else can happen."""
+        if not self.run_next():
+            raise Wrong("everything waits for ever")
 
 
-class Loop(asyncio.SelectorEventLoop):
-    """An event loop that does not wait, but advances the clock to its next timer."""
+class Loop(asyncio.BaseEventLoop):
+    """An event loop without I/O. Threads take no time.
 
-    def __init__(self, clock: Clock) -> None:
-        super().__init__(_Selector(clock))
-        self._clock = clock
+    When no callback is ready, the oldest thread ends, or else one timer fires. With `noise`, any
+    thread may also end between two callbacks, and so may a timer that is due.
+    """
 
-    def time(self) -> float:
-        return self._clock.now_s
+    _ready: deque[asyncio.Handle]
 
-
-class _Selector(selectors.SelectSelector):
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, noise: Random | None = None) -> None:
         super().__init__()
         self._clock = clock
+        self._noise = noise
+        self._threads: list[tuple[asyncio.Future[Any], Callable[[], Any]]] = []
+        self.errors: list[str] = []  # of callbacks
 
-    def select(self, timeout: float | None = None) -> list[Any]:
-        if timeout is None:
-            raise Stuck
-        self._clock.now_s += max(timeout, 0)
-        return []
+    def time(self) -> float:
+        return (self._clock.now_ms - BEGIN_MS) / 1000
+
+    def call_at(  # type: ignore[override]
+        self, when: float, call: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> asyncio.TimerHandle:
+        handle = asyncio.TimerHandle(when, call, args, self, context)
+        self._clock.call_at(BEGIN_MS + round(1000 * when), self._ready.append, handle)
+        return handle
+
+    def run_in_executor(self, _: Any, call: Any, *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
+        self._threads.append((self.create_future(), lambda: call(*args)))
+        return self._threads[-1][0]
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        if "handle" in context:  # the others are errors of tasks that nobody awaits
+            self.errors.append(f"{context['message']}: {context.get('exception')!r}")
+
+    def run_while(self, goes_on: Callable[[], object]) -> None:
+        """Run the loop, then cancel the tasks that are left, and close it."""
+        asyncio._set_running_loop(self)  # noqa: SLF001 - meant for event loops
+        try:
+            while goes_on():
+                self._go_round()
+        finally:
+            while left := asyncio.all_tasks(self):
+                for one in left:
+                    one.cancel()
+                while self._ready:
+                    self._run_ready()
+            asyncio._set_running_loop(None)  # noqa: SLF001
+            self.close()
+
+    def _go_round(self) -> None:
+        noise = self._noise
+        if self._threads and (not self._ready or (noise and noise.random() < 0.1)):
+            result, call = self._threads.pop(noise.randrange(len(self._threads)) if noise else 0)
+            if not result.done():
+                result.set_result(call())
+        elif not self._ready:
+            self._clock.advance()
+        elif noise and noise.random() < 0.2:
+            self._clock.run_next(self._clock.now_ms)
+        self._run_ready()
+
+    def _run_ready(self) -> None:
+        for _ in range(len(self._ready)):
+            handle = self._ready.popleft()
+            if not handle.cancelled():
+                handle._run()  # noqa: SLF001 - as each event loop does
+
+    def _write_to_self(self) -> None:
+        """No other thread needs to wake this loop."""

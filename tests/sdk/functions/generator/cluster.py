@@ -1,20 +1,16 @@
-"""A cluster in memory, which answers the requests that durable functions send."""
+"""A cluster in memory, with the requests that durable functions need."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
-from itertools import count
 from typing import Any
 
-from ritornello.core.frames import Message, Result
+from ritornello.core.frames import Linked, Message, Result
 from ritornello.core.requests import Request
 from ritornello.errors import request_error
+from ritornello.functions.core.records import ENDED
 from ritornello.models import Cause, SessionMessage, SessionView
-from tests.sdk.functions.generator.clock import Clock
-
-LEASE_S = 30.0  # time until the run of a dead worker is due again
-PAUSE_S = 10.0  # time until a failed run is retried
-
-Later = Callable[..., object]  # like `call_at` of an event loop
+from ritornello.verdicts import Finish, Park, Store, Verdict
+from tests.sdk.functions.generator.clock import Clock, Wrong
 
 
 @dataclass(eq=False)
@@ -29,15 +25,21 @@ class Session:
     created_ms: int
     updated_ms: int
     journal: list[bytes] = field(default_factory=list)  # all records, including replaced ones
-    phase: str = "stored"
+    phase: str = "stored"  # "ready" while it is due, and has no worker yet
     epoch: int = 0
-    revision: int = 1
     attempts: int = 0
+    stalls: int = 0  # attempts since the last record
     history: list[Cause] = field(default_factory=list)
     messages: list[SessionMessage] = field(default_factory=list)
     sent: int = 0
     seen: int | None = None  # the run is due as soon as it has more messages than this
-    waiting: list[Callable[[], None]] = field(default_factory=list)  # called when the run ends
+    on_mail: Callable[[str], None] | None = None  # tells its worker the name of a new message
+    creator: "Session | None" = None  # the parent that has created it together with a link
+    notified: list["Session"] = field(default_factory=list)  # parents that wait for its end
+
+    @property
+    def has_ended(self) -> bool:
+        return self.phase in {"done", "parked"}
 
     def view(self) -> SessionView:
         return SessionView(
@@ -46,7 +48,7 @@ class Session:
             key=self.key,
             phase=self.phase,  # type: ignore[arg-type]
             epoch=self.epoch,
-            revision=self.revision,
+            revision=len(self.journal),
             attempts=self.attempts,
             priority=0,
             created_ms=self.created_ms,
@@ -65,22 +67,20 @@ class Cluster:
     """All runs, and the responses to repeated requests."""
 
     def __init__(
-        self,
-        clock: Clock,
-        later: Later,
-        begin: Callable[[Session], object],
-        on_end: Callable[[], object],
+        self, clock: Clock, on_due: Callable[[Session], object], retry_ms: int, *, is_old: bool
     ) -> None:
-        """`begin` is called with each due run, and `on_end` whenever a run has ended."""
+        """An old cluster has neither links nor times of messages."""
         self.sessions: dict[str, Session] = {}
+        self.is_old = is_old
+        self.retry_ms = retry_ms  # after a failure, or the death of a worker
+        self.changes = 0
+        self.open = 0  # number of runs that have not ended
         self._clock = clock
-        self._later = later
-        self._begin = begin
-        self._on_end = on_end
+        self._on_due = on_due
         self._keys: dict[tuple[int, str], Session] = {}
         self._answers: dict[str, Message] = {}  # by idempotency key
-        self._ids = count(1)
-        self.changes = 0
+
+    # Requests of clients
 
     def do(self, request: Request) -> Message:
         """Apply a request once, and return the response. Raises `RequestError`."""
@@ -89,24 +89,31 @@ class Cluster:
         if key in self._answers:
             return self._answers[key]
         if fields["op"] == "txn":
-            request.results = [self._result(one) for one in fields["operations"]]
-            answer = Message()
-        else:
-            answer = getattr(self, f"_{fields['op']}")(fields)
+            request.results = self._txn(fields["operations"])
+            return Message()
+        answer: Message = getattr(self, f"_{fields['op']}")(fields)
         if key is not None:
             self._answers[key] = answer
         return answer
 
-    def _result(self, fields: dict[str, Any]) -> Result:
-        found = self._new(fields)
-        return Result(id=found.id, revision=found.revision, created=found.created)
+    def _txn(self, operations: list[dict[str, Any]]) -> list[Result]:
+        link = operations[-1] if operations[-1]["op"] == "link" else None
+        if link is not None and self.is_old:
+            raise _refused("bad_request")
+        made = [self._new(one) for one in operations if one is not link]
+        results = [Result(id=one.id, created=one.created) for one in made]
+        if link is not None:
+            parent = self.sessions[link["id"]]
+            for one in made:
+                if one.created:
+                    self.sessions[one.id].creator = parent
+            results.append(Result(linked=tuple(self.link(parent, one.id) for one in made)))
+        return results
 
     def _find(self, fields: dict[str, Any]) -> Session:
         found = self.sessions.get(fields["id"]) if "id" in fields else self._by_key(fields)
         if found is None:
             raise _refused("session_not_found")
-        if "epoch" in fields and (found.epoch != fields["epoch"] or found.phase != "active"):
-            raise _refused("lease_lost")
         return found
 
     def _by_key(self, fields: dict[str, Any]) -> Session | None:
@@ -117,48 +124,28 @@ class Cluster:
         if found is not None:
             if fields.get("on_conflict") != "return_existing":
                 raise _refused("key_conflict")
-            return Message(id=found.id, revision=found.revision)
+            return Message(id=found.id)
+        made = self.new(fields["theme"], fields.get("key"), fields["data"], fields["repeat_after"])
+        return Message(id=made.id, created=True)
+
+    def new(self, theme: int, key: str | None, call: bytes, after_s: float | None) -> Session:
         now_ms = self._clock.now_ms
-        made = Session(
-            f"s{next(self._ids)}",
-            fields["theme"],
-            fields.get("key"),
-            fields["data"],
-            [fields["data"]],
-            now_ms,
-            now_ms,
-        )
+        made = Session(str(len(self.sessions) + 1), theme, key, call, [call], now_ms, now_ms)
         self.sessions[made.id] = made
         self.changes += 1
-        if made.key is not None:
-            self._keys[made.theme, made.key] = made
-        self._schedule(made, fields["repeat_after"])
-        return Message(id=made.id, revision=1, created=True)
+        self.open += 1
+        if key is not None:
+            self._keys[theme, key] = made
+        self._schedule(made, after_s)
+        return made
 
     def _get(self, fields: dict[str, Any]) -> Message:
         return Message(session=self._find(fields).view())
 
-    def when_ended(self, fields: dict[str, Any], done: Callable[[Message], object]) -> None:
-        """Answer a `get` when the run has ended, or after its timeout."""
-        found = self._find(fields)
-
-        def answer() -> None:
-            if answer in found.waiting:
-                found.waiting.remove(answer)
-                done(Message(session=found.view()))
-
-        found.waiting.append(answer)
-        if found.phase in {"done", "parked"}:
-            answer()
-        else:
-            self._later(self._clock.now_s + fields["wait"], answer)
-
     def _send(self, fields: dict[str, Any]) -> Message:
         found = self._by_key(fields)
         if "start" in fields and (found is None or found.phase == "done"):
-            if found is not None:
-                del self._keys[found.theme, fields["key"]]
-            self._new({**fields, "data": fields["start"], "repeat_after": 0})
+            self.new(fields["theme"], fields["key"], fields["start"], 0)
         found = self._find(fields)
         if found.phase == "done":
             raise _refused("wrong_phase", phase="done")
@@ -166,65 +153,87 @@ class Cluster:
 
     def send(self, session: Session, name: str, data: bytes) -> int:
         """Add a message to a run, and return the number of the message."""
-        number = session.sent
+        number, at_ms = session.sent, 0 if self.is_old else self._clock.now_ms
         session.sent += 1
         self.changes += 1
-        session.messages.append(SessionMessage(number=number, name=name, data=data))
-        if session.phase == "stored" and session.seen is not None and session.sent > session.seen:
+        session.messages.append(SessionMessage(number=number, name=name, data=data, at_ms=at_ms))
+        if session.on_mail is not None:
+            session.on_mail(name)
+        elif session.phase == "stored" and session.seen is not None:
             self._schedule(session, 0)
         return number
 
-    def _append(self, fields: dict[str, Any]) -> Message:
-        found = self._find(fields)
-        found.chunks.append(fields["data"])
-        found.journal.append(fields["data"])
-        return self._changed(found)
+    # Requests of workers
 
-    def _replace(self, fields: dict[str, Any]) -> Message:
-        found = self._find(fields)
-        found.chunks = [fields["data"]]
-        last = found.sent - 1
-        taken = {*fields.get("taken", ())} - {last}
-        found.messages = [one for one in found.messages if one.number not in taken]
-        return self._changed(found)
+    def take(self, session: Session) -> None:
+        session.phase = "active"
+        session.attempts += 1
+        session.stalls += 1
+        session.updated_ms = self._clock.now_ms
 
-    def _store(self, fields: dict[str, Any]) -> Message:
-        found = self._find(fields)
-        cause = fields.get("cause", "requested")
-        self._note(found, cause, fields.get("reason", ""))
-        after_s = fields.get("repeat_after")
-        found.seen = fields.get("seen")
-        if cause != "requested":
-            after_s = PAUSE_S
-        elif found.seen is not None and found.sent > found.seen:
-            after_s = 0
-        self._schedule(found, after_s)
-        return self._changed(found)
+    def link(self, parent: Session, id: str, *, notify: bool = False) -> Linked:
+        child = self.sessions[id]
+        if child.has_ended:
+            data = child.chunks[0] if child.phase == "done" else b""
+            return Linked(id, child.phase, child.updated_ms, child.creator is parent, data)
+        if notify and parent not in child.notified:
+            child.notified.append(parent)
+        return Linked(id, "open", own=child.creator is parent)
 
-    def _finish(self, fields: dict[str, Any]) -> Message:
-        found = self._find(fields)
-        if fields.get("seen") is not None and found.sent > fields["seen"]:
-            raise _refused("unseen_messages")
-        found.chunks = [fields["data"]]
-        self._end(found, "done")
-        return self._changed(found)
+    def append(self, session: Session, chunks: list[bytes]) -> None:
+        session.chunks += chunks
+        session.journal += chunks
+        session.stalls = 0
+        self.changes += 1
 
-    def _park(self, fields: dict[str, Any]) -> Message:
-        found = self._find(fields)
-        self._note(found, "parked", fields.get("reason", ""))
-        self._end(found, "parked")
-        return self._changed(found)
+    def replace(self, session: Session, call: bytes, taken: Collection[int]) -> None:
+        session.chunks = [call]
+        self._drop(session, taken)
+        for one in self.sessions.values():
+            if session in one.notified:
+                one.notified.remove(session)
+        self.changes += 1
+
+    def _drop(self, session: Session, numbers: Collection[int]) -> None:
+        """Drop messages, but not the newest."""
+        kept = [one for one in session.messages[:-1] if one.number not in numbers]
+        session.messages[:-1] = kept
+
+    def give(self, session: Session, verdict: Verdict) -> None:
+        """Take a run back from its worker."""
+        match verdict:
+            case Finish(bytes(result), _, seen):
+                if seen is not None and session.sent > seen:
+                    raise _refused("unseen_messages")
+                session.chunks = [result]
+                self._end(session, "done")
+            case Park(reason):
+                self._note(session, "parked", reason)
+                self._end(session, "parked")
+            case Store():
+                self._store(session, verdict)
+            case _:
+                raise Wrong(f"a run ends with {verdict}")
+        session.on_mail = None
+        self.changes += 1
+
+    def _store(self, session: Session, verdict: Store) -> None:
+        self._note(session, verdict.cause, verdict.reason)
+        after_s: Any = verdict.after
+        seen = session.seen = verdict.seen
+        if seen is not None:
+            after_s = 0 if session.sent > seen else after_s
+            notices = {one.number for one in session.messages if one.name == ENDED}
+            self._drop(session, {one for one in notices if one < seen})
+        elif after_s is None:
+            after_s = self.retry_ms / 1000
+        self._schedule(session, after_s)
 
     def _end(self, session: Session, phase: str) -> None:
-        session.phase = phase
-        for answer in [*session.waiting]:
-            answer()
-        self._on_end()
-
-    def _changed(self, session: Session) -> Message:
-        session.revision += 1
-        self.changes += 1
-        return Message(revision=session.revision)
+        session.phase, session.updated_ms = phase, self._clock.now_ms
+        self.open -= 1
+        for parent in session.notified:
+            self.send(parent, ENDED, session.id.encode())
 
     def _note(self, session: Session, cause: str, reason: str) -> None:
         now_ms = self._clock.now_ms
@@ -234,25 +243,14 @@ class Cluster:
 
     def _schedule(self, session: Session, after_s: float | None) -> None:
         session.phase = "stored"
-        session.epoch += 1  # cancels starts that were scheduled earlier
+        session.epoch += 1  # cancels what was scheduled earlier
         if after_s is not None:
-            self._later(self._clock.now_s + after_s, self._start, session, session.epoch)
+            self._clock.call_later(round(1000 * after_s), self._due, session, session.epoch)
 
-    def _start(self, session: Session, epoch: int) -> None:
-        if session.epoch != epoch or session.phase != "stored":
-            return
-        session.phase = "active"
-        session.epoch += 1
-        session.attempts += 1
-        session.seen = None
-        session.updated_ms = self._clock.now_ms
-        self._begin(session)
-
-    def lose(self, session: Session) -> None:
-        """Take a run away from a dead worker."""
-        if session.phase == "active":
-            self._note(session, "stale", "")
-            self._schedule(session, LEASE_S)
+    def _due(self, session: Session, epoch: int) -> None:
+        if session.epoch == epoch:
+            session.phase = "ready"
+            self._on_due(session)
 
 
 def _refused(code: str, **fields: object) -> Exception:

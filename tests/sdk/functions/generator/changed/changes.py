@@ -7,7 +7,7 @@ versions, and `trials` can remove parts from it.
 from collections.abc import Callable, Iterator
 from random import Random
 
-from tests.sdk.functions.generator.programs import FRESH, OWN, STEPS, Author, Body, Part
+from tests.sdk.functions.generator.changed.programs import FRESH, OWN, STEPS, Author, Body, Part
 
 Change = Callable[[Body], Body]
 

@@ -1,24 +1,20 @@
 """The functions that programs can call. Each function checks the results that it gets."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable
-from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction
+from collections.abc import AsyncIterator
+from inspect import isasyncgenfunction, iscoroutinefunction
 from random import Random
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 from zlib import crc32
 
 import ritornello
-from tests.sdk.functions.generator.model import Item, call_text
-from tests.sdk.functions.generator.programs import CHOICE, OWN, STEPS
+from tests.sdk.functions.generator.changed.model import Item, call_text
+from tests.sdk.functions.generator.changed.programs import CHOICE, OWN, STEPS
+from tests.sdk.functions.generator.stage import awaited, each_of
 
 if TYPE_CHECKING:
-    from tests.sdk.functions.generator.lives import Life, World
-
-
-async def awaited(answer: Any) -> Any:
-    """Return the app's answer, which is awaited only if the program uses an event loop."""
-    return await answer if isawaitable(answer) else answer
+    from tests.sdk.functions.generator.changed.runs import Runs, Worker
 
 
 class Declined(Exception):
@@ -32,11 +28,11 @@ class Declined(Exception):
 class Calls:
     """The functions that a program can call during the life of one worker."""
 
-    def __init__(self, world: "World", own: "Life") -> None:
-        self.world = world
-        self.app = world.app
+    def __init__(self, runs: "Runs", own: "Worker") -> None:
+        self.runs = runs
+        self.app = runs.app
         self.own = own
-        self.random = Random(world.random.random())
+        self.random = Random(runs.random.random())
 
     @property
     def names(self) -> dict[str, Any]:
@@ -57,20 +53,20 @@ class Calls:
             "mixed": self.mixed,
             "each": lambda *items: items,
             "fresh_id": lambda: UUID(int=self.random.getrandbits(128)),
-            "fresh_time": self.world.clock.time,
+            "fresh_time": lambda: self.runs.clock.now_ms / 1000,
             "fresh_token": lambda: f"fresh{self.random.getrandbits(128):032x}",
             **{one: self.step(one) for one in (*STEPS, OWN, CHOICE)},
         }
         return {
-            name: self.world.callable(one) if _may_wait(one) else one for name, one in found.items()
+            name: self.runs.callable(one) if _may_wait(one) else one for name, one in found.items()
         }
 
     def check_result(self, wanted: str, answer: dict[str, str]) -> None:
         """Check that a result belongs to this call, and was not returned before."""
         if answer["call"] != wanted:
-            self.world.wrong.append(f"{wanted} got the result of {answer['call']}")
+            self.runs.wrong.append(f"{wanted} got the result of {answer['call']}")
         if answer["key"] in self.own.answers:
-            self.world.wrong.append(f"{wanted} got a result that was used before")
+            self.runs.wrong.append(f"{wanted} got a result that was used before")
         self.own.answers.add(answer["key"])
 
     def mixed(self, *items: object) -> list[object]:
@@ -117,10 +113,10 @@ class Calls:
 
     def step(self, name: str) -> Any:
         async def call(*args: object) -> dict[str, str]:
-            await awaited(self.world.take_time())
-            self.world.fail()
+            await self.runs.take_time()
+            self.runs.fail()
             answer = self.effect(call_text(name, args))
-            self.world.fail()
+            self.runs.fail()
             if name == "decline":
                 raise Declined(answer)
             return answer
@@ -130,42 +126,41 @@ class Calls:
 
     def effect(self, call: str) -> dict[str, str]:
         """Do something that cannot be undone."""
-        key, own, world = ritornello.step_key(), self.own, self.world
-        if own.is_dead:
-            raise asyncio.CancelledError
-        if any(key.encode() in one for one in own.session.journal):
-            world.wrong.append(f"{call} is done again after it was recorded")
-        if world.effects.setdefault(key, call) != call:
-            world.wrong.append(f"{call} has the key of {world.effects[key]}")
+        key, own, runs = ritornello.step_key(), self.own, self.runs
+        own.life.check()
+        if any(key.encode() in one for one in own.life.session.journal):
+            runs.wrong.append(f"{call} is done again after it was recorded")
+        if runs.effects.setdefault(key, call) != call:
+            runs.wrong.append(f"{call} has the key of {runs.effects[key]}")
         return {"call": call, "key": key}
 
     # Other runs
 
     async def start(self, item: object, key: str | None = None) -> Any:
         call = call_text("child", (item,))
-        run = await awaited(self.world.child.start(call, key=key))
-        self.check_result(call, {"call": self.world.called(run.id), "key": run.id})
+        run = await awaited(self.runs.child.start(call, key=key))
+        self.check_result(call, {"call": self.runs.called(run.id), "key": run.id})
         return run
 
     async def result(self, run: Any) -> None:
         self._check_result_of_run(run, await awaited(run.result()))
 
     def _check_result_of_run(self, run: Any, found: str) -> None:
-        wanted = self.world.called(run.id)
+        wanted = self.runs.called(run.id)
         if found != wanted:
-            self.world.wrong.append(f"{wanted} got the result of {found}")
+            self.runs.wrong.append(f"{wanted} got the result of {found}")
 
     async def completed(self, *items: object, key: str | None = None) -> AsyncIterator[Any]:
         """Start a run for each item. Yields the items as their runs end."""
         calls: Any = [(call_text("child", (one,)),) for one in items]
         if key is not None:
             calls = {f"{key} {one[0]}": one for one in calls}
-        runs = await awaited(self.world.child.start_many(calls))
+        runs = await awaited(self.runs.child.start_many(calls))
         for one, item in zip(runs, items, strict=True):
             self.check_result(
-                call_text("child", (item,)), {"call": self.world.called(one.id), "key": one.id}
+                call_text("child", (item,)), {"call": self.runs.called(one.id), "key": one.id}
             )
-        async for run in _each(self.app.as_completed(runs)):
+        async for run in each_of(self.app.as_completed(runs)):
             await self.result(run)
             yield items[runs.index(run)]
 
@@ -174,25 +169,16 @@ class Calls:
     async def send(self, item: object, to: str) -> None:
         """Send a message to a run. The run `inbox` is started if necessary."""
         start = () if to == "inbox" else None
-        await awaited(self.world.inbox.send(to, "note", call_text("send", (item,)), start=start))
+        await awaited(self.runs.inbox.send(to, "note", call_text("send", (item,)), start=start))
 
     async def receive(self, name: str, timeout: float | None = None) -> bool:
         answer = await awaited(self.app.receive(name, timeout))
         if answer is not None:
             self.check_result(f"receive({name!r})", answer)
         elif timeout is None:
-            self.world.wrong.append(f"a message {name} is None")
+            self.runs.wrong.append(f"a message {name} is None")
         return answer is not None
 
 
 def _may_wait(call: Any) -> bool:
     return iscoroutinefunction(call) or isasyncgenfunction(call)
-
-
-async def _each(found: Any) -> AsyncIterator[Any]:
-    if isinstance(found, Iterable):
-        for one in found:
-            yield one
-    else:
-        async for one in found:
-            yield one

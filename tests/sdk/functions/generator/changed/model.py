@@ -6,7 +6,7 @@ from itertools import combinations
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from tests.sdk.functions.generator.programs import CHOICE, Body, Part
+from tests.sdk.functions.generator.changed.programs import CHOICE, Body, Part
 
 
 @dataclass(frozen=True, order=True)

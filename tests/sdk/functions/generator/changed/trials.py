@@ -1,4 +1,4 @@
-"""Run a program in a random world, and compare its effects with the model."""
+"""Run a program in random weather, and compare its effects with the model."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -6,11 +6,9 @@ from contextlib import suppress
 from itertools import chain
 from random import Random
 
-from tests.sdk.functions.generator.changes import changed, is_allowed
-from tests.sdk.functions.generator.fronts import TaskWorld, ThreadWorld
-from tests.sdk.functions.generator.lives import World, Wrong
-from tests.sdk.functions.generator.model import Call, calls_of
-from tests.sdk.functions.generator.programs import (
+from tests.sdk.functions.generator.changed.changes import changed, is_allowed
+from tests.sdk.functions.generator.changed.model import Call, calls_of
+from tests.sdk.functions.generator.changed.programs import (
     Author,
     Body,
     Part,
@@ -18,23 +16,18 @@ from tests.sdk.functions.generator.programs import (
     has_tasks,
     version_of,
 )
+from tests.sdk.functions.generator.changed.runs import Runs
+from tests.sdk.functions.generator.clock import Wrong
+from tests.sdk.functions.generator.stage import Weather, deaths_of
 
-DEATHS = 150
 
-
-def deaths_of(random: Random) -> Callable[[int], str | None]:
-    """Decide at which writes workers die. After `DEATHS` writes, no worker dies."""
-    kind = random.choice(("none", "each", "each", "some", "one"))
-    at = random.randint(1, 20)
-    when = random.choice(("before", "after"))
-    if kind == "none":
-        return lambda _: None
-    if kind == "each":
-        return lambda number: "after" if number < DEATHS else None
-    if kind == "one":
-        return lambda number: when if number == at else None
-    return lambda number: (
-        random.choice(("before", "after")) if number < DEATHS and random.random() < 0.3 else None
+def weather_of(random: Random) -> Weather:
+    return Weather(
+        deaths=deaths_of(random),
+        stored=random.randrange,
+        answer_ms=lambda: random.choice((0, 0, 1, 10)),
+        announce_ms=lambda: random.choice((0, 0, 1, 10)),
+        is_old=random.random() < 0.2,
     )
 
 
@@ -54,34 +47,39 @@ def program_of(seed: int) -> Body:
     return changed(body, author) if not begins_anew and author.random.random() < 0.6 else body
 
 
-def attempt(body: Body, luck: int) -> World:
-    """Run a program in a world with the seed `luck`. Raises `Wrong`."""
+def check(seed: int) -> str:
+    return attempt(program_of(seed), seed)
+
+
+def attempt(body: Body, luck: int) -> str:
+    """Run a program with the seed `luck`. Returns how it was checked, or raises `Wrong`."""
     versions = [version_of(body, one) for one in (0, 1)]
     is_changed = versions[0] != versions[1]
     calls = [[each for turn in range(3) for each in calls_of(one, {}, turn)] for one in versions]
     random = Random(luck)
     is_steady = is_changed and is_allowed(body) and random.random() < 0.7
     is_blocking = not has_tasks(body) and random.random() < 0.5
-    world = (ThreadWorld if is_blocking else TaskWorld)(
+    runs = Runs(
         [code_of(one, is_blocking=is_blocking) for one in versions],
-        luck,
-        deaths_of(random),
+        random,
+        weather_of(random),
         versions_of(random, is_steady=is_steady),
         Counter(one.text.split("'")[1] for one in chain(*calls) if one.kind == "receive"),
         is_steady=is_steady,
+        is_blocking=is_blocking,
     )
     if any(map(is_unclear, calls)):
         with suppress(Wrong):  # refusing the run may be correct
-            world.run()
-        return world
-    world.run()
+            runs.run()
+        return "may be refused, so their calls were not counted"
+    runs.run()
     own, other = [], []
-    for turn, one in enumerate((*world.turns, world.last)):
+    for turn, one in enumerate(runs.turns):
         own += calls_of(versions[one.version], one.patches, turn)
         if is_changed:
             other += calls_of(versions[1 - one.version], {}, turn)
-    check(world, own, other)
-    return world
+    _compare(runs, own, other)
+    return "made each call once"
 
 
 def is_unclear(calls: list[Call]) -> bool:
@@ -90,7 +88,7 @@ def is_unclear(calls: list[Call]) -> bool:
     return any(one.text in plain for one in calls if one.kind == "named")
 
 
-def check(world: World, calls: list[Call], others: list[Call]) -> None:
+def _compare(runs: Runs, calls: list[Call], others: list[Call]) -> None:
     """Compare the effects with `calls`, the calls of the version that finished the run.
 
     `others` are the calls of the other version.
@@ -98,16 +96,16 @@ def check(world: World, calls: list[Call], others: list[Call]) -> None:
     least = Counter(one.text for one in calls if one.is_sure)
     most = Counter(one.text for one in calls)
     other = Counter(one.text for one in others)
-    done = world.effects | world.children
-    answers = set().union(*(one.answers for one in (*world.turns, world.last)))
-    answered = Counter(done.get(one) or world.posted[one] for one in answers) + world.sent
+    done = runs.effects | runs.children
+    answers = set().union(*(one.answers for one in runs.turns))
+    answered = Counter(done.get(one) or runs.posted[one] for one in answers) + runs.sent
     for one in answered | most:
         extra = max(other[one] - least[one], 0) if one.startswith("send(") else 0
         if not least[one] <= answered[one] <= most[one] + extra:
             raise Wrong(f"the number of results of {one} is {answered[one]}, not {most[one]}")
     cancellable = {one.text for one in calls if one.is_cancellable}
     left = {one for one in done.keys() - answers if done[one] not in cancellable}
-    journal = b"".join(world.session.journal).decode()
+    journal = b"".join(runs.session.journal).decode()
     recorded = Counter(done[one] for one in left if f'"{one}"' in journal)
     for one, times in recorded.items():
         if times > other[one] - least[one]:
@@ -117,7 +115,14 @@ def check(world: World, calls: list[Call], others: list[Call]) -> None:
             raise Wrong(f"{done[one]} was done again with another key")
 
 
-def smallest(body: Body, luck: int) -> tuple[Body, int, str]:
+def explained(seed: int) -> str:
+    """Describe the smallest program that fails as that of the seed does."""
+    body, luck, why = _smallest(program_of(seed), seed)
+    codes = dict.fromkeys(code_of(version_of(body, one)) for one in (0, 1))
+    return f"smallest failure, with luck={luck}: {why}\n" + "\nand changed:\n".join(codes)
+
+
+def _smallest(body: Body, luck: int) -> tuple[Body, int, str]:
     """Remove parts of a program while it still fails in the same way."""
     why = _why(body, luck)
     kind = _kind(why)
