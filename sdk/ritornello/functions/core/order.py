@@ -599,6 +599,9 @@ class Order:
         limit_ms = failed_ms + self._pace.patience_ms
         if self._running and now_ms < limit_ms:
             return Idle(_first(until_ms, limit_ms))
+        # Rule 4: the results of these steps follow the timers that the error will cancel.
+        if self._running and self._unnoted and (write := self._write()).records:
+            return write
         error = wait.error
         assert error is not None  # noqa: S101 - for mypy
         if isinstance(error, Park | Later):  # these are for the worker, not for the function
