@@ -124,3 +124,25 @@ def test_a_deadline_is_written_before_an_error_cancels_its_timer() -> None:
     order.failed(failing, ConnectionError(), 0)
     assert decide(60_000) == Write([Record(0, deadlines=(("", "0 timeout", 1, 100_000),))])
     assert decide(60_000) == Give(failing)
+
+
+@pytest.mark.parametrize("kills", [False, True])
+async def test_a_timeout_that_has_passed_cancels_the_first_step(
+    ritornello_server: LocalServer, *, kills: bool
+) -> None:
+    app = ritornello.App()
+    done: list[str] = []
+
+    @app.function(attempts=1)
+    async def ship() -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0):
+                await app.step(done.append, "packed")
+                await app.step(done.append, "shipped")
+        await app.step(done.append, "late")
+
+    async with ritornello_server.run(app) as running:
+        if kills:
+            running.kill()
+        await (await ship.start()).result()
+    assert done == ["late"]

@@ -55,11 +55,13 @@ class Hooks:
         self._call_later = loop.call_later
         self._call_at = loop.call_at
         self._run_in_executor = loop.run_in_executor
+        self._time = loop.time
         self._resting = 0  # number of activations in `rest`
         self._methods = vars(loop)
         self._methods.update(
             call_later=self.call_later, call_at=self.call_at, run_in_executor=self.run_in_executor
         )
+        self._methods["time"] = self.time
         loop.set_task_factory(self)
 
     @classmethod
@@ -107,6 +109,14 @@ class Hooks:
             if timer:
                 return timer
         return self._call_at(when, callback, *args, context=context)
+
+    def time(self) -> float:
+        """Stands in for the loop's method. A timeout that has passed calls no other one."""
+        task = current.get()
+        if task is not None and asyncio._get_running_loop() is self._loop:  # noqa: SLF001 - or a thread
+            task.handles_error()
+            _hooked(task).expect_anything()
+        return self._time()
 
     def run_in_executor(self, *args: Any) -> asyncio.Future[Any]:  # noqa: ANN401
         """Stands in for the loop's method."""

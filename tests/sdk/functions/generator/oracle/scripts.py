@@ -67,16 +67,13 @@ class _Author:
         kinds = (*_STEPS, *_WAITS, *_CHILDREN, *(() if self.is_blocking else _LOCAL))
         self._kinds = ["step", *(one for one in kinds if random.random() < 0.6)]
 
-    def time_ms(self, prefix: str = "") -> int:
-        least = 101  # shorter waits for messages are not recorded
-        if self._grain_ms > 1:
-            # After `asyncio.timeout(0)`, new tasks cannot know that they undo.
-            least = 1 if prefix else 0
+    def time_ms(self) -> int:
+        least = 0 if self._grain_ms > 1 else 101  # shorter waits for messages are not recorded
         return self._grain_ms * self.random.randint(least, self.scale_ms // self._grain_ms)
 
     def block(self, kind: str, depth: int, prefix: str = "") -> Part:
         parts = tuple(self._part(depth - 1, prefix) for _ in range(self.random.randint(2, 3)))
-        time_ms = self.time_ms(prefix) + self.time_ms()
+        time_ms = self.time_ms() + self.time_ms()
         return Part(kind, f"{prefix}{next(self._numbers)}", time_ms, parts=parts)
 
     def _part(self, depth: int, prefix: str) -> Part:
@@ -90,7 +87,7 @@ class _Author:
             many = 1 if kind == "result" else random.randint(2, 3)
             children = [self.time_ms() * random.choice((1, 1, 1, -1)) for _ in range(many)]
         id = f"{prefix}{next(self._numbers)}"
-        return Part(kind, id, self.time_ms(prefix), tuple(names), tuple(children))
+        return Part(kind, id, self.time_ms(), tuple(names), tuple(children))
 
 
 def script_of(random: Random, *, has_ties: bool) -> Script:
