@@ -19,7 +19,7 @@ from ritornello.errors import RitornelloError
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.records import Record
-from ritornello.functions.core.waits import For, Give, Outside, State, Stop, Wait
+from ritornello.functions.core.waits import For, Outside, State, Stop, Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation, Task, current, exit_error
 from ritornello.functions.execution.blocked import outside_of
@@ -113,7 +113,7 @@ class TaskActivation(Activation):
         return self._overlooked() or self._missing_await()
 
     async def _drive(self, main: asyncio.Task[Any]) -> None:
-        order, has_ended, has_given = self.order, False, False
+        order, has_ended = self.order, False
         while True:
             if self._is_inline or (self._is_simple and not main.done() and self.is_open):
                 await self._idle(None)
@@ -121,7 +121,7 @@ class TaskActivation(Activation):
                     with suppress(RitornelloError):  # for `CurrentRun.is_cancelled`
                         await self._read()
                 continue
-            if not self._is_simple and (has_given or self._tasks or not _has_turn(main)):
+            if not self._is_simple and (self.is_stirred or self._tasks or not _has_turn(main)):
                 await self._hooks.rest(self)
             if main.done() and not has_ended:
                 has_ended = True
@@ -130,7 +130,6 @@ class TaskActivation(Activation):
             decision = self._decide()
             if type(decision) is Stop:
                 return
-            has_given = type(decision) is Give
             await self._perform(decision)
 
     async def _cancel_all(self, main: asyncio.Task[Any]) -> None:
@@ -206,6 +205,7 @@ class TaskActivation(Activation):
     def _give(self, wait: Wait) -> None:
         if self._waiting.pop(wait, True):  # its task drives, or was cancelled during a write
             return
+        self.is_stirred = True
         if wait.kind is For.TIMER:
             timer: _Timer = wait.work
             self._sleeping.discard(wait.future)
@@ -273,7 +273,7 @@ class TaskActivation(Activation):
 
     def expect_anything(self) -> None:
         """Note that the function may be interrupted at any time."""
-        self._is_simple = False
+        self._is_simple, self.is_stirred = False, True
         self._wake()
 
     def start_task(self, parent: Task, make: Make, how: dict[str, Any]) -> asyncio.Task[Any]:

@@ -106,6 +106,18 @@ class WatchedOrder(Order):
         elif wait.kind is For.STEP:
             own.steps[wait] = own.diary.steps[own.notes[-1][0]] = Step()
 
+    def begin_alone(self, step: Wait) -> bool:
+        own, has_begun = self.page, super().begin_alone(step)
+        if has_begun and not own.is_closed:
+            own.steps[step] = own.diary.steps[own.notes[-1][0]] = Step()
+        return has_begun
+
+    def end_alone(self, step: Wait, event: Record, now_ms: int) -> bool:
+        has_ended = super().end_alone(step, event, now_ms)
+        if has_ended and step in self.page.steps:
+            self.page.steps.pop(step).end_ms = self.page.diary.clock.now_ms
+        return has_ended
+
     def drop(self, wait: Wait, now_ms: int) -> None:
         step = self.page.steps.pop(wait, None)
         if step is not None and not self.page.is_closed:
