@@ -10,8 +10,9 @@ sometimes paused. The rules:
 
 1. Events come in the order of their times. But a wait with a timeout of its own takes a message or
    a result that is there, even a late one.
-2. A cancelled step ends before the next event. Threads give their results in the order in which
-   they began. They hold up events and each other for a second at most, and no timeout.
+2. A cancelled step ends before its task goes on, which comes before the next event. Threads give
+   their results in the order in which they began. They hold up events and each other for a second
+   at most, and no timeout.
 3. An event counts when it is given. It is written before a step begins or the run leaves. Results
    of steps are written before the last of them is given. A step begins only after all that
    happened before its call.
@@ -99,6 +100,7 @@ class Order:
         "_cleaning",
         "_deferred",
         "_doomed",
+        "_dropped",
         "_empty_polls",
         "_events",
         "_failed",
@@ -173,6 +175,7 @@ class Order:
         self._running: dict[Wait, None] = {}  # with the steps that have ended
         self._failed: dict[Wait, int] = {}  # with the time of the failure
         self._cleaning: set[Wait] = set()  # cancelled steps that have not ended
+        self._dropped: list[Wait] = []  # cancelled steps whose tasks wait, the first one last
         self._threads: dict[Wait, None] = {}
         self._events = Events()
         self._number = 0
@@ -258,6 +261,13 @@ class Order:
                 self._count(wait)
             # A timeout that cancels this step may have begun long before it.
             self.note(replace(wait.record, cancelled=now_ms - self._begun_ms))
+
+    def holds(self, wait: Wait) -> bool:
+        """Whether the task of a dropped wait must wait for a `Give`. In a replay, it must too."""
+        if wait.kind is not For.STEP or self.phase is not Phase.OPEN:
+            return False
+        self._dropped.insert(0, wait)
+        return True
 
     def patched(self, name: str) -> bool:
         """Whether the run uses the new code of a patch: see `App.patched`."""
@@ -442,6 +452,8 @@ class Order:
                 decision = self._wind_up(now_ms)
             elif self._cleaning:
                 decision = Idle()
+            elif self._dropped:
+                decision = Give(self._dropped.pop())
             else:
                 decision = self._go_on(now_ms, inspect)
         return decision
@@ -1046,6 +1058,7 @@ class Order:
         for one in [*self._waits]:
             self._remove(one)
         self._recorded.clear()
+        self._dropped.clear()
         self._unlooked.clear()
         self._untold.clear()
         self._events.clear()

@@ -234,19 +234,24 @@ class TaskActivation(Activation):
                 if self._waiting or self.order.end is not None:
                     self._wake()
         self.expect_anything()
-        wait.future = _Turn(loop=self._loop)
-        self._waiting[wait] = None
         try:
-            await wait.future
+            await self._turn(wait)
         except asyncio.CancelledError:
             self._waiting.pop(wait, None)
             self.order.drop(wait, self.clock_ms)
             self._wake()
-            if (step := self._steps.get(wait)) is not None:
-                step.cancel()
-                await asyncio.wait((step,))  # the function may close what the step still uses
+            if wait in self._steps:
+                self._steps[wait].cancel()
+            if self.order.holds(wait):  # the function may close what the step still uses
+                await self._turn(wait)
             raise
         return None
+
+    def _turn(self, wait: Wait) -> _Turn:
+        """Return the future that `_give` completes."""
+        future = wait.future = _Turn(loop=self._loop)
+        self._waiting[wait] = None
+        return future
 
     async def _spare_undoing(self, wait: Wait) -> None:
         """Look again for an `except` block, which may be hidden: see `Task.handles_error`."""

@@ -40,6 +40,10 @@ class Clock:
         call(*args)
         return True
 
+    def goes_first(self) -> bool:
+        """Do something that comes before threads, if there is anything."""
+        return False
+
     def advance(self) -> None:
         """Make the next call, because nothing else can happen."""
         if not self.run_next():
@@ -97,7 +101,9 @@ class Loop(asyncio.BaseEventLoop):
 
     def _go_round(self) -> None:
         noise = self._noise
-        if self._threads and (not self._ready or (noise and noise.random() < 0.1)):
+        if not self._ready and self._clock.goes_first():
+            pass
+        elif self._threads and (not self._ready or (noise and noise.random() < 0.1)):
             result, call = self._threads.pop(noise.randrange(len(self._threads)) if noise else 0)
             if not result.done():
                 result.set_result(call())

@@ -56,6 +56,7 @@ class Page:
         self.notes: list[tuple[str, int]] = []
         self.is_closed = False
         self.steps: dict[Wait, Step] = {}  # new ones, until the function has their results
+        self.dropped: set[Wait] = set()
         self.recorded: set[Wait] = set()
         self.continued: dict[Wait, int] = {}  # begun by earlier workers; with the `length` then
         self.alarms: set[object] = set()  # several waits may share a deadline
@@ -119,6 +120,7 @@ class WatchedOrder(Order):
         return has_ended
 
     def drop(self, wait: Wait, now_ms: int) -> None:
+        self.page.dropped.add(wait)
         step = self.page.steps.pop(wait, None)
         if step is not None and not self.page.is_closed:
             step.was_cancelled = wait.state is State.RUNNING
@@ -140,7 +142,7 @@ class WatchedOrder(Order):
                 own.keep(length)
         own.continued.clear()
         decision = super().decide(now_ms, inspect)
-        if isinstance(decision, Give):
+        if isinstance(decision, Give) and decision.wait not in own.dropped:
             if decision.wait in own.recorded:
                 own.keep(own.length + 1)  # the next note tells when the function got the event
             elif decision.wait.event is not None:

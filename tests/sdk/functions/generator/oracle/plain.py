@@ -39,6 +39,7 @@ class Plain(Clock):
         self._notes = run.diary.notes
         self._place = 0  # of the next note
         self._waits: list[_Wait] = []
+        self._cleaning: list[asyncio.Future[None]] = []
         self._unread = {n: (BEGIN_MS + at, name) for n, (at, name) in enumerate(script.messages)}
         self._cancel_ms = inf if script.cancel_ms is None else BEGIN_MS + script.cancel_ms
         self._is_cancelled = self._is_over = False
@@ -95,6 +96,13 @@ class Plain(Clock):
     def call_at(self, when_ms: int, call: Callable[..., object], *args: object) -> None:
         self._times.append(when_ms)
         super().call_at(when_ms, call, *args)
+
+    def goes_first(self) -> bool:
+        if not self._cleaning:
+            return False
+        if not (future := self._cleaning.pop(0)).done():
+            future.set_result(None)
+        return True
 
     def advance(self) -> None:
         if self._tell():
@@ -166,7 +174,13 @@ class Plain(Clock):
         step = self._run.diary.steps.get(self._notes[self._place - 1][0], Step())
         end_ms = inf if step.end_ms is None else step.end_ms
         self._times.append(end_ms)
-        await self._wait(lambda: end_ms, step)
+        try:
+            await self._wait(lambda: end_ms, step)
+        except asyncio.CancelledError:
+            if not self._is_over:  # the step cleans up while the other tasks react
+                self._cleaning.append(asyncio.Future())
+                await self._cleaning[-1]
+            raise
 
     # Operations
 
