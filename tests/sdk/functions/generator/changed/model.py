@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from functools import cache
 from itertools import combinations
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -97,6 +98,7 @@ def _call(name: str, args: list[str], item: Any) -> str:
     return call_text(name, tuple(_value_of(one, item) for one in args))
 
 
+@cache
 def _value_of(source: str, item: Any = None) -> Any:
     if source.startswith("fresh"):
         return 0.5
