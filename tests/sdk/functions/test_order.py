@@ -170,6 +170,23 @@ async def test_a_ticking_task_neither_keeps_the_worker_nor_fills_the_journal(
         assert await run.result() == 5
 
 
+async def test_a_set_of_tasks_has_the_same_order_in_a_replay(
+    app: ritornello.App, ritornello_server: LocalServer
+) -> None:
+    kept: list[object] = []  # so that new tasks get other addresses
+
+    @app.function(attempts=1)
+    async def ship() -> None:
+        done, _ = await asyncio.wait([asyncio.create_task(app.step(int, n)) for n in range(8)])
+        kept.append(done)
+        for one in done:
+            await app.step(str, one.result())
+        await app.sleep("1h")
+
+    async with ritornello_server.run(app):
+        await (await ship.start()).result()
+
+
 async def test_a_thread_keeps_its_place_in_a_replay(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:

@@ -8,6 +8,7 @@ before.
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextvars import Context
+from functools import partial
 from typing import Any, Protocol, cast
 
 from ritornello.functions.execution.activation import Task, current
@@ -43,6 +44,20 @@ class Hooked(Protocol):
 
     def expect_anything(self) -> None:
         """Note that the function may be interrupted at any time."""
+
+
+class _Task(asyncio.Task[Any]):
+    """A task whose hash is the same in each replay, and so is its place in a set.
+
+    `TaskGroup` cancels its tasks in that order, and `asyncio.wait` returns them in it.
+    """
+
+    def __init__(self, work: Coroutine[Any, Any, Any], number: int, **how: Any) -> None:  # noqa: ANN401
+        self._number = number
+        super().__init__(work, **how)
+
+    def __hash__(self) -> int:
+        return self._number
 
 
 class Hooks:
@@ -81,10 +96,18 @@ class Hooks:
         # Tasks that close unused async generators can start at any time, so they are not numbered.
         if parent is None or type(work).__name__ == _CLOSING:
             return self.make(work, **how)
-        return _hooked(parent).start_task(parent, lambda **it: self.make(work, **it), how)
+        return _hooked(parent).start_task(parent, partial(self.make, work), how)
 
-    def make(self, work: Coroutine[Any, Any, Any], **how: Any) -> asyncio.Task[Any]:  # noqa: ANN401
-        """Create a task as the loop did before."""
+    def make(
+        self,
+        work: Coroutine[Any, Any, Any],
+        number: int | None = None,
+        /,
+        **how: Any,  # noqa: ANN401
+    ) -> asyncio.Task[Any]:
+        """Create a task as the loop did before. If possible, `number` is its hash."""
+        if self._factory is None and number is not None:
+            return _Task(work, number, loop=self._loop, **how)
         if self._factory is None:
             return asyncio.Task(work, loop=self._loop, **how)
         made: asyncio.Task[Any] = self._factory(self._loop, work, **how)

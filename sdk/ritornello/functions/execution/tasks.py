@@ -14,6 +14,7 @@ from functools import partial
 from inspect import CORO_CREATED, getcoroutinestate
 from math import ceil
 from typing import Any, NoReturn, TypeVar, cast
+from zlib import crc32
 
 from ritornello.errors import RitornelloError
 from ritornello.functions.core.interruptions import Cancelled
@@ -286,12 +287,14 @@ class TaskActivation(Activation):
 
         The first calls of tasks may come in any order, so they cannot identify the tasks.
         """
+        number = None
         if how.get("context") is None:
-            how["context"] = copy_context()
-            how["context"].run(current.set, Task(self, parent))
+            child, how["context"] = Task(self, parent), copy_context()
+            how["context"].run(current.set, child)
+            number = crc32(f"{self.world.view.id} {child.path}".encode())
         self.order.has_tasks = True
         self.expect_anything()
-        task = make(**how)
+        task = make(number, **how)
         self._tasks[task] = None
         ended = partial(self._task_ended, asyncio.current_task())
         task.add_done_callback(ended, context=Context())
