@@ -862,6 +862,15 @@ async def test_a_function_cleans_up_before_its_restart(app: ritornello.App) -> N
         assert await (await collect.start(key="all")).result(timeout=60) == [1, 2]
 
 
+async def test_a_restart_can_be_the_only_operation(app: ritornello.App) -> None:
+    @app.function
+    async def count(left: int) -> str:
+        return app.restart(left - 1) if left else "done"
+
+    async with working(app):
+        assert await (await count.start(2)).result(timeout=60) == "done"
+
+
 async def test_a_scheduled_run_can_restart(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:

@@ -56,40 +56,28 @@ class Entry:
 class Journal:
     """The records of a run, as they were when the activation began."""
 
-    # Without slots, Python needs longer for an object with more than 30 attributes.
-    __slots__ = (
-        "_ahead",
-        "_amounts",
-        "_by_exact",
-        "_lowest",
-        "_mistaken",
-        "_named",
-        "_numbers",
-        "_places",
-        "_records",
-        "_steps",
-        "_taken_over",
-        "_turns",
-        "_unasked_named",
-        "anew",
-        "call",
-        "claimed",
-        "deadlines",
-        "failed",
-        "has_doubts",
-        "is_cancelled",
-        "is_marked",
-        "large",
-        "last",
-        "length",
-        "owners",
-        "patches",
-        "reports",
-        "taken",
-        "timers",
-        "trouble",
-        "unasked",
-    )
+    # These stay empty if there are no records, so such journals share them.
+    large: set[str] = set()  # noqa: RUF012 - references to the large results of steps
+    timers: dict[Alarm, Entry] = {}  # noqa: RUF012 - that have fired
+    failed: set[Place] = set()  # noqa: RUF012 - steps that failed before later records were written
+    claimed: set[Place] = set()  # noqa: RUF012 - recorded without a name, but now have one
+    owners: dict[str, Place] = {}  # noqa: RUF012 - claimed in earlier attempts, by name
+    _places: dict[Place, Entry] = {}  # noqa: RUF012
+    _named: dict[str, Entry] = {}  # noqa: RUF012
+    _ahead: list[Entry] = []  # noqa: RUF012 - named steps in order, without the last asked ones
+    # Recorded named steps that the run has not reached yet, by the function that they call
+    _unasked_named: dict[str | None, dict[str, Record]] = {}  # noqa: RUF012
+    _mistaken: set[object] = set()  # noqa: RUF012 - recorded steps whose results went to other calls
+    _taken_over: set[object] = set()  # noqa: RUF012 - `call_key` of each step in `claimed`
+
+    trouble: Trouble | None = None  # error of the last failed attempt
+    reports = 0  # notes that only people read
+    is_marked = False  # whether workers of earlier releases refuse the run
+    is_cancelled = False  # whether the run's cancellation has had its turn
+    has_doubts = False  # whether `check` may refuse an operation after the replay
+    _steps: dict[str | None, list[Entry]] | None = None  # unnamed, by function
+    _by_exact: dict[object, Record] | None = None
+    _amounts: dict[int, int] | None = None
 
     def __init__(self, chunks: Sequence[bytes]) -> None:
         """Decode the chunks of a run. Raises TypeError if they are not from a run."""
@@ -98,32 +86,16 @@ class Journal:
         self.last = self._records[-1] if self._records else _NONE
         self.anew = self.call.anew
         self.patches: dict[str, bool] = {}
-        self.large: set[str] = set()  # references to the large results of steps
         self.taken = set(self.call.received)  # numbers of received messages
-        self.timers: dict[Alarm, Entry] = {}  # that have fired
         self.deadlines: dict[Alarm, int] = {}
-        self.failed: set[Place] = set()  # steps that failed before later records were written
-        self.trouble: Trouble | None = None  # error of the last failed attempt
-        self.reports = 0  # notes that only people read
-        self.is_marked = False  # whether workers of earlier releases refuse the run
-        self.is_cancelled = False  # whether the run's cancellation has had its turn
-        self.claimed: set[Place] = set()  # recorded without a name, but now have one
-        self.owners: dict[str, Place] = {}  # claimed in earlier attempts, by name
-        self._places: dict[Place, Entry] = {}
-        self._named: dict[str, Entry] = {}
-        self._ahead: list[Entry] = []  # named steps in order; the last ones are dropped once asked
-        # Recorded named steps that the run has not reached yet, by the function that they call.
-        self._unasked_named: dict[str | None, dict[str, Record]] = {}
-        self._steps: dict[str | None, list[Entry]] | None = None  # unnamed, by function
-        self._by_exact: dict[object, Record] | None = None
-        self._mistaken: set[object] = set()  # recorded steps whose results went to other calls
-        self._taken_over: set[object] = set()  # `call_key` of each step in `claimed`
         self._numbers: dict[object, set[int]] | None = None
         self._lowest: dict[object, int] = {}  # all lower numbers of a call are taken
-        self._amounts: dict[int, int] | None = None
         self._turns = 0
-        self.has_doubts = False  # whether `check` may refuse an operation after the replay
         if self._records:
+            self.large, self.failed, self.claimed = set(), set(), set()
+            self.timers, self.owners, self._places, self._named = {}, {}, {}, {}
+            self._ahead, self._unasked_named = [], {}
+            self._mistaken, self._taken_over = set(), set()
             for _, one in apply_rewinds(self._records):
                 self._read(one)
         self.unasked = len(self._places)  # recorded operations that the function has not called yet

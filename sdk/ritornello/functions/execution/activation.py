@@ -158,14 +158,8 @@ class Activation(ABC):
         if definition.deadline_s is not None:
             begun_ms = view.created_ms if journal.call.at is None else journal.call.at
             self.deadline_ms = begun_ms + round(1000 * definition.deadline_s)
-        self.order = Order(
-            journal,
-            world.pace,
-            world.now_ms,
-            view.created_ms,
-            can_undo=definition.can_undo,
-            deadline_ms=self.deadline_ms,
-        )
+        self._begun_ms = world.now_ms
+        self._order: Order | None = None  # made when needed, as many functions have no operation
         self._children: Children | None = None
         self.known = Known()
         self.inbox: dict[int, SessionMessage] = {}
@@ -246,7 +240,7 @@ class Activation(ABC):
 
     async def execute(self, function: Callable[[], Any]) -> Outcome:
         """Run the function."""
-        order, journal, messages = self.order, self.journal, self.world.view.messages
+        journal, messages = self.journal, self.world.view.messages
         self.known.add(self.world.view.chunks[0])
         if journal.large:
             await self._load(journal.large)
@@ -255,8 +249,11 @@ class Activation(ABC):
             await self._add_messages(messages)
         if journal.call.restarted and not journal.anew:  # restarted by an old release
             journal.anew = os.urandom(8).hex()
-            order.note(Record(0, anew=journal.anew))
+            self.order.note(Record(0, anew=journal.anew))
         raised = await self._run(function)
+        if raised is None and self.is_blank:
+            return RETURNED
+        order = self.order
         if raised is None and order.end is None and self.anew is None and not order.unawaited:
             return RETURNED
         end, is_cancelled = order.end, isinstance(raised, Cancelled)
@@ -282,6 +279,25 @@ class Activation(ABC):
         self.order.close(has_failed=isinstance(raised, Exception))
 
     @property
+    def order(self) -> Order:
+        """The rules of this activation."""
+        if self._order is None:
+            self._order = Order(
+                self.journal,
+                self.world.pace,
+                self._begun_ms,
+                self.world.view.created_ms,
+                can_undo=self.definition.can_undo,
+                deadline_ms=self.deadline_ms,
+            )
+        return self._order
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether the run has neither records nor messages, and the function has not used it."""
+        return self._order is None and not self.journal.length and self.anew is None
+
+    @property
     def children(self) -> Children:
         """The other runs that the function has started, or waits for."""
         if self._children is None:
@@ -291,7 +307,7 @@ class Activation(ABC):
     @property
     def is_open(self) -> bool:
         """Whether the function still gets events."""
-        return self.order.phase is Phase.OPEN
+        return self._order is None or self._order.phase is Phase.OPEN
 
     @property
     def clock_ms(self) -> int:

@@ -242,7 +242,7 @@ class Attempt:
 
     async def _finish(self, activation: Activation) -> Verdict | None:
         """Store the result of a run. Returns None, or a verdict if the run does not end."""
-        definition, world, order = self._definition, self._world, activation.order
+        definition, world = self._definition, self._world
         if isinstance(activation.answer, Verdict):
             return _no_verdict(activation.answer)
         what = f"{definition.name}: its result"
@@ -256,7 +256,8 @@ class Attempt:
                 client, definition.name, world.view.id, definition.keep_s, world.now_ms
             )
         # If the last wait for a message has timed out, the run must not end if one has come since.
-        seen = order.seen if order.needs_all_messages else None
+        needs_all = not activation.is_blank and activation.order.needs_all_messages
+        seen = activation.order.seen if needs_all else None
         try:
             data = bytes(result)
             if len(data) > LARGE_BYTES:

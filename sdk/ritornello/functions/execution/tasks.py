@@ -114,14 +114,16 @@ class TaskActivation(Activation):
         return self._overlooked() or self._missing_await()
 
     async def _drive(self, main: asyncio.Task[Any]) -> None:
-        order, has_ended = self.order, False
+        has_ended = False
         while True:
             if self._is_inline or (self._is_simple and not main.done() and self.is_open):
                 await self._idle(None)
-                if self._is_inline and order.can_undo and self.world.has_mail:
+                if self._is_inline and self.definition.can_undo and self.world.has_mail:
                     with suppress(RitornelloError):  # for `CurrentRun.is_cancelled`
                         await self._read()
                 continue
+            if self._is_simple and self.is_blank:
+                return
             if not self._is_simple and (self.is_stirred or self._tasks or not _has_turn(main)):
                 await self._hooks.rest(self)
             if main.done() and not has_ended:
@@ -153,9 +155,11 @@ class TaskActivation(Activation):
 
     def _overlooked(self) -> BaseException | None:
         """Return `Cancelled` if only tasks have got it, and nobody has asked for their errors."""
+        if not self._cancelled:
+            return None
         tasks, self._cancelled = self._cancelled, []
         is_unseen = all(getattr(one, "_log_traceback", False) for one in tasks)
-        if not tasks or len(tasks) < self.told or not is_unseen:
+        if len(tasks) < self.told or not is_unseen:
             return None
         return [one.exception() for one in tasks][0]  # noqa: RUF015 - asyncio logs the others
 

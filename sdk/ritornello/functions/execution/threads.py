@@ -61,6 +61,8 @@ class ThreadActivation(Activation):
             raised = error
         finally:
             _busy.discard(self)
+        if self.is_blank:
+            return raised
         self._close(raised)
         self._known_ms = 0
         while type(decision := self._decide()) is not Stop:
