@@ -67,7 +67,7 @@ class ClusterWorld(World):
             found = (await self.session.ask_about(fields)).session
         except BaseException as error:
             self._held.has_mail = True
-            if self._is_older or not isinstance(error, BadRequest):
+            if "messages_from" not in fields or not isinstance(error, BadRequest):
                 raise
             self._is_older = True
             return await self.read_messages(first)
