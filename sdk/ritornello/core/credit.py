@@ -6,7 +6,7 @@ from functools import partial
 from ritornello import limits
 from ritornello.core.frames import Message
 from ritornello.core.requests import Request, ignore
-from ritornello.errors import RequestError, RitornelloError
+from ritornello.errors import BadRequest, RequestError, RitornelloError
 
 FOREVER = float("inf")
 
@@ -142,6 +142,9 @@ class Credit:
                 self._settle()
             else:
                 self.is_settled = True
+        elif isinstance(found, BadRequest) and request.fields.pop("messages", False):
+            self._wants_messages = False  # older servers do not know the field
+            self._try_later(request)
         elif isinstance(found, RequestError) and not found.retryable:
             self._beginnings -= is_new
             self.is_settled = True
