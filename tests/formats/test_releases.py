@@ -87,6 +87,7 @@ async def test_an_earlier_worker_continues_a_run_or_hands_it_back(
         old.kill()
         await old.wait()
 
+    ritornello_server.clock.advance(60, heartbeats=False)  # the killed worker may hold a run
     await ship.send("a", "paid", 99)
     async with ritornello_server.run(app):
         assert await shipping.result() == [
