@@ -61,7 +61,7 @@ async def test_a_parent_starts_a_child_and_wakes_when_it_ends(node: Any, ws: Cli
     named = {"theme": "pack", "key": "k"}
     start = [
         {"op": "new", **named, "repeat_after": 0, "on_conflict": "return_existing"},
-        {"op": "link", "id": parent["id"], "to": [named], "notify": True},
+        {"op": "link", "id": parent["id"], "to": [named], "notice": True},
     ]
     for _ in range(2):
         created, link = (await ws.ask("txn", operations=start))["results"]
@@ -96,7 +96,7 @@ async def test_a_parent_starts_a_child_and_wakes_when_it_ends(node: Any, ws: Cli
 async def test_a_holder_gets_notices_as_pushes(node: Any, ws: Client) -> None:
     await ws.ask("credit", themes=[], messages=True)
     parent, parked, removed = [await new(ws) for _ in range(3)]
-    await linked(ws, parent, parked, removed, notify=True)
+    await linked(ws, parent, parked, removed, notice=True)
     await ws.ask("park", **parked)
     await ws.ask("remove", **removed)
     for number, child in enumerate((parked, removed)):
@@ -155,7 +155,7 @@ async def test_get_reads_only_the_later_messages(node: Any, ws: Client) -> None:
 async def test_a_value_is_read_and_awaited(node: Any, ws: Client) -> None:
     parent, run = await new(ws), await new(ws, text="chunk")
     await ws.ask("send", id=run["id"], name="m")
-    assert (await linked(ws, parent, run, value="url", notify=True))[0]["phase"] == "open"
+    assert (await linked(ws, parent, run, value="url", notice=True))[0]["phase"] == "open"
     url, never = (ws.request("get", id=run["id"], value=one, wait=50) for one in ("url", "never"))
     await ws.send([url, never])
     await until(lambda: len(node.front.endings) == 2)
@@ -187,7 +187,7 @@ async def test_links_and_values_over_http(node: Any, caller: Caller) -> None:
     parent, child = "/v1/themes/ship/keys/p", "/v1/themes/pack/keys/c"
     await caller.post("/v1/themes/ship/sessions?key=p")
     child_id = (await caller.post("/v1/themes/pack/sessions?key=c")).json["id"]
-    body = {"to": [{"theme": "pack", "key": "c"}], "notify": True}
+    body = {"to": [{"theme": "pack", "key": "c"}], "notice": True}
     opened = await caller.post(f"{parent}/link", json=body)
     assert opened.json == {"linked": [{"id": child_id, "phase": "open"}]}
 

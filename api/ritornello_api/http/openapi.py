@@ -214,7 +214,7 @@ _EXAMPLES: dict[Any, Any] = {
     ask.Store: {"repeat_after": 60, "cause": "failed", "reason": "the carrier does not answer"},
     ask.Finish: {"epoch": 2, "text": "shipped", "keep": 86_400, "seen": 1},
     ask.Send: {"name": "paid", "text": "999"},
-    ask.Link: {"to": ["2f", {"theme": "invoice", "key": "order-1"}], "notify": True},
+    ask.Link: {"to": ["2f", {"theme": "invoice", "key": "order-1"}], "notice": True},
     ask.Publish: {"epoch": 2, "name": "label", "text": "7"},
     ask.Touch: {"epoch": 2},
     ask.Park: {"epoch": 2, "reason": "the address does not exist"},

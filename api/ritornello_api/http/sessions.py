@@ -185,7 +185,7 @@ async def send(call: Call) -> web.Response:
 async def link(call: Call) -> web.Response:
     """Keep the results of other sessions for a session, and read how far they are.
 
-    The results stay until the session ends, or its data is replaced. With `notify`, it gets the
+    The results stay until the session ends, or its data is replaced. With `notice`, it gets the
     message `ritornello.ended` when one of the others ends.
     """
     target = call.target

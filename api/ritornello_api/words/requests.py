@@ -366,7 +366,7 @@ class Link(Targeted, tag="link", kw_only=True):
         list[Annotated[SessionId | Keyed, Meta(title="LinkTarget")]],
         Meta(max_length=LINK_TARGETS_MAX),
     ]
-    notify: bool = False  # send this session a message when one of them ends
+    notice: bool = False  # send this session a message when one of them ends
     value: ValueName | None = None  # read this value, not the result
 
     @property
@@ -386,7 +386,7 @@ class Link(Targeted, tag="link", kw_only=True):
         return max(len(self.to), 1)
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
-        return target, self.children, int(self.notify), self.value or ""
+        return target, self.children, int(self.notice), self.value or ""
 
 
 class Publish(Showing, tag="publish", kw_only=True):

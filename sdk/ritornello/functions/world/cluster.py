@@ -81,7 +81,7 @@ class ClusterWorld(World):
     ) -> Sequence[Linked] | None:
         if not self._can_link:
             return None
-        fields: Fields = {"op": "link", "to": to, "notify": notify}
+        fields: Fields = {"op": "link", "to": to, "notice": notify}
         if value:
             fields["value"] = value
         try:
