@@ -1,5 +1,10 @@
 """Makes text from users safe for logs and terminals."""
 
+import re
+
+# Control characters, line breaks, characters that reorder the rest of a line, and halves of pairs.
+_UNSAFE = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+
 
 def one_line(text: object) -> str:
     """Make text fit into one line: replace line breaks and other control characters.
@@ -7,6 +12,4 @@ def one_line(text: object) -> str:
     Otherwise, a key could add lines to a log, or change the colours of a terminal.
     """
     found = str(text)
-    if found.isprintable():
-        return found
-    return "".join(one if one.isprintable() else "\N{REPLACEMENT CHARACTER}" for one in found)
+    return found if found.isprintable() else _UNSAFE.sub("\N{REPLACEMENT CHARACTER}", found)
