@@ -2,13 +2,15 @@
 
 A frame holds one request or a list of requests. All answers from one iteration of the event loop
 are sent in one frame, which likewise holds one answer or a list. A frame that cannot be decoded
-ends the connection; an invalid request in a valid frame gets an error as its answer.
+ends the connection; an invalid request in a valid frame gets an error as its answer. So does a
+request with a text that is not valid Unicode, because programs cut texts inside of characters.
 
 Invalid requests are cheap to send and expensive to answer. So if a frame has invalid requests, all
 its requests are counted before they are decoded, and only the `seq` of an invalid request is
 decoded.
 """
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache
@@ -26,6 +28,10 @@ MSGPACK = "ritornello.msgpack.v1"
 JSON = "ritornello.json.v1"
 
 FRAME_REQUESTS_MAX = 4096
+
+_FIRST, _SECOND = rb"\\u[dD][89abAB][0-9a-fA-F]{2}", rb"\\u[dD][c-fC-F][0-9a-fA-F]{2}"
+_HALF_A_PAIR = re.compile(rb"%b(?!%b)|%b(?<!%b%b)" % (_FIRST, _SECOND, _SECOND, _FIRST, _SECOND))
+_NOT_UNICODE = "a text is not valid Unicode: was it cut inside a character, such as an emoji?"
 
 
 class ErrorAnswer(Struct, kw_only=True):
@@ -178,13 +184,13 @@ class Codec:
         """
         try:
             found = self._decode(frame)
-        except msgspec.ValidationError as error:
+        except _UNREADABLE:
+            if self.is_text:
+                frame = _skippable(frame)
             pieces = self._pieces(frame)
-            if pieces is None:
-                return (self._invalid_request(frame, error),)
-            return map(self._decode_piece, pieces)
-        except _UNREADABLE as error:
-            raise self._unreadable(error) from error
+            return (
+                (self._decode_piece(frame),) if pieces is None else map(self._decode_piece, pieces)
+            )
         if not isinstance(found, list):
             return (found,)
         if len(found) > FRAME_REQUESTS_MAX:
@@ -207,19 +213,22 @@ class Codec:
         try:
             found: WebSocketRequest = self._decode_one(piece)
         except msgspec.ValidationError as error:
-            return self._invalid_request(piece, error)
-        except _UNREADABLE as error:
+            return self._invalid_request(piece, explained(error))
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            # For any other cause than a text, the request's `seq` cannot be read either.
+            return self._invalid_request(piece, _NOT_UNICODE)
+        except RecursionError as error:
             raise self._unreadable(error) from error
         return found
 
-    def _invalid_request(self, one: Any, problem: Exception) -> InvalidRequest:  # noqa: ANN401 - a frame, or a piece of one
+    def _invalid_request(self, one: Any, problem: str) -> InvalidRequest:  # noqa: ANN401 - a frame, or a piece of one
         try:
             seq: int = self._decode_numbered(one).seq
         except msgspec.ValidationError:
             seq = 0
         except _UNREADABLE as error:
             raise self._unreadable(error) from error
-        return InvalidRequest(seq, explained(problem))
+        return InvalidRequest(seq, problem)
 
     def _unreadable(self, error: Exception) -> UnreadableError:
         return UnreadableError(f"a frame is not valid {self.name}: {error}")
@@ -232,6 +241,16 @@ class Codec:
         half = len(answers) // 2
         first = self.encode(answers[:half], frame_bytes)
         return first + self.encode(answers[half:], frame_bytes)
+
+
+def _skippable(frame: bytes | str) -> bytes:
+    """Replace halves of surrogate pairs in JSON with a byte that is not UTF-8.
+
+    msgspec stops at such a half wherever it is, but at this byte only if it decodes the text.
+    """
+    data = frame.encode() if isinstance(frame, str) else frame
+    # After the first replacement, each backslash begins an escape.
+    return _HALF_A_PAIR.sub(b"\xff", data.replace(rb"\\", rb"\u005c"))
 
 
 def _is_there(piece: object) -> bool:

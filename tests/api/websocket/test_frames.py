@@ -1,5 +1,6 @@
 """The JSON and msgpack subprotocols: decoding of any bytes, and frames with answers."""
 
+import json
 import tracemalloc
 from typing import Any
 
@@ -97,19 +98,48 @@ def test_an_invalid_seq_is_answered_as_zero(protocol: str, seq: object) -> None:
         (JSON, '[{"op":"fly"},'),
         (JSON, "[" * 100_000),
         (JSON, '{"op":"fly","a":' * 500_000 + "1" + "}" * 500_000),
-        (JSON, '{"op":"new","theme":1,"text":"\\ud800"}'),
         (MSGPACK, b""),
         (MSGPACK, b"\xc1"),
         (MSGPACK, b"\x92\x81\xa2op\xa3fly"),
         (MSGPACK, b"\x91" * 100_000),
         (MSGPACK, b"\x81\xa2op" * 100_000),
-        (MSGPACK, b"\x81\xa2op\xa1\xff"),
-        (MSGPACK, b"\x92\x00\x81\xa2op\xa1\xff"),
+        (MSGPACK, b"\x81\xa2op\xa3ge"),
+        (JSON, '{"op":"heartbeat"} x'),
     ],
 )
 def test_an_unreadable_frame_has_its_own_error(protocol: str, frame: Any) -> None:
     with pytest.raises(UnreadableError):
         list(CODECS[protocol].decode(frame))
+
+
+@pytest.mark.parametrize("protocol", [JSON, MSGPACK])
+@pytest.mark.parametrize("cut", ["a\ud83d", "\ude00b", "\\\ud83d", "\ud83d\U0001f600"], ids=ascii)
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"op": "park", "id": "7", "epoch": 1, "reason": "?"},
+        {"op": "txn", "operations": [{"op": "new", "theme": 1, "key": "?"}]},
+        {"op": "emit", "id": "7", "epoch": 1, "number": 0, "output": [{"?": 1}]},
+        {"op": "credit", "themes": ["?"]},
+    ],
+)
+def test_a_text_that_was_cut_inside_an_emoji_costs_only_its_request(
+    protocol: str, cut: str, fields: dict[str, Any]
+) -> None:
+    def decoded(value: object) -> list[Any]:
+        if protocol == JSON:
+            frame = json.dumps(value).replace('"?"', json.dumps(cut))
+        else:
+            text = cut.encode(errors="surrogatepass")
+            frame = encode(protocol, value).replace(b"\xa1?", bytes([0xA0 + len(text)]) + text)
+        return list(CODECS[protocol].decode(frame))
+
+    whole = "\U0001f600 \\ud83d \\\U0001f600"
+    other = {"op": "new", "theme": 1, "key": whole}
+    before, refused, after = decoded([other, {**fields, "seq": 2}, other])
+    assert before.key == after.key == whole
+    assert (refused.seq, "cut inside a character" in refused.problem) == (2, True)
+    assert decoded({**fields, "seq": 2}) == [refused]
 
 
 HEARTBEAT = {"op": "heartbeat"}
