@@ -22,6 +22,7 @@ from typing import Any
 
 from ritornello_api.security.errors import TokensError
 from ritornello_api.security.principals import Principal, Scope, Themes
+from ritornello_api.words.files import text_in
 from ritornello_api.words.identifiers import A_THEME, theme_number
 from ritornello_api.words.times import utc_date
 
@@ -33,6 +34,7 @@ _PROBLEMS_SHOWN = 10
 _SHOWN_CHARS = 60
 _FIELDS = ("name", "hash", "scopes", "themes", "expires")
 _HASH = re.compile(r"sha256:([0-9a-fA-F]{64})")
+_SPACES = re.compile(r"[\xa0\u2000-\u200a\u200c\u200d\u202f\u3000]")  # and joiners: names have them
 _RANGE = re.compile(r"([0-9]{1,10})-([0-9]{1,10})")
 _HOW_TO_HASH = (
     'write hash = "sha256:<64 hexadecimal digits>", with the output of '
@@ -46,7 +48,7 @@ Say = Callable[[str], None]
 def parse_tokens(path: str, content: bytes) -> dict[bytes, Principal]:
     """Parse a file into clients by their tokens' digests. Raises `TokensError`."""
     try:
-        document = tomllib.loads(content.decode())
+        document = tomllib.loads(text_in(content))
     except UnicodeDecodeError:
         raise TokensError(path, "it is not valid UTF-8") from None
     except (ValueError, RecursionError) as error:
@@ -111,7 +113,7 @@ def _name(value: object, say: Say) -> str | None:
     match value:
         case str() if TOKEN_PREFIX in value:
             say("has a token in its name, which appears in logs; write the name of its user")
-        case str() if 1 <= len(value) <= NAME_CHARS_MAX and value.isprintable():
+        case str() if 1 <= len(value) <= NAME_CHARS_MAX and _SPACES.sub(" ", value).isprintable():
             return value
         case _:
             say(f"needs a name of 1 to {NAME_CHARS_MAX} printable characters")

@@ -5,6 +5,7 @@ for a number is probably a mistake. `read_toml` reads the output of `to_toml` as
 """
 
 import json
+import os
 import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -174,11 +175,18 @@ def _checked_text(setting: Setting, text: str) -> str | Path | Bind | None:
         case Kind.PATH:
             if "\0" in text or not _is_unicode(text):
                 raise InvalidValueError(f"is {show(text)}; write a path in UTF-8")
-            return Path(text)
+            return _path(text)
         case Kind.ADDRESS:
             return _checked_addresses(text)
         case _:
             return _formed(setting, text)
+
+
+def _path(text: str) -> Path:
+    """No shell expands `~` in a file, or in `--flag=~/data`."""
+    # Earlier releases made a directory with the name `~`, which may have a node's data.
+    is_home = text.partition("/")[0] == "~" and not os.path.lexists(text)
+    return Path(os.path.expanduser(text) if is_home else text)  # noqa: PTH111 - never raises
 
 
 def _checked_addresses(text: str) -> Bind:

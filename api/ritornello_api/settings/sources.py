@@ -14,6 +14,7 @@ from pathlib import Path
 from ritornello_api.settings.errors import SettingsProblem
 from ritornello_api.settings.kinds import InvalidValueError, read_text, read_toml, show
 from ritornello_api.settings.table import GROUPS, SETTINGS, TABLE, VARIABLE_PREFIX, Setting, Value
+from ritornello_api.words.files import text_in
 from ritornello_state.limits import MIB
 
 CONFIG_VARIABLE = f"{VARIABLE_PREFIX}CONFIG"  # the file's path, like the flag --config
@@ -132,13 +133,13 @@ def _read_file(draft: _Draft, path: Path) -> None:
                 f"file {path}", f"has more than {_FILE_BYTES_MAX} bytes; is this the right file?"
             )
             return
-        text = content.decode()
+        text = text_in(content)
         document = tomllib.loads(text)
     except OSError as error:
         draft.refuse(f"file {path}", f"cannot be read: {error.strerror or error}")
     except UnicodeDecodeError:
         draft.refuse(f"file {path}", "is not valid UTF-8, which TOML requires")
-    except tomllib.TOMLDecodeError as error:
+    except (ValueError, RecursionError) as error:
         draft.refuse(f"file {path}", f"is not valid TOML: {error}")
     else:
         _read_document(draft, path, text, document)

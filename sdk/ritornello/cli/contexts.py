@@ -13,9 +13,12 @@
 The file never contains a token itself.
 """
 
+import codecs
+import difflib
 import os
 import ssl
 import tomllib
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import mkstemp
@@ -45,7 +48,7 @@ class Context:
             said = Path(self.token_file).expanduser().read_bytes()
         except (OSError, RuntimeError) as error:  # RuntimeError: no home directory
             raise ContextError(f"{self.token_file}: {_why(error)}") from error
-        return checked_token(said.decode(errors="replace").strip(), self.token_file)
+        return checked_token(_text_in(said, "replace").strip(), self.token_file)
 
     def tls(self) -> ssl.SSLContext | None:
         """TLS that trusts `ca_file`, or None to trust the system's CAs. Raises `ContextError`."""
@@ -147,11 +150,12 @@ def load(path: Path | None) -> Contexts:
     if path is None:
         return Contexts(None)
     try:
-        found = tomllib.loads(path.read_text(encoding="utf-8"))
+        found = tomllib.loads(_text_in(path.read_bytes(), "strict"))
     except FileNotFoundError:
         return Contexts(path)
-    except (OSError, UnicodeDecodeError, tomllib.TOMLDecodeError) as error:
+    except (OSError, ValueError, RecursionError) as error:
         raise ContextError(f"{path}: {error}") from error
+    _check_spelling(found, ("current", "contexts"), f"{path}: the file")
     known: dict[str, Context] = {}
     tables = found.get("contexts", {})
     if not isinstance(tables, dict):
@@ -160,6 +164,7 @@ def load(path: Path | None) -> Contexts:
         urls = table.get("urls") if isinstance(table, dict) else None
         if not isinstance(urls, list) or not all(isinstance(one, str) for one in urls):
             raise ContextError(f"{path}: the context {name!r} needs `urls`, a list of strings")
+        _check_spelling(table, ("urls", "token_file", "ca_file"), f"{path}: the context {name!r}")
         files = {key: table.get(key) for key in ("token_file", "ca_file")}
         for key, file in files.items():
             if file is not None and not isinstance(file, str):
@@ -169,6 +174,20 @@ def load(path: Path | None) -> Contexts:
     if current is not None and not isinstance(current, str):
         raise ContextError(f"{path}: `current` must be the name of a context")
     return Contexts(path, current, known)
+
+
+def _text_in(content: bytes, errors: str) -> str:
+    """Decode UTF-8, or UTF-16 as PowerShell writes it, without the byte order mark."""
+    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return content.decode("utf-16" if is_wide else "utf-8-sig", errors)
+
+
+def _check_spelling(keys: Collection[str], known: tuple[str, ...], place: str) -> None:
+    """Refuse keys that look like known ones. Others may be notes, or from a later release."""
+    for key in keys:
+        near = difflib.get_close_matches(key.lower(), known, 1, cutoff=0.65)
+        if near and near[0] not in keys:
+            raise ContextError(f"{place} has the unknown key {key!r}; did you mean `{near[0]}`?")
 
 
 def _quoted(text: str) -> str:

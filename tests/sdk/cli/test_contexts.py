@@ -66,6 +66,9 @@ def test_an_unknown_context_is_refused(shell: Shell) -> None:
             "[contexts.a]\nurls = ['x']\nca_file = 1",
             "`ca_file` of the context 'a' must be a string",
         ),
+        ("[contexts.a]\nurls = ['x']\ntoken-file = 't'", "'token-file'; did you mean `token_file`"),
+        ("[contexts.a]\nurls = ['x']\ntoken = 't'", "'token'; did you mean `token_file`"),
+        ("curent = 'a'", "did you mean `current`"),
         ("current = 1", "the name of a context"),
         ("= nonsense", "contexts.toml"),
         ("current = 'gone'", "there is no context 'gone'"),
@@ -78,6 +81,15 @@ def test_an_invalid_file_is_refused(shell: Shell, text: str, message: str) -> No
     result = shell("status", url="")
     assert (result.status, result.out) == (2, "")
     assert message in result.errors
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_files_from_windows_are_read(tmp_path: Path, encoding: str) -> None:
+    path, token = tmp_path / "contexts.toml", tmp_path / "token"
+    token.write_text("rit_a\n", encoding, newline="\r\n")
+    text = f"[contexts.a]\nurls = ['x']\nnote = 'mine'\ntoken_file = '{token}'\n"
+    path.write_text(text, encoding, newline="\r\n")
+    assert contexts.load(path).get("a").token() == "rit_a"
 
 
 def test_names_and_paths_of_any_characters_are_kept(shell: Shell) -> None:
