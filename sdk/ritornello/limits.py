@@ -3,6 +3,7 @@
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 from typing import Literal
 
 from ritornello.models import Trace
@@ -69,7 +70,10 @@ class Options:
         for name in ("timeout_s", "connect_s", "close_s", "follow_s", "backoff_min_s", "silence_s"):
             if not getattr(self, name) > 0:
                 raise ValueError(f"{name} is {getattr(self, name)}; it must be more than 0")
-        if self.backoff_max_s < self.backoff_min_s:
+        for name in ("connect_s", "backoff_min_s", "silence_s"):
+            if getattr(self, name) == inf:
+                raise ValueError(f"{name} is inf; it must be a finite number")
+        if not self.backoff_max_s >= self.backoff_min_s:
             raise ValueError("backoff_max_s is less than backoff_min_s")
         if self.prefer not in {"any", "leader", "nearest"}:
             raise ValueError(f"prefer is {self.prefer!r}; it must be any, leader or nearest")

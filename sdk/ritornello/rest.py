@@ -8,7 +8,9 @@ from ritornello import fields as say
 from ritornello.core.rest import Ask
 from ritornello.fields import Seconds, Theme
 from ritornello.names import theme_name
+from ritornello.times import duration_of
 
+_AGE_MAX_S = 999_999_999  # the server's limit. No session is as old
 _PAGE = "500"
 
 CLUSTER = Ask("GET", "/v1/cluster")
@@ -26,7 +28,7 @@ def sessions(
     """One page of the sessions of a theme, or of all themes."""
     query = {"limit": _PAGE, **{name: value for name, value in filters.items() if value}}
     if older_than is not None:
-        query["older_than"] = f"{say.seconds_of(older_than, 'older_than'):.3f}"
+        query["older_than"] = f"{min(duration_of(older_than, 'older_than'), _AGE_MAX_S):.3f}"
     if cursor is not None:
         query["cursor"] = cursor
     if stale:

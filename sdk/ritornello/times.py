@@ -10,6 +10,12 @@ _UNITS_S = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
 _UNIT = r"(ms|s(?:ec(?:ond)?s?)?|m(?:in(?:ute)?s?)?|h(?:ours?)?|d(?:ays?)?|w(?:eeks?)?)"
 _PART = re.compile(rf"\s*(\d+(?:\.\d+)?|\.\d+)\s*{_UNIT}(?![a-z])\s*")
 _ONE_DIGIT = re.compile(r"(?<![0-9.,])[0-9](?![0-9])")  # as in 2030-1-31
+# `M` can mean months, except after another unit or before seconds, as in 1H30M and 5M30S.
+_MONTHS = re.compile(r"\s*[\d.]+\s*M(?![a-zA-Z]|\s*[\d.]+\s*[mM]?[sS])")
+# `fromisoformat` would read 09.30 as 09:00:00.30, and the zone of 2030-01-31+01:00 as a time.
+_MISREAD = re.compile(r"[0-9-]{8,10}([T ][0-9]{1,2}(:?[0-9]{2})?[.,]|[+][0-9:]+$)")
+_OR_DATE = ", or a date such as 2030-01-31T09:00+01:00"
+_NEVER_S = 1e12  # 31,000 years. Longer times are cut to this, so that no sum or date overflows
 
 
 def seconds_of(
@@ -19,14 +25,23 @@ def seconds_of(
 
     `now_s`, in seconds since 1970, replaces the clock of this machine.
     """
-    found = said if type(said) is float or type(said) is int else _read(said, name)
+    found = said if type(said) is float or type(said) is int else _read(said, name, _OR_DATE)
     if isinstance(found, datetime):
         if found.tzinfo is None:
             raise ValueError(f"{name} is {said}, which has no time zone: write it like 09:00+01:00")
         return max(found.timestamp() - (time.time() if now_s is None else now_s), 0.0)
     if not 0 <= found < inf:
-        raise ValueError(f"{name} is {said}; it must be 0 or more")
-    return float(found)
+        finite = "" if found < 0 else ", and finite"
+        raise ValueError(f"{name} is {said}; it must be 0 or more{finite}")
+    return float(found) if found < _NEVER_S else _NEVER_S
+
+
+def duration_of(said: float | timedelta | datetime | str, name: str) -> float:
+    """Like `seconds_of`, but refuses dates: for ages, and for times that are used repeatedly."""
+    if isinstance(_read(said, name, ""), datetime):
+        error = TypeError if isinstance(said, datetime) else ValueError
+        raise error(f'{name} is a date; it must be a duration, such as "3d"')
+    return seconds_of(said, name)
 
 
 def utc(at_ms: int) -> str:
@@ -38,7 +53,7 @@ def utc(at_ms: int) -> str:
     return found.isoformat(sep=" ", timespec="seconds").removesuffix("+00:00") + "Z"
 
 
-def _read(said: float | timedelta | datetime | str, name: str) -> float | datetime:
+def _read(said: float | timedelta | datetime | str, name: str, also: str) -> float | datetime:
     match said:
         case bool():
             pass
@@ -47,11 +62,11 @@ def _read(said: float | timedelta | datetime | str, name: str) -> float | dateti
         case timedelta():
             return said.total_seconds()
         case str():
-            return _read_text(said, name)
+            return _read_text(said, name, also)
     raise TypeError(f"{name} must be a time, such as 90 or '5m', not {type(said).__name__}")
 
 
-def _read_text(text: str, name: str) -> float | datetime:
+def _read_text(text: str, name: str, also: str) -> float | datetime:
     try:
         found = float(text)
     except ValueError:
@@ -65,12 +80,19 @@ def _read_text(text: str, name: str) -> float | datetime:
         parts.append(float(part[1]) * _UNITS_S[unit])
         end = part.end()
     if parts and end == len(plain):
+        if _MONTHS.match(text):
+            raise ValueError(
+                f"{name} is {text!r}: does M mean months or minutes? Write minutes as 6m, and "
+                "months in days, as 180d"
+            )
         return sum(parts)
     date = text.strip().upper()
     for one in (date, _ONE_DIGIT.sub(r"0\g<0>", date)):
+        if _MISREAD.match(one):
+            break
         with suppress(ValueError):
             return datetime.fromisoformat(one)
     raise ValueError(
         f"{name} is {text!r}, which is not a time: write seconds, such as 90 or 1.5, or 5m, "
-        "1h30m, 3d, or a date such as 2030-01-31T09:00+01:00"
+        f"1h30m, 3d{also}"
     )

@@ -24,6 +24,8 @@ TEXTS = [
     "5 months",
     "1h30",
     "2 sheep",
+    "1H30M",
+    "5M30S",
 ]
 
 
@@ -37,3 +39,4 @@ async def test_the_console_and_the_server_read_the_same_durations(
             return all.map(parseDuration)
         }"""
         assert await page.evaluate(parse, TEXTS) == [duration_ms(one) for one in TEXTS]
+        assert await page.evaluate(parse, ["6M", "1M 2d", "999999999w"]) == [None] * 3

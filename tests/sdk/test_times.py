@@ -1,9 +1,12 @@
 """Times in the formats that users write and read."""
 
 from datetime import UTC, datetime, timedelta
+from math import inf, nan
 
 import pytest
 
+import ritornello
+from ritornello.testing import LocalServer
 from ritornello.times import seconds_of, utc
 
 NOW_S = datetime(2030, 1, 31, 8, tzinfo=UTC).timestamp()
@@ -22,6 +25,12 @@ NOW_S = datetime(2030, 1, 31, 8, tzinfo=UTC).timestamp()
         (" 2d 12h ", 216_000),
         ("90 minutes", 5_400),
         ("2 Days", 172_800),
+        ("1H30M", 5_400),
+        ("5M 30S", 330),
+        ("5 MIN", 300),
+        ("5MS", 0.005),
+        (1e308, 1e12),
+        pytest.param(10**400, 1e12, id="no float"),
         ("1 hour 30 min", 5_400),
         (timedelta(minutes=2), 120),
         ("2030-01-31T10:00+01:00", 3_600),
@@ -41,6 +50,10 @@ def test_times_are_parsed_in_many_formats(text: object, seconds: float) -> None:
         ("nan", ValueError, "not a time"),
         (float("inf"), ValueError, "0 or more"),
         ("5 months", ValueError, "not a time"),
+        ("6M", ValueError, "months or minutes"),
+        (" 1.5 M 2d", ValueError, "months or minutes"),
+        ("2030-01-31 09.30+01:00", ValueError, "not a time"),
+        ("2030-1-31T9:30.15Z", ValueError, "not a time"),
         ("5m30", ValueError, "not a time"),
         ("2030-01-31T09:00", ValueError, "no time zone"),
         (datetime(2030, 1, 31, 9), ValueError, "no time zone"),  # noqa: DTZ001 - invalid on purpose
@@ -65,3 +78,27 @@ def test_an_invalid_time_is_refused(text: object, error: type[Exception], why: s
 )
 def test_a_time_is_shown_even_if_it_is_out_of_range(at_ms: int, text: str) -> None:
     assert utc(at_ms) == text
+
+
+@pytest.mark.parametrize("option", ["keep", "timeout", "deadline", "every", "pause", "pause_max"])
+def test_the_options_of_a_function_cannot_be_dates(option: str) -> None:
+    with pytest.raises(ValueError, match=f"{option} is a date"):
+
+        @ritornello.App().function(**{option: "2901-01-31T09:00Z"})
+        async def report() -> None: ...
+
+
+async def test_an_age_never_selects_younger_sessions(ritornello_server: LocalServer) -> None:
+    async with ritornello.Client(ritornello_server.url) as client:
+        await client.new("ages", "x", after=0)
+        assert [one async for one in client.list("ages", older_than=timedelta.max)] == []
+        with pytest.raises(TypeError, match="older_than is a date"):
+            await anext(client.list("ages", older_than=datetime(2020, 1, 1, tzinfo=UTC)))
+
+
+@pytest.mark.parametrize(
+    ("name", "value"), [("connect_s", inf), ("silence_s", inf), ("backoff_max_s", nan)]
+)
+def test_options_with_which_a_client_could_not_connect_are_refused(name: str, value: float) -> None:
+    with pytest.raises(ValueError, match=name):
+        ritornello.Options(**{name: value})

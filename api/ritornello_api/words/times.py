@@ -5,26 +5,37 @@ import time
 from contextlib import suppress
 from datetime import UTC, datetime
 
+from ritornello_api.words.problems import bad_request
+
 _UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
-_UNIT = r"(ms|s(ec(ond)?s?)?|m(in(ute)?s?)?|h(ours?)?|d(ays?)?|w(eeks?)?)"
+_UNIT = r"ms|s(ec(ond)?s?)?|min(ute)?s?|h(ours?)?|d(ays?)?|w(eeks?)?"
 _UNIT = re.sub("[a-z]", lambda found: f"[{found[0]}{found[0].upper()}]", _UNIT)  # in any case
 _NUMBER = r"([0-9]{1,9}(\.[0-9]{1,9})?|\.[0-9]{1,9})"
-_PART = rf"{_NUMBER} *{_UNIT} *"
+_PART = rf"{_NUMBER} *({_UNIT}|m) *"
 DURATION_PATTERN = rf"^({_NUMBER}|({_PART}){{1,6}})$"
 _DAY = r"[0-9]{4}-(0[1-9]|1[0-2])-(0[1-9]|[12][0-9]|3[01])"
 _HOUR = r"([01][0-9]|2[0-3]):[0-5][0-9]"
 _DATE = rf"{_DAY}T{_HOUR}(:[0-5][0-9](\.[0-9]{{1,9}})?)?(Z|[+-]{_HOUR})"
 TIME_PATTERN = rf"^({DURATION_PATTERN[1:-1]}|{_DATE})$"  # the usual form of dates; others work, too
+# `M` can mean months, except after another unit or before seconds, as in 1H30M and 5M30S.
+_MONTHS = re.compile(r"\s*[\d.]+\s*M(?![a-zA-Z]|\s*[\d.]+\s*[mM]?[sS])")
+# `fromisoformat` would read 09.30 as 09:00:00.30, and the zone of 2030-01-31+01:00 as a time.
+_MISREAD = re.compile(r"[0-9-]{8,10}([T ][0-9]{1,2}(:?[0-9]{2})?[.,]|[+][0-9:]+$)")
 
 
 def duration_ms(text: str) -> int | None:
-    """Parse a duration; None if it is invalid."""
-    text = text.strip().lower()
-    if not re.fullmatch(DURATION_PATTERN[1:-1], text):
+    """Parse a duration; None if it is invalid. Raises `Refusal` if it is ambiguous."""
+    plain = " ".join(text.lower().split())
+    if not re.fullmatch(DURATION_PATTERN[1:-1], plain):
         return None
-    if text[-1].isdigit():
-        return round(float(text) * 1000)
-    parts = re.findall(r"([0-9.]+) *(ms|[a-z])", text)
+    if _MONTHS.match(text):
+        raise bad_request(
+            f"in {text[:40]!a}, does M mean months or minutes? Write minutes as 6m, and months in "
+            "days, as 180d"
+        )
+    if plain[-1].isdigit():
+        return round(float(plain) * 1000)
+    parts = re.findall(r"([0-9.]+) *(ms|[a-z])", plain)
     return round(sum(float(number) * _UNITS_MS[unit] for number, unit in parts))
 
 
@@ -58,6 +69,8 @@ def _date(text: str) -> datetime | None:
     """Parse a date in ISO 8601. Its parts can have one digit: 2030-1-31."""
     plain = text.strip().upper()
     for one in (plain, re.sub(r"(?<![0-9.,])[0-9](?![0-9])", r"0\g<0>", plain)):
+        if _MISREAD.match(one):
+            break
         with suppress(ValueError):
             return datetime.fromisoformat(one)
     return None

@@ -3,7 +3,6 @@
 import re
 import time
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import Any, get_type_hints
 
 import click
@@ -14,7 +13,7 @@ from ritornello.errors import RequestError
 from ritornello.models import ClusterView, ClusterWarning, MemberView, PolicyChanges, ThemeView
 from ritornello.names import theme_name
 from ritornello.sync import Client
-from ritornello.times import seconds_of
+from ritornello.times import duration_of
 
 _DEFAULT = "default"  # as the value of a setting
 _IDLE_S = 0.3  # pause between the two checks for workers
@@ -258,9 +257,11 @@ def _setting(text: str) -> tuple[str, int | str]:
         also = ""
         if name.endswith("_ms"):
             also = ", or a time such as 5m"
-            if value[-1:].isalpha() and "-" not in value:  # as in dates
-                with suppress(ValueError):
-                    return name, round(1000 * seconds_of(value, name))
+            if value[:1] in "0123456789." and value[-1:].isalpha():
+                try:
+                    return name, round(1000 * duration_of(value, name))
+                except ValueError as error:
+                    raise click.UsageError(str(error)) from error
         most = f"a whole number of at most 18 digits{also}"
         raise click.UsageError(f"{name} must be {most}, not {value!r}")
     return name, int(value)

@@ -1,6 +1,5 @@
 """Changes many parked sessions at once, chosen by theme, reason and age."""
 
-import re
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -16,7 +15,7 @@ from ritornello.errors import RequestError
 from ritornello.models import Phase, SessionView
 from ritornello.names import theme_name
 from ritornello.sync import Client
-from ritornello.times import seconds_of
+from ritornello.times import duration_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,15 +68,13 @@ def listed(
 
 
 def _age(ctx: click.Context, param: click.Parameter, value: str | None) -> float | None:
-    """Convert an age to seconds. Dates are refused, because `seconds_of` expects future dates."""
+    """Convert an age to seconds."""
     if value is None:
         return None
     try:
-        if re.fullmatch(r"[0-9. smhdw]+", value):
-            return seconds_of(value, "the age")
-    except ValueError:
-        pass
-    raise click.BadParameter(f"{value!r} is not an age, such as 90, 2h or 3d", ctx, param)
+        return duration_of(value, "the age")
+    except ValueError as error:
+        raise click.BadParameter(str(error), ctx, param) from error
 
 
 def filters(command: Callable[..., Any]) -> Callable[..., Any]:

@@ -1,7 +1,7 @@
 """The options of a function that its workers bring to the cluster, as defaults of its policy."""
 
 from ritornello.fields import Seconds
-from ritornello.times import seconds_of
+from ritornello.times import duration_of
 
 _PAUSE_MAX_MS = 3_600_000  # the cluster's default
 
@@ -12,10 +12,10 @@ def defaults_of(
     """Convert the options to settings of a policy. Raises TypeError and ValueError."""
     settings: dict[str, int] = {"in_order": 1} if in_order else {}
     if pause is not None:
-        settings["repeat_ms"] = round(1000 * seconds_of(pause, "pause"))
+        settings["repeat_ms"] = round(1000 * duration_of(pause, "pause"))
     first_ms = settings.get("repeat_ms", 0)
     if pause_max is not None:
-        settings["repeat_cap_ms"] = max(round(1000 * seconds_of(pause_max, "pause_max")), 1)
+        settings["repeat_cap_ms"] = max(round(1000 * duration_of(pause_max, "pause_max")), 1)
         if settings["repeat_cap_ms"] < first_ms:
             raise ValueError(f"pause_max is {pause_max}, which is less than the pause of {pause}")
     elif first_ms > _PAUSE_MAX_MS:

@@ -3,7 +3,6 @@
 import inspect
 import time
 from collections.abc import Callable, Iterable
-from datetime import datetime
 from functools import cached_property
 from typing import Any
 
@@ -20,7 +19,7 @@ from ritornello.functions.world.large import LargeValues
 from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.names import theme_number
 from ritornello.origins import Origin
-from ritornello.times import seconds_of
+from ritornello.times import duration_of
 
 _OWN = ("key", "after", "priority", "group")  # arguments of `start`
 _MANY = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
@@ -50,22 +49,20 @@ class Definition:
             self.theme = theme_number(found)
         except ValueError as error:
             raise ValueError(f"{error}; choose another with function(name=...)") from None
-        if attempts < 1:
+        if not attempts >= 1:  # refuses `nan`, too
             raise ValueError(f"attempts is {attempts!r}; it must be 1 or more")
         self.name = found
         self.call = call
         self.attempts = attempts
-        self.keep_s = seconds_of(keep, "keep")
+        self.keep_s = duration_of(keep, "keep")
         self.schedule = schedule
         self.defaults = defaults or {}  # of the theme's policy
-        self.timeout_s = None if timeout is None else seconds_of(timeout, "timeout")
+        self.timeout_s = None if timeout is None else duration_of(timeout, "timeout")
         if self.timeout_s == 0:
             raise ValueError("timeout is 0, so no attempt could succeed")
         self.can_undo = undo or cancel_children  # whether a cancellation is a message
         self.cancels_children = cancel_children
-        if isinstance(deadline, datetime):
-            raise TypeError('deadline is a date; it must be a duration, such as "3d"')
-        self.deadline_s = None if deadline is None else seconds_of(deadline, "deadline")
+        self.deadline_s = None if deadline is None else duration_of(deadline, "deadline")
         if self.deadline_s == 0:
             raise ValueError("deadline is 0, so no run could succeed")
         # The errors of steps that the function can catch.
@@ -190,5 +187,5 @@ def time_text(time_s: float) -> str:
     """A time as `keep` takes it, in the largest unit that divides it."""
     for unit, unit_s in (("d", 86_400), ("h", 3600), ("m", 60)):
         if time_s and not time_s % unit_s:
-            return f"{time_s / unit_s:g}{unit}"
-    return f"{time_s:g}s"
+            return f"{time_s / unit_s:.15g}{unit}"
+    return f"{time_s:.15g}s"

@@ -5,6 +5,7 @@ function. Then the session is stored until the next scheduled time. So there is 
 time, and only the cluster's clock counts.
 """
 
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
@@ -12,7 +13,7 @@ from typing import Literal, get_args
 from zoneinfo import ZoneInfo, available_timezones
 
 from ritornello.fields import Seconds
-from ritornello.times import seconds_of
+from ritornello.times import duration_of
 
 Missed = Literal["once", "skip"]
 
@@ -20,6 +21,24 @@ KEY = "schedule"
 
 _EVERY_MIN_S = 1.0
 _LATE_MS = 60_000  # a run that is later than this has missed its time
+_NICKNAMES = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+# The fields of a line from its end, since seconds are optional, and how many values each has.
+_FIELDS = (
+    ("days of a week", 7),
+    ("months of a year", 12),
+    ("days of a month", 31),
+    ("hours of a day", 24),
+    ("minutes of an hour", 60),
+    ("seconds of a minute", 60),
+)
 
 
 class MissingDataError(ValueError):
@@ -48,7 +67,7 @@ class Schedule:
         elif every is not None:
             if zone is not None:
                 raise ValueError("zone is only for schedules with cron")
-            every_s = seconds_of(every, "every")
+            every_s = duration_of(every, "every")
             if every_s < _EVERY_MIN_S:
                 raise ValueError(f"every is {every}; it must be a second or more")
             every_ms = round(every_s * 1000)
@@ -75,7 +94,19 @@ class Schedule:
         return now_ms if self._missed == "once" else self._next(now_ms)
 
 
-def _cron(expression: str, zone: str) -> Callable[[int], int]:
+def _cron(said: str, zone: str) -> Callable[[int], int]:
+    if not all(isinstance(one, str) for one in (said, zone)):
+        raise TypeError('cron and zone must be text, such as "0 6 * * *" and "Europe/Berlin"')
+    expression = _NICKNAMES.get(said.strip().lower(), said)
+    if "@" in expression:
+        raise ValueError(f"cron is {said!r}; use five fields, or one of {', '.join(_NICKNAMES)}")
+    for field, (what, count) in zip(reversed(expression.split()), _FIELDS, strict=False):
+        # Each hour begins anew, so */90 would mean every 60 minutes.
+        if any(int(step) > count for step in re.findall("/([0-9]+)", field)):
+            raise ValueError(
+                f"cron is {said!r}: the step in {field} is more than the {count} {what}; "
+                "use `every` for such a schedule"
+            )
     with suppress(MissingDataError):
         _next_ms(expression, UTC, 0)
         _zone(zone)
@@ -90,10 +121,13 @@ def _next_ms(expression: str, zone: tzinfo, after_ms: int) -> int:
             "schedules with cron need the package cronsim: install it where workers run"
         ) from error
     try:
-        found: datetime = next(CronSim(expression, datetime.fromtimestamp(after_ms / 1000, zone)))
+        for found in CronSim(expression, datetime.fromtimestamp(after_ms / 1000, zone)):
+            found_ms: int = round(found.timestamp() * 1000)
+            if found_ms > after_ms:  # in an hour that is repeated, the first can be in the past
+                return found_ms
     except CronSimError as error:
         raise ValueError(f"cron is {expression!r}: {error}; see crontab(5)") from error
-    return round(found.timestamp() * 1000)
+    raise ValueError(f"cron is {expression!r}, which no date matches")
 
 
 def _zone(name: str) -> tzinfo:

@@ -10,6 +10,7 @@ from ritornello.times import seconds_of
 from ritornello_api.security import TokensError
 from ritornello_api.security.command import new_token_command
 from ritornello_api.security.tokens_file import parse_tokens
+from ritornello_api.words.problems import Refusal
 from ritornello_api.words.times import until_ms
 from tests.api.security.files import entry
 
@@ -36,6 +37,9 @@ def expiry(value: str) -> datetime:
         "1m30s500ms",
         "5 months",
         "1h30",
+        "5\N{NO-BREAK SPACE}min",
+        "1H30M",
+        "5M30S",
     ],
 )
 def test_client_and_server_read_the_same_durations(text: str) -> None:
@@ -44,6 +48,12 @@ def test_client_and_server_read_the_same_durations(text: str) -> None:
     except ValueError:
         expected = None
     assert until_ms(text) == expected
+
+
+@pytest.mark.parametrize("text", ["6M", "1 M 2d"])
+def test_the_server_refuses_what_could_be_months(text: str) -> None:
+    with pytest.raises(Refusal, match="months or minutes"):
+        until_ms(text)
 
 
 @pytest.mark.parametrize(
@@ -87,7 +97,17 @@ def test_dates_of_toml_need_no_quotes(value: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "value", ['"90d"', '"2901-02-30"', '""', "2901", "07:32:00", '"0001-01-01T00:00+14:00"']
+    "value",
+    [
+        '"90d"',
+        '"2901-02-30"',
+        '""',
+        "2901",
+        "07:32:00",
+        '"0001-01-01T00:00+14:00"',
+        '"2901-01-31 18.30"',
+        '"2901-01-31+01:00"',
+    ],
 )
 def test_an_invalid_expiry_is_refused_with_the_valid_forms(value: str) -> None:
     with pytest.raises(TokensError, match="not a date; write a date such as 2030-01-31 or 2030-"):

@@ -104,7 +104,8 @@ def test_control_characters_in_data_are_not_printed(shell: Shell, theme: int) ->
         (("sessions", "list", "7th"), 2, "is not a valid theme name"),
         (("sessions", "unpark"), 2, "pass either a name or --parked"),
         (("sessions", "unpark", "1", "--reason", "a"), 2, "need --parked"),
-        (("sessions", "remove", "--parked", "7", "--older-than", "2020-01-01"), 2, "is not an age"),
+        (("sessions", "remove", "--parked", "7", "--older-than", "2020-01-01"), 2, "is a date"),
+        (("sessions", "remove", "--parked", "7", "--older-than", "6M"), 2, "months or minutes"),
         (("sessions", "list", "-1"), 2, "No such option"),
         (("new", "5000000000"), 2, "theme is 5000000000"),
         (("new", "7", "--after", "-1"), 2, "the time is -1; it must be 0 or more"),
@@ -172,7 +173,7 @@ def test_parked_sessions_are_changed_together(shell: Shell, client: Client, them
     client.new(theme, key="stored", after=60)
     some = ("--reason", "FROM A")
     assert len(shell.good("sessions", "list", theme, *some).rows) == 3
-    old = shell.good("sessions", "unpark", "--parked", theme, "--older-than", "1h")
+    old = shell.good("sessions", "unpark", "--parked", theme, "--older-than", "2 Days")
     assert old.out == f"0 of 0 parked sessions of theme {theme} unparked\n"
     result = shell.good("sessions", "unpark", "--parked", theme, *some)
     assert result.errors == f"found 3 parked sessions of theme {theme}\n"

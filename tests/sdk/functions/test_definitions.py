@@ -186,7 +186,7 @@ async def test_a_cell_with_a_worker_may_run_again(
         (1 << 20, "1d", "has 1,048,578 bytes, and the limit is 1,048,576: name a store"),
         (5 << 20, "1d", "has 5,242,882 bytes, and the limit is 1,048,576: name a store"),
         (1, 1e10, "its result cannot be kept for 1e[+]10 s: repeat_after_ms cannot be"),
-        (1, 1e300, "its result cannot be kept for 1e[+]300 s: "),
+        (1, 1e300, "its result cannot be kept for 1e[+]12 s: "),
     ],
 )
 async def test_a_result_that_can_never_be_stored_parks_its_run_at_once(

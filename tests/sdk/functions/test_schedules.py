@@ -31,6 +31,28 @@ def test_cron_uses_the_time_zone() -> None:
     assert found.next_ms(friday, friday + 1) == ms("2027-03-29T06:00+02:00")
 
 
+@pytest.mark.parametrize(
+    ("cron", "first"),
+    [
+        ("@hourly", "2027-03-26T07:00+01:00"),
+        ("@daily", "2027-03-27T00:00+01:00"),
+        (" @Weekly", "2027-03-28T00:00+01:00"),
+        ("@monthly", "2027-04-01T00:00+02:00"),
+        ("@yearly", "2028-01-01T00:00+01:00"),
+        ("*/60 * * * *", "2027-03-26T07:00+01:00"),
+    ],
+)
+def test_cron_has_the_usual_short_forms(cron: str, first: str) -> None:
+    found = Schedule(None, cron, "Europe/Berlin", "once")
+    assert found.first_ms(ms("2027-03-26T06:10+01:00")) == ms(first)
+
+
+def test_a_time_that_occurs_twice_counts_once() -> None:
+    found = Schedule(None, "30 2 * * *", "Europe/Berlin", "once")
+    assert found.first_ms(ms("2027-10-31T02:10+02:00")) == ms("2027-10-31T02:30+02:00")
+    assert found.first_ms(ms("2027-10-31T02:10+01:00")) == ms("2027-11-01T02:30+01:00")
+
+
 def test_missed_runs_are_made_up_for_once_or_not_at_all() -> None:
     at_ms, now_ms = 0, 35 * MINUTE_MS
     once, skip = (Schedule("10m", None, None, missed) for missed in ("once", "skip"))
@@ -44,6 +66,10 @@ def test_missed_runs_are_made_up_for_once_or_not_at_all() -> None:
     ("how", "why"),
     [
         ({"cron": "0 25 * * *"}, "Bad hour"),
+        ({"cron": "@reboot"}, "one of @hourly, @daily"),
+        ({"cron": "*/90 * * * *"}, "more than the 60 minutes of an hour; use `every`"),
+        ({"cron": "0 0 */36 * * *"}, "more than the 24 hours of a day"),
+        ({"cron": "0 0 */20 2 1L"}, "no date matches"),
         ({"cron": "0 6 * * *", "zone": "Berlin"}, "unknown time zone 'Berlin'"),
         ({"cron": "0 6 * * *", "every": "1d"}, "either `every` or `cron`"),
         ({"zone": "Europe/Berlin"}, "either `every` or `cron`"),

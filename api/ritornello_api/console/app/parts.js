@@ -2,7 +2,7 @@
 
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 import { store, useStore } from "./store.js";
-import { clock, exact, exactShort, relative, showsExact } from "./time.js";
+import { clock, dateOf, exact, exactShort, relative, showsExact } from "./time.js";
 import { PHASES } from "./words.js";
 
 // A time, relative or exact as the user has chosen. The tooltip has the exact time.
@@ -14,7 +14,7 @@ export function Time({ ms }) {
     tell();
     return clock.subscribe(tell);
   }, [ms, isExact]);
-  return html`<time datetime=${new Date(ms).toISOString()} title=${exact(ms)}>${text}</time>`;
+  return html`<time datetime=${dateOf(ms).toISOString()} title=${exact(ms)}>${text}</time>`;
 }
 
 export function Phase({ name }) {

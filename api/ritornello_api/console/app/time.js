@@ -34,8 +34,10 @@ const shortly = new Intl.DateTimeFormat(undefined, { dateStyle: "short", timeSty
 const daily = new Intl.DateTimeFormat(undefined, { timeStyle: "medium" });
 
 export const timeOfDay = (ms) => daily.format(ms);
-export const exact = (ms) => exactly.format(ms);
-export const exactShort = (ms) => shortly.format(ms);
+// A run can wait for longer than dates go.
+export const dateOf = (ms) => new Date(Math.min(ms, 8.64e15));
+export const exact = (ms) => exactly.format(dateOf(ms));
+export const exactShort = (ms) => shortly.format(dateOf(ms));
 
 // Format a duration: "12 s", "3 min", "1 h 30 min", "2 days"
 export function duration(ms) {
@@ -74,17 +76,26 @@ const NUMBER = String.raw`(\d+(?:\.\d+)?|\.\d+)`;
 const UNIT = "(ms|s(?:ec(?:ond)?s?)?|m(?:in(?:ute)?s?)?|h(?:ours?)?|d(?:ays?)?|w(?:eeks?)?)";
 const PLAIN = new RegExp(`^${NUMBER}$`);
 const PART = new RegExp(String.raw`${NUMBER}\s*${UNIT}(?![a-z])\s*`, "g");
+// `M` can mean months, except after another unit or before seconds, as in 1H30M and 5M30S.
+const MONTHS = /^\s*[\d.]+\s*M(?![a-zA-Z]|\s*[\d.]+\s*[mM]?[sS])/;
+const LONGEST = 100 * 365 * DAY; // no cluster allows more
+
+// Why `parseDuration` refuses a text.
+export const durationAdvice = (text) =>
+  MONTHS.test(text)
+    ? "M can mean months or minutes. Write 6m or 180d."
+    : "Write a time such as 90s, 2h or 3d, up to 100 years.";
 
 // Parse "90" (seconds), "1h30m" or "2 days" to milliseconds. Null if the text is not a duration.
 export function parseDuration(text) {
-  const plain = text.trim().toLowerCase();
-  if (PLAIN.test(plain)) return Math.round(Number(plain) * SECOND);
+  let plain = text.trim().toLowerCase();
+  if (PLAIN.test(plain)) plain += "s";
   let ms = 0;
   const rest = plain.replace(PART, (_, number, unit) => {
     ms += Number(number) * UNITS[unit === "ms" ? unit : unit[0]];
     return "";
   });
-  return rest || !plain ? null : Math.round(ms);
+  return rest || !plain || MONTHS.test(text) || ms > LONGEST ? null : Math.round(ms);
 }
 
 // Write milliseconds so that `parseDuration` can read them: "1h 30m"

@@ -4,7 +4,7 @@ import { html, useState } from "../vendor/preact.js";
 import { change, get, may, path } from "../app/api.js";
 import { useLive } from "../app/live.js";
 import { Act, Loaded, pressMain } from "../app/parts.js";
-import { duration, editable, parseDuration } from "../app/time.js";
+import { duration, durationAdvice, editable, parseDuration } from "../app/time.js";
 import { count, number } from "../app/words.js";
 
 // Titles of the fields. A field without a title is shown with its name and the server's description.
@@ -37,10 +37,16 @@ function kindOf(name) {
       show: (ms) => (isBound && !ms ? NONE : duration(ms)),
       write: (ms) => (isBound && !ms ? "" : editable(ms)),
       read: (text) => (isBound && !text.trim() ? 0 : parseDuration(text)),
+      advice: durationAdvice,
     };
   }
   if (name.endsWith("_permille")) {
-    return { show: (one) => `±${one / 10}%`, write: (one) => `${one / 10}%`, read: percent };
+    return {
+      show: (one) => `±${one / 10}%`,
+      write: (one) => `${one / 10}%`,
+      read: percent,
+      advice: () => "Write a percentage such as 10% or 2.5%.",
+    };
   }
   const isBound = name.startsWith("max_");
   return {
@@ -48,6 +54,7 @@ function kindOf(name) {
       isBound && !one ? NONE : typeof one === "number" ? number(one) : (CHOICES[one] ?? one),
     write: (one) => (isBound && !one ? "" : String(one)),
     read: (text) => (isBound && !text.trim() ? 0 : /^\d+$/.test(text.trim()) ? Number(text) : null),
+    advice: () => "Write a whole number, with digits only.",
   };
 }
 
@@ -142,6 +149,7 @@ function Form({ theme, policy, close }) {
               : html`<input value=${value} onInput=${set} placeholder=${NONE}
                 aria-invalid=${wrong.has(name)} autocomplete="off" />`
           }
+          ${wrong.has(name) && html`<small>${kindOf(name).advice(value)}</small>`}
           ${!TITLES[name] && html`<small>${fields[name]?.description}</small>`}
         </label>`;
       })}

@@ -7,7 +7,7 @@ import { QUESTION, isAnswer, journalOf } from "../app/journal.js";
 import { useLive } from "../app/live.js";
 import { Act, Confirm, Dialog, Empty, Loaded, Phase, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
-import { exact, now, parseDuration } from "../app/time.js";
+import { durationAdvice, exact, now, parseDuration } from "../app/time.js";
 import {
   CAUSES,
   TROUBLE,
@@ -304,7 +304,7 @@ function Later({ session, close }) {
   return html`<${Dialog} title=${`Postpone ${titleOf(session)}?`} close=${close}>
     <label>Due in <input autofocus value=${text}
       onInput=${(event) => setText(event.target.value)} /></label>
-    <p class="note">${ms === null ? "Write a time such as 90s, 2h or 3d." : exact(now() + ms)}</p>
+    <p class="note">${ms === null ? durationAdvice(text) : exact(now() + ms)}</p>
     <div class="buttons">
       <button type="button" onClick=${close}>Cancel</button>
       <${Act} kind="primary" disabled=${ms === null} after=${close}
