@@ -8,15 +8,16 @@ plain bytes of a session.
 import base64
 import re
 from collections.abc import Callable, Mapping
-from functools import cache, lru_cache
+from functools import cache, lru_cache, reduce
 from itertools import product
-from typing import Any, TypeVar
+from operator import or_
+from typing import Annotated, Any, TypeVar, get_args
 
 import msgspec
-from msgspec import UNSET, Raw, Struct, defstruct, structs
+from msgspec import UNSET, Meta, Raw, Struct, defstruct, structs
 
 from ritornello_api.words.problems import Refusal, bad_request, explained, refusal
-from ritornello_api.words.requests import Request, Targeted, Txn
+from ritornello_api.words.requests import Request, Targeted, Txn, TxnRequest, operations_of
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"
@@ -42,6 +43,9 @@ _MSGPACK_NAMES = frozenset((MSGPACK, "application/x-msgpack", "application/vnd.m
 
 # Fields of the WebSocket protocol that HTTP bodies do not have.
 NOT_IN_HTTP = frozenset(("seq", "idempotency_key", "remember_for", "until_used", "heard", "taken"))
+
+_JSON_TEXT = "The data as any JSON value, which is stored as text. Not in msgpack."
+_JSON_FIELD: Any = ("json", Annotated[Raw, Meta(description=_JSON_TEXT)], UNSET)
 
 _THEMES_MAX = 4096
 _WORD = re.compile(rb"[A-Z]?[a-z]*[0-9]*|[A-Z]+[0-9]*")
@@ -126,16 +130,24 @@ def _told(name: str, text: str) -> str | list[str] | Raw:
 
 
 def _take_json(found: dict[str, Any], content_type: str) -> None:
-    """Use the field `json` as data, as compact JSON text."""
+    """Use the field `json` as data: of a request, or of the operations of a transaction."""
     value = found.pop("json", UNSET)
-    if value is UNSET:
-        return
+    if value is not UNSET:
+        found["data"] = _json_data(value, content_type, found["data"], found["text"])
+    for one in found.get("operations", ()):
+        if getattr(one, "json", UNSET) is not UNSET:
+            one.data = _json_data(one.json, content_type, one.data, one.text)
+
+
+def _json_data(value: Raw, content_type: str, data: bytes, text: str | None) -> bytes:
+    """The compact text of a JSON value. Raises `Refusal` if the request has other data, too."""
     if content_type == MSGPACK:
         raise bad_request(f"`json` requires a body of type {JSON}: send `text` or `data` instead")
-    if found["data"] or found["text"] is not None:
+    if data or text is not None:
         raise bad_request("send the data in only one of `text`, `json` and `data`")
-    found["data"] = msgspec.json.format(value, indent=-1)
-    found["data"].decode()  # raises for invalid UTF-8, which msgspec has not checked
+    compact = msgspec.json.format(value, indent=-1)
+    compact.decode()  # raises for invalid UTF-8, which msgspec has not checked
+    return compact
 
 
 def _add_data(found: dict[str, Any], body: bytes) -> None:
@@ -185,7 +197,9 @@ def body_type(kind: type[Request], given: tuple[str, ...] = ()) -> type[Struct]:
         if one.name not in without
     ]
     if "text" in names_of(kind):
-        fields.append(("json", Raw, UNSET))
+        fields.append(_JSON_FIELD)
+    if kind is Txn:
+        fields = [("operations", operations_of(reduce(or_, map(_with_json, get_args(TxnRequest)))))]
     return defstruct(
         f"{kind.__name__}Body",
         fields,
@@ -193,6 +207,20 @@ def body_type(kind: type[Request], given: tuple[str, ...] = ()) -> type[Struct]:
         forbid_unknown_fields=True,
         kw_only=True,
         omit_defaults=True,
+    )
+
+
+def _with_json(kind: type[Request]) -> type[Struct]:
+    """Add the field `json` to an operation of a transaction, if the operation has data."""
+    if "text" not in names_of(kind):
+        return kind
+    return defstruct(
+        kind.__name__,
+        [_JSON_FIELD],
+        bases=(kind,),
+        namespace={"__doc__": kind.__doc__},
+        tag=kind.__struct_config__.tag,
+        kw_only=True,
     )
 
 

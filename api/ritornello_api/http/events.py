@@ -69,6 +69,10 @@ class PlaceData(Struct, kw_only=True):
     log_index: int
 
 
+# The name of each event, and the type of its data. The event `problem` has the fields of an error.
+EVENTS = (*((name, EventData) for name in _KINDS), ("resync", PlaceData), ("draining", PlaceData))
+
+
 async def follow(call: Call) -> web.StreamResponse:
     """Follow the events of sessions and themes, from a place in the log or from now on."""
     front, given = call.front, call.options(*_OPTIONS)

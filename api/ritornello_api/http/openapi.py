@@ -16,6 +16,7 @@ from msgspec import structs
 
 from ritornello_api.http import bodies, etags
 from ritornello_api.http.credentials import COOKIE
+from ritornello_api.http.problem_schemas import PROBLEM_SCHEMAS
 from ritornello_api.http.route import NO_BODY, Option, Reply, Route
 from ritornello_api.http.schemas import REFERENCE, Schemas
 from ritornello_api.process import release
@@ -105,6 +106,7 @@ _INTEGER = {"type": "integer", "format": "int64"}
 _PATH: dict[str, tuple[str, Any]] = {
     "theme": ("The theme: a name of your choice, such as `ship`, or a number.", ask.Theme),
     "id": ("The session's id.", ask.SessionId),
+    "member": ("The member's id.", str),
     "key": ("The session's key in its theme, percent-encoded.", ask.Key),
     "name": ("The consumer's name.", ask.ConsumerName),
     "setting": ("The name of a setting of the policy.", Literal[tuple(POLICY_RANGES)]),
@@ -243,6 +245,9 @@ _PROBLEM_EXAMPLE = {
 def document(routes: Sequence[Route]) -> dict[str, Any]:
     """Make the OpenAPI document."""
     schemas = Schemas(_types(routes))
+    for route in routes:
+        if route.asks is not None:  # the header Ritornello-Epoch can replace the field
+            schemas.make_optional(body_of(route), "epoch")
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, schemas)
@@ -260,7 +265,7 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
         "tags": [{"name": name, "description": _TAGS.get(name, "")} for name in tags],
         "paths": paths,
         "components": {
-            "schemas": {**schemas.components, "Problem": _problem_schema()},
+            "schemas": {**schemas.components, **PROBLEM_SCHEMAS},
             "responses": {f"Problem{status}": _problem(status) for status in statuses},
             "parameters": _shared_parameters(schemas),
             "headers": {name: _header(name) for name in _ANSWERED},
@@ -299,6 +304,7 @@ def _types(routes: Sequence[Route]) -> Iterator[Any]:
             if one is not None and one is not NO_BODY:
                 yield one
         yield from (type_ for _, type_ in _query(route))
+        yield from (type_ for reply in route.replies for _, type_ in reply.events)
     yield from (type_ for _, type_ in (*_PATH.values(), *_HEADERS.values()))
 
 
@@ -352,7 +358,7 @@ def _operation(route: Route, schemas: Schemas) -> dict[str, Any]:
 
 def _parameters(route: Route, schemas: Schemas) -> list[dict[str, Any]]:
     found: list[dict[str, Any]] = [
-        {"$ref": f"#/components/parameters/{name}"} for name in _names_in(route.path)
+        {"$ref": f"#/components/parameters/{name}"} for name in _names_in(route)
     ]
     for option, type_ in _query(route):
         one: dict[str, Any] = {
@@ -373,7 +379,7 @@ def _shared_parameters(schemas: Schemas) -> dict[str, Any]:
     for place, those in (("path", _PATH), ("header", _HEADERS)):
         for name, (text, type_) in those.items():
             found[name] = {
-                "name": name,
+                "name": "id" if name == "member" else name,
                 "in": place,
                 "required": place == "path",
                 "description": text,
@@ -382,7 +388,9 @@ def _shared_parameters(schemas: Schemas) -> dict[str, Any]:
     return found
 
 
-def _names_in(path: str) -> Iterable[str]:
+def _names_in(route: Route) -> Iterable[str]:
+    """The names in `_PATH` of the values in a route's path."""
+    path = route.path.replace("/members/{id}", "/members/{member}")
     return (part.strip("{}") for part in path.split("/") if part.startswith("{"))
 
 
@@ -430,8 +438,16 @@ def _reply(route: Route, reply: Reply, schemas: Schemas) -> dict[str, Any]:
         "description": reply.text,
         "headers": {name: {"$ref": f"#/components/headers/{name}"} for name in names},
     }
-    if reply.body is not NO_BODY:
-        found["content"] = {media: _content(media, reply, schemas) for media in route.gives}
+    if reply.body is NO_BODY:
+        return found
+    gives = route.gives
+    if gives == bodies.SESSION:
+        # With these bytes as content, a session in TypeScript would be `SessionView | string`.
+        gives = bodies.STRUCTURED
+        found["description"] += f" With `Accept: {bodies.BYTES}`, only the data of one session."
+    found["content"] = {media: _content(media, reply, schemas) for media in gives}
+    if reply.events:
+        found["x-events"] = {name: schemas.of(data) for name, data in reply.events}
     return found
 
 
@@ -482,42 +498,4 @@ def _problem(status: int) -> dict[str, Any]:
         "description": f"{_MEANING[status]} Codes: {listed}.",
         "headers": {name: {"$ref": f"#/components/headers/{name}"} for name in headers},
         "content": {PROBLEM_TYPE: content},
-    }
-
-
-def _problem_schema() -> dict[str, Any]:
-    return {
-        "title": "Problem",
-        "description": "Why a request failed (RFC 9457). Some codes come with more fields, such as "
-        "the current epoch, the exceeded limit or the session that has the key.",
-        "type": "object",
-        "properties": {
-            "type": {"type": "string", "format": "uri", "description": "Contains the code."},
-            "title": {"type": "string"},
-            "status": _INTEGER | {"minimum": 400, "maximum": 599},
-            "code": {"type": "string", "enum": sorted(STATUSES)},
-            "outcome": {
-                "type": "string",
-                "enum": ["not_applied", "unknown"],
-                "description": "`not_applied`: the request was not done. `unknown`: it may have "
-                "been done.",
-            },
-            "retryable": {
-                "type": "boolean",
-                "description": "Whether the same request may succeed later.",
-            },
-            "detail": {"type": "string", "description": "An explanation for people."},
-            "retry_after_ms": _INTEGER | {"minimum": 0},
-            "request_id": {"type": "string"},
-        },
-        "required": [
-            "type",
-            "title",
-            "status",
-            "code",
-            "outcome",
-            "retryable",
-            "detail",
-            "request_id",
-        ],
     }

@@ -33,6 +33,7 @@ class Reply:
     body: Any = NO_BODY
     text: str = "Done."
     headers: tuple[str, ...] = ()
+    events: tuple[tuple[str, Any], ...] = ()  # of a stream: names, and the types of their data
 
 
 @dataclass(frozen=True, slots=True)

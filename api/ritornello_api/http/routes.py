@@ -505,7 +505,7 @@ ROUTES: tuple[Route, ...] = (
             Option("kind", str, "Only events of these kinds: `created,removed`."),
         ),
         headers=("Last-Event-ID",),
-        replies=(Reply(200, str, "A stream of events.", (APPLIED_INDEX,)),),
+        replies=(Reply(200, str, "A stream of events.", (APPLIED_INDEX,), events.EVENTS),),
         problems=(429, 503, 504),
         gives=(events.TYPE,),
     ),

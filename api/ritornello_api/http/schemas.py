@@ -40,12 +40,31 @@ class Schemas:
 
     def of_text(self, type_: Any) -> Schema:  # noqa: ANN401 - as above
         """The schema of a value in a path, a query or a header."""
-        return self._convert(_as_text(self._schemas[type_]))
+        return self._as_text(self._schemas[type_])
+
+    def make_optional(self, type_: Any, field: str) -> None:  # noqa: ANN401 - as above
+        """Let a structure's schema not require a field."""
+        component = self.components[self.of(type_)["$ref"].rpartition("/")[2]]
+        component["required"] = [one for one in component["required"] if one != field]
+
+    def _as_text(self, schema: Schema) -> Schema:
+        """Replace a union by its text form, because generated clients cannot send unions."""
+        if "items" in schema:
+            return self._convert(schema | {"items": {}}) | {"items": self._as_text(schema["items"])}
+        if "anyOf" not in schema:
+            return self._convert(schema)
+        options = [self._as_text(one) for one in schema["anyOf"] if one != _NULL]
+        if len(options) == 1:
+            return options[0]
+        # In a URL, a number is text too. For this form, clients for TypeScript accept both types,
+        # and those for Java, Go and C# a string.
+        text = next(one for one in options if one["type"] == "string")
+        return {"type": [one["type"] for one in options], "anyOf": [text]}
 
     def _convert(self, schema: Schema) -> Schema:
         """Convert a schema of msgspec."""
-        if not schema:
-            return _ANY
+        if schema.keys() <= {"description"}:
+            return _ANY | schema
         if "$ref" in schema:
             return {"$ref": self._renamed(schema["$ref"])}
         if "anyOf" in schema:
@@ -92,11 +111,3 @@ class Schemas:
 
     def _renamed(self, reference: str) -> str:
         return REFERENCE.format(name=self._names.get(name := reference.rpartition("/")[2], name))
-
-
-def _as_text(schema: Schema) -> Schema:
-    """Replace a union by its text form, because generated clients cannot send unions as text."""
-    if "anyOf" in schema:
-        options = [_as_text(one) for one in schema["anyOf"] if one != _NULL]
-        return next((one for one in options if one.get("type") == "string"), options[0])
-    return schema | {"items": _as_text(schema["items"])} if "items" in schema else schema

@@ -210,7 +210,7 @@ _ADVICE = (
     (re.compile("unknown field `after`"), "it is called `repeat_after`"),
     (
         re.compile(r"Expected `(bytes|str).*[.](data|text)`"),
-        "send a JSON value as `json`, or in a transaction its text as `text`",
+        "send a JSON value as `json`, or over a WebSocket its text as `text`",
     ),
 )
 

@@ -98,7 +98,7 @@ PageSize = Annotated[int, Meta(ge=1, le=1000)]
 ConsumerName = Annotated[str, Meta(pattern="^[A-Za-z0-9._-]{1,64}$")]
 IdempotencyHeader = Annotated[str, Meta(min_length=1, max_length=256)]
 Consistency = Literal["linearizable", "stale"]
-Duration = Annotated[str, Meta(pattern=DURATION_PATTERN)]
+Duration = float | Annotated[str, Meta(pattern=DURATION_PATTERN)]
 
 
 class Request(
@@ -473,14 +473,23 @@ TxnRequest = (
 )
 
 
+def operations_of(kinds: Any) -> Any:  # noqa: ANN401 - types
+    """The type of a transaction's list of operations."""
+    one: Any = Annotated[kinds, Meta(title="TxnOperation")]
+    return Annotated[list[one], Meta(min_length=1, max_length=4096)]
+
+
+if TYPE_CHECKING:
+    Operations = list[TxnRequest]
+else:
+    Operations = operations_of(TxnRequest)
+
+
 class Txn(Request, tag="txn", kw_only=True):
     """Do all operations, or none."""
 
     becomes: ClassVar[type[Operation]] = op.Txn
-    operations: Annotated[
-        list[Annotated[TxnRequest, Meta(title="TxnOperation")]],
-        Meta(min_length=1, max_length=4096),
-    ]
+    operations: Operations
 
     @property
     def targets(self) -> tuple[Target, ...]:

@@ -104,6 +104,8 @@ def _check_content(
             raise ContractBrokenError(f"{where} with a body")
         return
     media = headers.get("Content-Type", "").partition(";")[0]
+    if f"`Accept: {media}`" in response["description"]:
+        return
     if media not in content:
         raise ContractBrokenError(f"{where} as {media!r}: {sorted(content)}")
     schema = content[media].get("schema")

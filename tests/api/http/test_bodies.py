@@ -66,6 +66,40 @@ async def test_a_json_value_is_stored_as_its_text(caller: Client) -> None:
         assert one.problem == (400, "bad_request")
 
 
+async def test_each_operation_of_a_transaction_takes_json(caller: Client) -> None:
+    session = {"theme": "ship", "key": "k"}
+    held = {**session, "epoch": 1}
+    operations = [
+        {"op": "new", **session, "json": 0},
+        {"op": "replace", **held, "json": None},
+        {"op": "append", **held, "json": {"to": ["é", 1]}},
+        {"op": "send", **session, "name": "paid", "json": "yes"},
+        {"op": "publish", **held, "name": "label", "json": False},
+    ]
+    path = "/v1/themes/ship/keys/k"
+    assert (await caller.post("/v1/txn", json={"operations": operations})).status == 200
+    found = (await caller.get(path)).json
+    label = (await caller.get(f"{path}?value=label")).json["value"]
+    finish = {"op": "finish", **held, "json": [], "keep": 60}
+    await caller.post("/v1/txn", json={"operations": [finish]})
+    result = (await caller.get(path)).json["chunks"]
+    data = [*found["chunks"], found["messages"][0]["data"], label, *result]
+    texts = [base64.b64decode(one).decode() for one in data]
+    assert texts == ["null", '{"to":["é",1]}', '"yes"', "false", "[]"]
+
+
+async def test_a_transaction_with_wrong_json_does_nothing(caller: Client) -> None:
+    good = {"op": "new", "theme": 7, "json": 1}
+    for answer in (
+        await caller.post("/v1/txn", json={"operations": [good, {**good, "text": ""}]}),
+        await caller.post("/v1/txn", json={"operations": [good, {**good, "data": "AA=="}]}),
+        await caller.post("/v1/txn", json={"operations": [{"op": "take", "id": "1", "json": 1}]}),
+        await caller.post("/v1/txn", msgpack={"operations": [good]}),
+    ):
+        assert answer.problem == (400, "bad_request")
+    assert (await caller.get("/v1/sessions")).json["sessions"] == []
+
+
 async def test_text_that_is_valid_base64_causes_a_note(caller: Client) -> None:
     for path, body in (
         (NEW, {"key": "k", "data": "ship"}),

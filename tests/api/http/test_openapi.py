@@ -1,5 +1,6 @@
 """The OpenAPI document is valid, complete and correct."""
 
+import dataclasses
 import re
 from typing import Any
 
@@ -13,6 +14,7 @@ from ritornello_api.http.route import Route
 from ritornello_api.http.routes import ROUTES
 from ritornello_api.words.problems import STATUSES
 from ritornello_cluster import failures
+from ritornello_state import Failure
 from ritornello_state.errors import FAILURES
 from tests.api.http.client import Client
 from tests.api.http.contract import resolve, the_document
@@ -127,6 +129,19 @@ def test_every_error_code_is_documented() -> None:
     text = msgspec.json.encode(DOCUMENT["components"]["responses"]).decode()
     elsewhere = {"method_not_allowed"}  # only for methods that are not in the document
     assert {code for code in STATUSES if f"`{code}`" not in text} == elsewhere
+
+
+def test_every_field_of_an_error_is_documented() -> None:
+    kinds = [*FAILURES, *(one for one in vars(failures).values() if isinstance(one, type))]
+    names = {
+        field.name for one in kinds if issubclass(one, Failure) for field in dataclasses.fields(one)
+    }
+    names -= {"session_id", "holder_id", "problem"}  # `id`, `holder` and `detail` for clients
+    # These are about the nodes, and only help to debug them.
+    names -= {"deadline_ms", "floor", "incarnation", "sequence", "supported", "term", "version"}
+    for schema in ("Problem", "OperationProblem"):
+        documented = DOCUMENT["components"]["schemas"][schema]["properties"].keys()
+        assert names - {"position", "cause"} <= documented
 
 
 def test_all_components_are_used() -> None:

@@ -28,6 +28,8 @@ def test_every_number_has_a_format_that_holds_its_values() -> None:
     formats = {"integer": "int64", "number": "double"}
     count = 0
     for path, schema in _schemas(DOCUMENT):
+        if "anyOf" in schema:
+            continue  # a number as text
         types = schema["type"] if isinstance(schema["type"], list) else [schema["type"]]
         for one in formats.keys() & types:
             assert schema.get("format") == formats[one], path
@@ -48,7 +50,8 @@ def test_values_in_paths_queries_and_headers_are_no_unions() -> None:
             parameters += [one for one in operation["parameters"] if "$ref" not in one]
     for one in parameters:
         schema = one["schema"].get("items", one["schema"])
-        assert isinstance(schema.get("type"), str), one["name"]
+        (only,) = schema.get("anyOf", [schema])
+        assert isinstance(only.get("type"), str), one["name"]
 
 
 @pytest.mark.parametrize(
