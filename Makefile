@@ -139,7 +139,7 @@ test-browser: $(VENV)/.browser ## Test the console in a browser (needs Chromium:
 	$(BIN)/python -m pytest -m browser tests/browser
 
 .PHONY: test-clients
-test-clients: $(VENV)/.clients ## Test a generated Java client (needs a JDK: apt-get install default-jdk-headless)
+test-clients: $(VENV)/.clients tests/clients/node_modules/.installed ## Test clients in Java, TypeScript and JavaScript (needs a JDK and npm)
 	$(BIN)/python -m pytest -m clients --timeout=600 tests/clients
 
 # Extras that only one target needs.
@@ -156,8 +156,8 @@ lint-console: $(STAMP) api/node_modules/.installed ## Check the console's JavaSc
 	$(BIN)/python api/console_types.py > api/answers.d.ts
 	cd api && node_modules/.bin/biome lint --error-on-warnings && node_modules/.bin/tsc
 
-api/node_modules/.installed: api/package.json
-	npm install --prefix api --no-package-lock --ignore-scripts --no-audit --no-fund
+%/node_modules/.installed: %/package.json
+	npm install --prefix $* --no-package-lock --ignore-scripts --no-audit --no-fund
 	@touch $@
 
 # Number of simulated clusters. Each takes about a second of CPU time. Without FIRST, they are random.
@@ -214,6 +214,6 @@ $(VENV)-bench/.installed: pyproject.toml sdk/pyproject.toml benchmarks/function_
 .PHONY: clean
 clean: ## Remove build output, caches and the virtual environments
 	rm -rf build dist .hypothesis .import_linter_cache .mypy_cache .pytest_cache .ruff_cache
-	rm -rf api/answers.d.ts api/node_modules
+	rm -rf api/answers.d.ts api/node_modules tests/clients/node_modules
 	for one in $(VENV) $(VENV)-bench $(VENV)-compiled $(VENV)-lowest $(VENV)-3.*; do if [ -f $$one/pyvenv.cfg ]; then rm -rf $$one; fi; done
 	find . -name .git -prune -o -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -1,13 +1,13 @@
 """A Java client that OpenAPI Generator makes from a server's document works with that server."""
 
 import shutil
-import subprocess
 from importlib import resources
 from pathlib import Path
 
 import pytest
 
 from tests.api.servers import in_a_thread, server
+from tests.clients.tools import run
 
 pytestmark = pytest.mark.clients
 
@@ -46,8 +46,3 @@ def test_a_generated_client_works(tmp_path: Path) -> None:
         files = [annotation, PROGRAM, *source.glob("src/main/**/*.java")]
         run("javac", f"-J{QUICK}", "-nowarn", "-proc:none", "-cp", jar, "-d", classes, *files)
         run("java", QUICK, "-cp", f"{classes}:{jar}", "Program", running.url)
-
-
-def run(*command: str | Path) -> None:
-    done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603
-    assert done.returncode == 0, f"{command[:3]} failed:\n{done.stdout[-5000:]}\n{done.stderr}"

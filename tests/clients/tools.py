@@ -1,0 +1,11 @@
+"""Runs the programs that generate, compile and run clients."""
+
+import subprocess
+from pathlib import Path
+
+FOLDER = Path(__file__).parent
+
+
+def run(*command: str | Path) -> None:
+    done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603
+    assert done.returncode == 0, f"{command[:3]} failed:\n{done.stdout[-5000:]}\n{done.stderr}"
