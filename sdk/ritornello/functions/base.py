@@ -22,7 +22,7 @@ from ritornello.functions.values.final import Final
 from ritornello.functions.world.large import LargeValues
 from ritornello.functions.world.output import chunk_of
 from ritornello.functions.world.rehearsal import Rehearsal
-from ritornello.functions.world.stores import store_at
+from ritornello.functions.world.stores import Store, stand_in_for, store_at
 from ritornello.handlers import WorkerOptions
 from ritornello.limits import Options
 
@@ -88,10 +88,12 @@ class AppBase:
 
     @contextmanager
     def rehearsed(self, client: object, rehearsal: Rehearsal) -> Iterator[None]:
-        """Let a test run the functions with another client. Not for users."""
+        """Let a test run the functions with another client and store. Not for users."""
         own = vars(self)  # where `cached_property` stores the client
         before = {name: own[name] for name in ("_client",) if name in own}
         own["_client"] = client
+        store = self._store
+        self._use(stand_in_for(store, self.addresses))
         rehearsed = self.definitions
         for one in rehearsed:
             one.rehearsal = rehearsal
@@ -100,8 +102,14 @@ class AppBase:
         finally:
             del own["_client"]
             own.update(before)
+            self._use(store)
             for one in (*rehearsed, *self.definitions):  # some functions may be redefined
                 one.rehearsal = None
+
+    def _use(self, store: Store | None) -> None:
+        self._store = store
+        for one in self.definitions:
+            one.large = LargeValues(store, one.name, self._blocking)
 
     @property
     def addresses(self) -> str:

@@ -35,6 +35,7 @@ def store(
 
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
+    monkeypatch.setattr("ritornello.functions.base.stand_in_for", lambda store, _: store)
     with mock_aws():  # answers in this process
         boto3.client("s3").create_bucket(Bucket="shop")
         yield "S3://shop/large/"
@@ -76,6 +77,25 @@ async def test_all_values_can_be_large_and_are_cleaned_up(
         await running.advance("2h")
         assert await app.clean_large_values(keep=0) == Cleaned(used=1, unused=1, deleted=5)
         assert (await run.result()).text.endswith("c")
+
+
+def test_a_test_leaves_the_real_store_alone(ritornello_server: LocalServer, tmp_path: Path) -> None:
+    live = tmp_path / "export" / ("a" * 64)
+    live.parent.mkdir()
+    live.write_text("of a real run")
+    app = ritornello.sync.App(large_values=tmp_path)
+
+    @app.function
+    def export() -> str:
+        return LARGE
+
+    with ritornello_server.run(app):
+        run = export.start()
+        run.result()
+    with ritornello_server.run(app):
+        assert app.clean_large_values(keep=0) == Cleaned(used=1, unused=0, deleted=0)
+        assert run.result() == LARGE
+    assert list(tmp_path.glob("export/*")) == [live]
 
 
 def test_a_value_that_is_recorded_during_a_clean_up_is_kept(

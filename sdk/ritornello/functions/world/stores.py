@@ -1,7 +1,12 @@
 """Places for large values: a folder, or a bucket of S3. All methods block."""
 
+import atexit
+import errno
+import logging
 import os
+import shutil
 import tempfile
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from importlib.util import find_spec
@@ -9,6 +14,18 @@ from pathlib import Path
 from typing import Any, Protocol
 from urllib.parse import urlsplit
 from urllib.request import url2pathname
+
+_log = logging.getLogger("ritornello.functions")
+
+_WRITING = ".writing-"
+_WRITE_MAX_S = 86_400.0  # an older unfinished file belongs to a writer that was killed
+# The user may not open the folder, or its file system cannot sync folders.
+_CANNOT_SYNC = frozenset((errno.EACCES, errno.EPERM, errno.EINVAL, errno.ENOTSUP, errno.EROFS))
+
+# With boto3's defaults, a silent server would hold a call for five minutes.
+CONNECT_S = 5.0
+SILENCE_S = 10.0
+_ATTEMPTS = 3
 
 
 class Store(Protocol):
@@ -21,13 +38,16 @@ class Store(Protocol):
         """Read a file. Returns None if it does not exist."""
 
     def move(self, name: str, to: str) -> None:
-        """Rename a file, and set its time to now."""
+        """Rename a file, if it exists, and set its time to now."""
 
     def delete(self, name: str) -> None:
         """Delete a file, if it exists."""
 
     def files(self, folder: str) -> Iterator[tuple[str, float]]:
-        """Yield the files directly in a folder: the last part of the name, and the time."""
+        """Yield the files directly in a folder: the last part of the name, and the time.
+
+        This begins a clean-up, so the store also deletes what killed writers have left there.
+        """
 
 
 def store_at(place: str | os.PathLike[str]) -> Store:
@@ -44,6 +64,24 @@ def store_at(place: str | os.PathLike[str]) -> Store:
     return Bucket(bucket, prefix.strip("/"))
 
 
+_stand_ins: dict[tuple[str, str], Store] = {}  # by the test's server and the app's store
+
+
+def stand_in_for(store: Store | None, server: str) -> Store | None:
+    """The store that a test uses instead of an app's own. An empty temporary folder stays."""
+    if store is None:
+        return None
+    key = server, str(store)
+    if key not in _stand_ins:
+        path = Path(str(store)).resolve()
+        is_temporary = path.is_relative_to(Path(tempfile.gettempdir()).resolve())
+        if not isinstance(store, Folder) or not is_temporary or any(path.glob("*")):
+            store = Folder(Path(tempfile.mkdtemp(prefix="ritornello-")))
+            atexit.register(shutil.rmtree, str(store), ignore_errors=True)
+        _stand_ins[key] = store
+    return _stand_ins[key]
+
+
 class Folder:
     """A folder that all workers and programs share."""
 
@@ -56,7 +94,7 @@ class Folder:
     def put(self, name: str, data: bytes) -> None:
         path = self._path / name
         path.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=path.parent, prefix=".writing-") as aside:
+        with tempfile.TemporaryDirectory(dir=path.parent, prefix=_WRITING) as aside:
             with Path(aside, "value").open("wb") as file:
                 file.write(data)
                 file.flush()
@@ -73,27 +111,38 @@ class Folder:
     def move(self, name: str, to: str) -> None:
         path = self._path / to
         path.parent.mkdir(exist_ok=True)
-        os.utime(self._path / name)
-        (self._path / name).replace(path)
+        with suppress(FileNotFoundError):  # another clean-up was faster
+            os.utime(self._path / name)
+            (self._path / name).replace(path)
 
     def delete(self, name: str) -> None:
         (self._path / name).unlink(missing_ok=True)
 
     def files(self, folder: str) -> Iterator[tuple[str, float]]:
-        for one in (self._path / folder).glob("[!.]*"):
-            yield one.name, one.stat().st_mtime
+        for one in (self._path / folder).glob("*"):
+            try:
+                time_s = one.stat().st_mtime
+            except FileNotFoundError:  # a writer or another clean-up has moved it
+                continue
+            if not one.name.startswith(_WRITING):
+                yield one.name, time_s
+            elif time_s < time.time() - _WRITE_MAX_S:
+                shutil.rmtree(one, ignore_errors=True)
 
     def _sync(self, path: Path) -> None:
         """Make the name of a file durable, and the names of folders that may be new."""
         if os.name == "nt":
             return  # Windows cannot open folders
         for folder in (path.parent, self._path, self._path.parent):
-            with suppress(PermissionError):  # of a parent that this user has not created
+            try:
                 descriptor = os.open(folder, os.O_RDONLY)
                 try:
                     os.fsync(descriptor)
                 finally:
                     os.close(descriptor)
+            except OSError as error:
+                if error.errno not in _CANNOT_SYNC:
+                    raise
 
 
 class Bucket:
@@ -105,16 +154,15 @@ class Bucket:
         self._bucket = bucket
         self._prefix = f"{prefix}/" if prefix else ""
         self._made: tuple[int, Any] | None = None  # the client, and the process that made it
+        self._has_warned = False
 
     def __str__(self) -> str:
         return f"s3://{self._bucket}/{self._prefix}"
 
     @property
     def _s3(self) -> Any:  # noqa: ANN401 - boto3 has no types
-        import boto3  # noqa: PLC0415 - slow, and optional
-
         if self._made is None or self._made[0] != os.getpid():  # a fork must not share sockets
-            self._made = os.getpid(), boto3.session.Session().client("s3")
+            self._made = os.getpid(), _s3_client()
         return self._made[1]
 
     def _at(self, name: str) -> dict[str, str]:
@@ -129,10 +177,40 @@ class Bucket:
             found: bytes = s3.get_object(**self._at(name))["Body"].read()
         except s3.exceptions.NoSuchKey:
             return None
+        except s3.exceptions.ClientError as error:
+            # Without s3:ListBucket, S3 gives this error for a missing file too.
+            if _code_of(error) != "AccessDenied" or (has := self._has(name)):
+                raise
+            if has is None and not self._has_warned:
+                self._has_warned = True
+                _log.warning(
+                    "%s refuses to read %s, so it counts as missing there. Allow s3:GetObject, "
+                    "and s3:ListBucket to tell missing files from forbidden ones",
+                    self,
+                    name,
+                )
+            return None
         return found
 
+    def _has(self, name: str) -> bool | None:
+        """Whether a file exists. None if the user may not list files."""
+        s3, key = self._s3, self._prefix + name
+        try:
+            page = s3.list_objects_v2(Bucket=self._bucket, Prefix=key, MaxKeys=1)
+        except s3.exceptions.ClientError as error:
+            if _code_of(error) != "AccessDenied":
+                raise
+            return None
+        return any(one["Key"] == key for one in page.get("Contents", ()))
+
     def move(self, name: str, to: str) -> None:
-        self._s3.copy_object(**self._at(to), CopySource=self._at(name))
+        s3 = self._s3
+        try:
+            s3.copy_object(**self._at(to), CopySource=self._at(name))
+        except s3.exceptions.ClientError:  # services differ in their error for a missing source
+            if self._has(name) is not False:
+                raise
+            return  # another clean-up was faster
         self.delete(name)
 
     def delete(self, name: str) -> None:
@@ -144,3 +222,21 @@ class Bucket:
         for page in pages.paginate(Bucket=self._bucket, Prefix=prefix, Delimiter="/"):
             for one in page.get("Contents", ()):
                 yield one["Key"].removeprefix(prefix), one["LastModified"].timestamp()
+
+
+def _s3_client() -> Any:  # noqa: ANN401 - boto3 has no types
+    import boto3  # noqa: PLC0415 - slow, and optional
+    import botocore.config  # noqa: PLC0415
+    import botocore.session  # noqa: PLC0415
+
+    session = botocore.session.get_session()
+    config = botocore.config.Config(
+        connect_timeout=CONNECT_S,
+        read_timeout=SILENCE_S,
+        retries={"total_max_attempts": session.get_config_variable("max_attempts") or _ATTEMPTS},
+    )
+    return boto3.session.Session(botocore_session=session).client("s3", config=config)
+
+
+def _code_of(error: Any) -> str:  # noqa: ANN401 - boto3 has no types
+    return str(error.response.get("Error", {}).get("Code"))
