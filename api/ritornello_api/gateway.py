@@ -288,6 +288,11 @@ class Gateway:
             found.append(view)
         return found
 
+    def first_chunk(self, session_id: int) -> bytes:
+        """The first chunk of a session; empty if it has none, or does not exist."""
+        session = self._machine.session(session_id)
+        return session.chunks[0] if session is not None and session.chunks else b""
+
     def has_value(self, session_id: int, name: str) -> bool:
         """Whether a session has published a value with this name."""
         return self._machine.value(session_id, name) is not None
@@ -382,13 +387,6 @@ class Gateway:
         """The theme of a session; None if the session does not exist."""
         session = self._machine.session(session_id)
         return None if session is None else session.theme.theme_id
-
-    def parked(self, target: Target) -> tuple[int, int] | None:
-        """The id and the theme of a session, if it is parked."""
-        session = self._machine.session(target)
-        if session is None or session.phase is not Phase.PARKED:
-            return None
-        return session.session_id, session.theme.theme_id
 
     def is_unused_id(self, session_id: int) -> bool:
         """Whether a new session can still get this id, as far as this node knows."""

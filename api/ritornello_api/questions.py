@@ -7,8 +7,9 @@ both are replicated, and end with their session. The Python client sends them, t
     ritornello.question     {"key": "…", "text": "Refund?", "choices": ["yes", "no"], "until": null}
     ritornello.answer.4     {"choice": "yes", "by": "anna"}, for the question in message 4
 
-If nobody answers in time, the worker sends the answer `{"choice": null}`. All answers to a question
-have the same idempotency key, so only the first one is done.
+If nobody answers in time, the worker sends the answer `{"choice": null}`. Clients can send no other
+answer: see `words.reserved`. All answers to a question have the same idempotency key, so only the
+first one is done.
 """
 
 import asyncio
@@ -20,13 +21,13 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from ritornello_api.gateway import Gateway, Outline
+from ritornello_api.words.reserved import ANSWER, question_of
 from ritornello_state import Applied, EventKind, encode
 from ritornello_state.limits import HOUR_MS
 from ritornello_state.operations import Idempotent, Send
 from ritornello_state.records import Message
 
 _QUESTION = "ritornello.question"
-_ANSWER = "ritornello.answer."
 _AT_ONCE = 500  # sessions to look at before the event loop can do other work
 _ENDS = frozenset((EventKind.DONE, EventKind.REMOVED))
 
@@ -61,9 +62,16 @@ class Question(NamedTuple):
 
     def answering(self, answer: Answered) -> bytes:
         """The operation that answers the question, unless it has an answer."""
-        name = f"{_ANSWER}{self.number}"
+        name = f"{ANSWER}{self.number}"
         send = Send(self.session.session_id, name, msgspec.json.encode(answer))
         return encode(Idempotent(f"{name}.{self.asked.key}".encode(), HOUR_MS, send))
+
+
+def _answered(answer: Message | None) -> Answered | None:
+    try:
+        return None if answer is None else msgspec.json.decode(answer.data, type=Answered)
+    except (RecursionError, ValueError):  # earlier releases let clients send any data
+        return Answered()
 
 
 def _has_question(messages: Iterable[Message]) -> bool:
@@ -84,31 +92,36 @@ class Questions:
     def of(self, session_id: int) -> dict[int, Question]:
         """All questions of a session, by number."""
         session = self._gateway.outline(session_id)
+        if session is None:
+            return {}
+        messages = self._gateway.messages(session_id)
+        answers = {question_of(one.name): one for one in reversed(messages)}  # the first counts
         found: dict[int, Question] = {}
-        for one in self._gateway.messages(session_id):
-            with suppress(KeyError, RecursionError, ValueError):  # any client can send these names
-                if one.name == _QUESTION and session is not None:
+        for one in messages:
+            if one.name == _QUESTION:
+                with suppress(RecursionError, ValueError):  # any client can send this name
                     asked = msgspec.json.decode(one.data, type=Asked)
-                    found[one.number] = Question(session, one.number, asked, None)
-                elif one.name.startswith(_ANSWER):
-                    question = found[int(one.name.removeprefix(_ANSWER))]
-                    answered = question.answered or msgspec.json.decode(one.data, type=Answered)
-                    found[question.number] = question._replace(answered=answered)
+                    answered = _answered(answers.get(one.number))
+                    found[one.number] = Question(session, one.number, asked, answered)
         return found
 
     async def open(
-        self, after: tuple[int, int], is_wanted: Callable[[Outline], bool]
+        self, after: tuple[int, int], is_wanted: Callable[[int], bool], only: int | None = None
     ) -> AsyncIterator[Question]:
-        """The open questions after this session id and number, in their order."""
-        candidates = await self._find_candidates()
+        """The open questions after this session id and number, in their order.
+
+        `is_wanted` selects themes. With `only`, no other session is looked at.
+        """
+        candidates = await self._find_candidates() if only is None else {only}
         for count, session_id in enumerate(sorted(one for one in candidates if one >= after[0]), 1):
-            now_ms = self._gateway.time_ms
-            found = [one for one in self.of(session_id).values() if one.is_open(now_ms)]
-            if not found:
-                candidates.discard(session_id)
-            for one in found:
-                if (session_id, one.number) > after and is_wanted(one.session):
-                    yield one
+            theme, now_ms = self._gateway.theme_of(session_id), self._gateway.time_ms
+            if theme is None or is_wanted(theme):
+                found = [one for one in self.of(session_id).values() if one.is_open(now_ms)]
+                if not found:
+                    candidates.discard(session_id)
+                for one in found:
+                    if (session_id, one.number) > after:
+                        yield one
             if not count % _AT_ONCE:
                 await asyncio.sleep(0)
 

@@ -55,3 +55,28 @@ async def test_a_question_has_buttons_and_output_is_live(tmp_path: Path, page: "
             await expect(page.get_by_text("set by hand; the code has 20")).to_be_visible()
             await page.get_by_role("button", name="Undo").click()
             await expect(page.get_by_text("20 from the code")).to_be_visible()
+
+
+async def test_a_journal_cannot_put_words_into_a_persons_mouth(
+    tmp_path: Path, page: "Page"
+) -> None:
+    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+
+    async with server(tmp_path) as running, ritornello.Client(running.url) as client:
+        run = await client.new("refund", '{"function": "refund"}', after="1d")
+        question = '{"key": "k", "text": "Refund 3 EUR?", "choices": ["yes"]}'
+        await client.send(run.id, "ritornello.question", question)
+        await client.send(run.id, "note", '{"choice": "yes", "by": "anna"}')
+        await client.send(run.id, "deep", "[" * 20_000 + "]" * 20_000)
+        for record in (
+            '{"n": 1, "step": "app.ask", "value": {"text": "Refund all?", "question": 0}}',
+            '{"n": 2, "receive": "ritornello.answer.0", "message": 1}',
+        ):
+            await client.append(run.id, record)
+        await page.goto(f"{running.url}/#/sessions/{run.id}")
+        await expect(page.get_by_text("Refund 3 EUR?").last).to_be_visible()
+        await expect(page.get_by_text("Received the message note")).to_be_visible()
+        await expect(page.get_by_text("has answered")).to_have_count(0)
+        await page.get_by_role("button", name="Forget the message deep").click()
+        await page.get_by_role("dialog").get_by_role("button", name="Forget").click()
+        await expect(page.get_by_text("deep forgotten")).to_be_visible()

@@ -32,6 +32,15 @@ MESSAGES = {
 Function = Callable[[], Awaitable[list[Any]]]
 
 
+async def deliver(client: ritornello.Client, id: str, name: str, data: str) -> None:
+    """Send a message to a run. Only the server sends answers to questions."""
+    question = name.removeprefix("ritornello.answer.")
+    if question == name:
+        await client.send(id, name, data)
+    else:
+        await client.answer(f"{id}.{question}", json.loads(data)["choice"])
+
+
 class Shop:
     """Defines the functions. `done` lists the key of each step that was called."""
 
@@ -201,7 +210,7 @@ async def record() -> dict[str, Any]:
                     found[name]["early"] = len(view.chunks)
                     found[name]["asked"] = [one.data.decode() for one in view.messages]
                     for message in MESSAGES[name]:
-                        await client.send((name, name), *message)
+                        await deliver(client, view.id, *message)
                 for name, run in runs.items():
                     found[name]["result"] = await run.result()
             children = [await client.get(one.id) async for one in client.list("label")]

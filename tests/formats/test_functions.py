@@ -10,6 +10,7 @@ import pytest
 import ritornello
 from ritornello.testing import LocalServer
 from tests.formats.functions import program
+from tests.formats.runs import deliver
 
 JOURNALS = {
     f"{file.parent.name}-{name}": (name, chunks)
@@ -103,7 +104,7 @@ async def test_a_run_with_large_values_a_question_and_a_cancellation_continues(
         for record in NEWER[1:]:
             await client.append(("book", "a"), record)
         for name, data in MESSAGES.items():
-            await client.send(("book", "a"), name, data)
+            await deliver(client, (await client.get(("book", "a"))).id, name, data)
     async with ritornello_server.run(app):
         assert await (await book.get("a")).result() == [
             "hotel",

@@ -27,8 +27,10 @@ async def create_children(client: ritornello.Client, children: dict[str, list[st
 @pytest.mark.slow
 @pytest.mark.parametrize("saved", SAVED.values(), ids=SAVED.keys())
 async def test_a_run_continues_from_each_record_with_the_same_keys(
-    ritornello_server: LocalServer, saved: dict[str, Any]
+    ritornello_server: LocalServer, saved: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The saved messages include an answer, which only the server may send.
+    monkeypatch.setattr("ritornello_api.words.requests.check_message", lambda *_: None)
     set_clock(ritornello_server)
     app = ritornello.App(ritornello_server.url)
     shop = Shop(app)

@@ -7,7 +7,6 @@ from typing import Annotated
 from aiohttp import web
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from ritornello_api.gateway import Outline
 from ritornello_api.http.calls import Call, number_in
 from ritornello_api.questions import Answered, Question
 from ritornello_api.security.audit import DONE
@@ -61,15 +60,14 @@ async def show_all(call: Call) -> web.Response:
     after = _parsed(query["cursor"]) if "cursor" in query else (0, -1)
     if after is None:
         raise bad_request("`cursor` is not from this list")
-    session = query.get("session")
+    only = (session_number(query["session"]) or 0) if "session" in query else None
 
-    def is_wanted(one: Outline) -> bool:
-        is_named = theme in {None, one.theme} and session in {None, session_text(one.session_id)}
-        return is_named and call.principal.may_theme(one.theme)
+    def is_wanted(one: int) -> bool:
+        return theme in {None, one} and call.principal.may_theme(one)
 
     await call.catch_up()
     found: list[QuestionView] = []
-    async for one in call.front.questions.open(after, is_wanted):
+    async for one in call.front.questions.open(after, is_wanted, only):
         if len(found) == limit:
             return call.answer(QuestionsAnswer(questions=found, cursor=found[-1].id))
         found.append(_view(call, one))

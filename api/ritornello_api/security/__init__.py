@@ -9,6 +9,7 @@ tokens_file   parses the file of tokens
 tls           the front end's certificate
 rates         limits the requests of each client
 audit         logs administrative acts and refused tokens
+repairs       finds the repairs of runs in requests, for the audit log
 command       `new-token`: makes a token and its entry for the file
 
 Why only bearer tokens: any HTTP client can send them. Bearer tokens need no clock, no state and no

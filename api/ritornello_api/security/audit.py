@@ -4,7 +4,7 @@ It contains:
 
 * HTTP requests that require the scope `admin`;
 * changed defaults of policies, and answers to questions;
-* parked sessions that are made due or removed, over HTTP and WebSocket;
+* parked sessions that are made due or removed, and repairs of runs, over HTTP and WebSocket;
 * refused tokens, and tokens without the required scope or theme.
 
 The logger `ritornello_api.audit` writes one line for each of these, with a constant message. Values
@@ -14,16 +14,17 @@ changed nothing is not logged.
 
 import logging
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, Protocol
 
 from ritornello_api.gateway import Gateway
 from ritornello_api.security import Principal, Rates, address_key
+from ritornello_api.security.repairs import Act, may_repair, repairs_in
 from ritornello_api.telemetry import logs
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import Problem
-from ritornello_state import Failure, Outcome, Result
+from ritornello_state import Failure, Outcome, Phase, Result
 from ritornello_state.operations import Target
 
 _log = logging.getLogger("ritornello_api.audit")
@@ -33,6 +34,8 @@ DONE = "done"
 # Requests that are logged if the session is parked. Only operators send such requests, because a
 # parked session has no holder, and producers do not change it.
 _ON_PARKED: Mapping[type, str] = {ask.Unpark: "sessions_unpark", ask.Remove: "sessions_remove"}
+_ON_SESSIONS = (ask.Unpark, ask.Remove)
+_WRITES = (ask.Append, ask.Replace)
 
 # Limits for logged refusals, so that strangers cannot fill the disk. Metrics count all refusals.
 _REFUSED_PER_SECOND = 1 / 60  # for each client
@@ -90,28 +93,43 @@ class Audit:
         callback: Callable[[Result], object],
         target: Target | None = None,
     ) -> Callable[[Result], object]:
-        """Wrap an operation's callback, to log what the operation did to parked sessions.
+        """Wrap an operation's callback, to log what the operation did to parked sessions and runs.
 
         Without `target`, each request names its own session. Whether a session is parked is looked
         up in this node's state, before the operation is applied.
         """
-        acts = [
-            (_ON_PARKED[type(one)], found)
+        suspects = [
+            (one, target or one.target)
             for one in asked
-            if isinstance(one, ask.Unpark | ask.Remove)
-            and (found := self._gateway.parked(target or one.target)) is not None
+            if isinstance(one, _ON_SESSIONS) or (isinstance(one, _WRITES) and may_repair(one))
         ]
-        if not acts:
+        if not suspects:
+            return callback
+        acts = [act for one in suspects for act in self._acts(*one)]
+        # If this node is behind, it knows a run only once it has applied the request.
+        unknown = [one for one in suspects if self._gateway.outline(one[1]) is None]
+        if not acts and not unknown:
             return callback
         actor = asker.actor
 
         def answered(result: Result) -> None:
             outcome = result.outcome if isinstance(result, Failure) else DONE
             if outcome != Outcome.NOT_APPLIED:
-                for act, (session_id, theme) in acts:
-                    label = self._gateway.theme_label(theme)
-                    details = {"theme": label, "id": session_text(session_id)}
+                for act, details in (*acts, *(act for one in unknown for act in self._acts(*one))):
                     self.write(actor, act, outcome, details)
             callback(result)
 
         return answered
+
+    def _acts(self, asked: ask.Request, target: Target) -> Iterator[Act]:
+        session = self._gateway.outline(target)
+        if session is None:
+            return
+        found: Iterable[Act] = ()
+        if isinstance(asked, _WRITES):
+            found = repairs_in(asked, self._gateway, session.session_id)
+        elif session.phase is Phase.PARKED:
+            found = ((_ON_PARKED[type(asked)], {}),)
+        for act, details in found:
+            label = self._gateway.theme_label(session.theme)
+            yield act, {"theme": label, "id": session_text(session.session_id), **details}

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 
 from ritornello_api.security.errors import Forbidden
+from ritornello_api.words.identifiers import theme_number
 from ritornello_state.limits import THEME_MAX
 
 
@@ -48,6 +49,11 @@ class Themes:
 
     def __contains__(self, theme: int) -> bool:
         return bisect_right(self.edges, theme) % 2 == 1
+
+
+def theme_of_steps(theme: str) -> int | None:
+    """The theme in which a function keeps the steps of its runs. A token for one is for both."""
+    return None if theme[:1].isdigit() else theme_number(f"steps.{theme}")
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ from datetime import date
 from typing import Any
 
 from ritornello_api.security.errors import TokensError
-from ritornello_api.security.principals import Principal, Scope, Themes
+from ritornello_api.security.principals import Principal, Scope, Themes, theme_of_steps
 from ritornello_api.words.files import text_in
 from ritornello_api.words.identifiers import A_THEME, theme_number
 from ritornello_api.words.times import utc_date
@@ -152,6 +152,8 @@ def _themes(value: object, say: Say) -> Themes | None:
         first, last = map(theme_number, match.groups() if match else (text, text))
         if first is not None and last is not None and first <= last:
             ranges.append((first, last))
+            if (steps := theme_of_steps(text)) is not None:
+                ranges.append((steps, steps))
         else:
             say(f'has the theme {_shown(one)}; write "ship", 200 or "1-99", for example: {A_THEME}')
     return Themes.of(ranges)

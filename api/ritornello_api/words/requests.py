@@ -21,6 +21,7 @@ from ritornello_api.words.identifiers import (
     session_number,
 )
 from ritornello_api.words.problems import bad_request
+from ritornello_api.words.reserved import check_message
 from ritornello_api.words.times import DURATION_PATTERN, TIME_PATTERN, is_date, until_ms
 from ritornello_state import Cause, OnConflict, Operation, encode_fields
 from ritornello_state import operations as op
@@ -33,7 +34,6 @@ from ritornello_state.limits import (
     THEME_MAX,
 )
 from ritornello_state.operations import Target
-from ritornello_state.records import NOTICE
 
 Fields = tuple[Any, ...]
 
@@ -346,9 +346,9 @@ class Send(Targeted, tag="send", kw_only=True):
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
         if self.start is not None and isinstance(target, int):
             raise bad_request("`start` needs `theme` and `key`: an `id` cannot name a new session")
-        if self.name == NOTICE:
-            raise bad_request(f"only the cluster sends {NOTICE}: use another name")
-        return target, self.name, _chunk(self.data, self.text), self.start
+        data = _chunk(self.data, self.text)
+        check_message(self.name, data)
+        return target, self.name, data, self.start
 
 
 class Keyed(Struct, forbid_unknown_fields=True, kw_only=True, gc=False):

@@ -134,6 +134,8 @@ def follow(client: Client, *, name: str, is_json: bool) -> None:
 def _row(one: StepView) -> tuple[object, ...]:
     if one.error:
         result = one.error
+    elif one.is_left_out:
+        result = "left out: too large to keep"
     elif one.message is not None:
         result = f"message {one.message}: {_short(msgspec.json.encode(one.value))}"
     elif not one.is_over:

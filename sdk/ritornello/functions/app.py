@@ -263,8 +263,17 @@ async def _ask(
     async def post() -> dict[str, Any]:
         return await asking.post(activation, step_key(), text, choices, until_ms)
 
-    asked = await as_step(activation.definition.app, questions.ASK, post, (text, *choices))
-    number, until_ms = asked["question"], asked["until"]
+    while True:
+        asked = await as_step(activation.definition.app, questions.ASK, post, (text, *choices))
+        number, until_ms = asked["question"], asked["until"]
+        choice = await _choice(app, activation, number, until_ms)
+        if choice is None or choice in choices:  # earlier servers let clients send any answer
+            return choice
+
+
+async def _choice(
+    app: App, activation: Activation, number: int, until_ms: int | None
+) -> str | None:
     left_s = None if until_ms is None else max(until_ms - activation.world.now_ms, 0) / 1000
     try:
         answer = await App.receive(app, questions.answer_name(number), left_s)

@@ -17,7 +17,7 @@ from ritornello.functions.execution.activation import current, doing
 from ritornello.functions.runs import Run, as_step, awaited, if_missing
 from ritornello.functions.schedules import KEY
 from ritornello.functions.starting import First, Start
-from ritornello.functions.values.encoding import encode
+from ritornello.functions.values.messages import write_message
 from ritornello.functions.world.others import cancel_these
 from ritornello.models import SessionView
 from ritornello.times import seconds_of
@@ -194,7 +194,7 @@ class Function(FunctionBase, Generic[P, R]):
         definition = self._definition
         if start is not None:
             self._check_group(None)
-        json = bytes(encode(data, Any, f"the message {name}"))
+        json = write_message(data, f"the message {name}")
         call = None if start is None else definition.call_with(start, {})
 
         is_step = current.get() is not None

@@ -10,7 +10,8 @@ from ritornello.fields import Seconds
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import Task
-from ritornello.functions.values.encoding import check_kind, decode, read_message
+from ritornello.functions.values.encoding import check_kind, decode
+from ritornello.functions.values.messages import is_too_deep, read_message, too_deep
 
 
 class Message(NamedTuple):
@@ -48,13 +49,20 @@ async def _receive(
     found = await operations.receive(task, wait, timeout)
     if found is None:
         return None
-    data, kind = read_message(found.data), kinds[found.name]
-    if kind is not Any:
-        what = f"message {found.number}, named {found.name}, does not fit"
-        try:
-            data = decode(msgspec.Raw(msgspec.json.encode(data)), kind, what)
-        except TypeError as error:
-            invalid = InvalidMessage(str(error))
-            invalid.name, invalid.number = found.name, found.number
-            raise invalid from None
+    try:
+        data = _read(found.data, kinds[found.name], f"message {found.number}, named {found.name},")
+    except TypeError as error:
+        invalid = InvalidMessage(str(error))
+        invalid.name, invalid.number = found.name, found.number
+        raise invalid from None
     return data if has_one else Message(found.name, data)
+
+
+def _read(data: bytes, kind: Any, what: str) -> Any:  # noqa: ANN401
+    """Decode a message. Raises TypeError if the function cannot take it."""
+    found = read_message(data)
+    if isinstance(found, str | bytes) and is_too_deep(data):
+        raise TypeError(too_deep(what))
+    if kind is Any:
+        return found
+    return decode(msgspec.Raw(msgspec.json.encode(found)), kind, f"{what} does not fit")

@@ -21,7 +21,13 @@ def test_the_file_on_the_page_is_valid() -> None:
     assert (first.name, first.scope, first.themes) == (
         "billing workers",
         Scope.OPERATE,
-        Themes.of([(one, one) for one in map(theme_number, ("invoice", "pay")) if one]),
+        Themes.of(
+            [
+                (one, one)
+                for one in map(theme_number, ("invoice", "pay", "steps.invoice", "steps.pay"))
+                if one
+            ]
+        ),
     )
     assert (second.scope, second.themes, second.expires_s) == (Scope.READ, None, float("inf"))
 

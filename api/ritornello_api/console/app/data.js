@@ -6,6 +6,8 @@ const SHOWN_BYTES = 64 * 1024; // size of the data to show at first
 const JSON_BYTES = 1 << 20; // larger data is not parsed
 const TOKEN = /"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 const LONG_NUMBER = /^-?\d[\d.eE+-]{15,}$/; // JavaScript may round such numbers
+const DEPTH_MAX = 1000; // writing deeper values can overflow the stack
+const DEPTHS = new Map(Object.entries({ "[": 1, "{": 1, "]": -1, "}": -1 }));
 
 export function decoded(base64) {
   return Uint8Array.from(atob(base64), (one) => one.charCodeAt(0));
@@ -31,7 +33,7 @@ export function textOf(data) {
   }
 }
 
-// Parse JSON, and keep the digits of long numbers. Undefined if the text is not JSON.
+// Parse JSON, and keep the digits of long numbers. Undefined if the text is not JSON, or too deep.
 export function parse(text) {
   try {
     JSON.parse(text);
@@ -41,7 +43,9 @@ export function parse(text) {
   const kept = Array.from(text.matchAll(TOKEN), ([one]) =>
     LONG_NUMBER.test(one) ? `"\\u0001${one}"` : one,
   );
-  return JSON.parse(kept.join(""));
+  let depth = 0;
+  const isTooDeep = kept.some((one) => (depth += DEPTHS.get(one) ?? 0) > DEPTH_MAX);
+  return isTooDeep ? undefined : JSON.parse(kept.join(""));
 }
 
 // Write a value that `parse` returned as JSON. `indent` is that of JSON.stringify.

@@ -11,17 +11,19 @@
 //
 // `sdk/ritornello/functions/core/records.py` describes all records.
 
-import { parse, textOf } from "./data.js";
+import { decoded, parse, textOf } from "./data.js";
 
 const FORMAT = "format 6"; // the `n` of a record that only keeps earlier workers away
 export const ENDED = "ritornello.ended"; // the cluster reports the end of another run
+
+const isObject = (value) => typeof value === "object" && value !== null;
 
 // The call and the timeline of a run, or null if the chunks are not a journal. Steps and messages
 // are listed where their answer was recorded, sleeps where they began, and open waits come last. So
 // the entries have the same numbers as in `ritornello runs show`.
 export function journalOf(chunks, messages) {
   const [call, ...records] = chunks.map((one) => parse(textOf(one) ?? ""));
-  if (typeof call?.function !== "string" || records.includes(undefined)) return null;
+  if (typeof call?.function !== "string" || !records.every(isObject)) return null;
   const found = new Map(); // entries by place; by record if the record has no place
   const forgotten = new Set(); // numbers of forgotten messages
   const slow = new Map(); // steps that take long and are not done yet, by task
@@ -87,6 +89,24 @@ function numbered(entries) {
 // Questions to people are messages: see `sdk/ritornello/functions/core/questions.py`.
 export const QUESTION = "ritornello.question";
 export const isAnswer = (name) => name?.startsWith("ritornello.answer.");
+
+// The fields of the message with this number, if its name fits. Unlike the journal, a message cannot
+// be changed.
+function fieldsOf(messages, number, fits) {
+  const found = messages.find((one) => one.number === number && fits(one.name));
+  return (found && parse(textOf(decoded(found.data)) ?? "")) ?? {};
+}
+
+export const questionIn = (messages, number) =>
+  fieldsOf(messages, number, (name) => name === QUESTION);
+
+// The choice and its author in a message with this name. Undefined unless the choice was offered.
+export function answerIn(messages, number, name) {
+  const { choice, by } = fieldsOf(messages, number, (one) => one === name);
+  const { choices } = questionIn(messages, Number(name.split(".").at(-1)));
+  const counts = typeof by === "string" && Array.isArray(choices) && choices.includes(choice);
+  return counts ? { choice, by } : undefined;
+}
 
 // The entry that asked the question to which a message with this name is the answer, if any.
 export const askingOf = (entries, name) =>

@@ -2,8 +2,8 @@
 
 import { html, useState } from "../vendor/preact.js";
 import { may } from "../app/api.js";
-import { Json, decoded, parse, textOf, written } from "../app/data.js";
-import { askingOf, callText, isAnswer } from "../app/journal.js";
+import { Json, decoded, textOf, written } from "../app/data.js";
+import { answerIn, askingOf, callText, isAnswer, questionIn } from "../app/journal.js";
 import { Confirm, Time } from "../app/parts.js";
 import { consequences, endBefore, repair } from "../app/repairs.js";
 import { duration, now } from "../app/time.js";
@@ -58,7 +58,7 @@ function Entry({ one, ...repairs }) {
     isOpen && one.until && html`ends <${Time} ms=${one.until} />`,
     !isOpen && endMs && html`<${Time} ms=${endMs} />`,
     !isOpen && tookMs > 0 && `took ${duration(tookMs)}`,
-    one.worker && `by ${one.worker}`,
+    one.worker && `worker ${one.worker}`,
   ].filter(Boolean);
   return html`<li class=${isOpen ? "next" : level}>
     <span class="number">${one.number}</span>
@@ -79,11 +79,14 @@ function told(one, isOpen, messages) {
     const title = html`The run was cancelled at <b>${one.step ?? one.receive ?? "a sleep"}</b>`;
     return { level: "bad", title };
   }
-  if (one.step === "app.ask" && one.value) return { title: "Asked", content: one.value.text };
+  if (one.step === "app.ask" && one.value) {
+    const { text } = questionIn(messages, one.value.question);
+    return { title: "Asked", content: typeof text === "string" && text };
+  }
   if (isAnswer(one.wait ?? one.receive)) {
-    const found = messages.find((message) => message.number === one.message);
-    const { choice, by } = (found && parse(textOf(decoded(found.data)) ?? "")) || {};
-    if (choice) return { title: html`<b>${by}</b> has answered <b>${choice}</b>` };
+    const answer = answerIn(messages, one.message, one.wait ?? one.receive);
+    if (answer) return { title: html`<b>${answer.by}</b> has answered <b>${answer.choice}</b>` };
+    if (typeof one.message === "number") return { title: "Closed without a valid answer" };
     return { title: isOpen ? "Waits for an answer" : "No answer came in time" };
   }
   if (one.step !== undefined) {

@@ -6,8 +6,11 @@
 The server lists the questions that have no answer, and sends the answers of people. If the run
 stops waiting, its worker sends the answer `{"choice": null}`. All answers to a question have the
 same idempotency key, so only the first one is done.
+
+The server refuses all other answers from clients. Earlier releases took any, so runs can have them.
 """
 
+import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any
@@ -19,6 +22,7 @@ from ritornello.models import SessionMessage
 ASK, CLOSE = "app.ask", "app.ask.close"  # names of steps
 QUESTION = "ritornello.question"
 _ANSWER = "ritornello.answer."
+_ANSWER_NAME = re.compile(re.escape(_ANSWER) + "(0|[1-9][0-9]*)")
 _TEXT_CHARS, _CHOICE_CHARS, _CHOICES = 10_000, 100, 20
 
 
@@ -53,8 +57,8 @@ def answer_name(question: int) -> str:
 
 def question_of(message: SessionMessage) -> int | None:
     """The number of the question that a message answers, or None for other messages."""
-    number = message.name.removeprefix(_ANSWER)
-    return int(number) if message.name.startswith(_ANSWER) and number.isdecimal() else None
+    found = _ANSWER_NAME.fullmatch(message.name)
+    return None if found is None else int(found[1])
 
 
 def belongs_to_question(message: SessionMessage) -> bool:
@@ -84,7 +88,9 @@ def questions_in(messages: Sequence[SessionMessage]) -> dict[int, Question]:
     found: dict[int, Question] = {}
     for one in messages:
         if one.name == QUESTION:
-            with suppress(ValueError):  # any client can send a message with this name
+            with suppress(
+                RecursionError, ValueError
+            ):  # any client can send a message with this name
                 found[one.number] = msgspec.json.decode(one.data, type=Question)
     return found
 
@@ -93,6 +99,7 @@ def answer_in(messages: Sequence[SessionMessage], question: int) -> tuple[int, s
     """The number and the choice of the answer to a question, if it has one."""
     for one in messages:
         if question_of(one) == question:
-            with suppress(ValueError):
+            with suppress(RecursionError, ValueError):
                 return one.number, choice_in(msgspec.json.decode(one.data))
+            return one.number, None
     return None

@@ -86,18 +86,6 @@ def decode(found: msgspec.Raw, kind: Any, what: str) -> Any:  # noqa: ANN401 - o
         raise TypeError(f"{what}: {error}") from error
 
 
-def read_message(data: bytes) -> Any:  # noqa: ANN401 - any JSON
-    """Decode the data of a message: JSON, or else text or bytes, for example from curl."""
-    if not data:
-        return True  # not None, which `receive` returns after a timeout
-    try:
-        return msgspec.json.decode(data)
-    except msgspec.DecodeError:
-        with suppress(UnicodeDecodeError):
-            return data.decode()
-        return data
-
-
 def types_of(call: Callable[..., Any]) -> dict[str, Any]:
     """Read the annotations of a function. Raises TypeError for undefined names."""
     try:

@@ -28,6 +28,7 @@ from ritornello.fields import Fields, Target, reason_of
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.questions import ASK, question_of
 from ritornello.functions.core.records import Record
+from ritornello.functions.values.messages import read_message
 from ritornello.functions.views.timeline import StepView, Timeline
 from ritornello.models import SessionView
 
@@ -143,8 +144,10 @@ def forgetting(view: SessionView, message: int, *, unparks: bool) -> Repair | No
 
 
 def _has_asked(record: Record, question: int | None) -> bool:
-    is_question = record.step == ASK and bool(record.value)
-    return is_question and msgspec.json.decode(record.value)["question"] == question
+    if question is None or record.step != ASK:
+        return False
+    asked = read_message(bytes(record.value))
+    return isinstance(asked, dict) and asked.get("question") == question
 
 
 async def repair(

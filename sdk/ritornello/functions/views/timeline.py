@@ -9,11 +9,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-import msgspec
 from msgspec import Struct
 
 from ritornello.errors import RunParked
-from ritornello.functions.core.questions import ASK, answer_name, belongs_to_question
+from ritornello.functions.core.questions import answer_name, belongs_to_question, questions_in
 from ritornello.functions.core.records import (
     ENDED,
     FORMAT,
@@ -24,8 +23,8 @@ from ritornello.functions.core.records import (
     decoded,
     kind_of,
 )
-from ritornello.functions.values.encoding import read_message
 from ritornello.functions.values.final import summary_of
+from ritornello.functions.values.messages import read_message
 from ritornello.lines import one_line
 from ritornello.models import Cause, SessionMessage, SessionView
 from ritornello.times import utc
@@ -46,6 +45,7 @@ class StepView(Struct, frozen=True, kw_only=True):
     `value` is the result of a step or the data of a message, as plain JSON values. A large
     value shows its hash. A step also has an `error` if the function has cancelled it, or its
     result could not be stored. An entry of any kind has one if it raised `Cancelled`.
+    Data that is nested over 500 levels deep is shown as text.
     """
 
     number: int  # from 1
@@ -61,6 +61,7 @@ class StepView(Struct, frozen=True, kw_only=True):
     error: str = ""  # type and text
     until_ms: int | None = None  # end of the sleep or of the wait for a message
     message: int | None = None  # number of the received message
+    is_left_out: bool = False  # whether `keep_steps` had no room for `value`
 
 
 class RunView(Struct, frozen=True, kw_only=True):
@@ -175,7 +176,7 @@ class Entry:
             begun_ms=last.at - took_ms if last.at else None,
             took_ms=took_ms if last.at else None,
             worker=self.worker,
-            value=msgspec.json.decode(last.value) if last.value else last.large or None,
+            value=read_message(bytes(last.value)) if last.value else last.large or None,
             error=error,
         )
 
@@ -196,7 +197,10 @@ class Timeline:
     @classmethod
     def of(cls, view: SessionView) -> "Timeline":
         """Read a run that has not returned. Raises TypeError if the session is not a run."""
-        call, found = decoded(view.chunks)
+        try:
+            call, found = decoded(view.chunks)
+        except (RecursionError, UnicodeError) as error:
+            raise TypeError(f"the data of the session is not a journal: {error}") from None
         made = cls(call, received=set(call.received))
         made.worker = next((one.worker for one in reversed(found) if one.worker), "")
         worker = ""
@@ -223,7 +227,7 @@ class Timeline:
             case Kind.PUT_BACK:
                 self.received.discard(one.message)
             case Kind.NAME:
-                places[one.task, one.of or 0].label = one.name or ""
+                places.get((one.task, one.of or 0), found).label = one.name or ""
             case _ if not one.n:  # a patch, or a step with a name
                 found.label, found.is_over = one.name or "", True
                 self.entries.append(found)
@@ -377,11 +381,8 @@ def _summary(
             how = " with" if has_raised else ":"
             return f"it failed{how} {one_line(error)}{where}, and will be retried at {due}"
         case _:
-            asked = {
-                answer_name(one.value["question"]): one.value["text"]
-                for one in steps
-                if one.name == ASK and one.value
-            }
+            questions = questions_in(view.messages).items()
+            asked = {answer_name(number): one.text for number, one in questions}
             found = [_awaited(one, asked) for one in waits_for]
             if timeline.awaits or (not found and phase == "waiting"):
                 found.append(f"waits for {one_line(timeline.awaits) or 'another run'}")

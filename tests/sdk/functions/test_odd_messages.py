@@ -1,0 +1,92 @@
+"""Any program can send a run any bytes. Runs, views and repairs survive them."""
+
+import json
+from typing import Any
+
+import pytest
+
+import ritornello.sync
+from ritornello.errors import InvalidMessage, RunParked
+from ritornello.testing import LocalServer
+from tests.sdk.cli.commands import Shell
+
+
+def nested(depth: int) -> Any:
+    found: list[Any] = []
+    for _ in range(depth - 1):
+        found = [found]
+    return found
+
+
+def command(server: LocalServer, line: str) -> str:
+    done = Shell(server.url)(*line.split())
+    assert done.status == 0, done.errors
+    return done.out
+
+
+def test_a_message_has_up_to_500_levels(ritornello_server: LocalServer) -> None:
+    app = ritornello.sync.App()
+
+    @app.function
+    def listen() -> list[bool]:
+        return [app.receive("news") == one for one in fine]
+
+    fine = [nested(500), [[]] * 1000, ["[" * 1000], ['\\"' + "[" * 1000], ["\\", "{" * 1000]]
+    with ritornello_server.run(app):
+        run = listen.start(key="a")
+        for depth in (501, 1000, 10_000):
+            with pytest.raises(TypeError, match="nested too deeply"):
+                listen.send("a", "news", nested(depth))
+        for one in fine:
+            listen.send("a", "news", one)
+        assert all(run.result())
+
+
+@pytest.mark.parametrize("data", ["[" * 1000, '{"a":' * 5000 + "1" + "}" * 5000], ids=len)
+def test_a_run_with_a_deeper_message_can_be_shown_and_repaired(
+    ritornello_server: LocalServer, data: str
+) -> None:
+    app = ritornello.sync.App()
+
+    @app.function(attempts=1)
+    def listen() -> Any:
+        app.step(str, 1)
+        return app.receive("news")
+
+    with ritornello_server.run(app) as running, ritornello_server.sync_client() as client:
+        run = listen.start(key="a")
+        for name in ("news", "other", "ritornello.question"):
+            client.send(run.id, name, data)
+        for repair in ("rewind --parked listen --to 1 --yes", "forget listen/a 0 --unpark"):
+            with pytest.raises(RunParked, match="message 0, named news, is nested too deeply"):
+                run.result()
+            assert "message 0" in command(ritornello_server, "runs show listen/a")
+            shown = json.loads(command(ritornello_server, "--json runs show listen/a"))
+            assert shown["steps"][1]["value"] == data
+            command(ritornello_server, f"runs {repair}")
+            running.advance(0)
+        listen.send("a", "news", 7)
+        assert run.result() == 7
+
+
+async def test_a_function_gets_other_bytes_or_can_catch_the_error(
+    ritornello_server: LocalServer,
+) -> None:
+    app = ritornello.App()
+
+    @app.function(keep_steps=True)
+    async def listen() -> list[str]:
+        found = []
+        for _ in range(3):
+            try:
+                found.append(type(await app.receive("news")).__name__)
+            except InvalidMessage as error:
+                found.append(error.code)
+        return found
+
+    async with ritornello_server.run(app), ritornello_server.client() as client:
+        run = await listen.start()
+        for data in (b'"\xff"', "see " + "[" * 1000, " " + "[" * 1000):
+            await client.send(run.id, "news", data)
+        assert await run.result() == ["bytes", "str", "invalid_message"]
+        assert len(await run.steps()) == 3
