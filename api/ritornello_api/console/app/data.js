@@ -44,8 +44,11 @@ export function parse(text) {
     LONG_NUMBER.test(one) ? `"\\u0001${one}"` : one,
   );
   let depth = 0;
-  const isTooDeep = kept.some((one) => (depth += DEPTHS.get(one) ?? 0) > DEPTH_MAX);
-  return isTooDeep ? undefined : JSON.parse(kept.join(""));
+  for (const one of kept) {
+    depth += DEPTHS.get(one) ?? 0;
+    if (depth > DEPTH_MAX) return undefined;
+  }
+  return JSON.parse(kept.join(""));
 }
 
 // Write a value that `parse` returned as JSON. `indent` is that of JSON.stringify.
