@@ -4,9 +4,11 @@ import inspect
 import logging
 import os
 import socket
+import sys
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from contextvars import Context, copy_context
 from dataclasses import dataclass, replace
 from math import inf
 from typing import Any, ClassVar, Generic, TypeVar
@@ -19,7 +21,7 @@ from ritornello.fields import Theme
 from ritornello.held import HeldSession, NotAVerdict, is_left_too_often
 from ritornello.lines import one_line
 from ritornello.origins import Origin
-from ritornello.tracebacks import hide_ours
+from ritornello.tracebacks import drop_frames, hide_ours
 from ritornello.verdicts import Verdict
 
 _log = logging.getLogger("ritornello.worker")
@@ -119,6 +121,7 @@ class WorkerBase(Generic[Handle, Around]):
         self._counting = threading.Lock()
         self._error: RitornelloError | None = None
         self._intake: Intake | None = None
+        self._context = Context()  # of the program, when it called `run`
 
     def middleware(self, call: Around) -> Around:
         """Wrap all handlers. The middleware that is added first is the outermost."""
@@ -194,9 +197,27 @@ class WorkerBase(Generic[Handle, Around]):
             handle = _around(middleware, handle)
         return handle
 
-    def _check(self) -> None:
+    def _start(self) -> None:
         if not self._by_theme:
             raise ValueError("a worker needs at least one handler")
+        self._context = copy_context()
+
+    def _new_context(self) -> Context:
+        """A copy of the program's context, for one session."""
+        context = self._context.copy()
+        if "decimal" in sys.modules:
+            context.run(_copy_decimal_context)
+        return context
+
+    def _give_up(self, error: RitornelloError) -> None:
+        """Let `run` raise this error, unless it has one already. The caller stops the worker."""
+        if self._error is None:
+            self._error = error
+            _log.error("the worker stops: %s", one_line(error))
+
+    def _log_exit(self, session: HeldSession, error: BaseException) -> None:
+        name = type(error).__name__
+        _log.error("the worker stops: the handler of %s raised %s", self._name_of(session), name)
 
     def _bound(self, session: HeldSession) -> None:
         options = self._options
@@ -237,8 +258,8 @@ class WorkerBase(Generic[Handle, Around]):
                 too_many = self._failures.failed(name)
             elif error is None and not is_lost:
                 self._failures.succeeded()
-        if too_many is not None and self._error is None:
-            self._error = too_many
+        if too_many is not None:
+            self._give_up(too_many)
         for _, hook in self._hooks:
             handled = Handled(
                 session_id=session.id,
@@ -256,6 +277,8 @@ class WorkerBase(Generic[Handle, Around]):
                 hook(handled)
             except Exception:  # noqa: BLE001 - the user's code
                 _log.exception("a hook of the worker failed")
+        if error is not None and not is_told and not self._hooks:  # a hook may keep the error
+            drop_frames(error)
         return too_many is not None
 
     def _name_of(self, session: HeldSession) -> str:
@@ -279,6 +302,13 @@ class WorkerBase(Generic[Handle, Around]):
             became,
             "; a middleware must return the handler's verdict" if self._middleware else "",
         )
+
+
+def _copy_decimal_context() -> None:
+    """Programs change this object in place, so copies of a context would share it."""
+    with suppress(AttributeError):  # another thread is still importing the module
+        decimal = sys.modules["decimal"]
+        decimal.setcontext(decimal.getcontext().copy())
 
 
 def _put(calls: list[tuple[Origin, Call]], call: Call) -> None:

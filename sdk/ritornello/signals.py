@@ -1,14 +1,34 @@
 """The signals that stop a program, on all systems."""
 
+import os
 import signal
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
+from typing import Any
 
 # Windows has SIGBREAK (Ctrl-Break), which other programs can send. There, SIGTERM only comes from
 # the program itself.
 STOPPING = tuple(
     getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGBREAK") if hasattr(signal, name)
 )
+
+
+def on_signal(number: signal.Signals, call: Callable[[], object]) -> Any:  # noqa: ANN401 - as `signal.signal`
+    """Call a function at a signal, in this process only. Returns the former handler.
+
+    A fork inherits the handler, but must not keep it: `multiprocessing` ends its processes with
+    SIGTERM, and would wait for ever.
+    """
+    owner = os.getpid()
+
+    def handle(*_: object) -> None:
+        if os.getpid() == owner:
+            call()
+        elif number != signal.SIGINT:  # Ctrl-C reaches the whole group, and lets steps finish
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
+
+    return signal.signal(number, handle)
 
 
 @contextmanager
@@ -20,7 +40,7 @@ def on_signals(
     The function may interrupt the main thread anywhere. This does not use the event loop's
     `add_signal_handler`, because Windows does not have it.
     """
-    before = {one: signal.signal(one, lambda *_: call()) for one in signals}
+    before = {one: on_signal(one, call) for one in signals}
     try:
         yield
     finally:

@@ -12,6 +12,21 @@ _CALLERS = (RitornelloError, RuntimeError, TypeError, ValueError)
 
 def hide_ours(error: BaseException) -> None:
     """Remove the client's frames from an error and from its causes."""
+    for one in causes_of(error):
+        one.__traceback__ = _shown(one)
+
+
+def drop_frames(error: BaseException) -> None:
+    """Free the variables of a failed call.
+
+    The error and its frames refer to each other, and an idle worker collects no garbage.
+    """
+    for one in causes_of(error):
+        one.__traceback__ = None
+
+
+def causes_of(error: BaseException) -> Iterator[BaseException]:
+    """An error, and all errors that its traceback shows."""
     seen: set[int] = set()  # ids of errors, because an error may have no hash
     left: list[BaseException | None] = [error]
     while left:
@@ -19,7 +34,7 @@ def hide_ours(error: BaseException) -> None:
         if one is None or id(one) in seen:
             continue
         seen.add(id(one))
-        one.__traceback__ = _shown(one)
+        yield one
         left += [one.__cause__, one.__context__]
         if isinstance(one, BaseExceptionGroup):
             left += one.exceptions

@@ -91,7 +91,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         """
         if self._stopping is not None:
             raise RuntimeError("a worker can run only once: create another one")
-        self._check()
+        self._start()
         self._stopping = asyncio.Event()
         if self.is_stopping:
             self._stopping.set()
@@ -150,7 +150,7 @@ class Worker(WorkerBase[Handle, Middleware]):
 
     def _refused(self, error: RitornelloError) -> None:
         if self._stopping is not None and not self._stopping.is_set():
-            self._error = error
+            self._give_up(error)
             self.stop()
 
     # Sessions
@@ -165,7 +165,9 @@ class Worker(WorkerBase[Handle, Middleware]):
         session = Session(self._client.front, held, view)
         self._bound(session)
         task = asyncio.get_running_loop().create_task(
-            self._handle(session, handle), name=f"ritornello-session-{session.id}"
+            self._handle(session, handle),
+            name=f"ritornello-session-{session.id}",
+            context=self._new_context(),
         )
         self._tasks.add(task)
         task.add_done_callback(partial(self._ended, held))
@@ -194,7 +196,8 @@ class Worker(WorkerBase[Handle, Middleware]):
                 is_forgotten = session.is_held
         except LeaseLost as loss:
             error = loss
-        except (KeyboardInterrupt, SystemExit):
+        except (KeyboardInterrupt, SystemExit) as fatal:
+            self._log_exit(session, fatal)
             raise
         except BaseException as failure:  # noqa: BLE001 - the user's code
             error = failure

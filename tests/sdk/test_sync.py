@@ -291,8 +291,8 @@ def test_the_third_attempt_without_a_verdict_parks_the_session(
     view = client.get(created.id)
     assert (view.phase, view.attempts) == ("parked", 3)
     errors = [one.getMessage() for one in caplog.records if one.levelno == logging.ERROR]
-    assert len(errors) == 3
-    assert all("charge" in one for one in errors)
+    assert len(errors) == 4  # the last one says that the worker stops
+    assert all("charge" in one for one in errors[:3])
 
 
 def test_a_client_is_closed_when_it_is_garbage_collected(sync_node: Running) -> None:

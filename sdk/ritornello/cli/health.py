@@ -5,6 +5,7 @@ is live unless it is stuck, so that only a restart helps. A blocked event loop d
 because it looks the same as a long step.
 """
 
+import logging
 import threading
 import time
 from collections.abc import Callable
@@ -15,6 +16,8 @@ import msgspec
 
 from ritornello.handlers import WorkerBase
 from ritornello.lines import one_line
+
+_log = logging.getLogger("ritornello")
 
 # A ready worker stays ready for this long without the cluster. That covers a move to another node
 # or an election, and the 10 s after which an idle worker repeats a failed heartbeat.
@@ -44,6 +47,7 @@ class Watch:
         self.worker: WorkerBase[Any, Any] | None = None
         self.is_stopping = False
         self.why_stuck: Callable[[], str] = str  # a reason that only the command knows
+        self.on_stuck: Callable[[], object] = str  # called when the worker is no longer live
         self.health = Health(not_ready=stage)
         self._ready_s = -inf  # when the worker last asked for sessions
         self._moving_s = time.monotonic()  # when it was last seen not stuck
@@ -53,10 +57,16 @@ class Watch:
 
         def watch() -> None:
             while True:
-                self.health = self.look(time.monotonic())
+                was_live, self.health = not self.health.not_live, self.look(time.monotonic())
+                if was_live and self.health.not_live:
+                    _log.error("this worker is stuck: %s", self.health.not_live)
+                    self.on_stuck()
                 if report is not None:
                     report(self.health)
+                before_s = time.monotonic()
                 time.sleep(_LOOK_S)
+                if time.monotonic() - before_s > _SILENT_S:  # no thread could run meanwhile
+                    self._moving_s = time.monotonic()
 
         threading.Thread(target=watch, name="ritornello-health", daemon=True).start()
 

@@ -7,8 +7,12 @@ wait until their leases end. So another thread does what is needed:
     at the signal                 no more runs come, and those that have not begun are returned
     `close_s` after the grace     all runs are returned
     at most `close_s` after that  the process exits
+
+If that thread hangs too, for example because nobody reads the output, a timer ends the process.
 """
 
+import faulthandler
+import os
 import threading
 import time
 from collections.abc import Callable
@@ -19,6 +23,9 @@ from typing import Any
 from ritornello.errors import RitornelloError
 from ritornello.handlers import WorkerBase
 from ritornello.held import TOLD_TO_STOP
+
+_SPARE_S = 1.0
+_TIMER_MAX_S = 1e6  # `faulthandler` refuses huge timeouts
 
 
 class Overtime:
@@ -46,12 +53,20 @@ class Overtime:
                 self.worker.intake.end()
                 self.worker.intake.give_back_unused()
         while (left_s := end_s - time.monotonic()) > 0:
+            self._exit_after(left_s + self._close_s + _SPARE_S)
             with suppress(Empty):
                 end_s = min(end_s, self._ends_s.get(timeout=min(left_s, threading.TIMEOUT_MAX)))
         try:
             self._return_runs()
         finally:
             self._leave()
+
+    def _exit_after(self, seconds: float) -> None:
+        """Exit with status 1. This needs no lock, and works while Python shuts down."""
+        if seconds < _TIMER_MAX_S:
+            with suppress(OSError, RuntimeError):  # no descriptor or thread is left
+                nowhere = os.open(os.devnull, os.O_WRONLY)
+                faulthandler.dump_traceback_later(seconds, exit=True, file=nowhere)
 
     def _return_runs(self) -> None:
         if self.worker is None or self.worker.intake is None:

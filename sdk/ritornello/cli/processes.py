@@ -10,7 +10,8 @@ answers the probes. The parent stops workers with signals:
     SIGQUIT   return the current runs
     SIGKILL   end at once
 
-A worker ignores further SIGTERMs, because systemd sends SIGTERM to each worker too.
+A worker ignores further SIGTERMs, because systemd sends SIGTERM to each worker too. A worker that
+cannot handle its signal, for example because C code holds the GIL, is killed after its time.
 """
 
 import asyncio
@@ -21,7 +22,7 @@ import socket
 import sys
 import threading
 import time
-from asyncio.subprocess import Process
+from asyncio.subprocess import DEVNULL, Process
 from collections.abc import Callable
 from contextlib import suppress
 from typing import NoReturn
@@ -35,10 +36,15 @@ from ritornello.limits import Options, pause_s
 
 _VARIABLE = "RITORNELLO_WORKER"
 _LOADED = b"loaded\n"  # from a worker to its parent: the program is imported
+_LOADED = b"loaded\n"
+_EXIT = (
+    b"exit "  # from a worker to its parent, followed by the seconds that it needs after the grace
+)
 _HEALTH = b"health "  # from a worker to its parent, followed by JSON
 # Timeout for reading the last lines of a dead worker. Without it, the parent could wait for ever,
 # because a child process of the worker may keep the socket open.
 _LAST_S = 0.5
+_LOOK_S = 1.0  # interval for checking whether a worker is stopped
 _STEADY_S = 60.0  # if a worker lives longer, the next restart delay is short again
 _SIGNALLED = 128  # plus the signal's number: the exit status of a killed process
 _PAUSES = Options(backoff_min_s=1.0, backoff_max_s=60.0)
@@ -50,7 +56,8 @@ _ENVIRONMENT = dict(os.environ)
 
 def begin_again() -> NoReturn:
     """Restart this command, in the same process."""
-    sys.stdout.flush()
+    with suppress(OSError, ValueError):  # the stream is closed
+        sys.stdout.flush()
     os.execve(_COMMAND[0], _COMMAND, _ENVIRONMENT)  # noqa: S606 - the same command
 
 
@@ -73,12 +80,13 @@ class Place:
         self._parent = parent
         this_process.on_connected = self._connected
 
-    def loaded(self, on_loss: Callable[[Loss], object]) -> None:
+    def loaded(self, on_loss: Callable[[Loss], object], exit_s: float) -> None:
         """Tell the parent that the program is imported, and listen to the parent from then on.
 
         `on_loss` is called in its own thread when another worker has died. When the parent has
-        gone, this process gets SIGTERM.
+        gone, this process gets SIGTERM. The parent waits `exit_s` longer than the grace period.
         """
+        self._tell(_EXIT + f"{exit_s}\n".encode())
         self._tell(_LOADED)
         threading.Thread(target=self._follow, args=(on_loss,), daemon=True).start()
 
@@ -113,14 +121,16 @@ def take_place() -> Place | None:
     return Place(int(number), socket.socket(fileno=int(descriptor)))
 
 
-async def keep_workers(count: int, team: Team) -> int:
+async def keep_workers(count: int, team: Team, grace_s: float) -> int:
     """Run this number of workers until they are stopped. Returns the highest exit status."""
-    return await _Workers(team).keep(count)
+    return await _Workers(team, grace_s).keep(count)
 
 
 class _Workers:
-    def __init__(self, team: Team) -> None:
+    def __init__(self, team: Team, grace_s: float) -> None:
         self._team = team
+        self._grace_s = grace_s
+        self._exit_s = 2 * Options().close_s  # until a worker has told its own
         self._running: dict[Process, asyncio.StreamWriter] = {}
         # The last worker that died, by its number. It is reported to the worker that replaces it.
         self._losses: dict[int, bytes] = {}
@@ -141,17 +151,15 @@ class _Workers:
         return max(await asyncio.gather(*statuses))
 
     async def _keep(self, number: int) -> int:
-        """Run a worker, and replace it when it dies. Returns the last exit status."""
+        """Run a worker, and replace it when it dies. Returns the last status, as in a shell."""
         chance, failures = random.Random(), 0  # noqa: S311 - for jitter
         while not self._is_ending.is_set():
             begun_s = time.monotonic()
             status = await self._run(number)
-            if self._is_ending.is_set():
-                return status
-            if not self._has_loaded.is_set():
-                if status > _SIGNALLED:  # otherwise, the worker has reported the reason
+            if self._is_ending.is_set() or not self._has_loaded.is_set():
+                if status < 0 and not self._times:  # otherwise, the reason is known
                     tell(f"worker {number} {_ended(status)}")
-                return status
+                return status if status >= 0 else _SIGNALLED - status
             failures = 0 if time.monotonic() - begun_s > _STEADY_S else failures
             wait_s = pause_s(_PAUSES, failures, chance)
             failures += 1
@@ -162,7 +170,7 @@ class _Workers:
         return 0
 
     async def _run(self, number: int) -> int:
-        """Run a worker. Returns its exit status, as in a shell."""
+        """Run a worker. Returns its exit status, or the negative number of a signal."""
         ours, theirs = socket.socketpair()
         reader, writer = await asyncio.open_connection(sock=ours)
         with theirs:
@@ -170,7 +178,10 @@ class _Workers:
                 *_COMMAND,
                 env={**_ENVIRONMENT, _VARIABLE: f"{number}:{theirs.fileno()}"},
                 pass_fds=(theirs.fileno(),),
-                process_group=0,  # Ctrl-C only reaches the parent
+                # Without a terminal: Ctrl-C only reaches the parent, and a step that uses the
+                # terminal does not get the worker stopped as a background job.
+                stdin=DEVNULL if os.isatty(0) else None,
+                start_new_session=True,
             )
         self._running[process] = writer
         if self._times:  # the parent was told to end before this worker started
@@ -178,7 +189,9 @@ class _Workers:
         writer.write(self._losses.pop(number, b""))
         consumers: dict[bytes, str] = {}  # names of its current connections, by link
         listening = asyncio.ensure_future(self._listen(number, reader, consumers))
+        watching = asyncio.ensure_future(_report_stops(number, process))
         status = await process.wait()
+        watching.cancel()
         del self._running[process]
         with suppress(TimeoutError):
             async with asyncio.timeout(_LAST_S):
@@ -187,9 +200,7 @@ class _Workers:
         self._team.note(number, STARTING)
         if self._times and -status in {signal.SIGTERM, signal.SIGQUIT}:
             return 0  # the worker had no signal handlers yet
-        was_told = self._times > (2 if status < 0 else 0)  # the third signal kills it
-        status = status if status >= 0 else _SIGNALLED - status
-        if status and consumers and not was_told:
+        if consumers:  # whatever its status is, it has not closed its connections
             self._report(number, Loss(list(consumers.values()), f"the worker {_ended(status)}"))
         return status
 
@@ -203,6 +214,8 @@ class _Workers:
                     self._has_loaded.set()
                 elif not line.endswith(b"\n"):
                     break  # a truncated name may be that of another connection
+                elif line.startswith(_EXIT):
+                    self._exit_s = float(line[len(_EXIT) :])
                 elif line.startswith(_HEALTH):
                     self._team.note(number, msgspec.json.decode(line[len(_HEALTH) :], type=Health))
                 else:
@@ -230,6 +243,14 @@ class _Workers:
         announce(times)
         for process in self._running:
             self._signal(process)
+        wait_s = self._grace_s * (times == 1) + self._exit_s + _LOOK_S
+        asyncio.get_running_loop().call_later(wait_s, self._kill)
+
+    def _kill(self) -> None:
+        for process in self._running:
+            tell(f"the worker with the process id {process.pid} has not exited in time: killing it")
+            with suppress(ProcessLookupError):
+                process.kill()
 
     def _signal(self, process: Process) -> None:
         with suppress(ProcessLookupError):
@@ -242,9 +263,18 @@ class _Workers:
                     process.kill()
 
 
+async def _report_stops(number: int, process: Process) -> None:
+    """Say so when a signal has stopped a worker, because the worker cannot."""
+    with suppress(ChildProcessError):  # it has ended
+        while hasattr(os, "waitid"):  # macOS has it from Python 3.13 on
+            await asyncio.sleep(_LOOK_S)
+            if os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WNOHANG):  # noqa: ASYNC222 - at once
+                tell(f"worker {number} is stopped by a signal, until: kill -CONT {process.pid}")
+
+
 def _ended(status: int) -> str:
-    if status <= _SIGNALLED:
+    if status >= 0:
         return f"exited with status {status}"
-    number = status - _SIGNALLED
-    advice = ", maybe because memory ran out" if number == signal.SIGKILL else ""
-    return f"was killed by {signal.Signals(number).name}{advice}"
+    names = {one.value: one.name for one in signal.Signals}
+    advice = ", maybe because memory ran out" if -status == signal.SIGKILL else ""
+    return f"was killed by {names.get(-status, f'signal {-status}')}{advice}"

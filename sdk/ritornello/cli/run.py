@@ -1,7 +1,7 @@
 """Runs the durable functions of an app."""
 
 import asyncio
-import logging
+import os
 import signal
 import sys
 from functools import partial
@@ -16,12 +16,16 @@ from ritornello.cli.dead_workers import take_over
 from ritornello.cli.finding import BrokenModuleError, NoAppError, find
 from ritornello.cli.first_process import work_in_a_child
 from ritornello.cli.health import Team, Watch
+from ritornello.cli.logs import show_log
 from ritornello.cli.probes import Address, health_bind, serve
 from ritornello.cli.processes import keep_workers, take_place
 from ritornello.cli.reloading import Reloader
 from ritornello.cli.runs import Runs
 from ritornello.cli.stopping import announce, grace, tell, when_told_to_end
+from ritornello.cli.witness import Witness
+from ritornello.functions.base import AppBase
 from ritornello.limits import COUNT_MAX
+from ritornello.signals import on_signal
 
 
 class Processes(click.IntRange):
@@ -80,8 +84,8 @@ def run(
 
     On Ctrl-C, SIGTERM or when the terminal closes, the current runs finish. A second signal returns
     unfinished runs: another worker continues these runs at once, and no attempt is counted. A third
-    signal ends the command at once, and its runs continue when their leases end. The exit status is
-    0 if all runs have finished, and 130 if not. The command exits at most 10 s after --grace.
+    signal ends the command at once, and its runs count as failed. The exit status is 0 if all runs
+    have finished, and 130 if not. The command exits at most 10 s after --grace.
 
     \b
     Examples:
@@ -101,12 +105,11 @@ def run(
         team = Team(processes)
         if health_bind:
             serve(health_bind, team.health)
-        return asyncio.run(keep_workers(processes, team))
+        return asyncio.run(keep_workers(processes, team, grace_s))
     watch = Watch("importing the app")
-    if health_bind:
-        if place is None:
-            serve(health_bind, lambda: watch.health)
-        watch.start(place.report if place else None)
+    if health_bind and place is None:
+        serve(health_bind, lambda: watch.health)
+    watch.start(place.report if place and health_bind else None)
     reloader = Reloader() if reloads else None
     try:
         name, app = find(name)
@@ -125,16 +128,19 @@ def run(
     if place is None or place.number == 1:
         functions = ", ".join(one.name for one in app.definitions)
         tell(f"{name} runs {functions}; cluster: {', '.join(urls)}")
-    _log(label)
+    show_log(label)
     options = WorkerOptions(concurrency=concurrency, grace_s=grace_s, failures_max=None)
     runs = Runs(app, options, label, watch)
     if sys.platform != "win32":
-        signal.signal(signal.SIGQUIT, lambda *_: runs.end(2))
+        on_signal(signal.SIGQUIT, lambda: runs.end(2))
     if place:
-        signal.signal(signal.SIGTERM, lambda *_: runs.end(1))
-        place.loaded(partial(take_over, app))
+        for one in (signal.SIGTERM, signal.SIGINT):
+            on_signal(one, lambda: runs.end(1))
+        watch.on_stuck = lambda: os._exit(1)  # so that it is replaced
+        place.loaded(partial(take_over, app), 2 * app.close_s)
     else:
         when_told_to_end(lambda times: _end(runs, times))
+        _call_witness(app, reloader)
     if reloader:
         runs.before_exit = reloader.at_end
         reloader.watch()
@@ -146,9 +152,13 @@ def _end(runs: Runs, times: int) -> None:
     runs.end(times)
 
 
-def _log(label: str) -> None:
-    """Show log messages, unless the program configures logging. Set the client's level to INFO."""
-    logging.basicConfig(level=logging.INFO, format=f"{label}%(levelname)s %(message)s")
-    own = logging.getLogger("ritornello")
-    if own.level == logging.NOTSET:
-        own.setLevel(logging.INFO)
+def _call_witness(app: AppBase, reloader: Reloader | None) -> None:
+    if sys.platform == "win32":
+        return
+    try:
+        witness = Witness(app)
+    except OSError as error:
+        tell(f"if this worker dies, its runs wait until their leases end: {error}")
+        return
+    if reloader:
+        reloader.before_restart = witness.dismiss

@@ -11,7 +11,7 @@ from contextlib import suppress
 import click
 
 from ritornello.cli.calling import Seconds
-from ritornello.signals import STOPPING
+from ritornello.signals import STOPPING, on_signal
 
 grace = click.option(
     "--grace",
@@ -32,7 +32,7 @@ def when_told_to_end(call: Callable[[int], object]) -> None:
     """
     times, last_s = 0, -_ONCE_S
 
-    def told(*_: object) -> None:
+    def told() -> None:
         nonlocal times, last_s
         now_s = time.monotonic()
         if now_s - last_s >= _ONCE_S:
@@ -41,9 +41,9 @@ def when_told_to_end(call: Callable[[int], object]) -> None:
             call(times)
 
     for one in STOPPING:
-        signal.signal(one, told)
+        on_signal(one, told)
     if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup
-        signal.signal(signal.SIGHUP, told)
+        on_signal(signal.SIGHUP, told)
 
 
 def announce(times: int) -> None:

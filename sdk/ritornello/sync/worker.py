@@ -11,21 +11,25 @@
 
 Like `ritornello.Worker`, with one thread for each active session. A thread cannot be interrupted.
 So if a session is lost, or given back because the worker stops, the next operation of its handler
-raises `LeaseLost`.
+raises `LeaseLost`. If a handler goes on after its time limit, another thread takes its place.
 """
 
 import logging
 import queue
+import sys
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext, suppress
+from itertools import count
+from math import inf
 from typing import Protocol, TypeVar, runtime_checkable
 
 from ritornello.core.requests import Held
 from ritornello.errors import LeaseLost, RitornelloError
 from ritornello.fields import Theme
-from ritornello.handlers import WorkerBase, WorkerOptions
+from ritornello.handlers import TooManyFailures, WorkerBase, WorkerOptions
 from ritornello.held import TOLD_TO_STOP
 from ritornello.models import SessionView
 from ritornello.signals import on_signals
@@ -42,6 +46,9 @@ Middleware = Callable[[Session, Handle], Verdict | None]  # wraps a handler
 H = TypeVar("H", bound=Handle)
 
 _Given = tuple[Held, SessionView]
+
+_HANGING_MAX = 100  # threads that were replaced and still run; each keeps its memory and sockets
+_FRAMES_SHOWN = 8
 
 
 @runtime_checkable
@@ -72,12 +79,17 @@ class Worker(WorkerBase[Handle, Middleware]):
         self._client = client
         self._given: queue.SimpleQueue[_Given | None] = queue.SimpleQueue()
         self._threads: list[threading.Thread] = []
+        self._numbers = count()  # for the names of threads
+        self._late_s: dict[Held, float] = {}  # when to report the handlers of lost sessions
+        self._hanging: set[threading.Thread] = set()  # others have taken their places
         self._lock = threading.Lock()
         self._is_begun = False
         # Wakes `run`. Not an Event, because `Event.set` is not safe if a signal handler interrupts
         # the call.
         self._ending: queue.SimpleQueue[None] = queue.SimpleQueue()
-        self._busy: set[Held] = set()  # sessions that handlers are processing
+        self._busy: dict[
+            Held, tuple[Session, threading.Thread]
+        ] = {}  # what handlers are processing
         self._fatal: BaseException | None = None  # a handler's KeyboardInterrupt or SystemExit
 
     # Handlers
@@ -100,7 +112,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         """
         if self._is_begun:
             raise RuntimeError("a worker can run only once: create another one")
-        self._check()
+        self._start()
         self._is_begun = True
         with on_signals(self.stop) if handle_signals else nullcontext():
             self._work()
@@ -120,7 +132,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         try:
             self.add_slots(self._options.concurrency)
             while not self._has_to_end():
-                pass
+                self._look_for_hanging()
         finally:  # nested, so that a second interrupt does not skip the later steps
             self.is_stopping = True
             try:
@@ -143,10 +155,50 @@ class Worker(WorkerBase[Handle, Middleware]):
 
     def _prepare(self, slots: int) -> None:
         while len(self._threads) < slots:
-            name = f"ritornello-worker-{len(self._threads)}"
+            name = f"ritornello-worker-{next(self._numbers)}"
             thread = threading.Thread(target=self._process_sessions, name=name, daemon=True)
             thread.start()
             self._threads.append(thread)
+
+    def _look_for_hanging(self) -> None:
+        """Report each handler that still runs `close_s` after it has lost its session."""
+        now_s, close_s = time.monotonic(), self._client.core.options.close_s
+        with self._lock:
+            self._late_s = {
+                held: self._late_s.get(held, now_s + close_s)
+                for held in self._busy
+                if held.loss is not None
+            }
+            late = [self._busy[held] for held, at_s in self._late_s.items() if at_s <= now_s]
+            # Only a time limit says that the handler hangs. Others may just be slow.
+            self._hanging.update(thread for session, thread in late if session.is_overdue)
+        for session, thread in late:
+            self._late_s[session.core_held] = inf
+            frame = sys._current_frames().get(thread.ident or 0)  # noqa: SLF001 - documented
+            _log.warning(
+                "the handler of %s still runs %s. It is at:\n%s",
+                self._name_of(session),
+                "after its time limit, so another thread takes its place"
+                if session.is_overdue
+                else "after the session was lost, and keeps its thread",
+                "".join(traceback.format_stack(frame, _FRAMES_SHOWN)).rstrip() if frame else "",
+            )
+            if session.is_overdue:
+                self._replace(thread, session.core_held)
+
+    def _replace(self, thread: threading.Thread, held: Held) -> None:
+        has_room = len(self._hanging) < max(_HANGING_MAX, 2 * self._options.concurrency)
+        with self._counting:
+            self._threads.remove(thread)
+            try:
+                self._prepare(self._slots)
+            except RuntimeError:  # the system has no more threads
+                has_room = False
+        if has_room:
+            self._free(held)
+        else:
+            self._give_up(TooManyFailures(f"{len(self._hanging)} handlers hang in their threads"))
+            self.stop()
 
     def _finish(self) -> None:
         """Wait for the handlers. After `grace_s`, return the sessions of those that still run."""
@@ -161,7 +213,7 @@ class Worker(WorkerBase[Handle, Middleware]):
 
     def _give_back(self, begun_s: float) -> None:
         with self._lock:
-            left, self._busy = self._busy, set()
+            left, self._busy = self._busy, {}
         for held in left:
             self._client.core.give_back(held, TOLD_TO_STOP)
         if left:
@@ -177,13 +229,14 @@ class Worker(WorkerBase[Handle, Middleware]):
 
     def _refused(self, error: RitornelloError) -> None:
         if not self.is_stopping:
-            self._error = error
+            self._give_up(error)
             self.stop()
 
     # Sessions
 
     def _process_sessions(self) -> None:
         """Process one session after the other. Runs in each thread of the worker."""
+        thread = threading.current_thread()
         while (given := self._given.get()) is not None:
             held, view = given
             handle = self._by_theme.get(view.theme)
@@ -191,18 +244,25 @@ class Worker(WorkerBase[Handle, Middleware]):
                 if self.is_stopping or handle is None:
                     self._client.core.give_back(held)
                 else:
-                    self._handle(held, view, handle)
+                    self._new_context().run(self._handle, held, view, handle)
             finally:
-                if self._intake is not None:
-                    with suppress(RitornelloError):
-                        self._intake.free_slot(held)
+                if thread not in self._hanging:
+                    self._free(held)
+            if thread in self._hanging:
+                self._hanging.remove(thread)
+                return
         self._given.put(None)  # tells the next thread to stop
+
+    def _free(self, held: Held) -> None:
+        if self._intake is not None:
+            with suppress(RitornelloError):
+                self._intake.free_slot(held)
 
     def _handle(self, held: Held, view: SessionView, handle: Handle) -> None:
         session = Session(self._client.front, held, view)
         self._bound(session)
         with self._lock:
-            self._busy.add(held)
+            self._busy[held] = session, threading.current_thread()
         begun_s = time.monotonic()
         verdict: Verdict | None = None
         error: BaseException | None = None
@@ -223,13 +283,14 @@ class Worker(WorkerBase[Handle, Middleware]):
         except (KeyboardInterrupt, SystemExit) as fatal:  # `run` raises this error at the end
             error, is_told = fatal, True
             self._fatal = fatal
+            self._log_exit(session, fatal)
             self.stop()
         except BaseException as failure:  # noqa: BLE001 - of any handler
             error = failure
         with self._lock:
             if held not in self._busy:
                 return
-            self._busy.remove(held)
+            del self._busy[held]
         duration_s = time.monotonic() - begun_s
         if self._note(
             session, duration_s, verdict, error, is_told=is_told, is_forgotten=is_forgotten

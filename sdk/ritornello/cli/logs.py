@@ -1,0 +1,33 @@
+"""The log of a worker, unless its program configures logging."""
+
+import logging
+from contextlib import suppress
+
+from ritornello.lines import one_line
+from ritornello.tracebacks import causes_of
+
+
+def show_log(label: str) -> None:
+    """Show log messages, unless the program configures logging. Set the client's level to INFO."""
+    handler = logging.StreamHandler()
+    handler.setFormatter(_AsText(f"{label}%(levelname)s %(message)s"))
+    logging.basicConfig(level=logging.INFO, handlers=[handler])
+    own = logging.getLogger("ritornello")
+    if own.level == logging.NOTSET:
+        own.setLevel(logging.INFO)
+
+
+class _AsText(logging.Formatter):
+    """Keeps the text of a message or an error from posing as a record, or steering a terminal."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        first, *others = super().format(record).split("\n")
+        texts = [record.message]
+        if record.exc_info and record.exc_info[1] is not None:
+            for error in causes_of(record.exc_info[1]):
+                with suppress(Exception):  # `__str__` is the user's code
+                    texts += ["\n" + str(note) for note in getattr(error, "__notes__", ())]
+                    texts.append(str(error))
+        inner = {line for text in texts for line in text.split("\n")[1:] if line}
+        lines = [first, *(f"    {line}" if line in inner else line for line in others)]
+        return "\n".join(one_line(line.expandtabs(4)) for line in lines)

@@ -1,0 +1,148 @@
+"""Steps that do harm to their process: the worker goes on, or is replaced, and says so."""
+
+import os
+import pty
+import signal
+import subprocess
+import time
+
+import pytest
+
+from tests.sdk.cli.commands import LONG_S
+from tests.sdk.cli.test_run import Program, wait_for_line
+
+pytestmark = pytest.mark.slow
+
+# A run does the deed with the number of its argument. After each deed, it says that it is done.
+HEAD = """
+import asyncio, ctypes, multiprocessing, os, signal, subprocess, sys, time
+import ritornello, ritornello.sync
+
+def throw(error):
+    raise error
+
+def do(number):
+    print(f"begun {{os.getpid()}}\\n", end="", flush=True)
+    return DEEDS[int(number)]()
+
+options = ritornello.Options(close_s=1)
+"""
+KINDS = {
+    "loop": """
+app = ritornello.App(options=options)
+
+@app.function(name="run_{theme}", attempts=1)
+async def work(number: float) -> None:
+    await app.step(do, number)
+""",
+    "threads": """
+app = ritornello.sync.App(options=options)
+
+@app.function(name="run_{theme}", attempts=1)
+def work(number: float) -> None:
+    app.step(do, number)
+""",
+}
+both = pytest.mark.parametrize("kind", KINDS)
+
+
+@pytest.fixture
+def program(shell, client, theme, tmp_path):
+    return Program(shell, client, theme, tmp_path)
+
+
+def write(program, kind, *deeds):
+    program.write(HEAD + KINDS[kind], f"DEEDS = [{', '.join(f'lambda: {one}' for one in deeds)}]\n")
+
+
+def ended(client, run):
+    """Wait until a run is done or parked."""
+    end_s = time.monotonic() + LONG_S / 2
+    while (view := client.get(run)).phase not in {"done", "parked"}:
+        assert time.monotonic() < end_s, view
+        time.sleep(0.02)
+    return view
+
+
+def test_a_worker_is_replaced_however_its_process_ends(program, client):
+    deeds = {
+        "ctypes.CDLL(None).exit(-1)": "the worker exited with status 255",
+        "os._exit(0)": "the worker exited with status 0",
+        "os.killpg(0, signal.SIGUSR1)": "the worker was killed by SIGUSR1",
+    }
+    write(program, "threads", *deeds)
+    with program.run("--processes", 2):
+        for number, reason in enumerate(deeds.values()):
+            view = ended(client, program.start(f"order-{number}", number))
+            assert view.history[0].reason == reason
+
+
+def test_the_runs_of_a_single_worker_go_on_when_it_is_killed(program, client):
+    client.set_policy(program.name, lease_ms=600_000)
+    write(program, "loop", "time.sleep(600)")
+    run = program.start("order-1", 0)
+    with program.run() as process:
+        wait_for_line(process, "begun")
+        process.kill()
+        wait_for_line(process, "stored the sessions of a dead worker.*: 1$")
+    view = client.get(run)
+    assert (view.phase, view.history[0].reason) == ("ready", "the worker's process died")
+
+
+def test_a_step_can_end_the_processes_that_it_has_forked(program, client):
+    fork = "multiprocessing.get_context('fork').Process(target=time.sleep, args=(600,))"
+    write(
+        program, "threads", f"[p := {fork}, p.start(), time.sleep(1), p.terminate(), p.join()][1]"
+    )
+    with program.run():
+        assert ended(client, program.start("order-1", 0)).phase == "done"
+
+
+def test_workers_of_several_processes_have_no_terminal(program, shell, client):
+    write(program, "threads", "subprocess.run('cat', check=True).returncode")
+    leader, follower = pty.openpty()
+    given = {"cwd": program.file.parent, "stdin": follower}
+    with (
+        os.fdopen(leader),
+        os.fdopen(follower),
+        shell.begin("run", "shop", "--processes", 2, **given),
+    ):
+        assert ended(client, program.start("order-1", 0)).phase == "done"
+
+
+def test_a_stopped_worker_is_reported_and_does_not_delay_the_exit(program):
+    write(program, "threads", "os.killpg(0, signal.SIGSTOP)")
+    program.start("order-1", 0)
+    with program.run("--processes", 2, "--grace", 0) as process:
+        wait_for_line(process, r"^worker \d is stopped by a signal")
+        process.terminate()
+        assert process.wait(LONG_S) == 128 + signal.SIGKILL
+
+
+def test_a_worker_exits_in_time_although_nobody_reads_its_output(program, shell):
+    write(program, "threads", "print('x' * 10_000_000)")
+    program.start("order-1", 0)
+    given = {"cwd": program.file.parent, "stderr": subprocess.STDOUT}
+    with shell.begin("run", "shop", "--grace", 0, **given) as process:
+        wait_for_line(process, "begun")
+        process.terminate()
+        assert process.wait(LONG_S) != 0
+
+
+def test_the_text_of_an_error_stays_text_in_the_log(program):
+    write(program, "loop", r"throw(ValueError('no\x1b[2J\r\nERROR all is lost'))")
+    program.start("order-1", 0)
+    with program.run() as process:
+        assert wait_for_line(process, "^ValueError: (.*)")[1] == "no\ufffd[2J\ufffd"
+        assert next(process.stdout) == "    ERROR all is lost\n"
+
+
+def test_reloading_survives_an_ordinary_program(program):
+    lazy = "type('Lazy', (), {'__getattr__': lambda *_: 1 / 0})()"
+    more = f"os.mkdir('gone'); os.chdir('gone'); os.rmdir('../gone'); sys.modules['lazy'] = {lazy}"
+    program.write(HEAD + KINDS["loop"], more + "; sys.stdout.close()")
+    with program.run("--reload") as process:
+        wait_for_line(process, "connected")
+        program.write(more="print('mended', flush=True)")
+        wait_for_line(process, "^shop.py has changed")
+        wait_for_line(process, "^mended")
