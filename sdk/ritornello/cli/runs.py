@@ -1,10 +1,11 @@
 """A worker for an app's functions. While it stops, it lists the runs that are not finished."""
 
 import asyncio
+import logging
 import os
 import sys
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
@@ -13,10 +14,14 @@ from ritornello import WorkerOptions, sync
 from ritornello.cli import INTERRUPTED, output
 from ritornello.cli.health import Watch
 from ritornello.cli.loops import new_loop
+from ritornello.cli.main import STATUSES
 from ritornello.cli.overtime import Overtime
 from ritornello.cli.stopping import soon, tell
+from ritornello.cli.surroundings import Surroundings
 from ritornello.functions.base import AppBase
 from ritornello.held import HeldSession
+
+_log = logging.getLogger("ritornello")
 
 _NAMED_MAX = 10  # maximum of runs in a list; the others are only counted
 
@@ -28,10 +33,9 @@ class Runs:
         """`name` is a prefix for all messages."""
         self._functions = {one.theme: one.name for one in app.definitions}
         self._grace_s = options.grace_s
-        self._concurrency = options.concurrency
         self._name = name
         self._watch = watch
-        self._has_ended = False
+        self._surroundings = Surroundings()
         self._busy: dict[HeldSession, float] = {}  # current runs, and when they began
         self._given_back = 0
         self._times = 0  # number of times that `end` was called
@@ -54,8 +58,9 @@ class Runs:
             with (
                 suppress(asyncio.CancelledError),
                 asyncio.Runner(loop_factory=new_loop) as runner,
+                self._working(),
             ):
-                runner.run(self._work())
+                _run_to_end(runner.get_loop(), self._work())
         self._finish = self._cancel = _nothing
         return self._report()
 
@@ -84,24 +89,23 @@ class Runs:
         self._finish = partial(soon, loop, self._worker.stop)
         self._cancel = partial(soon, loop, task.cancel)
         self._worker.prepare = partial(self._prepare, self._async)
-        with self._working():
-            await self._worker.run()
+        await self._worker.run()
 
     @contextmanager
     def _working(self) -> Iterator[None]:
         try:
             yield
-        finally:
-            self._has_ended = True
+        except Exception as error:  # threads and tasks of steps must not keep the process alive
+            self._status = next((one for kind, one in STATUSES if isinstance(error, kind)), 1)
+            self._overtime.stop_within(0)
+            raise
 
     def _why_stuck(self) -> str:
         """Why this process is stuck; empty if it is not. Called in another thread."""
-        if self._has_ended:
-            return "the worker has ended, but a thread or task keeps the process from exiting"
+        if isinstance(self._worker, sync.FunctionWorker):  # it replaces threads that hang
+            return ""
         busy = self._busy.copy()
-        # A single step can block an event loop, but only one of the threads.
-        enough = self._concurrency if isinstance(self._worker, sync.FunctionWorker) else 1
-        if len(busy) >= enough and all(one.is_overdue for one in busy):
+        if busy and all(one.is_overdue for one in busy):  # a single step can block an event loop
             return "all runs hang in steps that have exceeded their function's timeout"
         return ""
 
@@ -143,6 +147,7 @@ class Runs:
 
     @contextmanager
     def _going(self, session: HeldSession) -> Iterator[None]:
+        self._surroundings.restore(self._busy)
         self._busy[session] = time.monotonic()
         try:
             yield
@@ -159,6 +164,20 @@ class Runs:
     def _sync(self, session: Any, handle: Callable[[Any], Any]) -> Any:  # noqa: ANN401
         with self._going(session):
             return handle(session)
+
+
+def _run_to_end(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None]) -> None:
+    """Run a task, even if `sys.exit` or KeyboardInterrupt in another task stops the loop.
+
+    Whoever awaits that task gets the error. Ctrl-C raises none, because the command handles it.
+    """
+    task = loop.create_task(work)
+    while not task.done():
+        try:
+            loop.run_until_complete(task)
+        except (SystemExit, KeyboardInterrupt) as error:
+            _log.warning("a task or callback has raised %r; the worker goes on", error)
+    task.result()
 
 
 def _interrupt() -> None:
