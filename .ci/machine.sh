@@ -14,7 +14,7 @@ python_of() {
 # Installs the Debian packages of the programs that are missing, if it can.
 install_programs() {
     local pair packages=()
-    for pair in chromium:chromium javac:default-jdk-headless npm:npm promtool:prometheus systemd-analyze:systemd; do
+    for pair in chromium:chromium javac:default-jdk-headless npm:npm promtool:prometheus strace:strace systemd-analyze:systemd; do
         command -v "${pair%:*}" >/dev/null || packages+=("${pair#*:}")
     done
     [ ${#packages[@]} = 0 ] || { apt-get update -q && apt-get install -qy --no-install-recommends "${packages[@]}"; } ||
@@ -25,7 +25,7 @@ install_programs() {
 missing_for_faults() {
     [ "$(id -u)" -eq 0 ] || { echo "root"; return; }
     local tool directory
-    for tool in cc mkfs.ext4 mount promtool umount unshare; do
+    for tool in cc mkfs.ext4 mount promtool strace umount unshare; do
         command -v "$tool" >/dev/null || { echo "$tool"; return; }
     done
     # Root in a container may lack these rights, so try them.
