@@ -51,6 +51,7 @@ _RESUMED = "resumed"  # the cause of a loss: the session was resumed over anothe
 _LOOK_AGAIN_S = 0.5  # interval for checking expired sessions with a pending verdict
 _LOGGED_FAILURES = 5  # number of temporary refusals of a request before the first log message
 _LOG_AGAIN_S = 60.0
+_FOLLOWERS_MAX = 1024  # waiting `follow`s that a server allows a connection
 _WAIT_END_S = 0.2  # do not repeat an `acquire` with less time left
 
 OnSession = Callable[[Held, SessionView], None]
@@ -643,10 +644,17 @@ class Conversation:
             request.done(error)
         elif request.held:
             self._turns.failed(request, error)
+        elif request.op == "follow" and error.code == "overloaded" and self._has_all_followers():
+            self.answer(request, _too_many_followers())
         elif self.may_try_again(request, error):
             self.try_later(request, error)
         else:
             self.answer(request, request.refused(error))
+
+    def _has_all_followers(self) -> bool:
+        """Whether readers use all places. Those of readers that have left become free in time."""
+        waiting = (one for one in self._sent.values() if one.op == "follow" and not one.is_over)
+        return sum("wait" in one.fields for one in waiting) >= _FOLLOWERS_MAX
 
     def may_try_again(self, request: Request, error: RequestError) -> bool:
         """Whether to repeat a request after this error."""
@@ -976,12 +984,18 @@ def _resumes(request: Request, held: Held) -> bool:
     return any(one == shown for one in request.fields["sessions"])
 
 
-def _refused(code: str, detail: str, *, retryable: bool = False) -> RequestError:
+def _refused(code: str, detail: str, *, retryable: bool = False, **more: object) -> RequestError:
     """Create an error for a request that was not sent, in the form of the cluster's errors."""
     outcome = Outcome.NOT_APPLIED.value
     return request_error(
-        {"code": code, "outcome": outcome, "retryable": retryable, "detail": detail}
+        {"code": code, "outcome": outcome, "retryable": retryable, "detail": detail, **more}
     )
+
+
+def _too_many_followers() -> RequestError:
+    bound = _FOLLOWERS_MAX
+    detail = f"a client can wait for output in {bound:,} calls of `follow`: use another client"
+    return _refused("limit_exceeded", detail, limit="followers", bound=bound, value=bound + 1)
 
 
 def _too_large(size_bytes: int, bound_bytes: int) -> RequestError:

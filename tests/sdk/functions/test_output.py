@@ -10,6 +10,7 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello import Missed
+from ritornello.errors import LimitExceeded
 from ritornello.testing import LocalServer
 
 
@@ -98,6 +99,24 @@ async def test_output_that_ends_without_a_word_may_be_incomplete(
         assert await anext(chunks) == "Hel"
         await run.cancel()
         assert [str(one) async for one in chunks] == ["[output may be missing]"]
+
+
+@pytest.mark.slow
+async def test_a_follower_too_many_is_told_the_limit(ritornello_server: LocalServer) -> None:
+    async def read() -> list[object]:
+        return [one async for one in client.follow(made.id)]
+
+    async with ritornello_server.client() as client:
+        made = await client.new("chat", after="1d")
+        readers = [asyncio.ensure_future(read()) for _ in range(1025)]
+        (refused,), others = await asyncio.wait(readers, return_when=asyncio.FIRST_COMPLETED)
+        with pytest.raises(LimitExceeded, match="1,024 calls of `follow`") as caught:
+            refused.result()
+        assert (caught.value.limit, caught.value.bound) == ("followers", 1024)
+        with pytest.raises(LimitExceeded):
+            await read()
+        await client.remove(made.id)
+        assert await asyncio.gather(*others) == [[]] * 1024
 
 
 @pytest.mark.parametrize(
