@@ -92,6 +92,7 @@ _SEND: Final = RULES[Act.SEND]
 _AWAIT: Final = RULES[Act.AWAIT]
 _LINK: Final = RULES[Act.LINK]
 _PUBLISH: Final = RULES[Act.PUBLISH]
+_RESET_FAILURES: Final = RULES[Act.RESET_FAILURES]
 _REAP: Final = RULES[Act.REAP]
 _CREATED: Final = EventKind.CREATED
 _APPENDED: Final = EventKind.APPENDED
@@ -104,6 +105,7 @@ _REMOVED: Final = EventKind.REMOVED
 _DONE: Final = EventKind.DONE
 _MESSAGE: Final = EventKind.MESSAGE
 _PUBLISHED: Final = EventKind.PUBLISHED
+_PAUSES: Final = {Cause.REQUESTED, Cause.PARKED, Cause.REPEATED, Cause.PAUSES_GROUP}
 _STORE_CAUSES: Final = {int(one): one for one in Cause if one not in {Cause.PARKED, Cause.REPEATED}}
 _RELEASE_CAUSES: Final = {
     int(one): one for one in (Cause.FAILED, Cause.DISCONNECTED, Cause.SHUTDOWN)
@@ -365,6 +367,16 @@ class Executor:
             self._tables.rebind(session, consumer)
             self.moved.append(session.session_id)
         self._renew(session)
+        return session.revision
+
+    def reset_failures(self, operation: tuple[Any, ...]) -> int:
+        _, target, epoch = operation
+        session = self._find(target, epoch, _RESET_FAILURES, None)
+        if session.mark != self._ledger.mark:
+            self._ledger.will_change(session)
+        self._renew(session)
+        if session.failures > 1:
+            self._add_history(session, Cause.REPEATED, "it has made progress")
         return session.revision
 
     def claim(self, operation: tuple[Any, ...]) -> Acquired:
@@ -901,7 +913,15 @@ class Executor:
         bound = max(self._tables.limits.history_entries, 2 * session.theme.policy.max_attempts)
         while len(added) > bound:
             causes = [entry.cause for entry in added[:-1]]  # always keep the last entry
-            del added[causes.index(Cause.SHUTDOWN) if Cause.SHUTDOWN in causes else 0]
+            if Cause.SHUTDOWN in causes:
+                del added[causes.index(Cause.SHUTDOWN)]
+            elif self._tables.level >= LINKS_LEVEL and _begins_failures(added):
+                # Without the pause, all earlier attempts would seem to have failed.
+                one, two = added[1], added[2]
+                times = one.times + two.times
+                added[1:3] = [HistoryEntry(two.cause, two.reason, times, one.first_ms, two.last_ms)]
+            else:
+                del added[0]
         session.history = tuple(added)
         before_bytes = sum([entry.size_bytes for entry in history])
         after_bytes = sum([entry.size_bytes for entry in added])
@@ -925,6 +945,11 @@ class Executor:
         self._emit(_STORED, session)
         if session.phase is READY:
             self._emit(_READY, session)
+
+
+def _begins_failures(history: list[HistoryEntry]) -> bool:
+    """Whether the first entry is the only pause, and at least two others could be merged."""
+    return bool(history[3:]) and [one for one in history if one.cause in _PAUSES] == history[:1]
 
 
 def _by_turn(theme: Theme) -> tuple[int, int]:

@@ -62,6 +62,7 @@ from ritornello_state.operations import (
     Release,
     Remove,
     Replace,
+    ResetFailures,
     ResetPolicy,
     Resume,
     Send,
@@ -168,6 +169,7 @@ class StateMachine:
             Await: executor.await_message,
             Link: executor.link,
             Publish: executor.publish,
+            ResetFailures: executor.reset_failures,
         }
         repeatable: dict[type[Operation], Handler] = {
             **in_txn,

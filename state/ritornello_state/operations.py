@@ -447,6 +447,16 @@ class Publish(Operation):
     data: bytes = b""
 
 
+@dataclass(frozen=True, slots=True)
+class ResetFailures(Operation):
+    """Count the failures of an active session from 0 again. Returns the unchanged revision."""
+
+    code: ClassVar[int] = 32
+    since: ClassVar[int] = 6
+    target: Target
+    epoch: int | None
+
+
 OPERATIONS: tuple[type[Operation], ...] = (
     New,
     Append,
@@ -479,6 +489,7 @@ OPERATIONS: tuple[type[Operation], ...] = (
     ResetPolicy,
     Link,
     Publish,
+    ResetFailures,
 )
 OPERATION_BY_CODE = {operation.code: operation for operation in OPERATIONS}
 # Operations whose last field was added later. This field is encoded only if it is not empty.

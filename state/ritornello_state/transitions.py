@@ -58,6 +58,7 @@ class Act(StrEnum):
     AWAIT = "Await"
     LINK = "Link"
     PUBLISH = "Publish"
+    RESET_FAILURES = "ResetFailures"
     REAP = "Reap"  # the reaper's Store, cause `stale`
     TICK = "Tick"
 
@@ -115,6 +116,7 @@ TRANSITIONS: Final[tuple[Transition, ...]] = (
     Transition(ACTIVE, Act.REPLACE, _OPERATOR, ACTIVE),
     Transition(ACTIVE, Act.TOUCH, _OPERATOR, ACTIVE),
     Transition(ACTIVE, Act.PUBLISH, _OPERATOR, ACTIVE),
+    Transition(ACTIVE, Act.RESET_FAILURES, _OPERATOR, ACTIVE),
     Transition(ACTIVE, Act.CLAIM, _OPERATOR, ACTIVE, "in a new epoch"),
     Transition(ACTIVE, Act.REMOVE, _OPERATOR, NOTHING),
     Transition(ACTIVE, Act.STORE, _OPERATOR, STORED),

@@ -40,6 +40,7 @@ from ritornello_state.operations import (
     Pause,
     Publish,
     Remove,
+    ResetFailures,
     Send,
     SetDefaults,
     SetPolicy,
@@ -203,6 +204,7 @@ def rich_batches() -> list[bytes]:
     driver.apply(
         Send(STORED_ID, "timed"),
         Publish(CONSUMED_ID, 1, "url", b"here"),
+        ResetFailures(CONSUMED_ID, 1),
         Link(WAITING_ID, (ACTIVE_ID, CONSUMED_ID, DONE_ID), 1),
         SetPolicy(9, (("in_order", 1),)),
     )

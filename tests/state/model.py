@@ -87,6 +87,7 @@ from ritornello_state.operations import (
     Release,
     Remove,
     Replace,
+    ResetFailures,
     ResetPolicy,
     Resume,
     Send,
@@ -133,6 +134,7 @@ IN_TXN = (
     Await,
     Link,
     Publish,
+    ResetFailures,
 )
 IN_IDEMPOTENT = (*IN_TXN, SetPolicy, SetDefaults, ResetPolicy, Pause, Resume, Txn)
 
@@ -875,6 +877,14 @@ class Model:
         self._move(Phase.ACTIVE, Act.PUBLISH, session)
         return session.revision
 
+    def do_ResetFailures(self, operation: ResetFailures) -> Result:  # noqa: N802
+        session = self._find_allowed(operation, operation.epoch, Act.RESET_FAILURES, None)
+        self._renew_if_active(session)
+        if self.failures(session) > 1:
+            self._add_history(session, Cause.REPEATED, "it has made progress")
+        self._move(Phase.ACTIVE, Act.RESET_FAILURES, session)
+        return session.revision
+
     def do_Send(self, operation: Send) -> Result:  # noqa: N802
         name, data, limits = operation.name, operation.data, self.limits
         if not 0 < len(name) <= NAME_CHARS_MAX:
@@ -1283,7 +1293,8 @@ class Model:
         | Send
         | Await
         | Link
-        | Publish,
+        | Publish
+        | ResetFailures,
         epoch: int | None,
         act: Act,
         if_revision: int | None,
@@ -1378,6 +1389,9 @@ class Model:
         session.phase = Phase.STORED
         session.consumer = None
         session.lease_ms = session.progress_ms = 0
+        self._add_history(session, cause, reason)
+
+    def _add_history(self, session: ModelSession, cause: Cause, reason: str) -> None:
         last = session.history[-1] if session.history else None
         if last is not None and (last.cause, last.reason) == (cause, reason):
             again = last._replace(times=last.times + 1, last_ms=self.now_ms)
@@ -1389,7 +1403,18 @@ class Model:
         while len(session.history) > bound:
             # Drop shutdowns first, since they do not count as attempts.
             causes = [one.cause for one in session.history[:-1]]
-            del session.history[causes.index(Cause.SHUTDOWN) if Cause.SHUTDOWN in causes else 0]
+            pauses = {Cause.REQUESTED, Cause.PARKED, Cause.REPEATED, Cause.PAUSES_GROUP}
+            places = [at for at, one in enumerate(session.history) if one.cause in pauses]
+            if Cause.SHUTDOWN in causes:
+                del session.history[causes.index(Cause.SHUTDOWN)]
+            elif places == [0] and len(causes) > 2 and self.knows_links:
+                one = session.history.pop(1)
+                two = session.history[1]
+                session.history[1] = two._replace(
+                    times=one.times + two.times, first_ms=one.first_ms
+                )
+            else:
+                del session.history[0]
 
     def _emit(self, kind: EventKind, session: ModelSession) -> None:
         self.state.events.append(
@@ -1417,6 +1442,7 @@ ALLOWED_WITHOUT_EPOCH: dict[Act, tuple[Phase, ...]] = {
     Act.SEND: (*NOT_ACTIVE, Phase.PARKED, Phase.ACTIVE),
     Act.LINK: (*NOT_ACTIVE, Phase.PARKED, Phase.ACTIVE),
     Act.PUBLISH: (),
+    Act.RESET_FAILURES: (),
     Act.FINISH: (),
     Act.AWAIT: (),
     Act.UNPARK: (Phase.PARKED,),

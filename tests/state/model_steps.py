@@ -45,6 +45,7 @@ from ritornello_state.operations import (
     Release,
     Remove,
     Replace,
+    ResetFailures,
     ResetPolicy,
     Resume,
     Send,
@@ -193,12 +194,13 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     NameTheme: 1,
     Link: 16,
     Publish: 5,
+    ResetFailures: 3,
     Raw: 1,
 }
 
 _ON_SESSION = (
     *(Append, Replace, Remove, Store, AcquireSession, Touch, Claim, Park, Unpark),
-    *(Finish, Send, Await, Link, Publish),
+    *(Finish, Send, Await, Link, Publish, ResetFailures),
 )
 
 # The operations that usually succeed in each phase, so that most attempts have an effect.
@@ -207,7 +209,7 @@ _USUAL_OPERATIONS: dict[Phase, tuple[type[Operation], ...]] = {
     Phase.READY: (AcquireSession, Append, Replace, Remove, Store, New, Send, Link),
     Phase.ACTIVE: (
         *(Append, Replace, Touch, Claim, Remove, Store, Store, Store, Store, Park),
-        *(Finish, Send, Await, Await, Link, Publish),
+        *(Finish, Send, Await, Await, Link, Publish, ResetFailures),
     ),
     Phase.PARKED: (Unpark, Unpark, Remove, Send, Link),
     Phase.WAITING: (AcquireSession, Append, Replace, Remove, Store, Store, New, New, Send, Link),
@@ -577,6 +579,8 @@ class Writer:
             case "Link":
                 notify = self.mostly(1, 30, 0, 0, 0, 0, 2)
                 return Link(target, self._children(), notify, self.mostly("", 30, self._name()))
+            case "ResetFailures":
+                return ResetFailures(target, epoch)
             case "Publish":
                 return Publish(target, epoch, self._name(), self._data())
             case "Await":

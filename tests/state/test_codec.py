@@ -92,6 +92,7 @@ from ritornello_state.operations import (
     Release,
     Remove,
     Replace,
+    ResetFailures,
     ResetPolicy,
     Resume,
     Send,
@@ -190,6 +191,9 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "Publish-absent": Publish(1, None, "url"),
     "Publish-present": Publish(1, 2, "url", b"data"),
     "Publish-by-key": Publish(KEY, 2, "url"),
+    "ResetFailures-absent": ResetFailures(1, None),
+    "ResetFailures-present": ResetFailures(1, 2),
+    "ResetFailures-by-key": ResetFailures(KEY, 2),
 }
 
 BATCH_SAMPLES: dict[str, tuple[str, int, int, int, tuple[Operation, ...]]] = {

@@ -199,6 +199,11 @@ async def publish(call: Call) -> web.Response:
     return await _change(call, ask.Publish)
 
 
+async def reset_failures(call: Call) -> web.Response:
+    """Count the failures of an active session from 0 again, because its work has made progress."""
+    return await _change(call, ask.ResetFailures)
+
+
 async def touch(call: Call) -> web.Response:
     """Renew the lease of a session, and report progress.
 

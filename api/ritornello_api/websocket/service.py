@@ -454,7 +454,8 @@ class Service:
         | ask.Store
         | ask.Finish
         | ask.Park
-        | ask.Publish,
+        | ask.Publish
+        | ask.ResetFailures,
     ) -> None:
         """Do one operation of a session's holder: the most frequent case, with the fewest steps."""
         if request.epoch is None:
@@ -753,6 +754,7 @@ class Service:
             ask.Finish: Service._change,
             ask.Park: Service._change,
             ask.Publish: Service._change,
+            ask.ResetFailures: Service._change,
             ask.Link: Service._link,
             ask.Send: Service._transact,
             ask.Touch: Service._transact,

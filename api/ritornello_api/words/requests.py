@@ -402,6 +402,16 @@ class Publish(Showing, tag="publish", kw_only=True):
         return target, self.epoch, self.name, _chunk(self.data, self.text)
 
 
+class ResetFailures(Showing, tag="reset_failures", kw_only=True):
+    """Count the failures of a session that you hold from 0 again."""
+
+    becomes: ClassVar[type[Operation]] = op.ResetFailures
+    epoch: Epoch
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        return target, self.epoch
+
+
 class Touch(Showing, tag="touch", kw_only=True):
     """Renew the lease of a session and report progress. The sender becomes its holder."""
 
@@ -470,6 +480,7 @@ TxnRequest = (
     | Take
     | Link
     | Publish
+    | ResetFailures
 )
 
 
