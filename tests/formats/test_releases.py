@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -54,6 +55,30 @@ if __name__ == "__main__":
     asyncio.run(define(sys.argv[1], "old")[0].worker().run())
 """
 
+# One question times out, and one is answered.
+REFUND = """
+import asyncio, os, sys
+import ritornello
+
+app = ritornello.App(sys.argv[1])
+
+@app.function(keep_steps=True, attempts=1)
+async def refund():
+    return [await app.ask("Soon?", timeout=0.1), await app.ask("Refund?")]
+
+async def main():
+    working = asyncio.ensure_future(app.worker().run())
+    run, client = await refund.start(), await app.opened()
+    while [one.text for one in await client.questions()] != ["Refund?"]:
+        await asyncio.sleep(0.02)
+    await client.answer((await client.questions())[0].id, "no")
+    assert await run.result() == [None, "no"]
+    print(*(one.name for one in await run.steps()), flush=True)
+    os._exit(0)
+
+asyncio.run(main())
+"""
+
 
 @pytest.fixture(scope="module")
 def earlier(tmp_path_factory: pytest.TempPathFactory) -> str:
@@ -98,6 +123,21 @@ async def test_an_earlier_worker_continues_a_run_or_hands_it_back(
             "send by new",
         ]
         assert await reminding.result() == "thank by new"
+
+
+async def refund(url: str, **env: str) -> None:
+    command = sys.executable, "-c", REFUND, url
+    done = await asyncio.to_thread(
+        subprocess.run, command, env=os.environ | env, capture_output=True, text=True, timeout=60
+    )
+    assert done.stdout.split().count("app.ask") == 2, done.stderr
+    assert "app.ask.close" in done.stdout
+
+
+async def test_an_earlier_program_asks_and_answers(
+    ritornello_server: LocalServer, earlier: str
+) -> None:
+    await refund(ritornello_server.url, PYTHONPATH=earlier)
 
 
 async def use_functions(url: str) -> None:
@@ -153,6 +193,7 @@ async def test_functions_work_below_level_6(earlier: str, monkeypatch: pytest.Mo
     monkeypatch.setattr("ritornello_api.dev.local_cluster.server_command", command.copy)
     with ritornello.testing.Cluster(1) as cluster:
         await use_functions(cluster.urls[0])
+        await refund(cluster.urls[0])
         command[1] = "RITORNELLO_NODE_HOLD_LEVEL=true"  # with this release
         await asyncio.to_thread(cluster.stop_node, 0)
         await asyncio.to_thread(cluster.restart, 0)

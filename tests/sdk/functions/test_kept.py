@@ -24,6 +24,21 @@ def test_only_the_largest_results_are_left_out(ritornello_server: LocalServer) -
         assert found == [(None, True), (2, False), (600_000, False)]
 
 
+def test_steps_are_kept_after_a_key_was_freed(ritornello_server: LocalServer) -> None:
+    app = ritornello.sync.App()
+
+    @app.function(keep_steps=True)
+    def count() -> None:
+        app.step(int, 7)
+
+    with ritornello_server.run(app):
+        for _ in range(2):
+            run = count.start(key="a")
+            run.result()
+            assert [one.value for one in run.steps()] == [7]
+            run.cancel()  # from now on, sessions with a key begin with a higher epoch
+
+
 @pytest.mark.slow
 async def test_a_long_timeline_is_kept_and_deleted(ritornello_server: LocalServer) -> None:
     app = ritornello.App()

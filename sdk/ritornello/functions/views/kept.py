@@ -25,7 +25,6 @@ from ritornello.errors import (
     LimitExceeded,
     RitornelloError,
     SessionNotFound,
-    TxnAborted,
 )
 from ritornello.fields import Fields
 from ritornello.functions.views.timeline import StepView, steps_of
@@ -96,17 +95,21 @@ def _key(id: str, number: int) -> str:
 
 
 async def _write(client: Any, theme: int, key: str, page: list[StepView], keep_s: float) -> None:  # noqa: ANN401
-    """Create a session with a page as its result, in one transaction."""
-    session: Fields = {"theme": theme, "key": key}
-    finish = {"op": "finish", **session, "epoch": 1, "data": _encode(page), "keep": keep_s}
-    txn: Fields = {"op": "txn", "operations": [{"op": "new", **session, "data": b""}, finish]}
-    (answer,) = await client.ask_all([txn])
-    if isinstance(answer, TxnAborted) and isinstance(answer.cause, KeyConflict):
+    """Create a session with a page as its result. No transaction: its epoch is not known before."""
+    new: Fields = {"op": "new", "theme": theme, "key": key, "data": b""}
+    (made,) = await client.ask_all([new])
+    if isinstance(made, KeyConflict):
         with suppress(SessionNotFound):  # left by an earlier attempt
             await _remove(client, await Client.get(client, (theme, key)))
-        (answer,) = await client.ask_all([txn])
+        (made,) = await client.ask_all([new])
+    if isinstance(made, RitornelloError):
+        raise made
+    held: Fields = {"id": made.id, "epoch": made.epoch}
+    finish = {"op": "finish", **held, "data": _encode(page), "keep": keep_s}
+    (answer,) = await client.ask_all([finish])
     if isinstance(answer, RitornelloError):
-        raise (answer.cause if isinstance(answer, TxnAborted) else None) or answer
+        await client.ask_all([{"op": "remove", **held}])
+        raise answer
 
 
 async def _read(client: Any, theme: int, id: str) -> tuple[list[StepView], list[SessionView]]:  # noqa: ANN401
