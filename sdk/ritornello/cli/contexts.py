@@ -23,6 +23,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import mkstemp
 
+import click
+
 from ritornello.client import DEFAULT_URL, token_in
 
 CONFIG_VARIABLE = "RITORNELLO_CONTEXTS"
@@ -183,11 +185,12 @@ def _text_in(content: bytes, errors: str) -> str:
 
 
 def _check_spelling(keys: Collection[str], known: tuple[str, ...], place: str) -> None:
-    """Refuse keys that look like known ones. Others may be notes, or from a later release."""
+    """Warn of keys that look like known ones. Any key may be a note, or from a later release."""
     for key in keys:
         near = difflib.get_close_matches(key.lower(), known, 1, cutoff=0.65)
         if near and near[0] not in keys:
-            raise ContextError(f"{place} has the unknown key {key!r}; did you mean `{near[0]}`?")
+            said = f"{place} has the unknown key {key!r}; did you mean `{near[0]}`?"
+            click.echo(f"warning: {said}", err=True)
 
 
 def _quoted(text: str) -> str:

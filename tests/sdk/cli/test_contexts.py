@@ -66,9 +66,6 @@ def test_an_unknown_context_is_refused(shell: Shell) -> None:
             "[contexts.a]\nurls = ['x']\nca_file = 1",
             "`ca_file` of the context 'a' must be a string",
         ),
-        ("[contexts.a]\nurls = ['x']\ntoken-file = 't'", "'token-file'; did you mean `token_file`"),
-        ("[contexts.a]\nurls = ['x']\ntoken = 't'", "'token'; did you mean `token_file`"),
-        ("curent = 'a'", "did you mean `current`"),
         ("current = 1", "the name of a context"),
         ("= nonsense", "contexts.toml"),
         ("current = 'gone'", "there is no context 'gone'"),
@@ -81,6 +78,23 @@ def test_an_invalid_file_is_refused(shell: Shell, text: str, message: str) -> No
     result = shell("status", url="")
     assert (result.status, result.out) == (2, "")
     assert message in result.errors
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("[contexts.a]\nurls = ['x']\ntoken-file = 't'", "'token-file'; did you mean `token_file`"),
+        ("[contexts.a]\nurls = ['x']\ntoken = 't'", "'token'; did you mean `token_file`"),
+        ("curent = 'a'", "did you mean `current`"),
+    ],
+)
+def test_a_misspelled_key_is_named_but_stops_no_command(
+    shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, message: str
+) -> None:
+    (tmp_path / "file").write_text(text)
+    monkeypatch.setenv(contexts.CONFIG_VARIABLE, str(tmp_path / "file"))
+    result = shell("themes", "list")
+    assert (result.status, result.errors.count(message)) == (0, 1)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
