@@ -21,6 +21,7 @@ from ritornello_api.commands.rebirth import write_state
 from ritornello_api.commands.refusals import CommandError, refusals
 from ritornello_api.commands.restore import moment, sessions
 from ritornello_api.process.statuses import ExitStatus
+from ritornello_api.words.files import text_in
 from ritornello_cluster.reasons import reason_of
 from ritornello_cluster.storage.errors import DiskError
 from ritornello_cluster.storage.state_file import Summary, put_in_place, receive
@@ -156,7 +157,10 @@ def _token(path: Path) -> str:
     """Raises OSError and `click.UsageError`."""
     with path.open("rb") as file:
         content = file.read(_TOKEN_BYTES_MAX)
-    token = content.decode("latin-1").strip()
+    try:
+        token = text_in(content).strip()
+    except UnicodeDecodeError:
+        token = ""
     if not (token and token.isascii() and token.isprintable()) or " " in token:
         raise click.UsageError(f"--token-file {path} must contain a token and nothing else")
     return token

@@ -52,9 +52,8 @@ def parse_tokens(path: str, content: bytes) -> dict[bytes, Principal]:
     except UnicodeDecodeError:
         raise TokensError(path, "it is not valid UTF-8") from None
     except (ValueError, RecursionError) as error:
-        raise TokensError(
-            path, f"it is not valid TOML: {_shown(str(error), quoted=False)}"
-        ) from error
+        said = " (at ".join(_shown(one, quoted=False) for one in str(error).rsplit(" (at ", 1))
+        raise TokensError(path, f"it is not valid TOML: {said}") from error
     entries = document.get("tokens")
     if set(document) - {"tokens"} or not isinstance(entries, list):
         raise TokensError(path, "it must contain a list of [[tokens]], and nothing else")

@@ -65,4 +65,7 @@ def _read(data: bytes, kind: Any, what: str) -> Any:  # noqa: ANN401
         raise TypeError(too_deep(what))
     if kind is Any:
         return found
-    return decode(msgspec.Raw(msgspec.json.encode(found)), kind, f"{what} does not fit")
+    typed = decode(msgspec.Raw(msgspec.json.encode(found)), kind, f"{what} does not fit")
+    if isinstance(found, bytes) and typed != found:  # it would be their Base64
+        raise TypeError(f"{what} does not fit: it is not text in UTF-8")
+    return typed

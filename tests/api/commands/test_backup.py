@@ -73,9 +73,9 @@ def file_server(path: Path) -> Serve:
     return serve
 
 
-def token_file(tmp_path: Path) -> Path:
+def token_file(tmp_path: Path, encoding: str = "utf-8") -> Path:
     path = tmp_path / "token"
-    path.write_text(f"{TOKEN}\n", encoding="utf-8")
+    path.write_text(f"{TOKEN}\n", encoding=encoding)
     return path
 
 
@@ -84,7 +84,7 @@ def token_file(tmp_path: Path) -> Path:
 
 async def test_a_backup_of_a_running_node(tmp_path: Path, old: Path) -> None:
     output = tmp_path / "backup.db"
-    words = ("--token-file", token_file(tmp_path), "--output", output)
+    words = ("--token-file", token_file(tmp_path, "utf-16"), "--output", output)  # from PowerShell
     with node(file_server(old / "state.db")) as url:
         result = await asyncio.to_thread(run, "backup", "--url", url, *words)
     assert result.exit_code == ExitStatus.STOPPED, result.output

@@ -90,3 +90,31 @@ async def test_a_function_gets_other_bytes_or_can_catch_the_error(
             await client.send(run.id, "news", data)
         assert await run.result() == ["bytes", "str", "invalid_message"]
         assert len(await run.steps()) == 3
+
+
+@pytest.mark.parametrize(
+    ("data", "kind", "expected"),
+    [
+        (b'\xef\xbb\xbf{"paid": 7}\r\n', Any, {"paid": 7}),
+        (b"\xef\xbb\xbfyes", str, "yes"),
+        pytest.param(b"\xef\xbb\xbf" + b"[" * 5000, Any, "invalid_message", id="deep"),
+        ("Müller".encode("cp1252"), str, "invalid_message"),
+        ("Müller".encode("cp1252"), bytes | None, b"M\xfcller"),
+    ],
+)
+def test_a_file_from_windows_is_read_or_refused(
+    ritornello_server: LocalServer, data: bytes, kind: Any, expected: object
+) -> None:
+    app = ritornello.sync.App()
+
+    @app.function
+    def listen() -> str:
+        try:
+            return repr(app.receive("news", type=kind))
+        except InvalidMessage as error:
+            return repr(error.code)
+
+    with ritornello_server.run(app), ritornello_server.sync_client() as client:
+        run = listen.start()
+        client.send(run.id, "news", data)
+        assert run.result() == repr(expected)

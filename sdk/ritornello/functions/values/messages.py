@@ -1,5 +1,6 @@
 """Writes and reads the data of messages, which can come from any program."""
 
+from codecs import BOM_UTF8
 from contextlib import suppress
 from itertools import accumulate
 from typing import Any
@@ -17,7 +18,7 @@ _STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes: 1 and
 
 def is_too_deep(data: bytes) -> bool:
     """Whether data begins like JSON, and opens more than `DEPTH_MAX` lists and objects at once."""
-    if len(data) <= DEPTH_MAX or not data.lstrip().startswith((b"[", b"{")):
+    if len(data) <= DEPTH_MAX or data.removeprefix(BOM_UTF8).lstrip()[:1] not in {b"[", b"{"}:
         return False
     signs = data.replace(b"\\\\", b"").replace(b'\\"', b"").translate(_STEPS, _OTHERS)
     steps = b"".join(signs.split(b'"')[::2])  # outside of texts
@@ -43,7 +44,7 @@ def read_message(data: bytes) -> Any:  # noqa: ANN401 - any JSON
         return True  # not None, which `receive` returns after a timeout
     if not is_too_deep(data):
         with suppress(ValueError):
-            return msgspec.json.decode(data)
+            return msgspec.json.decode(data.removeprefix(BOM_UTF8))  # as in files from Windows
     with suppress(UnicodeDecodeError):
-        return data.decode()
+        return data.decode("utf-8-sig")
     return data
