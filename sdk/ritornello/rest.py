@@ -14,6 +14,7 @@ _AGE_MAX_S = 999_999_999  # the server's limit. No session is as old
 _PAGE = "500"
 
 CLUSTER = Ask("GET", "/v1/cluster")
+LIMITS = Ask("GET", "/v1/cluster/limits")
 MEMBERS = Ask("GET", "/v1/members")
 
 

@@ -1,13 +1,16 @@
 """Times in the formats that users write and read."""
 
+import asyncio
 from datetime import UTC, datetime, timedelta
 from math import inf, nan
 
 import pytest
 
 import ritornello
+import ritornello.sync
 from ritornello.testing import LocalServer
 from ritornello.times import seconds_of, utc
+from tests.sdk.functions.working import working
 
 NOW_S = datetime(2030, 1, 31, 8, tzinfo=UTC).timestamp()
 
@@ -94,6 +97,30 @@ async def test_an_age_never_selects_younger_sessions(ritornello_server: LocalSer
         assert [one async for one in client.list("ages", older_than=timedelta.max)] == []
         with pytest.raises(TypeError, match="older_than is a date"):
             await anext(client.list("ages", older_than=datetime(2020, 1, 1, tzinfo=UTC)))
+
+
+def test_a_past_date_does_not_delete_large_values_at_once(ritornello_server: LocalServer) -> None:
+    with pytest.raises(ValueError, match="keep is a date"):
+        ritornello.sync.App(ritornello_server.url).clean_large_values("2020-01-01T00:00Z")
+
+
+@pytest.mark.parametrize("option", ["keep", "every"])
+async def test_a_worker_names_at_its_start_a_time_that_is_too_long(
+    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture, option: str
+) -> None:
+    app = ritornello.App(ritornello_server.url)
+
+    @app.function(keep="3650d")
+    async def bill() -> None: ...
+
+    @app.function(**{option: "3651d"})
+    async def archive() -> None: ...
+
+    async with working(app), asyncio.timeout(60):
+        while "allows only" not in caplog.text:  # noqa: ASYNC110 - there is no event
+            await asyncio.sleep(0.01)
+    assert f'archive has {option}="3651d", but the cluster allows only 3650d' in caplog.text
+    assert "bill" not in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -246,7 +246,7 @@ class Link:
                     f"{url}/v1/operate",
                     protocols=(frames.SUBPROTOCOL,),
                     headers=headers,
-                    heartbeat=silence_s * 2 / 3,  # aiohttp waits half this time for a pong
+                    heartbeat=silence_s / 1.5,  # aiohttp waits half this time for a pong
                     timeout=aiohttp.ClientWSTimeout(ws_close=_LEAVE_S),
                     max_msg_size=0,
                     compress=0,

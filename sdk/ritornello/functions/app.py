@@ -33,7 +33,7 @@ from ritornello.functions.world.large import Cleaned
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerOptions
 from ritornello.session import Session
-from ritornello.times import seconds_of
+from ritornello.times import duration_of, seconds_of
 from ritornello.verdicts import Verdict
 from ritornello.worker import Handle, Worker
 
@@ -231,7 +231,7 @@ class App(AppBase):
         The first call that finds a value unused only sets it aside. A call after the time in `keep`
         deletes it. So choose a time that is longer than you keep backups of the cluster.
         """
-        keep_s, client = seconds_of(keep, "keep"), await self.opened()
+        keep_s, client = duration_of(keep, "keep"), await self.opened()
         found = [await one.large.clean(client, keep_s) for one in self.definitions]
         return Cleaned(*map(sum, zip(Cleaned(0, 0, 0), *found, strict=True)))
 

@@ -9,6 +9,8 @@ from contextlib import suppress
 from math import inf
 from threading import Thread
 
+from msgspec import Struct
+
 from ritornello import fields as say
 from ritornello import rest
 from ritornello.client import Client
@@ -20,7 +22,7 @@ from ritornello.errors import (
     TxnAborted,
 )
 from ritornello.functions.core.journal import Journal
-from ritornello.functions.definition import Definition
+from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.schedules import KEY, Schedule
 from ritornello.lines import one_line
 from ritornello.models import ThemePage, ThemeView
@@ -67,8 +69,37 @@ def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
     client.core.rest(rest.themes(None), ThemePage, _TELL_S).add_done_callback(told)
 
 
+class _Limits(Struct):
+    limits: dict[str, int]
+
+
+def _log_long_times(client: Client, definitions: list[Definition]) -> None:
+    """Log times that the cluster would refuse only at the end of a run."""
+
+    def told(answer: Future[_Limits]) -> None:
+        if answer.cancelled() or answer.exception() is not None:
+            return  # the runs still fail with the cause
+        most_s = answer.result().limits.get("repeat_after_ms", inf) / 1000
+        for one in definitions:
+            schedule = one.newest.schedule
+            times_s = {"keep": one.newest.keep_s, "every": schedule.every_s if schedule else 0}
+            for name, time_s in times_s.items():
+                if time_s > most_s:
+                    _log.error(
+                        '%s has %s="%s", but the cluster allows only %s, so its runs cannot end: '
+                        "shorten the time, or raise the cluster's limit repeat_after_ms",
+                        one.name,
+                        name,
+                        time_text(time_s),
+                        time_text(most_s),
+                    )
+
+    client.core.rest(rest.LIMITS, _Limits, _TELL_S).add_done_callback(told)
+
+
 async def plan(client: Client, definitions: list[Definition], is_over: Callable[[], bool]) -> None:
     """Send the limits of each function, and plan its schedule. Retries until a node answers."""
+    _log_long_times(client, definitions)
     is_told = False
     for one in definitions:
         await _send_defaults(client, one, is_over)

@@ -62,12 +62,13 @@ class Schedule:
             raise ValueError(f"missed is {missed!r}; it must be once or skip")
         self._missed = missed
         self._is_cron = cron is not None
+        self.every_s = 0.0
         if cron is not None:
             self._next = _cron(cron, zone or "UTC")
         elif every is not None:
             if zone is not None:
                 raise ValueError("zone is only for schedules with cron")
-            every_s = duration_of(every, "every")
+            every_s = self.every_s = duration_of(every, "every")
             if every_s < _EVERY_MIN_S:
                 raise ValueError(f"every is {every}; it must be a second or more")
             every_ms = round(every_s * 1000)
