@@ -261,3 +261,14 @@ async def test_programs_can_start_runs_without_cronsim(
         await report.start()
         with pytest.raises(ValueError, match="install it where workers run"):
             await app.worker().run()
+
+
+def test_a_run_that_is_years_away_is_planned(ritornello_server: LocalServer) -> None:
+    app = ritornello.sync.App()
+
+    @app.function(every="1000d")
+    def renew() -> None: ...
+
+    with ritornello_server.run(app) as running:
+        running.advance(1)
+        assert renew.get("schedule").status().phase == "planned"

@@ -135,9 +135,10 @@ function failures(session) {
 
 // What a stored run waits for besides its time, and until when. Null if it only sleeps.
 /** @type {(session: Api.SessionView, journal: any) => any} */
-function waitsOf(session, { entries, awaits, line }) {
+function waitsOf(session, { call, entries, awaits, line }) {
   const message = entries.find((one) => one.wait)?.wait;
-  const hasWaited = session.history.at(-1)?.cause === "requested";
+  const isPlanned = call.at && !entries.length; // the next run of a schedule
+  const hasWaited = !isPlanned && session.history.at(-1)?.cause === "requested";
   const isForEver = hasWaited && (session.due_ms ?? 0) - session.updated_ms > YEARS_MS;
   const runs = awaits || (isForEver && !message && !line ? "another run" : "");
   if (!message && !runs && !line) return null;

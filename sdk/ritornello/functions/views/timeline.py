@@ -328,10 +328,11 @@ def _phase(view: SessionView, timeline: Timeline, waits_for: tuple[StepView, ...
         return view.phase
     if view.history and view.history[-1].cause not in {*PAUSES, "shutdown"}:
         return "failing"
-    if any(one.kind == "message" for one in waits_for) or timeline.awaits or _is_for_ever(view):
+    if any(one.kind == "message" for one in waits_for) or timeline.awaits:
         return "waiting"
-    has_begun = timeline.entries or (view.history and timeline.call.at is None)
-    return "sleeping" if has_begun else "planned"
+    if timeline.entries or (view.history and timeline.call.at is None):
+        return "waiting" if _is_for_ever(view) else "sleeping"
+    return "planned"
 
 
 def _is_for_ever(view: SessionView) -> bool:
