@@ -2,7 +2,7 @@
 
 The cluster cannot tell a dead worker from a broken connection, but a child process can: it gets
 another parent. This file runs as a script, and imports the client only after a death, so that it
-needs little memory. It never imports the user's program.
+needs little memory. It never imports the user's program. Windows has no witness.
 
 The worker sends lines of JSON. Each line changes some fields of `_Known`.
 """
@@ -64,7 +64,8 @@ class Witness:
         self._process.wait()
 
     def _connected(self, link: int, addresses: str, name: str) -> None:
-        self._tell({str(link): name and f"{name} {addresses}"}, socket.MSG_DONTWAIT)
+        if sys.platform != "win32":
+            self._tell({str(link): name and f"{name} {addresses}"}, socket.MSG_DONTWAIT)
 
     def _renew(self, token: "Callable[[], str | None]") -> None:
         while True:
@@ -102,7 +103,8 @@ def _main() -> None:
     consumers = [name for link, name in known.items() if link.isdigit() and name]
     if not consumers:  # the worker has closed its connections
         return
-    signal.alarm(STORE_S)
+    if sys.platform != "win32":
+        signal.alarm(STORE_S)
     import logging  # noqa: PLC0415 - only after a death
     import ssl  # noqa: PLC0415
 
