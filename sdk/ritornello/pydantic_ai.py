@@ -11,13 +11,16 @@ Outside of a run, and inside a step, the agent works as usual.
 Install the extra `ritornello[pydantic-ai]`.
 """
 
+from collections import Counter
 from collections.abc import AsyncIterable, Callable, Iterable, Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from hashlib import blake2b
 from typing import Any, TypeVar
+from uuid import NAMESPACE_OID, uuid5
+from weakref import WeakKeyDictionary
 
 from ritornello.functions.app import App
-from ritornello.functions.execution.activation import current
+from ritornello.functions.execution.activation import Activation, current
 from ritornello.functions.execution.tasks import TaskActivation
 from ritornello.functions.world.output import CHUNK_BYTES
 from ritornello.verdicts import Park
@@ -50,6 +53,7 @@ try:
         ModelRequestParams,
         ToolsetCallToolId,
         ToolsetCallToolParams,
+        conversation_id_from_run_id,
         durable_unit_scope,
     )
     from pydantic_ai.models import Model
@@ -69,6 +73,9 @@ _ToolCall = ToolsetCallToolParams | DynamicToolsetCallToolParams
 # A run does not compare arguments that look like random tokens, so a digest has no digits.
 _LETTERS = str.maketrans("0123456789", "ghijklmnop")
 _CHUNK_CHARS = CHUNK_BYTES // 8  # JSON needs up to 6 bytes for a character
+
+# How often each task has run an agent
+_AGENT_RUNS = WeakKeyDictionary[Activation, Counter[str]]()
 
 _ENGINE = DurabilityEngineSpec(
     engine_name="Ritornello",
@@ -116,6 +123,21 @@ class Durability(BaseDurabilityCapability[D]):
     def get_durable_operation_backend(self) -> DurableOperationBackend[Any]:
         """The object that makes the steps. Not for users."""
         return _Backend(self._app, self.name)
+
+    def get_default_run_id(self) -> str | None:
+        """An id that is the same each time the function begins again. Not for users."""
+        task = current.get()
+        if task is None:
+            return None
+        counts = _AGENT_RUNS.setdefault(task.activation, Counter())
+        counts[task.path] += 1
+        view, journal = task.activation.world.view, task.activation.journal
+        run = view.id, view.created_ms, journal.call.at, journal.anew
+        return str(uuid5(NAMESPACE_OID, repr((*run, task.path, counts[task.path]))))
+
+    def get_default_conversation_id(self, run_id: str) -> str | None:
+        """Likewise, for a new conversation. Not for users."""
+        return conversation_id_from_run_id(run_id) if self.in_durable_context else None
 
     def get_wrapper_toolset(self, toolset: AbstractToolset[D]) -> AbstractToolset[D] | None:
         """Refuse tools that cannot be steps. Not for users."""

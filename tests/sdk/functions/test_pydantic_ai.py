@@ -244,6 +244,25 @@ async def test_a_cancelled_run_can_undo_what_its_agent_did(ritornello_server, ap
         assert await run.result() == "released"
 
 
+async def test_ids_are_unique_and_stay_the_same_in_a_replay(ritornello_server, app):
+    agent, seen = agent_of(app), []
+
+    @app.function(attempts=1)
+    async def support(restarts):
+        found = [await agent.run("Go"), await agent.run("Go")]
+        found += await asyncio.gather(agent.run("Go"), agent.run("Go"))
+        seen.append([id for one in found for id in (one.run_id, one.conversation_id)])
+        await app.sleep("1d")
+        if restarts:
+            app.restart(restarts - 1)
+
+    async with ritornello_server.run(app):
+        await result_of(support, 1)
+        await result_of(support, 0)
+    assert seen[::2] == seen[1::2]
+    assert len({id for ids in seen for id in ids}) == 3 * 8
+
+
 class Custom(AbstractToolset):
     id = "custom"
 
