@@ -139,6 +139,13 @@ class Durability(BaseDurabilityCapability[D]):
         """Likewise, for a new conversation. Not for users."""
         return conversation_id_from_run_id(run_id) if self.in_durable_context else None
 
+    async def durable_sleep(self, seconds: float) -> None:
+        """Wait, as between two looks at a model's background job. Not for users."""
+        if self._app.patched("pydantic-ai-sleep"):  # a sleep shifts the numbers of later steps
+            await self._app.sleep(max(seconds, 0))
+        else:
+            await super().durable_sleep(seconds)
+
     def get_wrapper_toolset(self, toolset: AbstractToolset[D]) -> AbstractToolset[D] | None:
         """Refuse tools that cannot be steps. Not for users."""
         wrapped = super().get_wrapper_toolset(toolset)

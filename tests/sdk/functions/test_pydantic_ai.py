@@ -263,6 +263,52 @@ async def test_ids_are_unique_and_stay_the_same_in_a_replay(ritornello_server, a
     assert len({id for ids in seen for id in ids}) == 3 * 8
 
 
+class Background(FunctionModel):
+    """A model whose job is done at the third request."""
+
+    def __init__(self):
+        super().__init__(self.respond)
+        self.calls = []
+
+    async def respond(self, *_):
+        self.calls.append("request")
+        state = "suspended" if len(self.calls) < 3 else "complete"
+        return ModelResponse([TextPart(state)], state=state, provider_response_id="job")
+
+    def continuation_delay(self, _):
+        return 3600
+
+    async def cancel_suspended_response(self, _):
+        self.calls.append("cancel")
+
+
+async def test_a_run_sleeps_while_a_background_job_works(ritornello_server, app):
+    model = Background()
+    support = function_of(app, agent_of(app, model))
+    async with ritornello_server.run(app) as running:
+        run = await support.start("Go")
+        await running.advance("90m")
+        assert model.calls == ["request"] * 2
+        assert await run.result() == "complete"
+    assert model.calls == ["request"] * 3
+
+
+async def test_cancelling_a_run_cancels_its_background_job(ritornello_server, app):
+    model = Background()
+    agent = agent_of(app, model)
+
+    @app.function(attempts=1, undo=True)
+    async def support():
+        await agent.run("Go")
+
+    async with ritornello_server.run(app) as running:
+        run = await support.start()
+        await running.advance("1m")
+        await run.cancel()
+        await running.advance(0)
+    assert model.calls == ["request", "cancel"]
+
+
 class Custom(AbstractToolset):
     id = "custom"
 
