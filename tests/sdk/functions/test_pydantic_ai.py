@@ -19,6 +19,7 @@ from pydantic_ai import (
     ToolCallPart,
 )
 from pydantic_ai.capabilities import HandleDeferredToolCalls
+from pydantic_ai.exceptions import ModelHTTPError, ModelRateLimitError
 from pydantic_ai.models.function import FunctionModel
 from pydantic_ai.models.test import TestModel
 from pydantic_ai.toolsets import DynamicToolset
@@ -307,6 +308,48 @@ async def test_cancelling_a_run_cancels_its_background_job(ritornello_server, ap
         await run.cancel()
         await running.advance(0)
     assert model.calls == ["request", "cancel"]
+
+
+def failing(*errors, name="model"):
+    """A model that raises these errors, and then answers. It counts its requests."""
+    errors = [*errors]
+
+    async def respond(*_):
+        model.requests += 1
+        if errors:
+            raise errors.pop(0)
+        return ModelResponse([TextPart(name)])
+
+    async def stream(*_):
+        yield (await respond()).text
+
+    model = FunctionModel(respond, stream_function=stream, model_name=name)
+    model.requests = 0
+    return model
+
+
+def http_error(status, category, **headers):
+    headers = {name.replace("_", "-"): value for name, value in headers.items()}
+    return ModelHTTPError.for_category(
+        category, status_code=status, model_name="model", headers=headers
+    )
+
+
+async def test_a_function_can_catch_the_errors_that_it_calls_final(ritornello_server, app):
+    model = failing(http_error(429, ModelRateLimitError, retry_after="60"))
+    agent = agent_of(app, model)
+
+    @app.function(attempts=1, final=ModelRateLimitError)
+    async def support():
+        try:
+            await agent.run("Go")
+        except ModelHTTPError as error:
+            await app.sleep("1d")
+            return error.status_code
+
+    async with ritornello_server.run(app):
+        assert await result_of(support) == 429
+    assert model.requests == 1
 
 
 class Custom(AbstractToolset):

@@ -32,7 +32,6 @@ class Raised(msgspec.Struct, frozen=True, omit_defaults=True):
     @classmethod
     def of(cls, error: Exception) -> "Raised":
         """Record an error of a step, without attributes that are too large or not JSON."""
-        types = [_name(one) for one in type(error).__mro__ if issubclass(one, Exception)]
         text = _text(error)
         args, kept = [text], dict[str, Any]()
         with suppress(*_NO_JSON):
@@ -46,7 +45,7 @@ class Raised(msgspec.Struct, frozen=True, omit_defaults=True):
                 size += len(msgspec.json.encode(plain))
                 if size <= _RECORD_BYTES:
                     kept |= plain
-        return cls(types, text, args, kept)
+        return cls(_names(type(error)), text, args, kept)
 
     def error(self, final: Final) -> Exception:
         """Recreate the error. Raises LookupError if `final` does not include its type."""
@@ -54,7 +53,10 @@ class Raised(msgspec.Struct, frozen=True, omit_defaults=True):
         types = [*checked(final)]
         while types:
             found = types.pop()
-            known.setdefault(_name(found), found)  # `_made` creates subclasses with the same name
+            name = _name(found)
+            # A subclass can have the name of its base class, as those that `_made` creates.
+            if name not in known or _names(found) == self.types != _names(known[name]):
+                known[name] = found
             types += found.__subclasses__()
         for name in self.types:
             if name in known:
@@ -112,6 +114,10 @@ def summary_of(error: Exception | Raised) -> str:
 
 def _name(kind: type) -> str:
     return f"{kind.__module__}.{kind.__qualname__}"
+
+
+def _names(kind: type) -> list[str]:
+    return [_name(one) for one in kind.__mro__ if issubclass(one, Exception)]
 
 
 def _members(kind: type) -> set[str]:
