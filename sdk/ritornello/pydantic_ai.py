@@ -12,22 +12,27 @@ Install the extra `ritornello[pydantic-ai]`.
 """
 
 from collections import Counter
-from collections.abc import AsyncIterable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import fields, is_dataclass
 from hashlib import blake2b
+from http import HTTPStatus
 from typing import Any, TypeVar
 from uuid import NAMESPACE_OID, uuid5
 from weakref import WeakKeyDictionary
 
 from ritornello.functions.app import App
-from ritornello.functions.execution.activation import Activation, current
+from ritornello.functions.core.interruptions import Later
+from ritornello.functions.execution.activation import Activation, current, doing
 from ritornello.functions.execution.tasks import TaskActivation
+from ritornello.functions.values.final import mark_final, summary_of
 from ritornello.functions.world.output import CHUNK_BYTES
 from ritornello.verdicts import Park
 
 try:
     from pydantic_ai import (
         AbstractToolset,
+        AgentRunResult,
         AgentStreamEvent,
         ExternalToolset,
         FunctionToolset,
@@ -39,6 +44,7 @@ try:
         TextPart,
         TextPartDelta,
     )
+    from pydantic_ai.capabilities import WrapRunHandler
     from pydantic_ai.durable_exec import (
         JSON_CODEC,
         BaseDurabilityCapability,
@@ -55,6 +61,13 @@ try:
         ToolsetCallToolParams,
         conversation_id_from_run_id,
         durable_unit_scope,
+        is_non_retryable,
+        model_error_retry_after,
+    )
+    from pydantic_ai.exceptions import (
+        ModelAuthenticationError,
+        ModelHTTPError,
+        ModelRequestRejectedError,
     )
     from pydantic_ai.models import Model
     from pydantic_core import to_json
@@ -73,6 +86,7 @@ _ToolCall = ToolsetCallToolParams | DynamicToolsetCallToolParams
 # A run does not compare arguments that look like random tokens, so a digest has no digits.
 _LETTERS = str.maketrans("0123456789", "ghijklmnop")
 _CHUNK_CHARS = CHUNK_BYTES // 8  # JSON needs up to 6 bytes for a character
+_RETRY_AFTER_MIN_S, _RETRY_AFTER_MAX_S = 1, 3600
 
 # How often each task has run an agent
 _AGENT_RUNS = WeakKeyDictionary[Activation, Counter[str]]()
@@ -139,6 +153,15 @@ class Durability(BaseDurabilityCapability[D]):
         """Likewise, for a new conversation. Not for users."""
         return conversation_id_from_run_id(run_id) if self.in_durable_context else None
 
+    async def wrap_run(self, ctx: RunContext[D], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
+        """Tell the run which errors are final. Not for users."""
+        try:
+            return await super().wrap_run(ctx, handler=handler)
+        except Exception as error:
+            if current.get() is not None and _is_hopeless(error):
+                mark_final(error)
+            raise
+
     async def durable_sleep(self, seconds: float) -> None:
         """Wait, as between two looks at a model's background job. Not for users."""
         if self._app.patched("pydantic-ai-sleep"):  # a sleep shifts the numbers of later steps
@@ -180,6 +203,48 @@ def _refuse_unrecorded(toolset: AbstractToolset[D]) -> AbstractToolset[D]:
     )
 
 
+def _is_hopeless(error: BaseException) -> bool:
+    """Whether each attempt would end with this error."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_hopeless, error.exceptions))
+    if type(error) is ModelHTTPError:  # a model that gives its errors no category
+        return error.status_code == HTTPStatus.BAD_REQUEST
+    if isinstance(error, ModelAuthenticationError):  # the next worker may have a valid key
+        return False
+    return isinstance(error, ModelRequestRejectedError) or is_non_retryable(error)
+
+
+def _retry_after_s(error: BaseException) -> float | None:
+    """The pause that a provider has asked for. Of several models, the first that is back counts."""
+    if isinstance(error, BaseExceptionGroup):
+        found = [_retry_after_s(one) for one in error.exceptions if not _is_hopeless(one)]
+        return None if None in found else min(filter(None, found), default=None)
+    seconds = model_error_retry_after(error, maximum=_RETRY_AFTER_MAX_S)
+    return None if seconds is None else max(seconds, _RETRY_AFTER_MIN_S)
+
+
+def _is_for_function(error: Exception) -> bool:
+    """Whether the function has said what this error of the current step means."""
+    work = doing.get()
+    return work is None or isinstance(error, (Park, Later, *work.activation.definition.final))
+
+
+@contextmanager
+def _in_step() -> Iterator[None]:
+    """Surround the work of a step. A provider's `Retry-After` becomes `Later`."""
+    try:
+        with durable_unit_scope():
+            yield
+    except Exception as error:
+        if _is_for_function(error):
+            raise
+        if _is_hopeless(error):
+            mark_final(error)  # also if a hook catches it
+        elif seconds := _retry_after_s(error):
+            raise Later(seconds, summary_of(error)) from error
+        raise
+
+
 class _Backend(DurableOperationBackend[Any]):
     def __init__(self, app: App, agent: str) -> None:
         self._app = app
@@ -213,7 +278,7 @@ class _Steps(BoundDurableOperation[Any, Any, Any]):
             return None  # these are events between model requests, which have no text to emit
 
         async def work(**_: object) -> Any:  # noqa: ANN401 - any JSON
-            with durable_unit_scope():
+            with _in_step():
                 return operation.result_codec.dump(await operation.handler(params))
 
         work.__name__ = self._name(params)

@@ -17,9 +17,19 @@ from pydantic_ai import (
     RunContext,
     TextPart,
     ToolCallPart,
+    UsageLimits,
 )
 from pydantic_ai.capabilities import HandleDeferredToolCalls
-from pydantic_ai.exceptions import ModelHTTPError, ModelRateLimitError
+from pydantic_ai.exceptions import (
+    ModelAuthenticationError,
+    ModelHTTPError,
+    ModelRateLimitError,
+    ModelRequestRejectedError,
+    ModelUnavailableError,
+    UnexpectedModelBehavior,
+    UsageLimitExceeded,
+)
+from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import FunctionModel
 from pydantic_ai.models.test import TestModel
 from pydantic_ai.toolsets import DynamicToolset
@@ -40,8 +50,8 @@ def agent_of(app, model=None, *capabilities, **options):
     return Agent(model or TestModel(), name="support", capabilities=capabilities, **options)
 
 
-def function_of(app, agent, **options):
-    @app.function(attempts=1)
+def function_of(app, agent, attempts=1, **options):
+    @app.function(attempts=attempts)
     async def support(prompt):
         return (await agent.run(prompt, **options)).output
 
@@ -350,6 +360,81 @@ async def test_a_function_can_catch_the_errors_that_it_calls_final(ritornello_se
     async with ritornello_server.run(app):
         assert await result_of(support) == 429
     assert model.requests == 1
+
+
+def rejected():
+    return http_error(400, ModelRequestRejectedError)
+
+
+def down(**headers):
+    return http_error(503, ModelUnavailableError, **headers)
+
+
+@pytest.mark.parametrize(
+    "error",
+    [rejected(), ModelHTTPError(400, "model"), UnexpectedModelBehavior("nonsense")],
+    ids=["rejected", "400", "nonsense"],
+)
+async def test_a_hopeless_request_parks_its_run_and_is_not_recorded(ritornello_server, app, error):
+    model = failing(error)
+    support = function_of(app, agent_of(app, model), attempts=20)
+    async with ritornello_server.run(app), ritornello_server.client() as client:
+        run = await support.start("Go")
+        with pytest.raises(RunParked, match=type(error).__name__):
+            await run.result()
+        assert model.requests == 1
+        await client.unpark(run.id)
+        assert await run.result() == "model"
+
+
+async def test_a_usage_limit_can_be_caught_and_is_final(ritornello_server, app):
+    agent, caught = agent_of(app), []
+
+    @app.function
+    async def support():
+        limits = UsageLimits(request_limit=0)
+        try:
+            await agent.run("Go", usage_limits=limits)
+        except UsageLimitExceeded:
+            caught.append(await app.step(str, "caught"))
+        await agent.run("Go", usage_limits=limits)
+
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked, match="UsageLimitExceeded"):
+            await result_of(support)
+    assert caught == ["caught"]
+
+
+@pytest.mark.parametrize(
+    "model",
+    [
+        lambda: failing(down()),
+        lambda: failing(http_error(401, ModelAuthenticationError)),
+        lambda: FallbackModel(failing(rejected()), failing(down())),
+    ],
+    ids=["outage", "key", "one of two"],
+)
+async def test_other_errors_of_a_model_are_retried(ritornello_server, app, model):
+    support = function_of(app, agent_of(app, model()), attempts=2)
+    async with ritornello_server.run(app):
+        assert await result_of(support, "Go") == "model"
+
+
+@pytest.mark.parametrize(
+    ("headers", "seconds"), [(["600"], 600), (["9" * 30], 3600), (["900", "600"], 600)]
+)
+async def test_a_run_waits_as_long_as_the_provider_asks(ritornello_server, app, headers, seconds):
+    first, *others = (
+        failing(http_error(429, ModelRateLimitError, retry_after=one)) for one in headers
+    )
+    support = function_of(app, agent_of(app, FallbackModel(first, *others) if others else first))
+    async with ritornello_server.run(app) as running:
+        run = await support.start("Go")
+        await running.advance(seconds - 100)
+        assert first.requests == 1
+        await running.advance(200)
+        assert first.requests == 2
+        assert await run.result() == "model"
 
 
 class Custom(AbstractToolset):

@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from ritornello.functions.core.choices import Choices
 from ritornello.functions.core.interruptions import Later, found_in
-from ritornello.functions.values.final import first_error, summary_of
+from ritornello.functions.values.final import is_final, summary_of
 from ritornello.times import seconds_of
 from ritornello.verdicts import Park, Store, Verdict
 
@@ -88,7 +88,7 @@ def ending_of(outcome: Outcome, run: Circumstances) -> Ending:
             "it has paused its group" if pauses_group else "it continues later"
         )
         return Ending(Next.VERDICT, Store(after_s, reason, pause_group=pauses_group))
-    if isinstance(first_error(error), run.final):
+    if is_final(error, run.final):
         return given_up(summary_of(error), run)._replace(failure=error, is_final=True)
     if run.failures >= run.attempts:
         return given_up(in_a_row(run.failures, summary_of(error)), run)._replace(failure=error)

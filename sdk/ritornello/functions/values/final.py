@@ -18,6 +18,7 @@ Final = type[Exception] | tuple[type[Exception], ...]
 
 _VALUE_BYTES = 65_536  # limit for an attribute: some are large, such as `JSONDecodeError.doc`
 _RECORD_BYTES = 900_000  # leaves room for other fields: a record can have up to 1 MiB
+_MARK = "_ritornello_final"
 _NO_JSON = (msgspec.MsgspecError, TypeError, ValueError, RecursionError)
 
 
@@ -92,6 +93,17 @@ def checked(final: Any) -> tuple[type[Exception], ...]:  # noqa: ANN401 - to be 
     if not all(isinstance(one, type) and issubclass(one, Exception) for one in types):
         raise TypeError(f"final is {final!r}; it must be an exception class, or a tuple of them")
     return types
+
+
+def mark_final(error: Exception) -> None:
+    """Let an error end its run at once, although the function's `final` does not name it."""
+    vars(first_error(error))[_MARK] = True
+
+
+def is_final(error: Exception, final: Final) -> bool:
+    """Whether an error that a function has raised makes further attempts useless."""
+    error = first_error(error)
+    return isinstance(error, final) or _MARK in vars(error)
 
 
 def first_error(error: Exception) -> Exception:
