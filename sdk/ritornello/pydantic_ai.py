@@ -12,20 +12,30 @@ Install the extra `ritornello[pydantic-ai]`.
 """
 
 from collections import Counter
-from collections.abc import AsyncIterable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import (
+    AsyncIterable,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import contextmanager
-from dataclasses import fields, is_dataclass
+from dataclasses import dataclass, field, fields, is_dataclass
 from hashlib import blake2b
 from http import HTTPStatus
 from typing import Any, TypeVar
 from uuid import NAMESPACE_OID, uuid5
 from weakref import WeakKeyDictionary
 
+import msgspec
+
 from ritornello.functions.app import App
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.execution.activation import Activation, current, doing
 from ritornello.functions.execution.tasks import TaskActivation
-from ritornello.functions.values.final import mark_final, summary_of
+from ritornello.functions.values.final import Raised, mark_final, summary_of
 from ritornello.functions.world.output import CHUNK_BYTES
 from ritornello.verdicts import Park
 
@@ -37,6 +47,8 @@ try:
         ExternalToolset,
         FunctionToolset,
         ModelMessage,
+        ModelResponse,
+        ModelRetry,
         PartDeltaEvent,
         PartStartEvent,
         RunContext,
@@ -44,7 +56,14 @@ try:
         TextPart,
         TextPartDelta,
     )
-    from pydantic_ai.capabilities import WrapRunHandler
+    from pydantic_ai.capabilities import (
+        AbstractCapability,
+        CapabilityOrdering,
+        CombinedCapability,
+        ModelFallback,
+        RetryOnModelErrors,
+        WrapRunHandler,
+    )
     from pydantic_ai.durable_exec import (
         JSON_CODEC,
         BaseDurabilityCapability,
@@ -65,11 +84,13 @@ try:
         model_error_retry_after,
     )
     from pydantic_ai.exceptions import (
+        FallbackExceptionGroup,
+        ModelAPIError,
         ModelAuthenticationError,
         ModelHTTPError,
         ModelRequestRejectedError,
     )
-    from pydantic_ai.models import Model
+    from pydantic_ai.models import Model, ModelRequestContext
     from pydantic_core import to_json
 except ImportError as error:
     raise ImportError(
@@ -87,6 +108,7 @@ _ToolCall = ToolsetCallToolParams | DynamicToolsetCallToolParams
 _LETTERS = str.maketrans("0123456789", "ghijklmnop")
 _CHUNK_CHARS = CHUNK_BYTES // 8  # JSON needs up to 6 bytes for a character
 _RETRY_AFTER_MIN_S, _RETRY_AFTER_MAX_S = 1, 3600
+_FAILED = "ritornello_error"  # in the result of a request, instead of the response
 
 # How often each task has run an agent
 _AGENT_RUNS = WeakKeyDictionary[Activation, Counter[str]]()
@@ -152,6 +174,18 @@ class Durability(BaseDurabilityCapability[D]):
     def get_default_conversation_id(self, run_id: str) -> str | None:
         """Likewise, for a new conversation. Not for users."""
         return conversation_id_from_run_id(run_id) if self.in_durable_context else None
+
+    async def for_run(self, ctx: RunContext[D]) -> AbstractCapability[D]:
+        """Add `_Outage` if the agent goes on after a failed request. Not for users.
+
+        In `for_agent`, a further capability would shift the tasks of open runs.
+        """
+        own = await super().for_run(ctx)
+        found = _leaves(None if self.agent is None else self.agent.root_capability)
+        goes_on = any(isinstance(one, ModelFallback | RetryOnModelErrors) for one in found)
+        if goes_on and current.get() is not None:
+            return CombinedCapability([_Outage[D](), own])
+        return own
 
     async def wrap_run(self, ctx: RunContext[D], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
         """Tell the run which errors are final. Not for users."""
@@ -245,6 +279,81 @@ def _in_step() -> Iterator[None]:
         raise
 
 
+def _leaves(root: AbstractCapability[D] | None) -> list[AbstractCapability[D]]:
+    found: list[AbstractCapability[D]] = []
+    if root is not None:
+        root.apply(found.append)
+    return found
+
+
+@dataclass
+class _Outage(AbstractCapability[D]):
+    """Lets a run try again after `ModelFallback` or `RetryOnModelErrors` has given up.
+
+    They can go on only after an error that is recorded, so each replay gives up in the same way.
+    One more step follows then. It fails at first, and asks the models again in later attempts.
+    """
+
+    turn: int = 0
+    failed: dict[str | None, tuple["_Steps", ModelRequestParams]] = field(default_factory=dict)
+    is_recent: bool = False  # whether the last error is from this attempt
+
+    @staticmethod
+    def of(params: object) -> "_Outage[Any] | None":
+        """Find the instance for a request whose error can be recorded."""
+        if not isinstance(params, ModelRequestParams):
+            return None
+        if isinstance(params.messages[-1], ModelResponse):  # an error would cancel its job
+            return None
+        found = _leaves(params.run_context.root_capability)
+        return next((one for one in found if isinstance(one, _Outage)), None)
+
+    def add(self, steps: "_Steps", params: ModelRequestParams, *, is_recent: bool) -> None:
+        if self.turn != params.run_context.run_step:
+            self.turn, self.failed = params.run_context.run_step, {}
+        self.failed[params.model_id] = steps, params
+        self.is_recent = is_recent
+
+    def get_ordering(self) -> CapabilityOrdering:
+        return CapabilityOrdering(position="outermost")  # so it gets an error last
+
+    async def on_model_request_error(
+        self,
+        ctx: RunContext[D],
+        *,
+        request_context: ModelRequestContext,  # noqa: ARG002
+        error: Exception,
+    ) -> ModelResponse:
+        if self.turn != ctx.run_step or not self.failed or isinstance(error, ModelRetry):
+            raise error
+
+        async def ask_again() -> object:
+            if self.is_recent:
+                raise error
+            errors: list[Exception] = []
+            for steps, params in self.failed.values():
+                try:
+                    return await steps.execute(params)
+                except ModelAPIError as again:
+                    errors.append(again)
+            raise FallbackExceptionGroup("all models failed", errors) if errors[1:] else errors[0]
+
+        steps, params = next(iter(self.failed.values()))
+        result = steps.operation.result_codec.load(await steps.step(ask_again, params))
+        # The response of a stream may be wrapped.
+        response: ModelResponse = result if isinstance(result, ModelResponse) else result.response
+        return response
+
+
+def _record_of(error: ModelAPIError) -> dict[str, object] | None:
+    """The result for a failed request. None if no other request may follow it."""
+    if _is_for_function(error) or any(type(one) is ModelResponse for one in vars(error).values()):
+        return None  # the latter has streamed a part of its response
+    raised = Raised.of(error)
+    public = {name: one for name, one in raised.vars.items() if not name.startswith("_")}
+    return {_FAILED: msgspec.to_builtins(msgspec.structs.replace(raised, vars=public))}
+
+
 class _Backend(DurableOperationBackend[Any]):
     def __init__(self, app: App, agent: str) -> None:
         self._app = app
@@ -277,13 +386,44 @@ class _Steps(BoundDurableOperation[Any, Any, Any]):
         if isinstance(operation.operation_id, EventStreamHandlerId):
             return None  # these are events between model requests, which have no text to emit
 
+        outage = _Outage.of(params) if isinstance(operation.operation_id, ModelRequestId) else None
+        has_failed = False
+
+        async def execute() -> object:
+            nonlocal has_failed
+            try:
+                return await self.execute(params)
+            except ModelAPIError as error:
+                if outage is None or (record := _record_of(error)) is None:
+                    raise
+                has_failed = True
+                return record
+
+        # Also the first time, the agent continues with the recorded form of the result.
+        result = await self.step(execute, params)
+        if (
+            isinstance(params, ModelRequestParams)
+            and isinstance(result, dict)
+            and _FAILED in result
+        ):
+            if outage is not None:
+                outage.add(self, params, is_recent=has_failed)
+            raise msgspec.convert(result[_FAILED], Raised).error(ModelAPIError)
+        return operation.result_codec.load(result)
+
+    async def execute(self, params: object) -> object:
+        """Do the operation, and return its result as plain values."""
+        return self._operation.result_codec.dump(await self._operation.handler(params))
+
+    async def step(self, call: Callable[[], Awaitable[object]], params: object) -> Any:  # noqa: ANN401 - any JSON
+        """Make `call` the step for these parameters."""
+
         async def work(**_: object) -> Any:  # noqa: ANN401 - any JSON
             with _in_step():
-                return operation.result_codec.dump(await operation.handler(params))
+                return await call()
 
         work.__name__ = self._name(params)
-        # Also the first time, the agent continues with the recorded form of the result.
-        return operation.result_codec.load(await self._app.step(work, **self._marks(params)))
+        return await self._app.step(work, **self._marks(params))
 
     def _name(self, params: object) -> str:
         id = self._operation.operation_id

@@ -19,7 +19,7 @@ from pydantic_ai import (
     ToolCallPart,
     UsageLimits,
 )
-from pydantic_ai.capabilities import HandleDeferredToolCalls
+from pydantic_ai.capabilities import HandleDeferredToolCalls, ModelFallback, RetryOnModelErrors
 from pydantic_ai.exceptions import (
     ModelAuthenticationError,
     ModelHTTPError,
@@ -435,6 +435,55 @@ async def test_a_run_waits_as_long_as_the_provider_asks(ritornello_server, app, 
         await running.advance(200)
         assert first.requests == 2
         assert await run.result() == "model"
+
+
+def with_fallback(app, first, second, **options):
+    durability = Durability(app, models={"second": second}, **options)
+    return Agent(first, name="support", capabilities=[ModelFallback(second), durability])
+
+
+@pytest.mark.parametrize("emit_text", [False, True])
+@pytest.mark.parametrize(
+    ("errors", "answer", "requests"),
+    [
+        ((1, 0), "second", (1, 1)),
+        ((1, 9), "first", (2, 1)),
+        ((9, 2), "second", (3, 3)),
+    ],
+)
+async def test_each_attempt_asks_all_models_of_a_fallback(
+    ritornello_server, app, errors, answer, requests, emit_text
+):
+    first = failing(*(down() for _ in range(errors[0])), name="first")
+    second = failing(*(down() for _ in range(errors[1])), name="second")
+    agent = with_fallback(app, first, second, emit_text=emit_text)
+
+    @app.function(attempts=3)
+    async def support():
+        output = (await agent.run("Go")).output
+        await app.sleep("1d")
+        return output
+
+    async with ritornello_server.run(app):
+        assert await result_of(support) == answer
+    assert (first.requests, second.requests) == requests
+
+
+async def test_a_request_that_all_models_reject_is_final(ritornello_server, app):
+    first, second = failing(rejected(), name="first"), failing(rejected(), name="second")
+    support = function_of(app, with_fallback(app, first, second), attempts=20)
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked, match="ModelRequestRejectedError"):
+            await result_of(support, "Go")
+
+
+async def test_an_agent_can_retry_requests_by_itself(ritornello_server, app):
+    model = failing(down(), down(retry_after="20"))
+    support = function_of(app, agent_of(app, model, RetryOnModelErrors()))
+    async with ritornello_server.run(app) as running:
+        running.kill()
+        assert await result_of(support, "Go") == "model"
+    assert model.requests == 3
 
 
 class Custom(AbstractToolset):
