@@ -103,7 +103,10 @@ class Worker(WorkerBase[Handle, Middleware]):
             raise self._error
 
     def stop(self) -> None:
-        """Accept no more sessions, and end when the current ones are done."""
+        """Accept no more sessions, and end when the current ones are done.
+
+        Runs of functions leave the worker after their steps in progress.
+        """
         self.is_stopping = True
         if self._stopping is not None:
             self._stopping.set()

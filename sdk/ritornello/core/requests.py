@@ -21,7 +21,7 @@ from ritornello.errors import (
 from ritornello.models import SessionView
 
 # Requests that can be repeated safely, even if an unanswered copy was done.
-_HARMLESS = frozenset({"get", "link", "follow", "acquire", "resume", "touch"})
+_HARMLESS = frozenset({"get", "link", "follow", "acquire", "resume", "touch", "reset_failures"})
 
 Done = Callable[[Message | RitornelloError], None]
 

@@ -3,7 +3,6 @@
 from datetime import UTC, datetime
 
 from ritornello.functions.execution.activation import Activation, current, doing
-from ritornello.functions.views.timeline import failures_in_a_row
 
 
 class CurrentRun:
@@ -26,8 +25,7 @@ class CurrentRun:
     @property
     def attempt(self) -> int:
         """1, plus the number of failures in a row. It changes, so let only steps depend on it."""
-        view = self._activation.world.view
-        return failures_in_a_row(view.history, view.attempts)
+        return self._activation.world.failures
 
     @property
     def scheduled(self) -> datetime | None:

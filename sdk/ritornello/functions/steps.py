@@ -67,7 +67,7 @@ class StepBase:
             except StepFailed:
                 await app.step(refund, order)
 
-        The run stays on its worker meanwhile. If the worker dies, the attempts begin again.
+        The run stays on its worker meanwhile. If the worker stops, the attempts begin again.
 
         `timeout` ends an attempt of an `async def` with a `TimeoutError`. If the function is called
         directly, without a run, only the `timeout` counts.

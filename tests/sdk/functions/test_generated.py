@@ -18,10 +18,10 @@ from ritornello.functions.core.journal import Entry, Journal
 from ritornello.functions.core.order import Order
 from ritornello.functions.core.unwritten import Item, Unwritten
 from ritornello.functions.core.waits import Branch, For, Wait
-from ritornello.functions.execution.activation import Work
+from ritornello.functions.execution.activation import Activation, Work
 from ritornello.functions.execution.hooks import Hooks
 from ritornello.functions.execution.tasks import TaskActivation
-from ritornello.functions.values.arguments import Arguments
+from ritornello.functions.values.arguments import Arguments, Known
 from tests.sdk.functions.generator.changed import trials as changed
 from tests.sdk.functions.generator.changed.programs import Part
 from tests.sdk.functions.generator.clock import Wrong
@@ -139,6 +139,8 @@ RULES: dict[str, tuple[Any, Check, int]] = {
     "7: timeouts": (_around(Unwritten, "add", _timeouts_are_written), oracle.check, 79),
     "8: cancellation": (patch.object(Order, "_doom", lambda *_: None), oracle.check, 3),
     "9: leaving": (patch.object(Order, "_is_soon", lambda *_: True), oracle.check, 5),
+    "10: stops": (patch.object(Activation, "_check_stay", lambda _: None), changed.check, 0),
+    "changed values": (patch.object(Known, "add_changed", lambda *_: None), changed.check, 0),
     "arguments": (patch.object(steps, "arguments_of", lambda *_: Arguments({})), changed.check, 0),
     "keys": (patch.object(Work, "key", property(_random_key)), changed.check, 8),
 }

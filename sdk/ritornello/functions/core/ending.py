@@ -11,6 +11,8 @@ from ritornello.functions.values.final import is_final, summary_of
 from ritornello.times import seconds_of
 from ritornello.verdicts import Park, Store, Verdict
 
+_LATER_MAX_S = 10 * 365 * 86_400  # the cluster's default limit
+
 
 class Outcome(NamedTuple):
     """How an activation has ended. With none of these, the function has returned."""
@@ -80,7 +82,7 @@ def ending_of(outcome: Outcome, run: Circumstances) -> Ending:
     if parked := found_in(error, Park):
         return Ending(Next.VERDICT, parked)
     if later := found_in(error, Later):
-        after_s = seconds_of(later.after, "after", run.now_ms / 1000)
+        after_s = min(seconds_of(later.after, "after", run.now_ms / 1000), _LATER_MAX_S)
         if run.deadline_ms is not None and run.deadline_ms > run.now_ms:
             after_s = min(after_s, (run.deadline_ms - run.now_ms) / 1000)
         pauses_group = later.group and run.has_group

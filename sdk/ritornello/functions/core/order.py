@@ -28,6 +28,8 @@ sometimes paused. The rules:
 9. The run leaves its worker when no step runs and nothing is due soon. If a task waits for
    something that is no event, the run first stays for a while, and comes back after delays that
    double. So does a run in which only a loop of timers goes on beside a long wait.
+10. If the run must leave its worker, no step begins, and those in progress end first. A step that
+    has ended is recorded, unless the function has cancelled it and gone on.
 """
 
 from collections.abc import Callable, Iterable
@@ -98,6 +100,7 @@ class Order:
     __slots__ = (
         "_begun_ms",
         "_cleaning",
+        "_cut_off",
         "_deferred",
         "_doomed",
         "_dropped",
@@ -136,9 +139,9 @@ class Order:
         "failure",
         "has_tasks",
         "is_stale",
-        "is_stopping",
         "is_told",
         "journal",
+        "leaving",
         "length",
         "needs_all_messages",
         "phase",
@@ -165,7 +168,7 @@ class Order:
         # Set by the driver:
         self.has_tasks = False  # whether the function has started a task
         self.is_stale = False  # whether the cluster has announced a message that is not read yet
-        self.is_stopping = False  # whether the worker is about to stop
+        self.leaving: Store | None = None  # the verdict, if the run must leave its worker
         self.ahead_ms = 0  # in a test, how far the times are ahead of the cluster's frozen clock
         # The waits that are not over, and some of them by their state:
         self._waits: dict[Wait, None] = {}
@@ -176,6 +179,7 @@ class Order:
         self._failed: dict[Wait, int] = {}  # with the time of the failure
         self._cleaning: set[Wait] = set()  # cancelled steps that have not ended
         self._dropped: list[Wait] = []  # cancelled steps whose tasks wait, the first one last
+        self._cut_off: list[Wait] = []  # cancelled after they began, and not written yet
         self._threads: dict[Wait, None] = {}
         self._events = Events()
         self._number = 0
@@ -261,6 +265,8 @@ class Order:
                 self._count(wait)
             # A timeout that cancels this step may have begun long before it.
             self.note(replace(wait.record, cancelled=now_ms - self._begun_ms))
+            if state in {State.RUNNING, State.ENDED}:
+                self._cut_off.append(wait)
 
     def holds(self, wait: Wait) -> bool:
         """Whether the task of a dropped wait must wait for a `Give`. In a replay, it must too."""
@@ -342,6 +348,10 @@ class Order:
             anew = [(*one, 0) for one in ended if one and deadlines.get(one) and _is_timeout(one)]
             if anew:
                 self._unwritten.add(Item(Record(0, deadlines=tuple(anew)), is_firm=True))
+        if has_failed:  # rule 10: the next attempt may not cancel them
+            for one in self._cut_off:
+                if one.event is not None:
+                    self._unwritten.add(Item(one.event, is_firm=True))
 
     def stop(self, end: End, *, at_once: bool = False) -> None:
         """End the activation early. Unless `at_once`, the steps in progress are recorded first."""
@@ -391,6 +401,7 @@ class Order:
             if wait.kind is For.STEP:
                 self._events.steps.append((time_ms, self._number, wait))
         else:
+            wait.event = event
             self._cleaning.discard(wait)
 
     def failed(self, wait: Wait, error: BaseException, now_ms: int) -> None:
@@ -401,6 +412,22 @@ class Order:
             self._failed[wait] = now_ms
         else:
             self._cleaning.discard(wait)
+
+    def may_repeat(self, step: Wait, now_ms: int) -> bool:
+        """Whether a step may make another attempt. If not, it counts as if it had not begun."""
+        if step.state is not State.RUNNING:
+            self._cleaning.discard(step)
+            return False
+        is_cancelled = self.cancel_ms is not None and self.cancel_ms <= now_ms
+        is_doomed = is_cancelled and not step.is_spared and self.phase is Phase.OPEN
+        if self.leaving is None and (not is_doomed or self.is_replaying):
+            return True
+        del self._running[step]
+        step.state = State.STARTING
+        self._starting[step] = None
+        if self._is_cancelled:
+            self._doom(step)
+        return False
 
     # A short way for the usual case. It does the same as `ask`, `ended` and `decide`.
 
@@ -416,6 +443,7 @@ class Order:
             or self.can_undo
             or self.cancel_ms is not None
             or self.failure is not None
+            or self.leaving is not None
             or self.phase is not Phase.OPEN
             or self.length + 1 >= self._room
             or step.record.name is not None
@@ -719,8 +747,8 @@ class Order:
         wait.is_poll = True
         rounds = self._empty_polls.get(wait.record.receive, 0)
         if rounds and rounds == max(self._empty_polls.values()):  # this call begins a new round
-            if self.is_stopping and not self._running:
-                self.stop(Store(0, "its worker is stopping", "shutdown"))
+            if self.leaving is not None and not self._running:
+                self.stop(self.leaving)
             wait.length_ms = max(length_ms, min(_POLL_MIN_MS << min(rounds, 10), _POLL_MAX_MS))
 
     def _await(self, wait: Wait, *, is_noted: bool = False) -> None:
@@ -746,6 +774,13 @@ class Order:
         """Rule 3: begin the steps that the journal has room for. None if all must wait."""
         if self._unwritten.is_needed:
             return self._write()
+        if self.leaving is not None:  # rule 10
+            if self._running or self._cleaning:
+                return None
+            if (write := self._write()).records:
+                return write
+            self.stop(self.leaving)
+            return Idle(0)
         room = self._room - 1 - self.length - len(self._running)
         if room <= 0:
             if self._running:
@@ -910,6 +945,7 @@ class Order:
         if self._unnoted and not (self.journal.unasked and not self._is_past):
             deadlines = self._note_waits(leaves=leaves)
         records, is_newer = unwritten.take()
+        self._cut_off.clear()
         if deadlines:
             last = records.pop() if records else Record(0)
             records.append(replace(last, deadlines=(*last.deadlines, *deadlines)))
@@ -1059,6 +1095,7 @@ class Order:
             self._remove(one)
         self._recorded.clear()
         self._dropped.clear()
+        self._cut_off.clear()
         self._unlooked.clear()
         self._untold.clear()
         self._events.clear()

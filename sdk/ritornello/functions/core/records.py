@@ -39,6 +39,10 @@ is `asyncio.sleep` after operation 3 of its task, and the numbers count these ca
     {..., "timers": [["2", "3 sleep", 1, 4, 0]]}    four of them fired before this record
     {..., "deadlines": [["2", "3 timeout", 1, 1790000000000]]}
 
+A step names the arguments and variables that it has changed, so that later keys ignore them.
+
+    {"n": 1, "step": "add_tax", "changed": ["0"], "value": null}
+
 A step that uses runs also names its `cluster`, because ids repeat between clusters. The text is
 empty for the run's own cluster, and missing in records of earlier releases.
 
@@ -97,6 +101,7 @@ class Trouble(msgspec.Struct, frozen=True, omit_defaults=True):
     error: str  # type of the error, and first line of its text
     trace: str
     step: str = ""  # the failed step, if any
+    key: tuple[str, int, int] | None = None  # its task and number, and a checksum of its key
 
 
 class Kind(Choices):
@@ -136,6 +141,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     error: Raised | None = None  # a final error of the step, instead of `value`
     lost: str = ""  # why the value cannot be stored or read back
     kind: str = ""  # the annotated type, if the value is lost
+    changed: tuple[str, ...] = ()  # arguments and variables that the step has changed
     existed: tuple[str, ...] = ()  # runs that the step was to start, but which existed already
     # The ms until the function cancelled the step, or "run" if the operation raised `Cancelled`
     cancelled: int | Literal["run"] | None = None
@@ -196,6 +202,11 @@ def kind_of(record: Record) -> Kind:
     if record.patch is not None:
         return Kind.PATCH
     return Kind.NOTE if record.forget is None else Kind.FORGET
+
+
+def is_progress(record: Record) -> bool:
+    """Whether a record has the end of a step, or a message."""
+    return record.step is not None or (bool(record.n) and isinstance(record.message, int))
 
 
 def encoded(record: Record, at_ms: int, worker: str) -> bytes:

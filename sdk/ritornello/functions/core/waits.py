@@ -110,6 +110,7 @@ class Pace(NamedTuple):
     lock_ms: int = 60_000  # at most, for a lock
     outside_ms: int = 60_000  # for anything that is no event
     patience_ms: int = 60_000  # for a replay to go on, and for other steps after a failure
+    store_ms: int = 60_000  # for a store that refuses the result of a step
     comes_back: bool = True  # whether a run that left a lock or I/O tries it again later
 
 

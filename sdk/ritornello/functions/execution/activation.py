@@ -5,6 +5,7 @@ The subclasses run functions with an event loop (`tasks`) and without one (`thre
 
 import asyncio
 import contextlib
+import logging
 import os
 import sys
 import time
@@ -18,6 +19,7 @@ from inspect import isawaitable
 from pathlib import Path
 from types import CoroutineType, FrameType
 from typing import Any, NoReturn, TypeVar
+from zlib import crc32
 
 import msgspec
 from msgspec.structs import replace
@@ -45,18 +47,30 @@ from ritornello.functions.core.waits import (
 )
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.children import Children
-from ritornello.functions.execution.tries import ONCE, Tries
+from ritornello.functions.execution.tries import ONCE, PutOff, Tries
 from ritornello.functions.values.arguments import Known
 from ritornello.functions.values.encoding import NotKept, encode
-from ritornello.functions.values.final import Raised
+from ritornello.functions.values.final import Raised, summary_of
+from ritornello.functions.values.mutations import Contents, changed_in, reachable_by
 from ritornello.functions.world.interface import Interrupted, Refusal, World
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES, reference_in
+from ritornello.lines import one_line
 from ritornello.models import SessionMessage
 from ritornello.verdicts import Park, Store
 
 _PACKAGE = str(Path(__file__).parents[2])
 _NOTABLE_S = 0.1
 _REPORTED_MAX = 5  # slow steps that a run shows at a time
+_LOOK_S = 0.25  # how often a step that pauses looks whether it may still go on
+_OTHER_KEY = (
+    "%s of run %s has other arguments than in its failed attempt, so it gets another key. To keep "
+    "the key, give the step a name, with app.step.options(name=...)"
+)
+_STOPPING = Store(0, "its worker is stopping", "shutdown")
+# From half of a run's 16 MiB on, the store gets so many results that 10,000 records still fit.
+_CROWDED_BYTES, _SMALL_BYTES = 8 << 20, 500
+
+_log = logging.getLogger("ritornello.functions")
 
 C = TypeVar("C", bound=Coroutine[Any, Any, Any])
 
@@ -112,10 +126,29 @@ class Work(msgspec.Struct, eq=False):
     record: Record = Record()  # set when the step begins, which may add to it
     # For a step that starts runs: returns their function and keys, given the step's key
     starts: Callable[[str], tuple[Definition, list[str]]] | None = None
+    before: dict[str, Contents] | None = None  # what the step may change, from when it began
+    _key: str = ""
 
     @property
     def key(self) -> str:
         """An idempotency key, which stays the same even if the step moves in the code."""
+        if not self._key:
+            self._key = self._new_key()
+            trouble, mine = self.activation.journal.trouble, self.used_key
+            was = trouble.key if trouble and trouble.step == self.record.step else None
+            if was and mine and was[:2] == mine[:2] and was != mine:
+                _log.warning(_OTHER_KEY, self.record, self.activation.world.view.id)
+        return self._key
+
+    @property
+    def used_key(self) -> tuple[str, int, int] | None:
+        """`Trouble.key`, for a step without a name that has asked for its key."""
+        record = self.record
+        if not record.n or not self._key:
+            return None
+        return record.task, record.n, crc32(self._key.encode())
+
+    def _new_key(self) -> str:
         view, journal, record = self.activation.world.view, self.activation.journal, self.record
         step = record.name or (call_key(record), record.times)
         parts: tuple[object, ...] = view.created_ms, journal.call.at, journal.anew, step
@@ -175,6 +208,7 @@ class Activation(ABC):
         self.told = 0  # operations that have raised `Cancelled`
         self._reads = 0  # of messages, in progress
         self._reported: set[Wait] = set()  # slow steps
+        self._room_bytes = _CROWDED_BYTES - view.size_bytes  # for results of any size
 
     # Methods that differ with and without an event loop
 
@@ -381,7 +415,16 @@ class Activation(ABC):
         if self._reads or self.world.has_mail:
             order.is_stale = True
         now_ms, self._known_ms = self._known_ms or self.clock_ms, 0
+        self._check_stay()
         return order.decide(now_ms, self._inspect)
+
+    def _check_stay(self) -> None:
+        """Tell `Order` if the run must leave its worker."""
+        timeout_s = self.definition.timeout_s
+        if self.world.is_stopping:
+            self.order.leaving = _STOPPING
+        elif timeout_s is not None and self.clock_ms - self._begun_ms >= 1000 * timeout_s:
+            self.order.leaving = Store(None, f"not done within {timeout_s:g} s", "failed")
 
     async def _perform(self, decision: Decision) -> None:
         """Do what `Order` has decided."""
@@ -419,8 +462,13 @@ class Activation(ABC):
 
     # Steps
 
+    def begin_alone(self, step: Wait) -> bool:
+        """Whether a new step takes the short way. Then `do_alone` must follow."""
+        self._check_stay()
+        return self.is_alone() and self.order.begin_alone(step)
+
     async def do_alone(self, step: Wait) -> None:
-        """Do a step after `Order.begin_alone`, instead of `ask` and `wait`."""
+        """Do a step after `begin_alone`, instead of `ask` and `wait`."""
         order, token = self.order, current.set(None)
         try:
             if await self._do(step, is_alone=True) and step.event is not None:
@@ -444,23 +492,24 @@ class Activation(ABC):
         """Do a step, and tell `Order` how it has ended. Returns True after `Order.end_alone`."""
         work: Work = step.work
         work.record = step.record
+        if type(work.call) is partial:
+            work.before = reachable_by(work.call)
         begun_s = time.monotonic()
         token = doing.set(work)
         try:
             self.world.step_begins(step, self._report_slow)
+            self._check_hold()
             try:
                 if work.tries is ONCE:
                     found = self._call_step(step, begun_s)
                     if type(found) is CoroutineType or isawaitable(found):
                         found = await found
                 else:
-                    name, once = (
-                        step.record.name or step.record.step or "",
-                        partial(self._once, step),
-                    )
-                    found = await work.tries.call(
-                        once, name, self.definition.final, self._pause_between
-                    )
+                    name = step.record.name or step.record.step or ""
+                    once, pause = partial(self._once, step), partial(self._pause_between, step)
+                    found = await work.tries.call(once, name, self.definition.final, pause)
+            except PutOff:
+                return False
             except (Park, Later, Interrupted):
                 raise
             except self.definition.final as error:
@@ -468,8 +517,10 @@ class Activation(ABC):
                 event = replace(work.record, error=Raised.of(error), took=_ms_since(begun_s))
             else:
                 event = _with_value(work.record, found, work.kind, _ms_since(begun_s))
-                if len(event.value) > LARGE_BYTES:
+                if self._is_large(event):
                     event = await self._fitted(event)
+            if work.before and (changed := changed_in(work.before)):
+                event = replace(event, changed=changed)
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # noqa: BLE001 - of any step
@@ -513,24 +564,70 @@ class Activation(ABC):
             failure.__cause__ = error
         return failure
 
-    async def _pause_between(self, seconds: float) -> None:
-        """Pause between two attempts of a step. In a test, time passes only between runs."""
-        if not self.world.is_test:
-            await self._pause(seconds)
+    def _check_hold(self) -> None:
+        """Before an effect: make sure that the worker still has the run, and will keep it."""
+        if (loss := self.world.loss) is not None:
+            self.order.stop(loss, at_once=True)
+            raise PutOff
+        if self.definition.timeout_s is not None:  # interrupt only a step that takes so long itself
+            self.world.limit(self.definition.timeout_s)
+
+    async def _pause_between(self, step: Wait, seconds: float) -> None:
+        """Pause between two attempts of a step. Raises `PutOff` if no other one may follow."""
+        # In a test, time passes only between runs.
+        end_ms = 0 if self.world.is_test else self.clock_ms + 1000 * seconds
+        while True:
+            if self.definition.can_undo and self.world.has_mail:
+                await self._read()
+            self._check_stay()
+            now_ms = self.clock_ms
+            if not self.order.may_repeat(step, now_ms):
+                raise PutOff
+            self._check_hold()
+            if now_ms >= end_ms:
+                return
+            await self._pause(min((end_ms - now_ms) / 1000, _LOOK_S))
 
     async def _with_result(self, record: Record, found: Any, kind: Any, took_ms: int) -> Record:  # noqa: ANN401 - of any function
         """Add the outcome of a wait for other runs to its record."""
         event = _with_value(record, found, kind, took_ms)
-        return await self._fitted(event) if len(event.value) > LARGE_BYTES else event
+        return await self._stored(event) if self._is_large(event) else event
 
-    async def _fitted(self, record: Record) -> Record:
-        """Replace a large result with a reference, if the app has a store."""
+    def _is_large(self, record: Record) -> bool:
+        """Whether a result belongs in the store for large values. If not, counts its size."""
+        size = len(record.value)
+        if size > LARGE_BYTES or (size > _SMALL_BYTES and size > self._room_bytes):
+            return self.definition.large.has_store
+        self._room_bytes -= size
+        return False
+
+    async def _stored(self, record: Record) -> Record:
+        """Put a result into the store, and replace it with its reference."""
         data = bytes(record.value)
         large = await self.definition.large.put(data)
-        if large is None:
-            return record
         self._loaded[large] = data
         return replace(record, value=NO_VALUE, large=large)
+
+    async def _fitted(self, record: Record) -> Record:
+        """Like `_stored`, for a step. It is done, so an error of the store must not fail it."""
+        pause_s, left_s = _LOOK_S, self.world.pace.store_ms / 1000
+        while True:
+            begun_s = time.monotonic()
+            try:
+                self._check_hold()
+                return await self._stored(record)
+            except PutOff:
+                return record
+            except Exception as error:  # noqa: BLE001 - of any store
+                why = f"the store for large values has failed with {summary_of(error)}"
+            left_s -= time.monotonic() - begun_s
+            if left_s <= 0:
+                break
+            _log.warning("the result of %s is not stored yet: %s", record, one_line(why))
+            await self._pause(min(pause_s, left_s))
+            left_s, pause_s = left_s - pause_s, 2 * pause_s
+        fits = len(record.value) <= LARGE_BYTES
+        return record if fits else replace(record, value=NO_VALUE, lost=why)
 
     async def _record_slow(self, step: Wait) -> None:
         """Record that a slow step is in progress, so that `Run.status` shows it."""
@@ -559,7 +656,12 @@ class Activation(ABC):
                 raise Park(f"the step {record.step} was done, but cannot be recorded: {error}")
             if not record.value and record.error is None:
                 raise error
-            why = f"{error}; {ADVICE}" if len(record.value) > LARGE_BYTES else str(error)
+            large, is_large = self.definition.large, len(record.value) > _SMALL_BYTES
+            if is_large and large.has_store and not (moved := await self._fitted(record)).value:
+                records = [moved, *rest]  # the cluster's limits are lower than the default
+                refusal = await self.world.append(records)
+                continue
+            why = f"{error}; {ADVICE}" if is_large and not large.has_store else str(error)
             records = [replace(record, value=NO_VALUE, error=None, lost=why), *rest]
             refusal = await self.world.append(records)
             if refusal is None or refusal.count:

@@ -31,7 +31,7 @@ from ritornello.functions.execution.activation import Activation
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.views.kept import keep_steps
-from ritornello.functions.views.timeline import PAUSES, failures_in_a_row
+from ritornello.functions.views.timeline import PAUSES
 from ritornello.functions.world.interface import World
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES
 from ritornello.lines import one_line
@@ -68,7 +68,6 @@ class Attempt:
         self._definition = definition.newest
         self._world = world
         self._activate = activate
-        self._failures = failures_in_a_row(world.view.history, world.view.attempts)
         self.activation: Activation | None = None  # None if the journal cannot be read
 
     async def work(self) -> Verdict | None:
@@ -104,7 +103,7 @@ class Attempt:
     def _circumstances(self) -> Circumstances:
         definition, activation = self._definition, self.activation
         return Circumstances(
-            self._failures,
+            self._world.failures,
             definition.attempts,
             definition.final,
             activation is not None and activation.journal.call.at is not None,
@@ -125,9 +124,12 @@ class Attempt:
                 return ending
             activation = self.activation
             journal = activation.journal
-        if self._failures > definition.attempts:  # perhaps the run crashes its workers
-            reason = in_a_row(self._failures - 1, self._last_failure())
-            return given_up(reason, self._circumstances())
+        if world.failures > definition.attempts:  # perhaps the run crashes its workers
+            reason = in_a_row(world.failures - 1, self._last_failure())
+            ending = given_up(reason, self._circumstances())
+            if ending.next is Next.NEXT_TIME:
+                _log.error("%s waits for its next scheduled time: %s", self._run, one_line(reason))
+            return ending
         messages = world.view.messages
         was_cancelled = bool(messages) and is_cancel_in(messages, journal.taken)
         if was_cancelled and not definition.can_undo:
@@ -144,7 +146,9 @@ class Attempt:
             outcome = outcome._replace(overdue=self._overdue(activation))
         ending = ending_of(outcome, self._circumstances())
         if outcome.overdue and ending.next is Next.NEXT_TIME and ending.reason == outcome.overdue:
-            _log.warning("%s waits for its next scheduled time: %s", self._run, ending.reason)
+            _log.error("%s waits for its next scheduled time: %s", self._run, ending.reason)
+        if outcome.leaves is not None and outcome.leaves.cause == "failed":
+            _log.warning("%s was interrupted, and has failed: %s", self._run, outcome.leaves.reason)
         is_put_off = outcome.error is not None and isinstance(ending.verdict, Store)
         if is_put_off and journal.call.at is not None and not activation.order.length:
             await world.append([Record(0)])  # so that the scheduled run does not count as missed
@@ -183,7 +187,7 @@ class Attempt:
         elif isinstance(verdict, Store) and verdict.pause_group:
             verdict = await self._pause_group(verdict)
         if isinstance(verdict, Park) and ending.failure is None:
-            _log.warning("%s is parked: %s", self._run, one_line(verdict.reason))
+            _log.error("%s is parked: %s", self._run, one_line(verdict.reason))
         return verdict
 
     async def _fail(self, ending: Ending, error: Exception) -> None:
@@ -194,12 +198,13 @@ class Attempt:
         )
         hide_ours(error)
         # In a test, attempts follow each other at once, so log only the first and last traceback.
-        is_news = not world.is_test or self._failures in {1, attempts}
-        _log.warning(
+        is_news = not world.is_test or world.failures in {1, attempts}
+        _log.log(
+            logging.WARNING if ending.next is Next.RETRY else logging.ERROR,
             "%s failed, and %s; this was attempt %d of %d",
             self._run,
             follows + ", because this error is final" * ending.is_final,
-            self._failures,
+            world.failures,
             attempts,
             exc_info=error if is_news else None,
         )
@@ -214,7 +219,8 @@ class Attempt:
         failure = activation.order.failure
         step = "" if failure is None else failure.record.step or ""
         trace = "".join(format_exception(error))[-_TRACE_CHARS:]
-        trouble = Trouble(summary_of(error), trace, step)
+        key = None if failure is None else failure.work.used_key
+        trouble = Trouble(summary_of(error), trace, step, key)
         if trouble != activation.journal.trouble and activation.order.length < ROOM:
             with suppress(RitornelloError, TypeError):
                 await self._world.append([Record(0, trouble=trouble)])

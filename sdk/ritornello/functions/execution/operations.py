@@ -7,6 +7,7 @@ import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import copy_context
+from functools import partial
 from math import ceil
 from typing import Any, NamedTuple, NoReturn
 
@@ -24,6 +25,7 @@ from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.encoding import check_kind, decode, type_of_answer
 from ritornello.functions.values.kinds import fault_of
+from ritornello.functions.values.mutations import reachable_by
 from ritornello.functions.world.large import reference_in
 from ritornello.times import seconds_of
 from ritornello.verdicts import Park
@@ -67,7 +69,7 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
     work: Work = step.work
     activation = work.activation
     is_usable = work.kind is Any or fault_of(work.kind) is None
-    if is_usable and activation.is_alone() and activation.order.begin_alone(step):
+    if is_usable and activation.begin_alone(step):
         await activation.do_alone(step)
     else:
         activation.ask(step)
@@ -78,6 +80,10 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
                 activation.stop(Park(f"the step {step.record.step} was not done: {error}"))
             work.context = copy_context()
         await activation.wait(step)
+    if step.event is not None and step.event.changed and type(work.call) is partial:
+        reachable = work.before or reachable_by(work.call)
+        for name in reachable.keys() & step.event.changed:
+            activation.known.add_changed(reachable[name])
     return _result_of(activation, step, work.kind, activation.definition.final)
 
 
@@ -153,7 +159,6 @@ async def receive(task: Task, wait: Wait, timeout: Seconds | None) -> Received |
     activation = task.activation
     if timeout is not None:
         wait.length_ms = length_ms(task, timeout, "timeout")
-        activation.order.is_stopping = activation.world.is_stopping
     activation.ask(wait)
     await activation.wait(wait)
     number = _event_of(activation, wait).message

@@ -12,12 +12,17 @@ from ritornello.errors import Outcome, StepFailed
 from ritornello.fields import Seconds
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.values.final import summary_of
-from ritornello.times import seconds_of
+from ritornello.lines import one_line
+from ritornello.times import duration_of
 from ritornello.verdicts import Park
 
 _log = logging.getLogger("ritornello.functions")
 
 _PAUSE_MAX_S = 60.0
+
+
+class PutOff(Exception):
+    """A step must not make another attempt now. Its `Order` knows that already."""
 
 
 class Tries(NamedTuple):
@@ -32,10 +37,10 @@ class Tries(NamedTuple):
         """Check the options as users write them. Raises TypeError and ValueError."""
         if attempts is not None and (type(attempts) is not int or attempts < 1):
             raise ValueError(f"attempts is {attempts!r}; it must be a whole number from 1 on")
-        timeout_s = None if timeout is None else seconds_of(timeout, "timeout")
+        timeout_s = None if timeout is None else duration_of(timeout, "timeout")
         if timeout_s == 0:
             raise ValueError("timeout is 0, so no attempt could succeed")
-        return cls(attempts, seconds_of(pause, "pause"), timeout_s)
+        return cls(attempts, duration_of(pause, "pause"), timeout_s)
 
     def check(self, work: "partial[Any]", name: str) -> None:
         """Raise `Park` if the timeout could not interrupt this function."""
@@ -56,6 +61,7 @@ class Tries(NamedTuple):
 
         `final` errors are raised at once, because another attempt would not help.
         """
+        pause_s = self.pause_s
         for attempt in count(1):
             try:
                 if self.timeout_s is None:
@@ -74,8 +80,9 @@ class Tries(NamedTuple):
                     times = "once" if attempt == 1 else f"{attempt} times, the last time"
                     what = f"the step {name} has failed {times} with {said}"
                     raise StepFailed(what, outcome=Outcome.UNKNOWN) from error
-                _log.warning("the step %s failed in attempt %d: %s", name, attempt, said)
-            await pause(min(self.pause_s * 2 ** (attempt - 1), _PAUSE_MAX_S))
+                _log.warning("the step %s failed in attempt %d: %s", name, attempt, one_line(said))
+            await pause(pause_s)
+            pause_s = max(min(2 * pause_s, _PAUSE_MAX_S), pause_s)
         raise AssertionError("`count` never ends")
 
 

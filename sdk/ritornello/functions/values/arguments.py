@@ -11,6 +11,8 @@ earlier result.
 Mutable values, such as dicts, may differ, because a step may have changed them. But if they now
 equal the arguments of another recorded step, the function has probably called its steps in a
 different order than before. Then the attempt fails: see `Journal.find`.
+
+A step's key depends on mutable values too, unless a step has changed them: see `mutations`.
 """
 
 import re
@@ -26,6 +28,7 @@ from zlib import crc32
 
 import msgspec
 
+from ritornello.functions.values.mutations import Contents, contents_of
 from ritornello.functions.values.readers import write
 
 _MADE = re.compile(
@@ -37,6 +40,8 @@ _MADE = re.compile(
     r"|\d{9,})"  # times as numbers
 )
 _DECIMAL = re.compile(r"(?<![\d.])(?<!\d:)\d{1,8}\.\d+")
+_LONG_FLOAT = re.compile(r"\d{9,}\.\d+|\d+\.\d{9,}(?:e-\d+)?")  # a time, or chance
+_FLOAT_CHARS = 18  # their usual length, with which keys stay as in earlier releases
 _DIGIT = re.compile(r"\d")  # a quick test: every match of `_MADE` contains a digit
 _DEPTH_MAX = 4
 _SMALL = 10**8  # smaller numbers are never treated as times
@@ -52,6 +57,7 @@ class Known:
     """The ids, times and tokens in a run's arguments, results and messages."""
 
     def __init__(self) -> None:
+        self._changed: dict[int, object] = {}  # values that steps have changed, by id
         self._unread: list[bytes | msgspec.Raw] = []
         self._found: set[str] = set()
 
@@ -59,9 +65,32 @@ class Known:
         """Add the JSON of a run's arguments, of a step's result or of a message."""
         self._unread.append(answer)
 
-    def without_new(self, text: str) -> str:
+    def add_changed(self, contents: Contents) -> None:
+        """Add a value that a step has changed, in this activation or in an earlier one."""
+        self._changed.update((id(one), one) for one, _ in contents if type(one) is not tuple)
+
+    def text_of(self, value: Any) -> str:  # noqa: ANN401 - of any type
+        """Return a value as JSON, or only its type if a step has changed a part of it."""
+        if self._changed and any(id(one) in self._changed for one, _ in contents_of(value)):
+            return type(value).__qualname__
+        return _json_of(value)
+
+    def end_of(self, text: str) -> int:
+        """Find where to cut a long text, so that its new ids and times do not move the cut."""
+        end = _TEXT_CHARS
+        for match in _MADE.finditer(text, 0, 2 * _TEXT_CHARS):
+            if match.start() >= end:
+                break
+            if self._known_or_not(match) == "?":
+                if _LONG_FLOAT.fullmatch(match[0]):
+                    end += len(match[0]) - _FLOAT_CHARS
+                if match.end() > end:
+                    return match.end()
+        return end
+
+    def without_new(self, text: str, end: int = _TEXT_CHARS) -> str:
         """Shorten a text, and put "?" in place of each id and time that is new to the run."""
-        text = text[:_TEXT_CHARS]
+        text = text[:end]
         return text if _DIGIT.search(text) is None else _MADE.sub(self._known_or_not, text)
 
     def _known_or_not(self, match: re.Match[str]) -> str:
@@ -92,9 +121,23 @@ def arguments_of(
         is_whole &= _add(found, name, value, known)
     if is_whole:
         return Arguments(found)
-    text = ",".join(map(_json_of, (*args, *kwargs.values(), *captured)))
-    data, exact = _sorted_checksum(known.without_new(text)), _sorted_checksum(text)
+    values = (*args, *kwargs.values(), *captured)
+    text, end = ",".join(map(known.text_of, values)), _TEXT_CHARS
+    if len(text) > end:
+        text = _with_sorted_sets(text, values)
+        end = known.end_of(text)
+    data, exact = _sorted_checksum(known.without_new(text, end)), _sorted_checksum(text)
     return Arguments(found, data, exact, _amounts_in(text) if "." in text else 0)
+
+
+def _with_sorted_sets(text: str, values: tuple[Any, ...]) -> str:
+    """Sort the sets in the JSON of values, so that all processes cut off the same items."""
+    for one, items in contents_of(values):
+        if isinstance(one, set | frozenset) and any(type(each) is not int for each in items):
+            with suppress(Exception):  # of any class
+                inside = b",".join(sorted(map(write, one))).decode()
+                text = text.replace(write(one).decode(), f"[{inside}]")
+    return text
 
 
 def _amounts_in(text: str) -> int:

@@ -8,7 +8,7 @@ from ritornello.core.clock import now_s
 from ritornello.core.frames import Linked
 from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
-from ritornello.functions.core.records import FORMAT, Record, encoded
+from ritornello.functions.core.records import FORMAT, Record, encoded, is_progress
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.world.interface import Refusal, World
 from ritornello.functions.world.output import Emitter
@@ -29,14 +29,14 @@ class ClusterWorld(World):
     """Does everything through the run's session."""
 
     def __init__(self, session: HeldSession, worker: WorkerBase[Any, Any]) -> None:
-        self.view = session.view
+        super().__init__(session.view)
         self.session = session
         self.worker = worker.name  # empty after the first record: later ones are of the same one
         self._worker = worker
         self._held = session.core_held
         self._behind_ms = self.view.updated_ms - now_s() * 1000
         self._is_older = False  # whether the server lacks what level 6 has brought
-        self._can_link = True
+        self._can_link = self._can_reset = True
         self._emitter: Emitter | None = None  # made for the first chunk
 
     @property
@@ -108,10 +108,20 @@ class ClusterWorld(World):
             except (BadRequest, LimitExceeded) as refused:
                 error = refused
         if error is None:
+            if self.failures > 1 and self._can_reset and any(map(is_progress, records)):
+                await self._reset_failures()
             return None
         if error.retryable or not isinstance(error, BadRequest | LimitExceeded):
             raise error
         return Refusal(count, error)
+
+    async def _reset_failures(self) -> None:
+        try:
+            await self.session.ask_about({"op": "reset_failures", "epoch": self.session.epoch})
+        except RitornelloError as error:  # not worth a failure of its own
+            self._can_reset = not isinstance(error, BadRequest)  # the cluster is older
+        else:
+            self.failures = 1
 
     async def replace(self, call: bytes, taken: Collection[int]) -> None:
         await self.session.change("replace", call, taken=taken)

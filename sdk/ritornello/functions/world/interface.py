@@ -9,6 +9,7 @@ from ritornello.errors import BadRequest, LeaseLost, LimitExceeded, RitornelloEr
 from ritornello.fields import Fields
 from ritornello.functions.core.records import Record
 from ritornello.functions.core.waits import Pace, Wait
+from ritornello.functions.views.timeline import failures_in_a_row
 from ritornello.functions.world.others import cancel_open
 from ritornello.models import SessionMessage, SessionView
 from ritornello.verdicts import Store, Verdict
@@ -41,6 +42,8 @@ class World(ABC):
 
     def __init__(self, view: SessionView) -> None:
         self.view = view  # the run as it was when the worker got it
+        # In a row, if this attempt fails too. Progress may reset them.
+        self.failures = failures_in_a_row(view.history, view.attempts)
 
     # The clock
 

@@ -56,25 +56,29 @@ class LargeValues:
         self._function = function
         self._blocking = blocking
 
-    async def put(self, data: bytes) -> str | None:
-        """Store a value if it is large, and the app has a store. Returns its reference, or None."""
-        if len(data) <= LARGE_BYTES or self._store is None:
-            return None
+    @property
+    def has_store(self) -> bool:
+        """Whether the app has a store."""
+        return self._store is not None
+
+    async def put(self, data: bytes) -> str:
+        """Store a value, and return its reference. The app must have a store."""
+        assert self._store is not None  # noqa: S101 - for mypy
         found: str = await self._blocking(partial(self._put, self._store, data))
         return found
 
     async def fitted(self, data: bytes) -> bytes:
         """Return a result or message as it is, or store it and return its reference."""
-        reference = await self.put(data)
-        return data if reference is None else reference.encode()
+        if len(data) <= LARGE_BYTES or not self.has_store:
+            return data
+        return (await self.put(data)).encode()
 
     async def chunk_of(self, call: Call) -> bytes:
         """Encode a call as the first chunk of a run. Large arguments go to the store."""
         chunk = msgspec.json.encode(call)
-        reference = await self.put(chunk)
-        if reference is None:
+        if len(chunk) <= LARGE_BYTES or not self.has_store:
             return chunk
-        return msgspec.json.encode(replace(call, args=reference, kwargs={}))
+        return msgspec.json.encode(replace(call, args=await self.put(chunk), kwargs={}))
 
     async def with_arguments(self, call: Call) -> Call:
         """Return a call whose arguments are a reference with the arguments themselves."""

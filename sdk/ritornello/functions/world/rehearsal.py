@@ -49,6 +49,7 @@ class RehearsedWorld(ClusterWorld):
         lock_ms=20,
         outside_ms=2_000,
         patience_ms=20_000,
+        store_ms=5_000,
         comes_back=False,  # `advance()` would stop at those times
     )
 

@@ -33,6 +33,8 @@ class Life(World):
         self.attempt = Attempt(stage.definitions[session.theme], self, stage.activate)
         self.tasks: list[asyncio.Task[Any]] = []
         self.is_dead = False
+        self.has_crashed = False  # whether it has died while it had its run
+        self.stopping_ms: int | None = None  # since when
         self.has_restarted = False
         self.verdict: Verdict | None = None  # once the cluster has it
         self.error: Exception | None = None  # of a failed attempt
@@ -59,6 +61,7 @@ class Life(World):
             return
         self.is_dead = True
         if self.verdict is None:
+            self.has_crashed = True
             self._give(Store(None, "its worker has died", "stale"))  # type: ignore[arg-type]
         if self.attempt.activation is not None:
             self.attempt.activation.order.stop(asyncio.CancelledError(), at_once=True)
@@ -104,6 +107,8 @@ class Life(World):
 
         def do() -> T:
             answer = write()
+            if self.stopping_ms is None and stage.weather.stops():
+                self.stopping_ms = stage.clock.now_ms
             # Only die after a request that changed something, or the run might never progress.
             if fate == "after" and stage.cluster.changes > before:
                 self.die()
@@ -138,6 +143,10 @@ class Life(World):
     @property
     def now_ms(self) -> int:
         return self.stage.clock.now_ms + self._skew_ms
+
+    @property
+    def is_stopping(self) -> bool:
+        return self.stopping_ms is not None
 
     async def pause(self, seconds: float) -> None:
         before = self._announced

@@ -72,6 +72,7 @@ class Weather:
     """What goes wrong. By default, nothing."""
 
     deaths: Callable[[int], str | None] = lambda _: None
+    stops: Callable[[], bool] = bool  # whether a worker is told to stop after a write
     stored: Callable[[int], int] = lambda _: 0  # of so many records, if the worker dies "before"
     late_ms: Callable[[], int] = int  # until a due run has a worker
     answer_ms: Callable[[], int] = int  # until a request has its answer

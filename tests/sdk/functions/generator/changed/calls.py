@@ -33,6 +33,7 @@ class Calls:
         self.app = runs.app
         self.own = own
         self.random = Random(runs.random.random())
+        self._baskets: dict[object, dict[str, int]] = {}  # by task
 
     @property
     def names(self) -> dict[str, Any]:
@@ -104,19 +105,29 @@ class Calls:
 
     async def do(self, call: Any, *args: object, name: str | None = None) -> Any:
         step = self.app.step.options(name=name) if name else self.app.step
+        more = {}
+        if self.runs.has_baskets:
+            task = None if self.runs.is_blocking else asyncio.current_task()
+            more["basket"] = self._baskets.setdefault(task, {})
         try:
-            answer = await awaited(step(call, *args))
+            answer = await awaited(step(call, *args, **more))
         except Declined as error:
             answer = error.answer
         self.check_result(call_text(call.__name__, args), answer)
         return answer
 
     def step(self, name: str) -> Any:
-        async def call(*args: object) -> dict[str, str]:
+        async def call(*args: object, basket: dict[str, int] | None = None) -> dict[str, str]:
+            life = self.own.life
+            if life.stopping_ms is not None and life.stopping_ms < self.runs.clock.now_ms:
+                self.runs.wrong.append("a step begins on a worker that is stopping")
             await self.runs.take_time()
             self.runs.fail()
             answer = self.effect(call_text(name, args))
             self.runs.fail()
+            self.runs.ended[answer["key"]] = life
+            if basket is not None:
+                basket[name] = basket.get(name, 0) + 1
             if name == "decline":
                 raise Declined(answer)
             return answer
@@ -130,6 +141,8 @@ class Calls:
         own.life.check()
         if any(key.encode() in one for one in own.life.session.journal):
             runs.wrong.append(f"{call} is done again after it was recorded")
+        if key in runs.ended and not runs.ended[key].has_crashed:
+            runs.wrong.append(f"{call} is done again, although its worker has not died")
         if runs.effects.setdefault(key, call) != call:
             runs.wrong.append(f"{call} has the key of {runs.effects[key]}")
         return {"call": call, "key": key}

@@ -54,6 +54,8 @@ class Runs(Stage):
         self._fits = [(0, 0)]  # (version, order) of workers whose code fitted the run
         self._is_refused = False
         self.effects: dict[str, str] = {}  # calls of the steps that were executed, by step key
+        self.ended: dict[str, Life] = {}  # the last worker on which a step has ended, by its key
+        self.has_baskets = False  # whether the steps of a task share a dict, and change it
         self.posted: dict[str, str] = {}  # the `receive` call for each message, by key
         self.child = self.define(self._child, "child")
         self.inbox = self.define(self._inbox, "inbox")

@@ -22,7 +22,9 @@ from tests.sdk.functions.generator.stage import Weather, deaths_of
 
 
 def weather_of(random: Random) -> Weather:
+    stops = random.choice((0, 0, 0.1, 0.5))
     return Weather(
+        stops=lambda: random.random() < stops,
         deaths=deaths_of(random),
         stored=random.randrange,
         answer_ms=lambda: random.choice((0, 0, 1, 10)),
@@ -68,6 +70,10 @@ def attempt(body: Body, luck: int) -> str:
         is_steady=is_steady,
         is_blocking=is_blocking,
     )
+    # Which step changes a dict first must not depend on the code, on a race or on a set.
+    code = code_of(versions[0])
+    if not is_changed and not any(one in code for one in ("mixed(", "race(", "in_time(")):
+        runs.has_baskets = random.random() < 0.5
     if any(map(is_unclear, calls)):
         with suppress(Wrong):  # refusing the run may be correct
             runs.run()

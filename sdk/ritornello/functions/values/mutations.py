@@ -1,0 +1,94 @@
+"""Finds the lists, dicts and data objects that a step changes.
+
+A replay skips the step, so these values differ there. Keys of later steps must not depend on them.
+"""
+
+from collections.abc import Iterable, Iterator
+from functools import lru_cache, partial
+from itertools import chain, islice
+from operator import is_
+from typing import Any
+
+import msgspec
+
+_ITEMS_MAX = 2_000  # of one value: a key covers only its beginning
+_LEAVES = frozenset((str, int, float, bool, bytes, type(None)))
+_COLLECTIONS = (list, tuple, set, frozenset)
+
+Contents = list[tuple[Any, list[Any]]]
+"""A value and the containers in it, each with its items."""
+
+
+def contents_of(value: Any) -> Contents:  # noqa: ANN401 - of any type
+    """List the containers of a value, in the order of its JSON."""
+    found: Contents = []
+    left, room = [value], _ITEMS_MAX
+    while left and room > 0:
+        one = left.pop()
+        if (items := _items_of(one)) is not None:
+            try:
+                listed = [*islice(items, room)]
+            except RuntimeError:  # another thread is changing it
+                listed = []
+            found.append((one, listed))
+            left += [each for each in reversed(listed) if type(each) not in _LEAVES]
+            room -= len(listed) + 1
+    return found
+
+
+def _items_of(value: Any) -> Iterable[Any] | None:  # noqa: ANN401 - of any type
+    kind: Any = type(value)  # `isinstance` would evaluate a lazy object
+    if issubclass(kind, dict):
+        return chain.from_iterable(dict.items(value))
+    if issubclass(kind, _COLLECTIONS):
+        items: Iterable[Any] = value
+        return items
+    names = _fields_of(kind)
+    return None if names is None else (getattr(value, one, None) for one in names)
+
+
+@lru_cache(1024)
+def _fields_of(kind: Any) -> tuple[str, ...] | None:  # noqa: ANN401 - any type
+    if issubclass(kind, msgspec.Struct):
+        return tuple(kind.__struct_fields__)
+    if hasattr(kind, "__attrs_attrs__"):
+        return tuple(one.name for one in kind.__attrs_attrs__)
+    for name in ("__dataclass_fields__", "model_fields"):
+        if isinstance(fields := getattr(kind, name, None), dict):
+            return tuple(fields)
+    return None
+
+
+def reachable_by(step: "partial[Any]") -> dict[str, Contents]:
+    """Find what a step may change: its arguments, its object, and the variables of its closure."""
+    found = {}
+    for name, value in _values_of(step):
+        if type(value) not in _LEAVES and (contents := contents_of(value)):
+            found[str(name)] = contents
+    return found
+
+
+def _values_of(step: "partial[Any]") -> Iterator[tuple[object, Any]]:
+    yield from enumerate(step.args)
+    yield from step.keywords.items()
+    call: Any = step.func
+    yield "self", getattr(call, "__self__", None)
+    if cells := getattr(call, "__closure__", None):
+        for name, cell in zip(call.__code__.co_freevars, cells, strict=True):
+            try:
+                yield f".{name}", cell.cell_contents
+            except ValueError:  # the variable has no value yet
+                continue
+
+
+def changed_in(before: dict[str, Contents]) -> tuple[str, ...]:
+    """Name those results of `reachable_by` that have changed since."""
+    return tuple(name for name, contents in before.items() if not _is_same(contents))
+
+
+def _is_same(before: Contents) -> bool:
+    now = contents_of(before[0][0])
+    return len(now) == len(before) and all(
+        len(one) == len(other) and all(map(is_, one, other))
+        for (_, one), (_, other) in zip(before, now, strict=True)
+    )

@@ -1,0 +1,358 @@
+"""A step that has ended is repeated only if its worker died, and then with the same key."""
+
+import asyncio
+import logging
+import os
+import subprocess
+import sys
+import threading
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+
+import ritornello
+import ritornello.sync
+from ritornello.errors import RunParked
+from ritornello.functions.core.waits import Pace
+from ritornello.functions.world.cluster import ClusterWorld
+from ritornello.functions.world.stores import Folder
+from ritornello.testing import LocalServer
+from tests.sdk.functions.working import ended, parked, until, working
+
+
+@dataclass
+class Cart:
+    items: list[str] = field(default_factory=list)
+
+    def fill(self) -> None:
+        self.items.append("tea")
+
+
+def label(order: dict[str, Any]) -> None:
+    order["label"] = "L-17"
+
+
+class Provider:
+    """Charges, and loses its first answer."""
+
+    def __init__(self) -> None:
+        self.keys: list[str] = []
+
+    def charge(self, _: object = None) -> None:
+        self.keys.append(ritornello.step_key())
+        if len(self.keys) == 1:
+            raise ConnectionError
+
+
+# Keys
+
+
+@pytest.mark.parametrize("how", ["argument", "closure", "method", "part", "time"])
+def test_a_key_does_not_depend_on_what_earlier_steps_changed(
+    ritornello_server: LocalServer, how: str
+) -> None:
+    app, provider, clock = ritornello.sync.App(), Provider(), iter((1790000000.5, 1790000000.12345))
+
+    @app.function
+    def pay(order: dict[str, Any]) -> None:
+        cart = Cart()
+        what: Any = order
+        if how == "argument":
+            app.step(label, order)
+        elif how == "closure":
+            app.step(lambda: label(order))
+        elif how == "method":
+            app.step(cart.fill)
+            what = cart
+        elif how == "part":
+            app.step(Cart.fill, cart)
+            what = {"items": cart.items}
+        else:
+            what = {"at": next(clock), "text": "abcdefg" * 200}
+        app.step(provider.charge, what)
+        app.step(provider.charge, what)
+
+    with ritornello_server.run(app):
+        pay.start({"id": 1}).result()
+    first, again, second = provider.keys
+    assert first == again != second
+
+
+KEY_OF_A_SET = """
+from ritornello.functions.values.arguments import Known, arguments_of
+to = {f"customer-{one}@example.com" for one in range(60)}
+print(arguments_of((to,), {}, Known()).data, arguments_of(({"to": [to]},), {}, Known()).data)
+"""
+
+
+@pytest.mark.slow
+def test_a_large_set_has_the_same_key_in_each_process() -> None:
+    command = [sys.executable, "-c", KEY_OF_A_SET]
+    one, other = (
+        subprocess.check_output(command, env={**os.environ, "PYTHONHASHSEED": seed})  # noqa: S603
+        for seed in "12"
+    )
+    assert one == other
+
+
+def test_a_key_that_changes_with_the_arguments_is_logged(
+    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    app, provider = ritornello.sync.App(), Provider()
+
+    @app.function
+    def pay() -> None:
+        app.step(provider.charge, {"attempt": ritornello.current_run().attempt})
+
+    with ritornello_server.run(app):
+        pay.start().result()
+    assert "the step charge of run 1 has other arguments than in its failed attempt" in caplog.text
+
+
+# Stops, timeouts and cancellations
+
+
+@pytest.mark.parametrize("width", [1, 3])
+async def test_a_run_leaves_a_stopping_worker_between_two_steps(
+    ritornello_server: LocalServer, width: int
+) -> None:
+    app, done = ritornello.App(ritornello_server.url), []
+    worker = app.worker()
+
+    async def work(number: int) -> None:
+        await asyncio.sleep(0.01 * (number % width))
+        done.append(number)
+        if number == 3:
+            worker.stop()
+
+    async def lane(first: int) -> None:
+        for one in range(first, 12, width):
+            await app.step(work, one)
+
+    @app.function(attempts=1)
+    async def long() -> None:
+        await (lane(0) if width == 1 else asyncio.gather(*map(lane, range(width))))
+
+    run = await long.start()
+    await worker.run()
+    assert len(done) <= 3 + width
+    assert (await run.status()).failures == 0
+    async with working(app):
+        await run.result()
+    assert sorted(done) == [*range(12)]
+
+
+def test_a_timeout_lets_the_step_in_progress_end(ritornello_server: LocalServer) -> None:
+    app, done = ritornello.sync.App(), []
+
+    def work(number: int) -> None:
+        time.sleep(0.15)
+        done.append(number)
+
+    @app.function(timeout=0.4, attempts=1)
+    def long() -> None:
+        for one in range(9):
+            app.step(work, one)
+
+    with ritornello_server.run(app):
+        run = long.start()
+        with pytest.raises(RunParked, match=r"not done within 0\.4 s"):
+            run.result()
+        assert [one.name for one in run.steps()] == ["work"] * len(done)
+
+
+@pytest.mark.parametrize("undo", [False, True])
+@pytest.mark.parametrize("front", [ritornello, ritornello.sync])
+async def test_a_cancelled_run_makes_no_further_attempt(
+    ritornello_server: LocalServer, front: Any, *, undo: bool
+) -> None:
+    app, calls, is_over = front.App(ritornello_server.url), [], threading.Event()
+    step = app.step.options(attempts=5, pause="50s")
+
+    def charge() -> None:
+        calls.append("charge")
+        raise ConnectionError
+
+    async def with_loop() -> None:
+        try:
+            await step(charge)
+        finally:
+            is_over.set()
+
+    def without() -> None:
+        try:
+            step(charge)
+        finally:
+            is_over.set()
+
+    app.function(name="pay", undo=undo)(with_loop if front is ritornello else without)
+    caller = ritornello.App(ritornello_server.url)
+    run = await caller.function(name="pay", undo=undo)(with_loop).start()
+    worker = app.worker()
+    running = asyncio.ensure_future(
+        worker.run() if front is ritornello else asyncio.to_thread(worker.run)
+    )
+    await until(caller, run, lambda _: bool(calls))
+    await run.cancel()
+    await until(caller, run, lambda _: is_over.is_set(), 20)
+    await ended(caller, run)
+    worker.stop()
+    await running
+    assert calls == ["charge"]
+
+
+async def test_a_step_that_pauses_does_not_keep_a_stopping_worker(
+    ritornello_server: LocalServer,
+) -> None:
+    app, provider = ritornello.App(ritornello_server.url), Provider()
+
+    @app.function(attempts=1)
+    async def pay() -> None:
+        await app.step.options(attempts=2000, pause="1h")(provider.charge)
+
+    run = await pay.start()
+    for times in (1, 2):
+        async with asyncio.timeout(20), working(app):
+            await until(app, run, lambda _, times=times: len(provider.keys) == times)
+    await run.result()
+    assert len(set(provider.keys)) == 1
+
+
+async def test_a_step_that_has_ended_survives_a_failure_of_another_task(
+    ritornello_server: LocalServer,
+) -> None:
+    app, done = ritornello.App(), []
+
+    async def check() -> None:
+        await app.step(str, "look")
+        if ritornello.current_run().attempt == 1 and not failed:
+            failed.append(True)
+            raise ValueError
+
+    failed: list[bool] = []
+
+    @app.function
+    async def both() -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(check())
+            group.create_task(app.step(lambda: done.append("charge")))
+
+    async with ritornello_server.run(app):
+        await (await both.start()).result()
+    assert (failed, done) == ([True], ["charge"])
+
+
+# Stores
+
+
+@pytest.mark.parametrize("refusals", [2, 1000])
+async def test_only_the_write_is_repeated_if_the_store_refuses(
+    ritornello_server: LocalServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refusals: int
+) -> None:
+    app, calls, put = ritornello.App(ritornello_server.url, large_values=tmp_path), [], Folder.put
+
+    def refusing(*args: Any) -> None:
+        calls.append("put")
+        if calls.count("put") <= refusals:
+            raise OSError("disk full")
+        put(*args)
+
+    def render() -> str:
+        calls.append("render")
+        return "x" * 2_000_000
+
+    @app.function
+    async def report() -> int:
+        return len(await app.step(render))
+
+    monkeypatch.setattr(Folder, "put", refusing)
+    monkeypatch.setattr(ClusterWorld, "pace", Pace(store_ms=60_000 if refusals == 2 else 100))
+    async with working(app):
+        run = await report.start()
+        if refusals == 2:
+            assert await run.result() == 2_000_000
+        else:
+            view = await parked(app, run)
+            assert "was done, but its result could not be stored" in view.history[-1].reason
+            assert "OSError: disk full" in view.history[-1].reason
+    assert calls.count("render") == 1
+
+
+@pytest.mark.parametrize("room_bytes", [pytest.param(None, marks=pytest.mark.slow), 100_000])
+async def test_results_go_to_the_store_before_the_run_is_full(
+    ritornello_server: LocalServer, tmp_path: Path, room_bytes: int | None
+) -> None:
+    app, size = ritornello.App(large_values=tmp_path), 30_000 if room_bytes else 900_000
+
+    @app.function(attempts=1)
+    async def pages() -> int:
+        found = [await app.step(str.ljust, str(one), size) for one in range(22)]
+        await app.sleep("1h")
+        return sum(map(len, found))
+
+    if room_bytes:
+        limits = {"session_bytes": room_bytes, "chunk_bytes": room_bytes}
+        async with aiohttp.ClientSession(ritornello_server.url) as http:
+            await http.patch("/v1/cluster/limits", json=limits, raise_for_status=True)
+    async with ritornello_server.run(app):
+        assert await (await pages.start()).result() == 22 * size
+
+
+# Failures
+
+
+async def test_progress_begins_the_count_of_failures_anew(ritornello_server: LocalServer) -> None:
+    app, tried = ritornello.App(), []
+
+    def flaky(number: int) -> None:
+        tried.append(number)
+        if tried.count(number) == 1:
+            raise ConnectionError
+
+    @app.function(attempts=2)
+    async def long() -> None:
+        for one in range(8):
+            await app.step(flaky, one)
+
+    async with ritornello_server.run(app):
+        begun_ms = ritornello_server.clock.now_ms
+        await (await long.start()).result()
+        assert ritornello_server.clock.now_ms - begun_ms < 8 * 15_000  # the pauses do not grow
+
+
+async def test_giving_up_is_an_error_in_the_log(
+    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = ritornello.App()
+
+    @app.function(attempts=2)
+    async def broken() -> None:
+        raise ValueError
+
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked):
+            await (await broken.start()).result()
+    levels = [one.levelno for one in caplog.records if "of broken failed" in one.getMessage()]
+    assert levels == [logging.WARNING, logging.ERROR]
+
+
+@pytest.mark.slow
+async def test_a_step_can_have_thousands_of_attempts(ritornello_server: LocalServer) -> None:
+    app, calls = ritornello.App(), []
+
+    def down() -> None:
+        calls.append(None)
+        raise ConnectionError
+
+    @app.function(attempts=1)
+    async def patient() -> None:
+        await app.step.options(attempts=1100)(down)
+
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked, match="has failed 1100 times"):
+            await (await patient.start()).result()
+    assert len(calls) == 1100
