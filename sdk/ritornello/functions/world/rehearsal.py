@@ -1,9 +1,9 @@
 """The world of a run in a test, which controls the clock: see `ritornello.testing`."""
 
-import time
 from collections.abc import Sequence
 from typing import Any, Protocol
 
+from ritornello.core.clock import now_s
 from ritornello.functions.core.records import Record
 from ritornello.functions.core.waits import Pace
 from ritornello.functions.world.cluster import ClusterWorld
@@ -58,7 +58,7 @@ class RehearsedWorld(ClusterWorld):
     ) -> None:
         super().__init__(session, worker)
         self._rehearsal = rehearsal
-        self._begun_s = time.monotonic()
+        self._begun_s = now_s()
         rehearsal.begun(session)
 
     @property
@@ -67,7 +67,7 @@ class RehearsedWorld(ClusterWorld):
 
     @property
     def ahead_ms(self) -> int:
-        return round(1000 * (time.monotonic() - self._begun_s))
+        return round(1000 * (now_s() - self._begun_s))
 
     async def append(self, records: Sequence[Record]) -> Refusal | None:
         refusal = await super().append(records)
