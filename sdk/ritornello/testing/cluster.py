@@ -25,9 +25,11 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from ritornello.client import Client
+from ritornello.core.clock import now_s
 from ritornello.core.thread import CoreThread
 from ritornello.limits import Options
 from ritornello.sync.client import Client as SyncClient
+from ritornello.testing import timers
 from ritornello.testing.faults import Faults
 from ritornello.testing.found import load
 from ritornello.testing.proxy import Proxy
@@ -101,6 +103,7 @@ class Cluster:
         """Start all nodes, and wait until they are ready. Call this method only once."""
         if self._thread is not None:
             raise RuntimeError("a cluster can start only once: create another one")
+        timers.keep_real(self)
         self._thread = CoreThread("ritornello-testing", self._end)
         self._thread.start()
         try:
@@ -139,6 +142,7 @@ class Cluster:
         """Kill all nodes, and delete their data."""
         if self._thread is not None:
             self._thread.stop()
+        timers.release(self)
         if self._temporary is not None:
             self._temporary.cleanup()
 
@@ -185,8 +189,8 @@ class Cluster:
 
         Raises `NodeFailed` if no leader is elected.
         """
-        end_s = time.monotonic() + READY_S
-        while time.monotonic() < end_s:
+        end_s = now_s() + READY_S
+        while now_s() < end_s:
             for number, node in enumerate(self._nodes.values()):
                 if node.is_alive and node.state == "running" and _leads(node.url):
                     return number

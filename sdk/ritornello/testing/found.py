@@ -1,6 +1,7 @@
 """Finds the parts of `ritornello-server` that tests use, by entry points instead of imports."""
 
 import sys
+import warnings
 from importlib.metadata import entry_points
 from typing import Any
 
@@ -25,5 +26,8 @@ class ServerMissing(Exception):
 def load(name: str) -> Any:  # noqa: ANN401 - the type is in another package
     """Load an entry point of the server. Raises `ServerMissing`."""
     for one in entry_points(group=GROUP, name=name):
-        return one.load()
+        with warnings.catch_warnings():
+            # Compiled modules notice the classes of freezegun.
+            warnings.filterwarnings("ignore", r"datetime\.\w+ size changed", RuntimeWarning)
+            return one.load()
     raise ServerMissing

@@ -13,6 +13,7 @@ from ritornello.functions.app import App
 from ritornello.limits import Options
 from ritornello.sync.app import App as SyncApp
 from ritornello.sync.client import Client as SyncClient
+from ritornello.testing import timers
 from ritornello.testing.faults import Faults
 from ritornello.testing.found import load
 from ritornello.testing.proxy import Proxy
@@ -122,6 +123,7 @@ class LocalServer:
         """Start the server on a free port of this machine. Call this method only once."""
         if self._thread is not None:
             raise RuntimeError("a server can start only once: create another one")
+        timers.keep_real(self)
         self._thread = CoreThread("ritornello-testing")
         self._thread.start()
         try:
@@ -146,6 +148,7 @@ class LocalServer:
                 self._run(self._stop)
             finally:
                 self._thread.stop()
+                timers.release(self)
 
     async def _stop(self) -> None:
         if self._proxy is not None:

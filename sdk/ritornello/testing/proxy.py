@@ -8,7 +8,6 @@ notices the proxy.
 import asyncio
 import contextlib
 import logging
-import time
 from collections.abc import Callable
 from typing import Any, cast
 
@@ -16,6 +15,7 @@ import aiohttp
 import msgspec
 from aiohttp import WSCloseCode, WSMessage, WSMsgType, web
 
+from ritornello.core.clock import now_s
 from ritornello.testing.faults import DELAY, DROP, DUPLICATE, WITHHOLD, Fault, Faults
 
 # Headers that belong to one connection and are not forwarded (RFC 9110, 7.6.1).
@@ -142,7 +142,7 @@ class Proxy:
                 return await self._pass_on(request, answer)
             data = await answer.read()
             applied = self._faults.apply(_http_operation(request)) if self._faults.is_any else []
-            await _until(time.monotonic() + _late_s(applied))
+            await _until(now_s() + _late_s(applied))
             if _has(applied, DROP):
                 raise _broken(request)
             if _has(applied, WITHHOLD):
@@ -294,7 +294,7 @@ class _Conversation:
                 message, late_s, times = found
             elif (end := _end(message)) is not None:
                 return end
-            last_s = max(last_s, time.monotonic() + late_s)  # keep the order
+            last_s = max(last_s, now_s() + late_s)  # keep the order
             for _ in range(times):
                 self._line.put_nowait((last_s, message))
 
@@ -444,7 +444,7 @@ def _late_s(applied: list[Fault]) -> float:
 
 async def _until(due_s: float) -> None:
     """Wait until a time. Checks the clock, because timers of some event loops fire early."""
-    while (left_s := due_s - time.monotonic()) > 0:  # noqa: ASYNC110 - it is time that is waited for
+    while (left_s := due_s - now_s()) > 0:  # noqa: ASYNC110 - it is time that is waited for
         await asyncio.sleep(left_s)
 
 

@@ -1,0 +1,33 @@
+"""Keeps the timers of event loops working while a test freezes time.
+
+freezegun replaces `time.monotonic`, which asyncio's loops read. Their timers would never fire, in
+the test and in the threads of servers and clients. uvloop has a clock of its own.
+"""
+
+import asyncio
+import threading
+import time
+from typing import Any
+
+_lock = threading.Lock()
+_servers: set[object] = set()  # the running ones
+_LOOP: Any = asyncio.SelectorEventLoop
+
+
+def _real_s(_loop: object) -> float:
+    return time.clock_gettime(time.CLOCK_MONOTONIC)  # the server needs Linux
+
+
+def keep_real(server: object) -> None:
+    """Give asyncio's loops the real clock, until each server has called `release`."""
+    with _lock:
+        _servers.add(server)
+        _LOOP.time = _real_s
+
+
+def release(server: object) -> None:
+    """Undo `keep_real`. Does no harm if it is called twice."""
+    with _lock:
+        _servers.discard(server)
+        if not _servers and _LOOP.time is _real_s:
+            del _LOOP.time
