@@ -18,6 +18,9 @@ if TYPE_CHECKING:
     from ritornello.testing import Cluster, LocalServer
 
 _CLUSTERS = "ritornello_clusters"  # attribute of a test item, with its clusters
+_SERVER = "ritornello_local_server"  # the same for its in-memory server
+_PARKED = "parked runs that the test has not looked at"  # the title in reports
+_PARKED_MAX = 10  # lines for each test
 
 
 def pytest_addoption(parser: "pytest.Parser") -> None:
@@ -42,6 +45,7 @@ def ritornello_server(request: "pytest.FixtureRequest") -> "Iterator[LocalServer
         made = LocalServer(kill_functions=request.config.getoption("--ritornello-kill"))
     except ServerMissing as error:
         pytest.fail(str(error), pytrace=False)
+    vars(request.node)[_SERVER] = made
     with made as server:
         yield server
 
@@ -93,7 +97,7 @@ def ritornello_cluster(
 def pytest_runtest_makereport(
     item: pytest.Item, call: "pytest.CallInfo[None]"
 ) -> "Generator[None, pluggy.Result[pytest.TestReport], None]":
-    """Hide the client's frames in tracebacks, and add the last lines of the nodes' logs."""
+    """Hide the client's frames in tracebacks, and add parked runs and the nodes' logs."""
     if call.excinfo is not None and "ritornello.errors" in sys.modules:
         from ritornello.errors import RitornelloError  # noqa: PLC0415 - only if it is used
         from ritornello.tracebacks import hide_ours  # noqa: PLC0415
@@ -101,8 +105,34 @@ def pytest_runtest_makereport(
         if isinstance(call.excinfo.value, RitornelloError):
             hide_ours(call.excinfo.value)
     report = (yield).get_result()
+    if call.when == "call" and _SERVER in vars(item):
+        try:
+            parked = vars(item).pop(_SERVER).unseen_parked()
+        except Exception as error:  # noqa: BLE001 - a test's mocks must not end the whole session
+            parked = [f"cannot list them: {error!r}"]
+        if len(parked) > _PARKED_MAX:
+            parked[_PARKED_MAX:] = [f"and {len(parked) - _PARKED_MAX:,} more"]
+        if parked:
+            report.sections.append((_PARKED, "\n".join(parked)))
     if report.failed:
         for number, cluster in enumerate(vars(item).get(_CLUSTERS, ())):
             for name, log in cluster.logs.items():
                 if log:
                     report.sections.append((f"log of {name} of cluster {number}", log))
+
+
+def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None:
+    """List parked runs. A warning would fail a test that expects them, under `-W error`."""
+    found = [
+        (report.nodeid, text)
+        for reports in terminalreporter.stats.values()
+        for report in reports
+        if getattr(report, "when", None) == "call"
+        for title, text in getattr(report, "sections", ())
+        if title == _PARKED
+    ]
+    if found:
+        terminalreporter.section(_PARKED, yellow=True)
+        for test, text in found:
+            terminalreporter.line("\n  ".join([test, *text.splitlines()]))
+        terminalreporter.line("If a test expects this, let it check `run.status()`.")

@@ -11,11 +11,13 @@ from ritornello.core.thread import CoreThread
 from ritornello.fields import Seconds
 from ritornello.functions.app import App
 from ritornello.limits import Options
+from ritornello.lines import one_line
 from ritornello.sync.app import App as SyncApp
 from ritornello.sync.client import Client as SyncClient
 from ritornello.testing import timers
 from ritornello.testing.faults import Faults
 from ritornello.testing.found import load
+from ritornello.testing.looking import name_of, sessions_in
 from ritornello.testing.proxy import Proxy
 from ritornello.testing.running import ClockDriver, RunningApp, RunningSyncApp, ahead_ms
 
@@ -211,6 +213,18 @@ class LocalServer:
         the test calls `advance`, or waits for the `result` of a run.
         """
         return RunningApp(app, self) if isinstance(app, App) else RunningSyncApp(app, self)
+
+    def unseen_parked(self) -> list[str]:
+        """A line for each parked run that no client has read since it was parked. Not for users."""
+        driver, proxy = self._clock_driver, self._proxy
+        if driver is None or proxy is None or not driver.themes or self._is_stopped:
+            return []
+        parked = self._run(partial(sessions_in, driver.server.url, "parked", driver.themes))
+        return [
+            f"{name_of(one)} is parked: {one_line(one.history[-1].reason if one.history else '')}"
+            for one in parked
+            if one not in proxy.seen
+        ]
 
     def client(self, options: Options | None = None) -> Client:
         """Create a client of this server, for `async with`."""

@@ -17,6 +17,7 @@ from aiohttp import WSCloseCode, WSMessage, WSMsgType, web
 
 from ritornello.core.clock import now_s
 from ritornello.testing.faults import DELAY, DROP, DUPLICATE, WITHHOLD, Fault, Faults
+from ritornello.testing.looking import Seen
 
 # Headers that belong to one connection and are not forwarded (RFC 9110, 7.6.1).
 _HOP = frozenset(
@@ -51,6 +52,7 @@ class Proxy:
         """`target` is the server's address, `http://host:port`."""
         self._target = target
         self._faults = faults
+        self.seen = Seen()
         self._transports: set[asyncio.BaseTransport] = set()
         self._conversations: set[asyncio.Task[None]] = set()
         self._web: web.Server | None = None
@@ -141,6 +143,7 @@ class Proxy:
             if answer.content_type == "text/event-stream":
                 return await self._pass_on(request, answer)
             data = await answer.read()
+            self.seen.note_body(data, answer.content_type)
             applied = self._faults.apply(_http_operation(request)) if self._faults.is_any else []
             await _until(now_s() + _late_s(applied))
             if _has(applied, DROP):
@@ -205,7 +208,7 @@ class Proxy:
             timeout=_CLOSE_S,
         )
         await here.prepare(request)
-        conversation = _Conversation(self._faults, request, here, there)
+        conversation = _Conversation(self._faults, self.seen, request, here, there)
         task = asyncio.ensure_future(conversation.run())
         self._conversations.add(task)
         task.add_done_callback(self._conversations.discard)
@@ -221,11 +224,13 @@ class _Conversation:
     def __init__(
         self,
         faults: Faults,
+        seen: Seen,
         request: web.BaseRequest,
         here: web.WebSocketResponse,
         there: aiohttp.ClientWebSocketResponse,
     ) -> None:
         self._faults = faults
+        self._seen = seen
         self._request = request
         self._here = here
         self._there = there
@@ -319,6 +324,7 @@ class _Conversation:
         decoded = _decoded(message)
         withheld = 0
         for one in decoded:
+            self._seen.note(one)
             push = one.get("push")
             name = self._asked.pop(one.get("seq", 0), "") if push is None else str(push)
             if not self._faults.is_any:

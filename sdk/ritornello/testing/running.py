@@ -11,7 +11,11 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from weakref import WeakSet
 
 import ritornello.sync
-from ritornello.fields import Seconds
+from ritornello.calls import Calls
+from ritornello.core.clock import now_s
+from ritornello.core.requests import Request
+from ritornello.errors import DeadlineExceeded
+from ritornello.fields import Seconds, Target
 from ritornello.functions.app import App
 from ritornello.functions.base import AppBase
 from ritornello.functions.core.records import Record
@@ -19,8 +23,9 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.schedules import KEY
 from ritornello.handlers import WorkerOptions
 from ritornello.held import HeldSession
-from ritornello.lines import one_line
+from ritornello.limits import Options
 from ritornello.sync.front import run
+from ritornello.testing.looking import name_of, sessions_in
 from ritornello.times import seconds_of
 
 if TYPE_CHECKING:
@@ -31,7 +36,8 @@ T = TypeVar("T")
 
 _ADVANCE_MAX_S = 100 * 365 * 86_400.0
 _LOOK_S = 0.001
-_BUSY_MAX_S = 30.0  # if due runs take longer in real time, a step seems to hang
+_BUSY_MAX_S = 30.0  # a test that waits longer in real time seems to hang
+_WAKE_UPS_MAX = 1_000  # with fewer in that time, the runs are slow rather than endless
 _GRACE_S = 3.0  # time for functions to end, at the end of a test
 
 # No `failures_max`: the worker does not stop, however often a test lets functions fail.
@@ -52,6 +58,7 @@ class ClockDriver:
     def __init__(self, server: "MemoryServer") -> None:
         self.server = server
         self.apps: list[RunningBase[Any]] = []
+        self.themes: set[int] = set()  # of all functions that have run here
         self._lock = asyncio.Lock()
 
     async def settle(self) -> None:
@@ -84,9 +91,47 @@ class ClockDriver:
             if next_ms is None or next_ms > self.server.now_ms:
                 return next_ms
             if loop.time() > end_s:
-                busy = ", ".join(name for app in self.apps for name in app.busy)
+                busy = ", ".join(await self._busy(themes))
                 raise TimeoutError(f"after {_BUSY_MAX_S:.0f} s, runs are still busy: {busy}")
             await asyncio.sleep(_LOOK_S)
+
+    async def _busy(self, themes: set[int]) -> list[str]:
+        """Describe the runs that keep the clock from advancing."""
+        active = await sessions_in(self.server.url, "active", themes)
+        own = {id for app in self.apps for id in app.begun_ids}
+        found = [
+            name_of(one) + ("" if one.id in own else " (held outside of this block)")
+            for one in active
+        ]
+        return found or [
+            f"{name_of(one)} (due, but no worker takes it)"
+            for one in await sessions_in(self.server.url, "ready", themes)
+        ]
+
+
+class _TestCalls(Calls):
+    """Ends a `follow` that waits in vain, because it does not advance the clock."""
+
+    def __init__(self, server: "MemoryServer") -> None:
+        super().__init__(Options())
+        self._server = server
+        # By run: the place in its output with the test's time, and since when both are the same.
+        self._still: dict[str, tuple[object, float]] = {}
+
+    def follow(self, target: Target, place: str | None) -> Request:
+        state = place, self._server.now_ms
+        before, since_s = self._still.get(str(target), (None, 0.0))
+        if place is None or state != before:
+            self._still[str(target)] = state, now_s()
+        elif now_s() - since_s >= _BUSY_MAX_S:
+            raise DeadlineExceeded(
+                f"run {target} has emitted nothing for {_BUSY_MAX_S:.0f} s. In a test, `follow` "
+                "does not let time pass: if the run sleeps, call `advance` or `result` meanwhile"
+            )
+        request = super().follow(target, place)
+        if "wait" in request.fields:
+            request.fields["wait"] = _BUSY_MAX_S / 6
+        return request
 
 
 class RunningBase(Generic[A]):
@@ -105,6 +150,9 @@ class RunningBase(Generic[A]):
         # Recorded steps, listed in the error message if no function was killed.
         self._steps: set[str] = set()
         self._rehearsal = ExitStack()
+        # When the test last began to wait, and how often the clock has advanced since.
+        self._waits_since_s, self._wake_ups = 0.0, 0
+        self._last = 0  # the theme of the last run
 
     def kill(self, after: str | None = None) -> None:
         """From now on, kill functions after the step `after`, or after every step.
@@ -124,10 +172,10 @@ class RunningBase(Generic[A]):
         return self._app.definitions
 
     @property
-    def busy(self) -> list[str]:
-        """The keys or ids of active runs. Not for users."""
+    def begun_ids(self) -> list[str]:
+        """The ids of the runs that the app's worker holds. Not for users."""
         with self._adding:
-            return [one_line(one.key or one.id) for one in self._sessions if one.is_held]
+            return [one.id for one in self._sessions if one.is_held]
 
     @property
     def now_ms(self) -> int:
@@ -138,6 +186,7 @@ class RunningBase(Generic[A]):
         """Register a run that a worker has taken. Not for users."""
         with self._adding:
             self._sessions.add(session)
+        self._last = session.theme
 
     def kills(self, record: Record) -> bool:
         """Whether to kill the function after this record. Not for users."""
@@ -150,10 +199,19 @@ class RunningBase(Generic[A]):
 
     async def settle(self) -> None:
         """Wait until no run is due. Not for users."""
+        self._waits_since_s, self._wake_ups = now_s(), 0
         await self._wait(self._clock_driver.settle)
 
     async def go_on(self, until_ms: int | None) -> bool:
         """Advance the clock until the next run is due, except scheduled runs. Not for users."""
+        self._wake_ups += 1
+        is_long = self._wake_ups > _WAKE_UPS_MAX and now_s() - self._waits_since_s > _BUSY_MAX_S
+        if is_long and until_ms is None:
+            last = "".join(f" of {one.name}" for one in self.definitions if one.theme == self._last)
+            raise DeadlineExceeded(
+                f"runs{last} still go on after {self._wake_ups - 1:,} wake-ups, perhaps for ever: "
+                "wait with a `timeout`, or use `advance`"
+            )
         return await self._wait(partial(self._clock_driver.go_on, until_ms, KEY))
 
     async def _wait(self, work: Callable[[], Awaitable[T]]) -> T:
@@ -172,17 +230,26 @@ class RunningBase(Generic[A]):
 
     # Start and stop
 
-    def _begin(self, client: object) -> None:
+    def _begin(self, client: Any) -> None:  # noqa: ANN401 - of either front
         self._client = client
+        client._calls = _TestCalls(self._clock_driver.server)  # noqa: SLF001 - made for this block
         self._server.clock.freeze()
         self._rehearsal.enter_context(self._app.rehearsed(client, self))
         self._clock_driver.apps.append(self)
+        self._clock_driver.themes |= {one.theme for one in self.definitions}
 
     def _end(self) -> None:
+        self._clock_driver.themes |= {one.theme for one in self.definitions}  # also new ones
         self._clock_driver.apps.remove(self)
         self._rehearsal.close()
         if not self._clock_driver.apps:
             self._server.clock.go_on()
+
+    def _not_begun(self) -> TimeoutError:
+        return TimeoutError(
+            f"after {_BUSY_MAX_S:.0f} s, the worker has not set its schedules and limits. If a "
+            "fault keeps it from the server, begin that fault inside the block"
+        )
 
     def _check(self) -> None:
         """Raise AssertionError if `kill` was called, but no function has died."""
@@ -203,10 +270,14 @@ class RunningApp(RunningBase[App]):
         self._worker.prepare = lambda _: begun.set_result(None)
         self._task = asyncio.ensure_future(self._worker.run())
         try:
-            await asyncio.wait((self._task, begun), return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait(
+                (self._task, begun), timeout=_BUSY_MAX_S, return_when=asyncio.FIRST_COMPLETED
+            )
         finally:
             if not begun.done():
                 await self._leave()  # raises the worker's error
+        if not done:
+            raise self._not_begun()
         return self
 
     async def __aexit__(
@@ -249,14 +320,21 @@ class RunningSyncApp(RunningBase[ritornello.sync.App]):
         def work() -> None:
             try:
                 self._worker.run()
-            except BaseException as error:  # noqa: BLE001 - `__exit__` raises it
+            except BaseException as error:  # noqa: BLE001 - `_leave` raises it
                 self._task.set_exception(error)
             else:
                 self._task.set_result(None)
             begun.set()
 
         threading.Thread(target=work, name="ritornello-functions", daemon=True).start()
-        begun.wait()
+        is_prepared = False
+        try:
+            is_prepared = begun.wait(_BUSY_MAX_S) and not self._task.done()
+        finally:
+            if not is_prepared:
+                self._leave()  # raises the worker's error
+        if not is_prepared:
+            raise self._not_begun()
         return self
 
     def __exit__(
@@ -265,14 +343,17 @@ class RunningSyncApp(RunningBase[ritornello.sync.App]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        self._leave()
+        if error is None:
+            self._check()
+
+    def _leave(self) -> None:
         self._worker.stop()
         try:
             self._task.result()
         finally:
             self._client.close()
             self._end()
-        if error is None:
-            self._check()
 
     def advance(self, time: Seconds | None = None) -> None:
         """Let time pass, and execute each run at the time when it becomes due.

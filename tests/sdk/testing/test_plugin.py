@@ -89,6 +89,42 @@ async def test_it_pays_once(ritornello_server, function, expected):
         assert await run.result() == expected
 """
 
+PARKED = """
+import pytest
+import ritornello.sync
+from ritornello.errors import RunParked
+
+app = ritornello.sync.App()
+
+@app.function(attempts=1)
+def pay() -> None:
+    raise ValueError("no money")
+
+@app.function
+def order() -> None:
+    try:
+        pay.start().result()
+    except RunParked:
+        pass
+
+@pytest.mark.parametrize("then", ["nothing", "fail", "status", "result", "list", "again"])
+def test_it(ritornello_server, ritornello_sync_client, then):
+    with ritornello_server.run(app) as running:
+        run = pay.start(key=then)
+        order.start()
+        running.advance("1h")
+        if then in {"status", "again"}:
+            run.status()
+        if then == "again":
+            run.rewind(0)
+            running.advance(0)
+        if then == "result":
+            pytest.raises(RunParked, run.result)
+        assert then != "fail"
+    if then == "list":
+        list(ritornello_sync_client.list("pay"))
+"""
+
 # Makes pytest behave as if the server were not installed.
 WITHOUT_SERVER = """
 import importlib.metadata
@@ -111,6 +147,16 @@ def test_an_option_kills_functions(pytester: pytest.Pytester) -> None:
     killed = run(pytester, "--ritornello-kill")
     killed.assert_outcomes(passed=1, failed=1)
     killed.stdout.fnmatch_lines(["FAILED *wrong-1* - assert 2 == 1"])
+
+
+@pytest.mark.slow
+def test_parked_runs_are_listed_unless_the_test_has_looked(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(PARKED)
+    result = run(pytester)
+    result.assert_outcomes(passed=5, failed=1)
+    listed = re.findall(r"(?m)^( *)run (\w+) of pay is parked: .*no money", result.stdout.str())
+    assert listed[0] == ("", "fail")  # in its own report
+    assert sorted(key for _, key in listed[1:]) == ["again", "fail", "nothing"]
 
 
 @pytest.mark.slow

@@ -1,0 +1,60 @@
+"""Finds the parked and the busy runs that a test must hear of."""
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+import aiohttp
+import msgspec
+
+from ritornello.lines import one_line
+from ritornello.models import SessionPage, SessionView
+
+_TIMEOUT = aiohttp.ClientTimeout(total=30)
+
+
+class Seen:
+    """The parked sessions that were in answers to clients."""
+
+    def __init__(self) -> None:
+        self._parked: set[tuple[object, object]] = set()  # ids and epochs
+
+    def note(self, answer: object) -> None:
+        """Note the parked sessions in a decoded answer."""
+        if not isinstance(answer, dict):
+            return
+        for one in (answer, answer.get("session"), *_listed(answer.get("sessions"))):
+            if isinstance(one, dict) and one.get("phase") == "parked":
+                self._parked.add((one.get("id"), one.get("epoch")))
+
+    def note_body(self, body: bytes, content_type: str) -> None:
+        """Note the parked sessions in the body of an HTTP answer."""
+        if b"parked" in body:
+            is_msgpack = content_type.endswith("msgpack")
+            with suppress(msgspec.DecodeError, UnicodeDecodeError):  # such as metrics
+                self.note(msgspec.msgpack.decode(body) if is_msgpack else msgspec.json.decode(body))
+
+    def __contains__(self, view: SessionView) -> bool:
+        return (view.id, view.epoch) in self._parked
+
+
+def _listed(value: object) -> list[object]:
+    return value if isinstance(value, list) else []
+
+
+async def sessions_in(url: str, phase: str, themes: Iterable[int]) -> list[SessionView]:
+    """Read the sessions of a phase. `url` is the server's own, so that no fault applies."""
+    found: list[SessionView] = []
+    wanted, query = set(themes), {"phase": phase}
+    async with aiohttp.ClientSession(url, timeout=_TIMEOUT, raise_for_status=True) as http:
+        while True:
+            async with http.get("/v1/sessions", params=query) as answer:
+                page = msgspec.json.decode(await answer.read(), type=SessionPage)
+            found += [one for one in page.sessions if one.theme in wanted]
+            if page.cursor is None:
+                return found
+            query["cursor"] = page.cursor
+
+
+def name_of(view: SessionView) -> str:
+    """Name a run for the reader of a test's report."""
+    return one_line(f"run {view.key or view.id} of {view.theme_name or view.theme}")
