@@ -54,6 +54,15 @@ QUICK = (
     *("--journal-segment-bytes", str(1 << 20)),
 )
 
+# With these variables, a test's node could reach real peers or collectors, or listen publicly.
+_OUTWARD = frozenset(
+    f"RITORNELLO_{name}"
+    for name in (
+        *("CONFIG", "NODE_PEERS", "NODE_BIND"),
+        *("OPERATION_TRACING", "OPERATION_TRACING_ENDPOINT"),
+    )
+)
+
 # Short timeouts, so that clients soon leave a paused node, and soon find a restarted one.
 _OPTIONS = Options(backoff_max_s=0.5, silence_s=3.0)
 
@@ -125,8 +134,10 @@ class Cluster:
             on_line=self._write,
             restarts=False,
         )
-        # `LocalCluster` removes server settings from the environment: restore them.
-        cluster.environment = {**os.environ}
+        # `LocalCluster` removes all server settings from the environment: restore the local ones.
+        cluster.environment = {
+            name: value for name, value in os.environ.items() if name not in _OUTWARD
+        }
         cluster.prepare()
         # `LocalCluster` numbers the nodes from 1.
         cluster.nodes = {f"node-{number}": one for number, one in enumerate(cluster.nodes.values())}

@@ -103,6 +103,18 @@ def test_a_node_that_does_not_start_says_why(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_only_local_settings_come_from_the_environment(tmp_path, monkeypatch):
+    for name in ("CONFIG", "NODE_PEERS", "NODE_BIND", "OPERATION_TRACING"):
+        monkeypatch.setenv(f"RITORNELLO_{name}", "a node would refuse this")
+    monkeypatch.setenv("RITORNELLO_OPERATION_TRACING_ENDPOINT", "and this")
+    with Cluster(1, directory=tmp_path / "starts"):
+        pass
+    monkeypatch.setenv("RITORNELLO_OPERATION_LOG_LEVEL", "loud")
+    with pytest.raises(NodeFailed, match="RITORNELLO_OPERATION_LOG_LEVEL"):
+        Cluster(1, directory=tmp_path / "fails").start()
+
+
+@pytest.mark.slow
 def test_a_cluster_stops_its_processes(tmp_path: Path) -> None:
     with Cluster(1, directory=tmp_path) as one, one.sync_client() as client:
         client.new(THEME, after=0)

@@ -170,3 +170,22 @@ async def test_a_run_that_cannot_end_is_reported(ritornello_server: LocalServer)
         assert ritornello_server.clock.now_ms == begun_ms + 1_000
         with pytest.raises(RunParked, match="ConnectionError"):
             await (await fail.start()).result()
+
+
+async def test_apps_that_call_each_other_leave_their_cluster_alone(ritornello_server, monkeypatch):
+    with LocalServer() as real, real.sync_client() as client:
+        monkeypatch.setenv("RITORNELLO_URL", real.url)
+        shop, billing = ritornello.App(), ritornello.App()
+
+        @billing.function
+        async def charge() -> str:
+            await billing.sleep("1d")
+            return "charged"
+
+        @shop.function
+        async def order() -> str:
+            return await (await charge.start()).result()
+
+        async with ritornello_server.run(shop), ritornello_server.run(billing):
+            assert await (await order.start()).result() == "charged"
+        assert list(client.list()) == []
