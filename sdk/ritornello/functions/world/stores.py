@@ -119,7 +119,11 @@ class Folder:
         (self._path / name).unlink(missing_ok=True)
 
     def files(self, folder: str) -> Iterator[tuple[str, float]]:
-        for one in (self._path / folder).glob("*"):
+        try:
+            found = list((self._path / folder).iterdir())  # `glob` would hide errors
+        except FileNotFoundError:
+            return
+        for one in found:
             try:
                 time_s = one.stat().st_mtime
             except FileNotFoundError:  # a writer or another clean-up has moved it
