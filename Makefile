@@ -44,7 +44,8 @@ run: $(STAMP) ## Start three nodes, deliver webhooks with them, serve until Ctrl
 	@$(BIN)/python -m examples.webhooks $(if $(filter 1 yes true,$(CHAOS)),--chaos)
 
 # Tests with these marks have targets of their own. pyproject.toml explains the marks.
-USUAL := not long and not faults and not browser and not clients and not kubernetes and not install
+USUAL := not long and not faults and not browser and not clients and not kubernetes and not install \
+	and not s3
 QUICK := $(USUAL) and not slow and not alone
 
 .PHONY: test
@@ -116,7 +117,7 @@ $(VENV)-compiled/.installed: pyproject.toml sdk/pyproject.toml \
 # elect one leader after another if they get too little CPU time.
 ALONE := tests/crash tests/simulation
 LONG = HYPOTHESIS_PROFILE=long $(BIN)/python -m pytest --timeout=$(LONG_TIMEOUT_S) \
-	-m "not compiled and not browser and not clients and not kubernetes and not install"
+	-m "not compiled and not browser and not clients and not kubernetes and not install and not s3"
 
 .PHONY: test-long
 test-long: $(STAMP) ## Run all tests, including long ones, with many more random examples
@@ -141,6 +142,10 @@ test-browser: $(VENV)/.browser ## Test the console in a browser (needs Chromium:
 .PHONY: test-clients
 test-clients: $(VENV)/.clients tests/clients/node_modules/.installed ## Test clients in Java, TypeScript and JavaScript (needs a JDK and npm)
 	$(BIN)/python -m pytest -m clients --timeout=600 tests/clients
+
+.PHONY: test-s3
+test-s3: $(STAMP) ## Test large values in a real S3 server (needs `weed` of SeaweedFS, from conda-forge)
+	$(BIN)/python -m pytest -m s3 tests/sdk/functions/test_s3.py
 
 # Extras that only one target needs.
 $(VENV)/.browser $(VENV)/.clients: $(STAMP)

@@ -11,6 +11,14 @@ python_of() {
     echo "$folder/bin/python"
 }
 
+# Puts SeaweedFS, an S3 server, on the PATH. Installs it from conda-forge if the machine does not have it.
+find_seaweedfs() {
+    local folder="${XDG_CACHE_HOME:-$HOME/.cache}/ritornello/seaweedfs"
+    ! command -v weed >/dev/null || return 0
+    [ -x "$folder/bin/weed" ] || micromamba create -qy -p "$folder" -c conda-forge seaweedfs >&2 || return
+    PATH="$PATH:$folder/bin"
+}
+
 # Installs the Debian packages of the programs that are missing, if it can.
 install_programs() {
     local pair packages=()

@@ -182,4 +182,6 @@ def test_all_blocks_have_a_known_language() -> None:
     for path in (RECIPES, FUNCTION_RECIPES, *STORIES, *FOLLOWED):
         for section in sections(path):
             for block in section.blocks:
-                assert block.language in {"python", "text", "console", "toml", "sh"}, block.place
+                assert block.language in {"python", "text", "console", "toml", "sh", "json"}, (
+                    block.place
+                )

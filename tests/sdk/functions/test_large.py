@@ -1,7 +1,6 @@
-"""Values that are too large for the cluster, in a folder or in S3."""
+"""Values that are too large for the cluster."""
 
 import asyncio
-from collections.abc import Iterator
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
@@ -23,29 +22,11 @@ class Report:
     text: str
 
 
-@pytest.fixture(params=["folder", "s3"])
-def store(
-    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[str]:
-    if request.param == "folder":
-        yield str(tmp_path / "new folder")
-        return
-    import boto3  # noqa: PLC0415 - slow
-    from moto import mock_aws  # noqa: PLC0415 - slow
-
-    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-    monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
-    monkeypatch.setattr("ritornello.functions.base.stand_in_for", lambda store, _: store)
-    with mock_aws():  # answers in this process
-        boto3.client("s3").create_bucket(Bucket="shop")
-        yield "S3://shop/large/"
-
-
 @pytest.mark.slow
 async def test_all_values_can_be_large_and_are_cleaned_up(
-    ritornello_server: LocalServer, store: str
+    ritornello_server: LocalServer, tmp_path: Path
 ) -> None:
-    app = ritornello.App(large_values=store)
+    app = ritornello.App(large_values=tmp_path / "new folder")
     done: list[str] = []
 
     def render(text: str) -> Report:
