@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import re
 from pathlib import Path
 
 import pytest
@@ -40,7 +41,7 @@ async def test_output_reaches_readers_at_every_node_without_the_log(tmp_path: Pa
             'id: 1.3\ndata: "new"',
             'id: 1.5\nevent: missed\ndata: {"count":2}',
             'id: 1.6\ndata: "after a gap"',
-            'event: ended\ndata: {"ended":"done"}',
+            'id: 1.6.done\nevent: ended\ndata: {"ended":"done"}',
         ]
         again = await http.get(
             f"/v1/sessions/{made['id']}/output", headers={"Last-Event-ID": "1.5"}
@@ -50,6 +51,30 @@ async def test_output_reaches_readers_at_every_node_without_the_log(tmp_path: Pa
     files = [one for one in tmp_path.rglob("*") if one.is_file()]  # noqa: ASYNC240 - small files
     assert files
     assert not [one for one in files if b"secret\\n" in one.read_bytes()]
+
+
+async def test_an_event_source_is_stopped_once_it_knows_the_end(tmp_path: Path) -> None:
+    async with (
+        server(tmp_path) as running,
+        connect(running) as ws,
+        ClientSession(running.url) as http,
+    ):
+        made = await ws.ask("new", theme="chat")
+        held, path = {"id": made["id"], "epoch": 1}, f"/v1/sessions/{made['id']}/output"
+
+        async def after(last: str) -> tuple[int, list[str]]:
+            response = await http.get(path, headers={"Last-Event-ID": last})
+            return response.status, re.findall("id: (.*)", await response.text())
+
+        await ws.ask("emit", **held, number=0, output=["half"], more=True)
+        await ws.ask("park", **held, reason="broken")
+        assert await after("1.1") == (200, ["1.1", "1.1.parked"])  # `missed`, and `ended`
+        assert await after("1.1.parked") == (204, [])
+        assert "ended" in await (await http.get(path, params={"from": "1.1.parked"})).text()
+        await ws.ask("remove", id=made["id"])
+        assert await after("1.1.parked") == (200, ["1.1", "1.1.removed"])
+        assert await after("1.1.removed") == (204, [])
+        assert (await after("1.1.soon"))[0] == (await after(".done"))[0] == 400
 
 
 async def test_a_reader_that_does_not_read_is_told_what_it_missed(tmp_path: Path) -> None:

@@ -5,10 +5,15 @@ data: "Hello"
 
 event: missed
 data: {"count":12}
+
+id: 3.13.done
+event: ended
+data: {"ended":"done"}
 """
 
 import asyncio
 import contextlib
+import re
 
 import msgspec
 from aiohttp import web
@@ -20,16 +25,22 @@ from ritornello_api.output.recent import Place
 from ritornello_api.words.problems import Refusal
 from ritornello_state.operations import Target
 
+_END_ID = re.compile(r"(.*)\.(done|parked|removed)")
+
 
 async def output(call: Call) -> web.StreamResponse:
     """Follow the live output of a session, until it is done, parked or removed."""
     given = call.options("from")
     # A client that reconnects repeats its first query, and adds the header `Last-Event-ID`.
-    last, first = call.request.headers.get("Last-Event-ID"), given.get("from")
-    place = place_in(last, "Last-Event-ID") if last else place_in(first, "from") if first else None
+    last = call.request.headers.get("Last-Event-ID")
+    text, name = (last, "Last-Event-ID") if last else (given.get("from", ""), "from")
+    end = _END_ID.fullmatch(text)
+    place = place_in(end[1] if end else text, name) if text else None
     target = call.target
     await call.authorize(target)
     found = await _next(call, target, place, 0)
+    if last and end and found.ended == end[2]:  # the client knows all, and 204 stops it
+        return web.Response(status=204, headers={"Cache-Control": "no-store"})
     response = web.StreamResponse(headers=STREAM_HEADERS)
     if call.request.method == "HEAD":
         return response
@@ -86,5 +97,6 @@ def _frames(found: Followed) -> bytes:
     for number, chunk in enumerate(chunks, first + 1):
         frames.append(b"id: %d.%d\ndata: %b\n\n" % (epoch, number, chunk))
     if found.ended:
-        frames.append(b'event: ended\ndata: {"ended":"%b"}\n\n' % found.ended.encode())
+        how = found.ended.encode()
+        frames.append(b'id: %d.%d.%b\nevent: ended\ndata: {"ended":"%b"}\n\n' % (epoch, end, how, how))
     return b"".join(frames) or b":\n\n"  # a comment keeps the connection open

@@ -155,7 +155,10 @@ def _of_a_session(path: str) -> list[Route]:
                 ),
             ),
             headers=("Last-Event-ID",),
-            replies=(Reply(200, str, "A stream of events."),),
+            replies=(
+                Reply(200, str, "A stream of events."),
+                Reply(204, text="`Last-Event-ID` is the id of `ended`, and nothing has followed."),
+            ),
             problems=(404, 429, 503, 504),
             gives=(events.TYPE,),
         ),
