@@ -98,5 +98,7 @@ def _frames(found: Followed) -> bytes:
         frames.append(b"id: %d.%d\ndata: %b\n\n" % (epoch, number, chunk))
     if found.ended:
         how = found.ended.encode()
-        frames.append(b'id: %d.%d.%b\nevent: ended\ndata: {"ended":"%b"}\n\n' % (epoch, end, how, how))
+        frames.append(
+            b'id: %d.%d.%b\nevent: ended\ndata: {"ended":"%b"}\n\n' % (epoch, end, how, how)
+        )
     return b"".join(frames) or b":\n\n"  # a comment keeps the connection open
