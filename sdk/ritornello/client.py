@@ -44,6 +44,7 @@ from ritornello.limits import Options
 from ritornello.models import (
     ClusterView,
     Created,
+    Ended,
     Event,
     MemberList,
     MemberView,
@@ -428,12 +429,12 @@ class Client(ClientBase[LoopFront, Session]):
         request = self._calls.get(target, stale=stale, timeout=timeout, wait=wait)
         return session_of(await self.front.ask(request))
 
-    async def follow(self, target: Target) -> AsyncIterator[Any]:
+    async def follow(self, target: Target, *, ended: bool = False) -> AsyncIterator[Any]:
         """Yield the live output of a session, until it is done, parked or removed.
 
         Each chunk is a plain JSON value. The output begins with the node's oldest chunk. Where
         chunks are missing, you get a `Missed` instead. The output continues at another node if the
-        connection is lost.
+        connection is lost. With `ended`, the last item is an `Ended`.
         """
         place: str | None = None
         while True:
@@ -444,6 +445,8 @@ class Client(ClientBase[LoopFront, Session]):
             for chunk in msgspec.msgpack.decode(answer.output):
                 yield chunk
             if answer.ended:
+                if ended:
+                    yield Ended(answer.ended)
                 return
 
     async def append(

@@ -310,6 +310,19 @@ class Missed(Struct, frozen=True):
         return f"[{self.count} chunk{'s' * (self.count != 1)} missed]"
 
 
+class Ended(Struct, frozen=True):
+    """Says why no more live output follows.
+
+    `how` is "done", "parked" or "removed". A run that has returned is done, unless it has `keep=0`.
+    Such a run is removed, and so is a cancelled one.
+    """
+
+    how: str
+
+    def __str__(self) -> str:
+        return f"[{self.how}]"
+
+
 class PolicyChanges(TypedDict, total=False):
     """The settings of a policy to change, see `Policy`."""
 

@@ -230,16 +230,17 @@ class Run(RunBase, Generic[R]):
         awaited = One(task.activation.children, self, until_ms_of(task, timeout), name)
         return await await_runs(task, f"{self._definition.name}.value", args, awaited)
 
-    async def follow(self) -> AsyncIterator[Any]:
+    async def follow(self, *, ended: bool = False) -> AsyncIterator[Any]:
         """Yield what the run passes to `App.emit`, until it returns, or is parked or cancelled.
 
         Each chunk is a plain JSON value. The output begins with the node's oldest chunk. Where
-        chunks are missing, you get a `Missed` instead. In a durable function, use this in a step.
+        chunks are missing, you get a `Missed` instead. With `ended`, the last item is an `Ended`.
+        In a durable function, use this in a step.
         """
         if current.get() is not None:
             raise RuntimeError("output differs each time, so a function must follow it in a step")
         with if_missing(self._gone):
-            async for chunk in Client.follow(await self._app.opened(), self.id):
+            async for chunk in Client.follow(await self._app.opened(), self.id, ended=ended):
                 yield chunk
 
     @awaited

@@ -9,8 +9,8 @@ import pytest
 
 import ritornello
 import ritornello.sync
-from ritornello import Missed
-from ritornello.errors import LimitExceeded
+from ritornello import Ended, Missed
+from ritornello.errors import LimitExceeded, RunParked
 from ritornello.testing import LocalServer
 
 
@@ -67,6 +67,30 @@ def test_a_replay_does_not_emit_again(ritornello_server: LocalServer) -> None:
         assert [*run.follow()] == ["packing", "in a step", "waiting", "shipped"]
 
 
+def test_a_reader_can_learn_how_the_output_ended(ritornello_server: LocalServer) -> None:
+    app, errors = ritornello.sync.App(), [ritornello.Park("no ink")]
+
+    def write() -> None:
+        app.emit("Hel")
+        if errors:
+            raise errors.pop()
+        app.emit("lo")
+
+    @app.function
+    def chat() -> None:
+        app.step(write)
+
+    with ritornello_server.run(app), ritornello_server.sync_client() as client:
+        run = chat.start()
+        with pytest.raises(RunParked):
+            run.result()
+        assert [*run.follow()] == ["Hel"]
+        assert [*run.follow(ended=True)] == ["Hel", Ended("parked")]
+        client.unpark(run.id)
+        run.result()
+        assert [*run.follow(ended=True)] == ["Hel", "Hel", "lo", Ended("done")]
+
+
 async def test_a_flood_is_cut_and_counted(ritornello_server: LocalServer) -> None:
     app = ritornello.App()
 
@@ -95,10 +119,10 @@ async def test_output_that_ends_without_a_word_may_be_incomplete(
 
     async with ritornello_server.run(app):
         run = await chat.start()
-        chunks = aiter(run.follow())
+        chunks = aiter(run.follow(ended=True))
         assert await anext(chunks) == "Hel"
         await run.cancel()
-        assert [str(one) async for one in chunks] == ["[output may be missing]"]
+        assert [str(one) async for one in chunks] == ["[output may be missing]", "[removed]"]
 
 
 @pytest.mark.slow
