@@ -14,6 +14,7 @@ Install the extra `ritornello[pydantic-ai]`.
 from collections import Counter
 from collections.abc import (
     AsyncIterable,
+    AsyncIterator,
     Awaitable,
     Callable,
     Iterable,
@@ -22,10 +23,11 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass, field, fields, is_dataclass
 from hashlib import blake2b
 from http import HTTPStatus
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 from uuid import NAMESPACE_OID, uuid5
 from weakref import WeakKeyDictionary
 
@@ -113,6 +115,9 @@ _FAILED = "ritornello_error"  # in the result of a request, instead of the respo
 # How often each task has run an agent
 _AGENT_RUNS = WeakKeyDictionary[Activation, Counter[str]]()
 
+# The model request in progress
+_request: ContextVar[ModelRequestParams | None] = ContextVar("ritornello_request", default=None)
+
 _ENGINE = DurabilityEngineSpec(
     engine_name="Ritornello",
     durable_unit_noun="step",
@@ -135,17 +140,23 @@ class Durability(BaseDurabilityCapability[D]):
     """A capability that makes the model requests and tool calls of an agent steps of the run.
 
     The agent needs a `name`. With `emit_text`, the model's text goes to `App.emit` while the model
-    writes it. `models` names further models, which `agent.run(model=...)` can choose.
+    writes it. With `emit_text="parts"`, each chunk is a dict: its `text` belongs at the `offset` of
+    a `response`. `models` names further models, which `agent.run(model=...)` can choose.
     """
 
     engine_spec = _ENGINE  # for Pydantic AI. Not for users
 
     def __init__(
-        self, app: App, *, emit_text: bool = False, models: Mapping[str, Model] | None = None
+        self,
+        app: App,
+        *,
+        emit_text: bool | Literal["parts"] = False,
+        models: Mapping[str, Model] | None = None,
     ) -> None:
         if not isinstance(app, App):
             raise TypeError("Durability needs a ritornello.App, whose functions are `async def`")
-        super().__init__(models=models, event_stream_handler=self._emit if emit_text else None)
+        emit = self._emit_parts if emit_text == "parts" else self._emit
+        super().__init__(models=models, event_stream_handler=emit if emit_text else None)
         self._app = app
 
     @property
@@ -212,16 +223,37 @@ class Durability(BaseDurabilityCapability[D]):
         return wrapped
 
     async def _emit(self, _: RunContext[D], events: AsyncIterable[AgentStreamEvent]) -> None:
-        async for event in events:
-            match event:
-                case (
-                    PartStartEvent(part=TextPart(content=text))
-                    | PartDeltaEvent(delta=TextPartDelta(content_delta=text))
-                ):
-                    for start in range(0, len(text), _CHUNK_CHARS):
-                        self._app.emit(text[start : start + _CHUNK_CHARS])
-                case _:
-                    pass
+        async for text in _texts(events):
+            self._app.emit(text)
+
+    async def _emit_parts(
+        self, ctx: RunContext[D], events: AsyncIterable[AgentStreamEvent]
+    ) -> None:
+        request, offset = _request.get(), 0
+        # Not the step's key, because a fallback model continues in another step. A request that
+        # continues a paused response ends with that response, and adds to its text.
+        last = [] if request is None else request.messages[-1:]
+        paused = _said(one for one in last if isinstance(one, ModelResponse))
+        response = _digest([ctx.run_id, ctx.run_step, paused])[:16]
+        if request is not None:  # this attempt may have no text to replace that of the last one
+            self._app.emit({"response": response, "offset": 0, "text": ""})
+        async for text in _texts(events):
+            self._app.emit({"response": response, "offset": offset, "text": text})
+            offset += len(text)
+
+
+async def _texts(events: AsyncIterable[AgentStreamEvent]) -> AsyncIterator[str]:
+    """Yield the text of a response, in pieces that fit into a chunk."""
+    async for event in events:
+        match event:
+            case (
+                PartStartEvent(part=TextPart(content=text))
+                | PartDeltaEvent(delta=TextPartDelta(content_delta=text))
+            ):
+                for start in range(0, len(text), _CHUNK_CHARS):
+                    yield text[start : start + _CHUNK_CHARS]
+            case _:
+                pass
 
 
 def _refuse_unrecorded(toolset: AbstractToolset[D]) -> AbstractToolset[D]:
@@ -249,7 +281,7 @@ def _is_hopeless(error: BaseException) -> bool:
 
 
 def _retry_after_s(error: BaseException) -> float | None:
-    """The pause that a provider has asked for. Of several models, the first that is back counts."""
+    """The pause that a provider has asked for. With several errors, the shortest pause."""
     if isinstance(error, BaseExceptionGroup):
         found = [_retry_after_s(one) for one in error.exceptions if not _is_hopeless(one)]
         return None if None in found else min(filter(None, found), default=None)
@@ -413,7 +445,11 @@ class _Steps(BoundDurableOperation[Any, Any, Any]):
 
     async def execute(self, params: object) -> object:
         """Do the operation, and return its result as plain values."""
-        return self._operation.result_codec.dump(await self._operation.handler(params))
+        token = _request.set(params if isinstance(params, ModelRequestParams) else None)
+        try:
+            return self._operation.result_codec.dump(await self._operation.handler(params))
+        finally:
+            _request.reset(token)
 
     async def step(self, call: Callable[[], Awaitable[object]], params: object) -> Any:  # noqa: ANN401 - any JSON
         """Make `call` the step for these parameters."""

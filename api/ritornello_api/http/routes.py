@@ -157,7 +157,7 @@ def _of_a_session(path: str) -> list[Route]:
             headers=("Last-Event-ID",),
             replies=(
                 Reply(200, str, "A stream of events."),
-                Reply(204, text="`Last-Event-ID` is the id of `ended`, and nothing has followed."),
+                Reply(204, text="`Last-Event-ID` is the id of `ended`, the last event."),
             ),
             problems=(404, 429, 503, 504),
             gives=(events.TYPE,),

@@ -3,6 +3,7 @@
 import asyncio
 import importlib
 import sys
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from itertools import count
 
@@ -30,7 +31,7 @@ from pydantic_ai.exceptions import (
     UsageLimitExceeded,
 )
 from pydantic_ai.models.fallback import FallbackModel
-from pydantic_ai.models.function import FunctionModel
+from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 from pydantic_ai.models.test import TestModel
 from pydantic_ai.toolsets import DynamicToolset
 
@@ -207,6 +208,97 @@ async def test_text_and_the_output_of_tools_are_emitted_once(ritornello_server, 
         chunks = [chunk async for chunk in run.follow()]
     assert len(chunks) > 2
     assert "".join(chunks) == "Looking. It has shipped."
+
+
+async def texts_of(run):
+    """What a reader of `emit_text="parts"` shows in the end."""
+    texts = {}
+    async for chunk in run.follow():
+        if not isinstance(chunk, ritornello.Missed):
+            before = texts[chunk["response"]] if chunk["offset"] else ""
+            assert len(before) == chunk["offset"]
+            texts[chunk["response"]] = before + chunk["text"]
+    return list(texts.values())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("again", ["text", "no text", "another model"])
+async def test_a_reader_can_tell_that_a_response_begins_again(ritornello_server, app, again):
+    requests = count()
+
+    async def stream(messages, _):
+        number = next(requests)
+        if number == 0:
+            yield "Let me "
+            yield "thi"
+            raise ConnectionError
+        if number == 1 and again == "another model":
+            raise down()
+        if len(messages) > 1:
+            yield "Shipped."
+            return
+        if again != "no text":
+            yield "I will "
+            yield "look."
+        yield {1: DeltaToolCall("look_up", "{}")}
+
+    first, second = (FunctionModel(stream_function=stream, model_name=one) for one in "ab")
+    agent = with_fallback(app, first, second, emit_text="parts")
+    support = function_of(app, agent, attempts=2)
+
+    @agent.tool_plain
+    def look_up():
+        return "shipped"
+
+    async with ritornello_server.run(app) as running:
+        running.kill()
+        run = await support.start("Where is it?")
+        await run.result()
+        assert await texts_of(run) == ["I will look." * (again != "no text"), "Shipped."]
+
+
+@pytest.mark.slow
+async def test_the_text_before_a_pause_of_the_model_stays(ritornello_server, app):
+    class Pausing(FunctionModel):
+        @asynccontextmanager
+        async def request_stream(self, messages, *args, **kwargs):
+            async with super().request_stream(messages, *args, **kwargs) as response:
+                response.state = "suspended" if len(messages) == 1 else "complete"
+                yield response
+
+    async def stream(messages, _):
+        yield "One." if len(messages) == 1 else "Two."
+
+    durability = Durability(app, emit_text="parts")
+    agent = Agent(Pausing(stream_function=stream), name="support", capabilities=[durability])
+    support = function_of(app, agent)
+    async with ritornello_server.run(app):
+        run = await support.start("Count")
+        await run.result()
+        assert await texts_of(run) == ["One.", "Two."]
+
+
+@pytest.mark.slow
+async def test_a_reader_can_tell_agents_apart(ritornello_server, app):
+    def writer(name):
+        model = TestModel(custom_output_text=f"I am the {name}.")
+        return Agent(model, name=name, capabilities=[Durability(app, emit_text="parts")])
+
+    outer, inner = writer("outer"), writer("inner")
+
+    @outer.tool_plain
+    async def ask():
+        return (await inner.run("Who?")).output
+
+    @app.function(attempts=1)
+    async def both():
+        await asyncio.gather(outer.run("Who?"), outer.run("Who?"))
+
+    async with ritornello_server.run(app):
+        run = await both.start()
+        await run.result()
+        texts = sorted(filter(None, await texts_of(run)))
+    assert texts == ["I am the inner."] * 2 + ["I am the outer."] * 2
 
 
 @pytest.mark.parametrize(("choice", "expected"), [("yes", ["refund"]), ("no", [])])
