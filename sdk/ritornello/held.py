@@ -20,6 +20,7 @@ from ritornello.names import theme_name
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 
 _log = logging.getLogger("ritornello")
+_workers_log = logging.getLogger("ritornello.worker")
 
 
 # Reasons in the history
@@ -388,7 +389,7 @@ class HeldSession:
         """
         was, self._has_verdict = self._has_verdict, True
         try:
-            return await self._ask(request)
+            answer = await self._ask(request)
         except RitornelloError as error:
             is_pending = self._held.stage in {Stage.ENDING, Stage.GIVEN_BACK}
             self._has_verdict = was or is_pending
@@ -399,6 +400,14 @@ class HeldSession:
         except BaseException:  # the caller was cancelled
             self._release()
             raise
+        if answer.parked and request.op == "store":
+            _workers_log.error(
+                "session %s of theme %s%s is parked: it has reached its theme's max_attempts",
+                self.id,
+                self.theme_name or self.theme,
+                "" if self.key is None else f", key {self.key!r}",
+            )
+        return answer
 
     def _lost(self, loss: LeaseLost) -> None:
         """Stop the work on the lost session, if that is possible."""

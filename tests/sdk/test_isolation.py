@@ -5,6 +5,7 @@ import decimal
 import gc
 import logging
 import threading
+import time
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar, copy_context
@@ -92,6 +93,26 @@ def test_the_variables_of_a_failed_handler_are_freed_at_once(ritornello_server, 
         assert not alive
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize("kind", ["loop", "threads"])
+def test_a_session_that_its_policy_parks_is_an_error_in_the_log(ritornello_server, kind, caplog):
+    with ritornello_server.sync_client() as client:
+        client.set_policy("pack", max_attempts=1)
+    work(ritornello_server, kind, lambda: 1 / 0, 1)
+    [error] = [one.getMessage() for one in caplog.records if one.levelno == logging.ERROR]
+    assert "of theme pack is parked" in error
+
+
+def test_a_session_that_is_parked_at_its_time_limit_is_an_error_too(ritornello_server, caplog):
+    with ritornello_server.sync_client() as client:
+        client.set_policy("pack", max_attempts=1)
+        session = client.new("pack")
+        session.bound(total=0.01)
+        end_s = time.monotonic() + LONG_S
+        while f"session {session.id} is parked" not in caplog.text:
+            assert time.monotonic() < end_s
+            time.sleep(0.01)
 
 
 @pytest.mark.slow

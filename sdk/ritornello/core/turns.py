@@ -12,6 +12,7 @@
 - A transaction is sent when it is the next request of all its sessions.
 """
 
+import logging
 from collections.abc import Iterable
 from typing import Any, Protocol
 
@@ -292,6 +293,10 @@ class Turns:
             if request.sent_s:
                 held.lasts_until(request.sent_s + held.lease_s)
             if request.is_verdict:
+                if message.parked and held.loss is not None:  # no caller gets this answer
+                    logging.getLogger("ritornello.worker").error(
+                        "session %s is parked: it has reached its theme's max_attempts", held.id
+                    )
                 self._end(held)
         self._host.answer(request, message)
         self._free(request)
