@@ -28,7 +28,7 @@ _log = logging.getLogger("ritornello")
 _NO_EPOCH = 2**53 - 1
 
 
-def take_over(app: AppBase, loss: Loss) -> None:
+def take_over(app: AppBase, loss: Loss, timeout_s: float = TIMEOUT_S) -> None:
     """Store the sessions of a dead worker. If that fails, they wait until their leases expire.
 
     Sessions in other clusters than the app's always wait.
@@ -41,7 +41,8 @@ def take_over(app: AppBase, loss: Loss) -> None:
 
     async def store() -> int:
         async with app.new_client() as client:
-            return sum([await store_sessions(client, one, loss.reason) for one in consumers])
+            each = (store_sessions(client, one, loss.reason, timeout_s) for one in consumers)
+            return sum(await asyncio.gather(*each))
 
     try:
         count = asyncio.run(store())
@@ -52,7 +53,9 @@ def take_over(app: AppBase, loss: Loss) -> None:
         _log.info("stored the sessions of a dead worker, so that they continue now: %d", count)
 
 
-async def store_sessions(client: Client, consumer: str, reason: str) -> int:
+async def store_sessions(
+    client: Client, consumer: str, reason: str, timeout_s: float = TIMEOUT_S
+) -> int:
     """Store the sessions that a connection of a dead process holds. Returns their number.
 
     This counts as a failure of each session. After a single failure, a session is due at once.
@@ -60,15 +63,15 @@ async def store_sessions(client: Client, consumer: str, reason: str) -> int:
     may kill its workers.
     Raises `RitornelloError`.
     """
-    held = [one async for one in _held_by(client, consumer)]
+    held = [one async for one in _held_by(client, consumer, timeout_s)]
     return sum(await asyncio.gather(*(_store(client, one, consumer, reason) for one in held)))
 
 
-async def _held_by(client: Client, consumer: str) -> AsyncIterator[SessionView]:
+async def _held_by(client: Client, consumer: str, timeout_s: float) -> AsyncIterator[SessionView]:
     cursor: str | None = None
     while True:
         ask = rest.sessions(None, cursor, older_than=None, stale=False, consumer=consumer)
-        page = await client.front.wait(client.core.rest(ask, SessionPage, TIMEOUT_S))
+        page = await client.front.wait(client.core.rest(ask, SessionPage, timeout_s))
         for one in page.sessions:
             yield one
         cursor = page.cursor

@@ -36,10 +36,7 @@ from ritornello.limits import Options, pause_s
 
 _VARIABLE = "RITORNELLO_WORKER"
 _LOADED = b"loaded\n"  # from a worker to its parent: the program is imported
-_LOADED = b"loaded\n"
-_EXIT = (
-    b"exit "  # from a worker to its parent, followed by the seconds that it needs after the grace
-)
+_EXIT = b"exit "  # from a worker to its parent, followed by the seconds it needs after the grace
 _HEALTH = b"health "  # from a worker to its parent, followed by JSON
 # Timeout for reading the last lines of a dead worker. Without it, the parent could wait for ever,
 # because a child process of the worker may keep the socket open.

@@ -15,6 +15,7 @@ from ritornello.cli import INTERRUPTED, output
 from ritornello.cli.health import Watch
 from ritornello.cli.loops import new_loop
 from ritornello.cli.main import STATUSES
+from ritornello.cli.memory import Memory
 from ritornello.cli.overtime import Overtime
 from ritornello.cli.stopping import soon, tell
 from ritornello.cli.surroundings import Surroundings
@@ -36,6 +37,7 @@ class Runs:
         self._name = name
         self._watch = watch
         self._surroundings = Surroundings()
+        self._memory = Memory()
         self._busy: dict[HeldSession, float] = {}  # current runs, and when they began
         self._given_back = 0
         self._times = 0  # number of times that `end` was called
@@ -153,6 +155,11 @@ class Runs:
             yield
         except asyncio.CancelledError:
             self._given_back += not session.is_lost
+            raise
+        except KeyboardInterrupt as error:  # not Ctrl-C, which the command handles itself
+            raise RuntimeError("a function must not raise KeyboardInterrupt") from error
+        except Exception:
+            self._memory.release_soon()
             raise
         finally:
             del self._busy[session]

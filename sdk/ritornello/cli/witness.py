@@ -19,6 +19,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    import ssl
     from collections.abc import Callable
 
     from ritornello.functions.base import AppBase
@@ -28,7 +29,7 @@ _LOOK_S = 0.2
 _TOKEN_S = 60.0  # interval for passing on a token that a function returns
 _REASON = "the worker's process died"
 
-_Known = dict[str, Any]  # `urls`, `token`, `authorities`, and the connection of each link's number
+_Known = dict[str, Any]  # `urls`, `token`, `trust`, and the connection of each link's number
 
 
 class Witness:
@@ -49,9 +50,8 @@ class Witness:
                 start_new_session=True,  # signals to the worker's group must not reach it
             )
         given = app._client_arguments()  # noqa: SLF001 - the client's own class
-        token, tls = given["token"], given["tls"]
-        authorities = None if tls is None else b"".join(tls.get_ca_certs(binary_form=True)).hex()
-        self._tell({"urls": app.addresses.split(","), "authorities": authorities})
+        token = given["token"]
+        self._tell({"urls": app.addresses.split(","), "trust": _trust_of(given["tls"])})
         if callable(token):
             threading.Thread(target=self._renew, args=(token,), daemon=True).start()
         else:
@@ -78,15 +78,27 @@ class Witness:
             self._socket.sendall(json.dumps(fields).encode() + b"\n", flags)
 
 
+def _trust_of(tls: "ssl.SSLContext | None") -> tuple[str, int] | None:
+    """The authorities that the worker trusts, and its flags for verifying certificates."""
+    if tls is None:
+        return None
+    try:
+        return b"".join(tls.get_ca_certs(binary_form=True)).hex(), tls.verify_flags
+    except NotImplementedError:  # a context of `truststore`, which trusts what the system does
+        return None
+
+
 def _listen(worker: int) -> _Known:
     """Read what the worker says, until it has ended.
 
-    The end of the socket proves nothing: a step may close it, and a fork keeps it open.
+    A step may close the socket, and a fork keeps it open, so a new parent is the better proof. But
+    if `sys.executable` is a script that starts Python, the worker has never been the parent.
     """
     known: _Known = {}
     rest, is_open = b"", True
+    is_child = os.getppid() == worker
     while True:
-        has_ended = os.getppid() != worker
+        has_ended = os.getppid() != worker if is_child else not (is_open and _exists(worker))
         if select.select([0] if is_open else [], [], [], 0 if has_ended else _LOOK_S)[0]:
             piece = os.read(0, 1 << 16)
             is_open = bool(piece)
@@ -97,6 +109,14 @@ def _listen(worker: int) -> _Known:
             return known
 
 
+def _exists(process: int) -> bool:
+    try:
+        os.kill(process, 0)
+    except OSError as error:
+        return not isinstance(error, ProcessLookupError)
+    return True
+
+
 def _main() -> None:
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # systemd sends it to each process of a service
     known = _listen(int(sys.argv[1]))
@@ -104,7 +124,7 @@ def _main() -> None:
     if not consumers:  # the worker has closed its connections
         return
     if sys.platform != "win32":
-        signal.alarm(STORE_S)
+        signal.alarm(2 * STORE_S)  # if even the import or the log hangs
     import logging  # noqa: PLC0415 - only after a death
     import ssl  # noqa: PLC0415
 
@@ -114,11 +134,13 @@ def _main() -> None:
 
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
     tls = None
-    if known["authorities"] is not None:  # trust nobody whom the worker did not trust
+    if known["trust"] is not None:  # trust nobody whom the worker did not trust
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        if known["authorities"]:
-            tls.load_verify_locations(cadata=bytes.fromhex(known["authorities"]))
-    take_over(App(known["urls"], token=known.get("token"), tls=tls), Loss(consumers, _REASON))
+        authorities, tls.verify_flags = known["trust"]
+        if authorities:
+            tls.load_verify_locations(cadata=bytes.fromhex(authorities))
+    app = App(known["urls"], token=known.get("token"), tls=tls)
+    take_over(app, Loss(consumers, _REASON), STORE_S)
 
 
 if __name__ == "__main__":

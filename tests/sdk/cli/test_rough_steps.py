@@ -1,13 +1,22 @@
 """Steps that do harm to their process: the worker goes on, or is replaced, and says so."""
 
 import os
+import platform
 import pty
+import re
 import signal
 import subprocess
+import sys
 import time
+from pathlib import Path
 
 import pytest
+import trustme
 
+from ritornello.sync import Client
+from ritornello_api.security.tokens import new_token
+from tests.api.security.files import entry
+from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import LONG_S
 from tests.sdk.cli.test_run import Program, wait_for_line
 
@@ -15,10 +24,12 @@ pytestmark = pytest.mark.slow
 
 # A run does the deed with the number of its argument. After each deed, it says that it is done.
 HEAD = """
-import asyncio, ctypes, multiprocessing, os, signal, subprocess, sys, time
+import asyncio, ctypes, multiprocessing, os, resource, signal, subprocess, sys, time
 import ritornello, ritornello.sync
 
-def throw(error):
+resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+
+def throw(error, *held):
     raise error
 
 def do(number):
@@ -69,6 +80,8 @@ def test_a_worker_is_replaced_however_its_process_ends(program, client):
         "ctypes.CDLL(None).exit(-1)": "the worker exited with status 255",
         "os._exit(0)": "the worker exited with status 0",
         "os.killpg(0, signal.SIGUSR1)": "the worker was killed by SIGUSR1",
+        "ctypes.string_at(0)": "the worker was killed by SIGSEGV",
+        "os.abort()": "the worker was killed by SIGABRT",
     }
     write(program, "threads", *deeds)
     with program.run("--processes", 2):
@@ -87,6 +100,79 @@ def test_the_runs_of_a_single_worker_go_on_when_it_is_killed(program, client):
         wait_for_line(process, "stored the sessions of a dead worker.*: 1$")
     view = client.get(run)
     assert (view.phase, view.history[0].reason) == ("ready", "the worker's process died")
+
+
+def test_the_runs_of_a_crashed_worker_go_on_with_a_token_and_tls(shell, theme, tmp_path):
+    token, authority = new_token(), trustme.CA()
+    authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
+    (tmp_path / "node").mkdir()
+    secured = server(
+        tmp_path / "node", tokens=entry(token, "all", '["admin"]'), authority=authority
+    )
+    with in_a_thread(secured) as node, Client(node.url, token=token, tls=node.client_ssl) as client:
+        program = Program(shell, client, theme, tmp_path)
+        given = (
+            f"{node.url!r}, token=lambda: {token!r}, "
+            "tls=__import__('ssl').create_default_context(cafile='ca.pem'), options=options"
+        )
+        text = HEAD + KINDS["threads"].replace("options=options", given)
+        program.write(text, "DEEDS = [lambda: ctypes.string_at(0)]")
+        run = program.start("order-1", 0)
+        with program.run() as process:
+            wait_for_line(process, "stored the sessions of a dead worker.*: 1$")
+        assert client.get(run).history[0].reason == "the worker's process died"
+
+
+def test_a_worker_starts_with_a_tls_context_that_cannot_list_its_authorities(program, client):
+    tls = """
+import ssl
+class System(ssl.SSLContext):  # like that of `truststore`
+    def get_ca_certs(self, binary_form=False):
+        raise NotImplementedError
+"""
+    text = KINDS["loop"].replace("options=", "tls=System(ssl.PROTOCOL_TLS_CLIENT), options=")
+    program.write(HEAD + tls + text, "DEEDS = [int]")
+    with program.run():
+        assert ended(client, program.start("order-1", 0)).phase == "done"
+
+
+def test_a_living_worker_keeps_its_runs_if_python_is_started_by_a_script(program, client, tmp_path):
+    script = tmp_path / "python"
+    script.write_text(f'#!/bin/sh\nsleep 1\n"{sys.executable}" "$@"\nexit\n')
+    script.chmod(0o755)
+    more = f"sys.executable = {str(script)!r}; DEEDS = [lambda: time.sleep(4)]"
+    program.write(HEAD + KINDS["threads"], more)
+    run = program.start("order-1", 0)
+    with program.run() as process:
+        assert ended(client, run).phase == "done"
+        process.kill()
+        process.stdout.read()  # returns when the witness has ended too
+
+
+@both
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="measures what glibc keeps")
+def test_the_memory_of_failed_steps_is_freed(program, client, kind):
+    def used_mb():
+        status = Path(f"/proc/{process.pid}/status").read_text()
+        return int(re.search(r"RssAnon:\s+(\d+)", status)[1]) >> 10
+
+    write(program, kind, "0", "throw(ValueError(), b'x' * 10_000_000)")
+    with program.run("--concurrency", 10 if kind == "loop" else 2) as process:
+        ended(client, program.start("first", 0))
+        before_mb = used_mb()
+        for run in [program.start(f"order-{number}", 1) for number in range(20)]:
+            ended(client, run)
+        end_s = time.monotonic() + LONG_S / 2
+        while used_mb() > before_mb + 35:
+            assert time.monotonic() < end_s
+            time.sleep(0.1)
+
+
+def test_a_step_that_raises_keyboard_interrupt_fails_only_its_own_run(program, client):
+    write(program, "threads", "throw(KeyboardInterrupt())", "0")
+    with program.run():
+        assert ended(client, program.start("order-1", 0)).phase == "parked"
+        assert ended(client, program.start("order-2", 1)).phase == "done"
 
 
 def test_a_step_can_end_the_processes_that_it_has_forked(program, client):
