@@ -21,7 +21,7 @@ from ritornello.functions.schedules import Missed, Schedule
 from ritornello.functions.values.final import Final
 from ritornello.functions.world.large import LargeValues
 from ritornello.functions.world.output import chunk_of
-from ritornello.functions.world.rehearsal import Rehearsal
+from ritornello.functions.world.rehearsal import Rehearsal, warn_unless_local
 from ritornello.functions.world.stores import Store, stand_in_for, store_at
 from ritornello.handlers import WorkerOptions
 from ritornello.limits import Options
@@ -137,6 +137,9 @@ class AppBase:
         for either client, call the method of the asyncio class, as in `Client.get(client, ...)`.
         """
         client: Client = self._client
+        caller = doing.get() or current.get()
+        if caller is not None and caller.activation.world.is_test:
+            warn_unless_local(client.addresses)
         return client
 
     async def _blocking(self, call: Callable[[], Any]) -> Any:  # noqa: ANN401 - of any function

@@ -189,3 +189,18 @@ async def test_apps_that_call_each_other_leave_their_cluster_alone(ritornello_se
         async with ritornello_server.run(shop), ritornello_server.run(billing):
             assert await (await order.start()).result() == "charged"
         assert list(client.list()) == []
+
+
+async def test_a_function_that_uses_a_real_cluster_causes_a_warning(ritornello_server):
+    shop, billing = ritornello.App(), ritornello.App("http://billing.invalid:7601")
+
+    @billing.function
+    async def charge() -> None: ...
+
+    @shop.function(attempts=1)
+    async def order() -> None:
+        await charge.start()  # warnings are errors here, so nothing is sent
+
+    async with ritornello_server.run(shop):
+        with pytest.raises(RunParked, match="RuntimeWarning: a function in a test uses the real"):
+            await (await order.start()).result()

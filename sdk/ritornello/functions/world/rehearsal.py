@@ -1,5 +1,7 @@
 """The world of a run in a test, which controls the clock: see `ritornello.testing`."""
 
+import re
+import warnings
 from collections.abc import Sequence
 from typing import Any, Protocol
 
@@ -11,6 +13,8 @@ from ritornello.functions.world.interface import Interrupted, Refusal, World
 from ritornello.handlers import WorkerBase
 from ritornello.held import HeldSession
 from ritornello.verdicts import Store
+
+_LOCAL = re.compile(r"https?://(localhost|127\.[0-9.]+|\[::1\])(:|/|$)", re.IGNORECASE)
 
 
 class Rehearsal(Protocol):
@@ -84,3 +88,14 @@ def world_of(
     if rehearsal is None:
         return ClusterWorld(session, worker)
     return RehearsedWorld(session, worker, rehearsal)
+
+
+def warn_unless_local(addresses: str) -> None:
+    """Warn if a function in a test uses a cluster on another machine."""
+    if not all(_LOCAL.match(one) for one in addresses.split(",")):
+        warnings.warn(
+            f"a function in a test uses the real cluster at {addresses}: run that app in the test "
+            "too, with ritornello_server.run(app)",
+            RuntimeWarning,
+            stacklevel=1,
+        )
