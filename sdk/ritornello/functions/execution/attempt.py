@@ -21,6 +21,7 @@ from ritornello.functions.core.ending import (
     given_up,
     in_a_row,
 )
+from ritornello.functions.core.failures import PAUSES
 from ritornello.functions.core.interruptions import is_cancel_in
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.order import ROOM
@@ -31,7 +32,6 @@ from ritornello.functions.execution.activation import Activation
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.views.kept import keep_steps
-from ritornello.functions.views.timeline import PAUSES
 from ritornello.functions.world.interface import World
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES
 from ritornello.lines import one_line

@@ -12,6 +12,7 @@ from typing import Any, Literal
 from msgspec import Struct
 
 from ritornello.errors import RunParked
+from ritornello.functions.core.failures import PAUSES, failures_in_a_row
 from ritornello.functions.core.questions import answer_name, belongs_to_question, questions_in
 from ritornello.functions.core.records import (
     ENDED,
@@ -26,7 +27,7 @@ from ritornello.functions.core.records import (
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.values.messages import read_message
 from ritornello.lines import one_line
-from ritornello.models import Cause, SessionMessage, SessionView
+from ritornello.models import SessionMessage, SessionView
 from ritornello.times import utc
 
 RunPhase = Literal[
@@ -36,7 +37,6 @@ RunPhase = Literal[
 _YEARS_MS = 2 * 365 * 86_400_000
 _REASON_CHARS = 100
 _LOST = frozenset(("stale", "disconnected"))  # causes in the history: the worker was lost
-PAUSES = frozenset(("requested", "parked"))  # causes in the history that end a series of failures
 
 
 class StepView(Struct, frozen=True, kw_only=True):
@@ -300,17 +300,6 @@ def status_of(view: SessionView) -> RunView:
             and not belongs_to_question(one)
         ),
     )
-
-
-def failures_in_a_row(history: tuple[Cause, ...], attempts: int) -> int:
-    """Count the failures in a row, including the current attempt."""
-    times = 1
-    for one in reversed(history):
-        if one.cause in PAUSES:
-            return times
-        if one.cause != "shutdown":
-            times += one.times
-    return attempts  # the history may be truncated, so count all attempts
 
 
 def _failures(view: SessionView) -> int:

@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 from ritornello.core.frames import Linked
 from ritornello.errors import BadRequest, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
+from ritornello.functions.core.failures import failures_in_a_row
 from ritornello.functions.core.records import Record
 from ritornello.functions.core.waits import Pace, Wait
-from ritornello.functions.views.timeline import failures_in_a_row
 from ritornello.functions.world.others import cancel_open
 from ritornello.models import SessionMessage, SessionView
 from ritornello.verdicts import Store, Verdict

@@ -1,0 +1,16 @@
+"""Counts the failures of a run in the history of its session."""
+
+from ritornello.models import Cause
+
+PAUSES = frozenset(("requested", "parked"))  # causes in the history that end a series of failures
+
+
+def failures_in_a_row(history: tuple[Cause, ...], attempts: int) -> int:
+    """Count the failures in a row, including the current attempt."""
+    times = 1
+    for one in reversed(history):
+        if one.cause in PAUSES:
+            return times
+        if one.cause != "shutdown":
+            times += one.times
+    return attempts  # the history may be truncated, so count all attempts
