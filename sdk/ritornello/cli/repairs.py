@@ -25,7 +25,7 @@ from ritornello.functions.views.repairs import (
     rewinding,
 )
 from ritornello.functions.views.timeline import StepView, status_of
-from ritornello.models import Missed, SessionView
+from ritornello.models import Ended, Missed, SessionView
 from ritornello.sync import Client
 from ritornello.sync.front import run
 
@@ -107,7 +107,8 @@ def follow(client: Client, *, name: str, is_json: bool) -> None:
     """Print the live output of a run, until it returns, or is parked or removed.
 
     Text is printed as it is, and other values as lines of JSON. Standard error says if chunks are
-    missing. With --json, each line is {"chunk": ...} or {"missed": ...}.
+    missing, or if the run has ended without a result.
+    With --json, each line is {"chunk": ...} or {"missed": ...}.
 
     \b
     Example:
@@ -116,8 +117,11 @@ def follow(client: Client, *, name: str, is_json: bool) -> None:
     output.when_unread()
     is_mid_line = False
     with _about(name):
-        for chunk in client.follow(target_of(name)):
-            if is_json:
+        for chunk in client.follow(target_of(name), ended=True):
+            if isinstance(chunk, Ended):
+                if chunk.how != "done":
+                    output.note(f"ritornello: the run is {chunk.how}")
+            elif is_json:
                 is_missed = isinstance(chunk, Missed)
                 output.say_json({"missed": chunk.count} if is_missed else {"chunk": chunk})
             elif isinstance(chunk, Missed):

@@ -24,3 +24,18 @@ def test_output_is_printed_as_text(ritornello_server: LocalServer) -> None:
     lines = shell.good("--json", "runs", "follow", "chat/b").out.splitlines()
     assert (lines[0], lines[-2]) == ('{"missed":3}', '{"chunk":{"done":1}}')
     assert "chat/c" in shell("runs", "follow", "chat/c").errors
+
+
+@pytest.mark.slow
+def test_half_an_answer_is_not_taken_for_all(ritornello_server: LocalServer) -> None:
+    app = ritornello.sync.App()
+
+    @app.function
+    def chat() -> None:
+        app.emit("Hel")
+        raise ritornello.Park("no credit")
+
+    with ritornello_server.run(app), pytest.raises(ritornello.errors.RunParked):
+        chat.start(key="a").result()
+    done = Shell(ritornello_server.url).good("runs", "follow", "chat/a")
+    assert (done.out, done.errors) == ("Hel\n", "ritornello: the run is parked\n")
