@@ -2,6 +2,7 @@
 
 import os
 import signal
+import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -29,6 +30,14 @@ def on_signal(number: signal.Signals, call: Callable[[], object]) -> Any:  # noq
             signal.raise_signal(number)
 
     return signal.signal(number, handle)
+
+
+def may_be_ctrl_c() -> bool:
+    """Whether Ctrl-C can raise KeyboardInterrupt here. If not, some code has raised it."""
+    if threading.current_thread() is not threading.main_thread():
+        return False
+    handler = signal.getsignal(signal.SIGINT)
+    return callable(handler) and getattr(handler, "__module__", None) != __name__
 
 
 @contextmanager

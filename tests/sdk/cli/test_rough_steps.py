@@ -168,8 +168,9 @@ def test_the_memory_of_failed_steps_is_freed(program, client, kind):
             time.sleep(0.1)
 
 
-def test_a_step_that_raises_keyboard_interrupt_fails_only_its_own_run(program, client):
-    write(program, "threads", "throw(KeyboardInterrupt())", "0")
+@both
+def test_a_step_that_raises_keyboard_interrupt_fails_only_its_own_run(program, client, kind):
+    write(program, kind, "throw(KeyboardInterrupt())", "0")
     with program.run():
         assert ended(client, program.start("order-1", 0)).phase == "parked"
         assert ended(client, program.start("order-2", 1)).phase == "done"

@@ -56,6 +56,7 @@ from ritornello.functions.world.interface import Interrupted, Refusal, World
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES, reference_in
 from ritornello.lines import one_line
 from ritornello.models import SessionMessage
+from ritornello.signals import may_be_ctrl_c
 from ritornello.verdicts import Park, Store
 
 _PACKAGE = str(Path(__file__).parents[2])
@@ -521,7 +522,7 @@ class Activation(ABC):
                     event = await self._fitted(event)
             if work.before and (changed := changed_in(work.before)):
                 event = replace(event, changed=changed)
-        except (KeyboardInterrupt, GeneratorExit):
+        except GeneratorExit:
             raise
         except BaseException as error:  # noqa: BLE001 - of any step
             self.order.failed(step, self._failure_of(step, error), self.clock_ms)
@@ -556,6 +557,10 @@ class Activation(ABC):
             self.order.stop(error.verdict)
         elif isinstance(error, SystemExit):
             failure = exit_error(error)
+        elif isinstance(error, KeyboardInterrupt):
+            if may_be_ctrl_c():
+                raise error
+            failure = RuntimeError(f"{step.record} has raised KeyboardInterrupt by itself")
         elif isinstance(error, asyncio.CancelledError):
             if self._is_cancelling(step):
                 raise error
