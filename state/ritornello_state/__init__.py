@@ -14,6 +14,7 @@ all nodes that apply the same log have the same state. The only dependency is ms
     groups                               limits and orders the sessions of each group
     links                                finds the parents of a session
     execution, upkeep, machine           apply operations
+    ended                                sessions for the history
     ledger, layout, events               track changes, and write checkpoints
     loading, preparing, damage           read and check checkpoints
 
@@ -41,6 +42,7 @@ from ritornello_state.codec import (
     encode_fields,
     themes_of_new,
 )
+from ritornello_state.ended import End, Ended
 from ritornello_state.errors import DamagedStateError, Failure, Outcome
 from ritornello_state.events import Event, EventKind
 from ritornello_state.layout import FIELDS, LAYOUT_VERSION, Item
@@ -70,6 +72,8 @@ __all__ = [
     "Created",
     "DamagedStateError",
     "Done",
+    "End",
+    "Ended",
     "Event",
     "EventKind",
     "Failure",

@@ -13,6 +13,7 @@ from heapq import nsmallest
 from itertools import chain
 from typing import Any, Final, Never
 
+from ritornello_state.ended import End, Ended
 from ritornello_state.errors import (
     KeyConflict,
     LeaseLost,
@@ -136,6 +137,7 @@ class Executor:
         self.term = 0
         self.handed_out = 0
         self.moved: list[int] = []
+        self.ended: list[Ended] = []
 
     # Operations, in the order of the transition table
 
@@ -341,6 +343,8 @@ class Executor:
         if data:
             growth_bytes += len(data) + CHUNK_OVERHEAD_BYTES
         self._check_state(growth_bytes)
+        if session.theme.history:
+            self._remember(session, End.REPLACED, epoch, data, 0)
         self._change(session)
         if tables.unused:
             tables.mark_used(session, epoch)
@@ -516,6 +520,8 @@ class Executor:
         _, target, epoch, if_revision = operation
         session = self._find(target, epoch, _REMOVE, if_revision)
         _REMOVE.check(session.phase, NOTHING)
+        if session.theme.history and session.phase is not DONE:
+            self._remember(session, End.REMOVED, epoch, b"", 0)
         if self._tables.unused:
             self._tables.mark_used(session, epoch)
         return self._end(session)
@@ -530,6 +536,8 @@ class Executor:
                 UnseenMessages(session.session_id, tables.next_message(session.session_id))
             )
         self._check_only_chunk(len(result))
+        if session.theme.history:
+            self._remember(session, End.FINISHED, epoch, result, keep_ms)
         if tables.unused:
             tables.mark_used(session, epoch)
         if self._links.parents.size:
@@ -736,6 +744,39 @@ class Executor:
             self._notify_parents(session, ON_END)
         self._tables.drop(session)
         return revision
+
+    def _remember(
+        self, session: Session, how: End, epoch: int | None, data: bytes, keep_ms: int
+    ) -> None:
+        """Report a session for the history. Call this after all checks, before the first change."""
+        tables, theme = self._tables, session.theme
+        name = tables.names.get(theme.theme_id)
+        messages = [(m.number, m.name, m.data, m.at_ms) for m in tables.messages_of(session)]
+        values = [(v.name, v.data, v.at_ms) for v in tables.values_of(session.session_id).values()]
+        self.ended.append(
+            Ended(
+                how,
+                session.session_id,
+                theme.theme_id,
+                "" if name is None else name.name,
+                session.key,
+                session.group,
+                session.created_ms,
+                tables.now_ms,
+                session.phase,
+                epoch is not None,
+                session.attempts,
+                session.history,
+                tuple(session.chunks),
+                tuple(messages),
+                tuple(sorted(values)),  # their order differs between nodes
+                data,
+                keep_ms,
+                theme.history,
+                session.trace,
+                session.size_bytes + len(data),
+            )
+        )
 
     # Checks
 

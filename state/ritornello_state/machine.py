@@ -13,6 +13,7 @@ from itertools import chain
 from typing import Any, Final
 
 from ritornello_state import codec, layout
+from ritornello_state.ended import Ended
 from ritornello_state.errors import (
     Failure,
     IdempotencyMismatch,
@@ -120,6 +121,8 @@ class Applied:
     raw_events: tuple[RawEvent, ...]
     moved: tuple[int, ...]
     """Active sessions that moved to another consumer."""
+    ended: tuple[Ended, ...]
+    """The ended sessions of themes with a history, in order."""
 
     def __init__(  # a generated one would not be compiled
         self,
@@ -130,6 +133,7 @@ class Applied:
         awake: tuple[int, ...] = (),
         raw_events: tuple[RawEvent, ...] = (),
         moved: tuple[int, ...] = (),
+        ended: tuple[Ended, ...] = (),
     ) -> None:
         self.index = index
         self.results = results
@@ -138,6 +142,7 @@ class Applied:
         self.awake = awake
         self.raw_events = raw_events
         self.moved = moved
+        self.ended = ended
 
     def events(self) -> Iterator[Event]:
         """The changes, in order."""
@@ -274,7 +279,10 @@ class StateMachine:
         answers = tuple(results)
         tables.answer(window, header.sequence, answers)
         awake = tables.end_batch()
-        return Applied(index, answers, awake=awake, raw_events=tuple(events), moved=tuple(moved))
+        applied = Applied(index, answers, awake=awake, raw_events=tuple(events), moved=tuple(moved))
+        if executor.ended:
+            applied.ended, executor.ended = tuple(executor.ended), []
+        return applied
 
     def _apply_members(self, index: int, entry: bytes) -> Applied:
         """Apply a list of members. Consensus has used the list since it was appended."""
@@ -300,6 +308,7 @@ class StateMachine:
             raise Refused(LimitExceeded("txn_operations", len(operations), limits.txn_operations))
         executor = self._executor
         event_count, handed_out = len(executor.events), executor.handed_out
+        end_count = len(executor.ended)
         executor.last_before_txn = tables.last_session_id
         scalars = tables.scalars()
         undos = tables.ledger.begin()
@@ -311,6 +320,7 @@ class StateMachine:
             tables.ledger.end()
             tables.undo(undos, scalars)
             del executor.events[event_count:]
+            del executor.ended[end_count:]
             executor.handed_out = handed_out
             raise Refused(TxnAborted(len(results), refused.failure)) from refused
         tables.ledger.end()

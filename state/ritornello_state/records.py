@@ -103,6 +103,7 @@ class Theme(Record):
         "defaults",
         "grouped",
         "groups",
+        "history",
         "keys",
         "paused",
         "policy",
@@ -139,6 +140,7 @@ class Theme(Record):
         self.throttled_until_ms = 0  # no start before this time, to keep the pace; 0: now
         self.counts = [0] * len(Phase)  # number of sessions by phase
         self.size_bytes = 0
+        self.history = 0  # what the history keeps of its sessions; 0: nothing
         self.roll = Roll()  # ids of the theme's sessions, and of some removed sessions
 
     @property

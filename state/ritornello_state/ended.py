@@ -1,0 +1,44 @@
+"""Ended sessions: what a session was just before an operation overwrote or removed its data.
+
+`StateMachine.apply` returns them for themes with a history. They are no part of the state, and
+refer to nothing that changes, so another thread may read them.
+"""
+
+from enum import IntEnum
+from typing import NamedTuple
+
+from ritornello_state.records import HistoryEntry
+from ritornello_state.transitions import Phase
+
+
+class End(IntEnum):
+    """The operation that ended a session. A result that goes away is no second end."""
+
+    FINISHED = 1
+    REMOVED = 2
+    REPLACED = 3  # the session goes on; for a run, a new call ends a round
+
+
+class Ended(NamedTuple):
+    """A session just before its end."""
+
+    how: End
+    session_id: int
+    theme: int
+    name: str  # of the theme; empty if it has none
+    key: bytes | None
+    group: str
+    created_ms: int
+    ended_ms: int
+    phase: Phase
+    by_holder: bool  # whether the operation came with an epoch
+    attempts: int
+    history: tuple[HistoryEntry, ...]
+    chunks: tuple[bytes, ...]
+    messages: tuple[tuple[int, str, bytes, int], ...]  # number, name, data, time
+    values: tuple[tuple[str, bytes, int], ...]  # name, data, time
+    data: bytes  # the result, or the new first chunk
+    keep_ms: int  # how long the result is kept
+    details: int  # the theme's `history` at that time
+    trace: bytes
+    size_bytes: int = 0  # about as much as all fields need
