@@ -56,7 +56,7 @@ class Names:
         return number
 
     def _send_name(self, number: int, name: str, user: Principal) -> None:
-        is_allowed = user.may(Scope.OPERATE) and user.may_theme(number)
+        is_allowed = user.may(Scope.CALL) and user.may_theme(number)
         if is_allowed and name not in self._told and len(self._told) < TOLD_MAX:
             self._told.add(name)
             self._gateway.submit(encode(NameTheme(number, name)), partial(self._answered, name))
@@ -74,14 +74,18 @@ class Names:
 
     def resolve(self, user: Principal, request: Any) -> None:  # noqa: ANN401 - any request with a theme
         """Replace the names of themes in a request with numbers. Raises `Refusal`."""
+        # These are operations on sessions. One that will be refused must not add a name.
+        namer = user if user.may(Scope.OPERATE) else None
         if isinstance(request, ask.Txn):
             for one in request.operations:
-                self._resolve_one(user, one)
+                self._resolve_one(namer, one)
         elif isinstance(request, _WITH_THEMES):
             themes: list[Any] = request.themes
-            request.themes = [self.number(one, user) if type(one) is str else one for one in themes]
+            request.themes = [
+                self.number(one, namer) if type(one) is str else one for one in themes
+            ]
         else:
-            self._resolve_one(None if isinstance(request, _READING) else user, request)
+            self._resolve_one(None if isinstance(request, _READING) else namer, request)
 
     def _resolve_one(self, user: Principal | None, request: Any) -> None:  # noqa: ANN401
         if type(request.theme) is str:

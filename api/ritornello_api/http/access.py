@@ -9,22 +9,29 @@ from msgspec import UNSET, Struct, UnsetType
 from ritornello_api.http.calls import Call
 from ritornello_api.http.credentials import cookie_name, cookies_of, principal_of, token_of
 from ritornello_api.security import Scope, Unauthenticated, Use
+from ritornello_api.words.identifiers import session_number, session_text
+from ritornello_api.words.problems import bad_request
 from ritornello_state.limits import HOUR_MS, MINUTE_MS, SECOND_MS
 
 TICKET_MS = MINUTE_MS
+RUN_TICKET_MS = HOUR_MS
 COOKIE_MS = 12 * HOUR_MS
 
 # The cookie has no Path attribute. So browsers derive its path from this route's URL, with any
 # prefix that a proxy adds.
 _COOKIE = "{name}={value}; Max-Age={age_s}; HttpOnly; SameSite=Strict"
 
-ScopeName = Literal["read", "operate", "admin"]
+ScopeName = Literal["read", "call", "operate", "admin"]
 
 
 class TicketFields(Struct, kw_only=True, forbid_unknown_fields=True):
-    """If `cookie` is true, the ticket is set as a cookie, which scripts cannot read."""
+    """If `cookie` is true, the ticket is set as a cookie, which scripts cannot read.
+
+    With the id of a `run`, the ticket can only read the live output and the questions of that run.
+    """
 
     cookie: bool = False
+    run: str | UnsetType = UNSET
 
 
 class TicketAnswer(Struct, kw_only=True):
@@ -47,15 +54,17 @@ class MeAnswer(Struct, kw_only=True):
 async def ticket(call: Call) -> web.Response:
     """Exchange your token for a ticket, to send as `?ticket=` in any GET, or for a cookie.
 
-    A ticket is valid for a minute. A cookie is valid for 12 hours, and can be exchanged for a new
-    cookie. Tickets and cookies expire no later than the token.
+    A ticket is valid for a minute, or for an hour if it is limited to one run. A cookie is valid
+    for 12 hours, and can be exchanged for a new cookie. Tickets and cookies expire no later than
+    the token.
     """
     fields = await call.fields(TicketFields)
     tokens, request = call.front.tokens, call.request
     token = token_of(request, call.front) or ""
     headers = {"Cache-Control": "no-store"}
+    run = await _run_in(call, fields)
     if not fields.cookie:
-        text, expires_ms = tokens.ticket(token, Use.URL, TICKET_MS)
+        text, expires_ms = tokens.ticket(token, Use.URL, RUN_TICKET_MS if run else TICKET_MS, run)
         return call.answer(TicketAnswer(ticket=text, expires_ms=expires_ms), headers=headers)
     text, expires_ms = tokens.ticket(token, Use.COOKIE, COOKIE_MS)
     name = cookie_name(call.front)
@@ -64,6 +73,19 @@ async def ticket(call: Call) -> web.Response:
     if request.secure or request.headers.get("Origin", "").startswith("https:"):
         headers["Set-Cookie"] += "; Secure"
     return call.answer(TicketAnswer(expires_ms=expires_ms), headers=headers)
+
+
+async def _run_in(call: Call, fields: TicketFields) -> str:
+    """The run to which a new ticket is limited. Empty if there is none. Raises `Refusal`."""
+    if fields.run is UNSET:
+        return ""
+    if fields.cookie:
+        raise bad_request("a cookie cannot be limited to one run; leave out `cookie`")
+    number = session_number(fields.run)
+    if not number:
+        raise bad_request(f'run is {fields.run[:40]!a}; write the id of a run, such as "4"')
+    await call.authorize(number)
+    return session_text(number)
 
 
 async def sign_out(call: Call) -> web.Response:
@@ -100,6 +122,7 @@ async def me(call: Call) -> web.Response:
         return call.answer(nobody)
     names: dict[Scope, ScopeName] = {
         Scope.READ: "read",
+        Scope.CALL: "call",
         Scope.OPERATE: "operate",
         Scope.ADMIN: "admin",
     }

@@ -19,7 +19,7 @@ from ritornello_api.frontend import FrontEnd
 from ritornello_api.http import bodies, events
 from ritornello_api.http.answering import Answer, HttpRequest
 from ritornello_api.http.calls import REQUEST_ID, TIMEOUT, Call, timeout_of
-from ritornello_api.http.credentials import READING, principal_of, take_ticket
+from ritornello_api.http.credentials import READING, principal_of, runs_in, take_ticket
 from ritornello_api.http.listening import HttpListener
 from ritornello_api.http.origins import Origins
 from ritornello_api.http.paths import Paths, UnreadablePathError
@@ -202,7 +202,8 @@ class Http:
             raise refusal(503, "loading", _LOADING, retryable=True)
         principal = ANYBODY
         if route.scope is not None:
-            request.principal = principal = self._principal(request)
+            runs = runs_in(route.run_in, parameters, query) if route.run_in else ()
+            request.principal = principal = self._principal(request, runs)
             principal.require(route.scope)
         accept = request.listed("Accept")
         media = route.gives[0] if accept is None else bodies.choose_media(accept, route.gives)
@@ -248,9 +249,9 @@ class Http:
         headers |= self._origins.preflight(request.headers, methods.allowed)
         return web.Response(status=204, headers=headers)
 
-    def _principal(self, request: HttpRequest) -> Principal:
+    def _principal(self, request: HttpRequest, runs: Sequence[str]) -> Principal:
         """Authenticate a client. Raises `Refusal` for unknown clients and too many requests."""
-        principal = principal_of(request, self._front)
+        principal = principal_of(request, self._front, runs)
         if self._rates is not None:
             key = principal.name if principal is not ANYBODY else address_key(request.remote or "")
             wait_s = self._rates.take(key, time.monotonic())

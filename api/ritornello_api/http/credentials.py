@@ -9,11 +9,14 @@ which all nodes know, and which no proxy changes.
 """
 
 import contextlib
+from collections.abc import Mapping, Sequence
+from urllib.parse import parse_qs
 
 from ritornello_api.frontend import FrontEnd
 from ritornello_api.http.answering import HttpRequest
 from ritornello_api.http.origins import is_own_page
 from ritornello_api.security import Forbidden, Principal, Unauthenticated, Use
+from ritornello_api.security.tickets import run_of
 
 COOKIE = "ritornello"  # the whole name in earlier releases
 READING = frozenset(("GET", "HEAD"))
@@ -34,6 +37,13 @@ def take_ticket(request: HttpRequest, query: str) -> str:
     return "&".join(rest)
 
 
+def runs_in(name: str, parameters: Mapping[str, str], query: str) -> list[str]:
+    """The ids of runs that a request gives as `name`, in its path or else in its query."""
+    if name in parameters:
+        return [parameters[name]]
+    return parse_qs(query, keep_blank_values=True).get(name, [])
+
+
 def cookie_name(front: FrontEnd) -> str:
     """The name for a new cookie."""
     cluster_id = front.gateway.cluster_id
@@ -51,14 +61,23 @@ def cookies_of(request: HttpRequest, front: FrontEnd) -> dict[str, str]:
     return {one: sent[one] for one in (cookie_name(front), *own, COOKIE) if one in sent}
 
 
-def token_of(request: HttpRequest, front: FrontEnd) -> str | None:
-    """The token of a request, or None. Raises `Refusal` if its ticket is invalid or expired."""
+def token_of(request: HttpRequest, front: FrontEnd, runs: Sequence[str] = ()) -> str | None:
+    """The token of a request, or None. Raises `Refusal` if its ticket is invalid or expired.
+
+    A ticket for one run is refused, unless `runs` has exactly this run: see `runs_in`.
+    """
     tokens = front.tokens
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
     if scheme.lower() == "bearer":
         return token.strip(" ")
     if request.ticket is not None:
-        return tokens.token_in(request.ticket, Use.URL)
+        token, run = tokens.token_in(request.ticket, Use.URL), run_of(request.ticket)
+        if run and list(runs) != [run]:
+            raise Forbidden(
+                f"this ticket is only for GET /v1/sessions/{run[:32]}/output and "
+                f"GET /v1/questions?session={run[:32]}"
+            )
+        return token
     cookies = list(cookies_of(request, front).values())
     if not cookies:
         return None
@@ -76,7 +95,7 @@ def token_of(request: HttpRequest, front: FrontEnd) -> str | None:
     return tokens.token_in(last, Use.COOKIE)
 
 
-def principal_of(request: HttpRequest, front: FrontEnd) -> Principal:
+def principal_of(request: HttpRequest, front: FrontEnd, runs: Sequence[str] = ()) -> Principal:
     """Authenticate the caller. Raises `Refusal`."""
-    token = token_of(request, front)
+    token = token_of(request, front, runs)
     return front.tokens.authenticate(None) if token is None else front.tokens.identify(token)

@@ -51,6 +51,7 @@ class Route:
     replies: tuple[Reply, ...] = (Reply(200, Any),)
     problems: tuple[int, ...] = ()  # error statuses, in addition to those of all routes
     gives: tuple[str, ...] = STRUCTURED  # media types of responses, the default first
+    run_in: str = ""  # accept tickets for the run whose id is in this field of the path or query
 
     @property
     def method(self) -> str:

@@ -2,8 +2,8 @@
 
 To add a route, write a handler, and add a row. In the document, the first line of the handler's
 docstring becomes the summary, and the rest becomes the description. Most fields of a row only
-describe the route in the document. The server itself uses method, path, handler, scope and tag, and
-checks `Accept` against the media types.
+describe the route in the document. The server itself uses method, path, handler, scope, tag and
+`run_in`, and checks `Accept` against the media types.
 """
 
 from typing import Any
@@ -161,6 +161,7 @@ def _of_a_session(path: str) -> list[Route]:
             ),
             problems=(404, 429, 503, 504),
             gives=(events.TYPE,),
+            run_in="id" if "{id}" in path else "",
         ),
         Route(
             f"DELETE {path}",
@@ -293,6 +294,7 @@ ROUTES: tuple[Route, ...] = (
         ),
         replies=(Reply(200, questions.QuestionsAnswer, "A page."),),
         problems=(429, 503, 504),
+        run_in="session",
     ),
     Route(
         "POST /v1/questions/{question}/answer",
@@ -335,6 +337,7 @@ ROUTES: tuple[Route, ...] = (
         "access",
         fields=access.TicketFields,
         replies=(Reply(200, access.TicketAnswer, "The ticket, or the expiry of the cookie."),),
+        problems=(404, 429, 503, 504),
     ),
     Route(
         "DELETE /v1/ticket",

@@ -14,8 +14,9 @@ class Scope(IntEnum):
     """The rights of a client. Each scope includes the previous ones."""
 
     READ = 1  # read sessions, themes, events and the cluster's status
-    OPERATE = 2  # create, acquire, change and end sessions
-    ADMIN = 3  # change policies, limits and members, pause themes, transfer leadership, back up
+    CALL = 2  # start runs and send messages to them, but only through the routes for runs
+    OPERATE = 3  # create, acquire, change and end sessions
+    ADMIN = 4  # change policies, limits and members, pause themes, transfer leadership, back up
 
 
 @dataclass(frozen=True, slots=True)

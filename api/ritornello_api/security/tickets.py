@@ -10,6 +10,10 @@ node has to store it. The decrypted token is looked up like any other. So a tick
 for longer than its token. If the use or the expiry of a ticket was changed, the result is an
 unknown token.
 
+A ticket for one run ends with a dot and the run's id, which is part of the HMAC's input too. So
+with another id, or with none, the result is an unknown token. Earlier releases do not accept the
+dot.
+
 If tickets were signed with the hash instead, anybody who can read the file of tokens could make
 tickets.
 """
@@ -22,7 +26,8 @@ from enum import Enum
 
 _ID_BYTES = 8
 _END_BYTES = 6
-_TICKET = re.compile(r"[A-Za-z0-9_-]{76}")  # Base64 of id, expiry and a token's 43 characters
+# Base64 of id, expiry and a token's 43 characters; then the run, if the ticket is for one.
+_TICKET = re.compile(r"([A-Za-z0-9_-]{76})(?:\.([A-Za-z0-9]{1,32}))?")
 
 
 class Use(Enum):
@@ -37,11 +42,20 @@ def ticket_id(digest: bytes) -> bytes:
     return hashlib.sha256(digest).digest()[:_ID_BYTES]
 
 
-def seal(secret: str, digest: bytes, use: Use, end_ms: int) -> str:
+def run_of(ticket: str) -> str:
+    """The id of the run to which a ticket is limited. Empty if it is not limited."""
+    return ticket.partition(".")[2]
+
+
+def for_run(ticket: str, run: str) -> str:
+    return f"{ticket}.{run}" if run else ticket
+
+
+def seal(secret: str, digest: bytes, use: Use, end_ms: int, run: str = "") -> str:
     """Make a ticket from a token's secret. `digest` is the token's hash."""
     end = end_ms.to_bytes(_END_BYTES, "big")
-    sealed = _combined(secret.encode(), digest, use, end)
-    return base64.urlsafe_b64encode(ticket_id(digest) + end + sealed).decode()
+    sealed = _combined(secret.encode(), digest, use, end + run.encode())
+    return for_run(base64.urlsafe_b64encode(ticket_id(digest) + end + sealed).decode(), run)
 
 
 def read(ticket: str) -> tuple[bytes, int, bytes] | None:
@@ -49,19 +63,20 @@ def read(ticket: str) -> tuple[bytes, int, bytes] | None:
 
     Returns None if the text is not a ticket.
     """
-    if not _TICKET.fullmatch(ticket):
+    found = _TICKET.fullmatch(ticket)
+    if found is None:
         return None
-    data = base64.urlsafe_b64decode(ticket)
+    data = base64.urlsafe_b64decode(found[1])
     end = data[_ID_BYTES : _ID_BYTES + _END_BYTES]
     return data[:_ID_BYTES], int.from_bytes(end, "big"), data[_ID_BYTES + _END_BYTES :]
 
 
-def unseal(sealed: bytes, digest: bytes, use: Use, end_ms: int) -> str:
+def unseal(sealed: bytes, digest: bytes, use: Use, end_ms: int, run: str = "") -> str:
     """Decrypt the secret of a ticket. With a wrong argument, the result is garbage."""
     end = end_ms.to_bytes(_END_BYTES, "big")
-    return _combined(sealed, digest, use, end).decode("latin-1")
+    return _combined(sealed, digest, use, end + run.encode()).decode("latin-1")
 
 
-def _combined(text: bytes, digest: bytes, use: Use, end: bytes) -> bytes:
-    pad = hmac.digest(digest, use.value + end, "sha512")
+def _combined(text: bytes, digest: bytes, use: Use, limits: bytes) -> bytes:
+    pad = hmac.digest(digest, use.value + limits, "sha512")
     return bytes(one ^ other for one, other in zip(text, pad, strict=False))

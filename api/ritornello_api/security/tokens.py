@@ -29,7 +29,7 @@ from typing import Protocol
 from ritornello_api.security.errors import Unauthenticated
 from ritornello_api.security.files import Watched
 from ritornello_api.security.principals import ANYBODY, Principal, Scope
-from ritornello_api.security.tickets import Use, read, seal, ticket_id, unseal
+from ritornello_api.security.tickets import Use, for_run, read, run_of, seal, ticket_id, unseal
 from ritornello_api.security.tokens_file import TOKEN_PREFIX, parse_tokens
 
 _RANDOM_BYTES = 32
@@ -75,10 +75,10 @@ class Authenticator(Protocol):
         Raises `Unauthenticated` if the client's token was removed or has expired.
         """
 
-    def ticket(self, token: str, use: Use, lasts_ms: int) -> tuple[str, int]:
+    def ticket(self, token: str, use: Use, lasts_ms: int, run: str = "") -> tuple[str, int]:
         """Make a ticket, and return it with its expiry time in ms. Raises `Refusal`.
 
-        The ticket is never valid for longer than the token.
+        The ticket is never valid for longer than the token. `run` limits it to one run.
         """
 
     def token_in(self, ticket: str, use: Use) -> str:
@@ -112,10 +112,10 @@ class Tokens:
     def renew(self, principal: Principal) -> Principal:
         return self._current(principal.digest)
 
-    def ticket(self, token: str, use: Use, lasts_ms: int) -> tuple[str, int]:
+    def ticket(self, token: str, use: Use, lasts_ms: int, run: str = "") -> tuple[str, int]:
         principal = self.identify(token)
         end_ms = int(min(self._clock() * 1000 + lasts_ms, principal.expires_s * 1000))
-        return seal(token.removeprefix(TOKEN_PREFIX), principal.digest, use, end_ms), end_ms
+        return seal(token.removeprefix(TOKEN_PREFIX), principal.digest, use, end_ms, run), end_ms
 
     def token_in(self, ticket: str, use: Use) -> str:
         parts = read(ticket)
@@ -123,7 +123,7 @@ class Tokens:
             name, end_ms, sealed = parts
             principal = self.files.value.get(name)
             if principal is not None and self._clock() * 1000 < end_ms:
-                return TOKEN_PREFIX + unseal(sealed, principal.digest, use, end_ms)
+                return TOKEN_PREFIX + unseal(sealed, principal.digest, use, end_ms, run_of(ticket))
         raise Unauthenticated(_NO_TICKET)
 
     def _current(self, digest: bytes) -> Principal:
@@ -147,8 +147,8 @@ class NoTokens:
     def renew(self, _principal: Principal) -> Principal:
         return ANYBODY
 
-    def ticket(self, _token: str, _use: Use, lasts_ms: int) -> tuple[str, int]:
-        return ANYBODY.name, int(time.time() * 1000) + lasts_ms
+    def ticket(self, _token: str, _use: Use, lasts_ms: int, run: str = "") -> tuple[str, int]:
+        return for_run(ANYBODY.name, run), int(time.time() * 1000) + lasts_ms
 
     def token_in(self, _ticket: str, _use: Use) -> str:
         return ""

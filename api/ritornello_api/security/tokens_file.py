@@ -5,7 +5,7 @@ It is TOML:
     [[tokens]]
     name = "billing workers"         # for logs
     hash = "sha256:<64 hexadecimal digits>"
-    scopes = ["operate"]             # read, operate or admin
+    scopes = ["operate"]             # read, call, operate or admin
     themes = ["invoice", "pay"]      # optional, default: all; may also have 200 and "1-99"
     expires = 2027-01-01T00:00:00Z   # optional; or any date that `new-token --expires` takes
 

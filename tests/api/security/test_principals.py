@@ -7,14 +7,19 @@ from hypothesis import strategies as st
 from ritornello_api.security import ANYBODY, Forbidden, Principal, Scope, Themes
 from ritornello_state.limits import THEME_MAX
 
-READ, OPERATE, ADMIN = Scope.READ, Scope.OPERATE, Scope.ADMIN
+READ, CALL, OPERATE, ADMIN = Scope.READ, Scope.CALL, Scope.OPERATE, Scope.ADMIN
 
 RANGES = st.lists(st.tuples(st.integers(0, 40), st.integers(0, 40)).map(sorted).map(tuple))
 
 
 @pytest.mark.parametrize(
     ("scope", "allowed"),
-    [(READ, {READ}), (OPERATE, {READ, OPERATE}), (ADMIN, {READ, OPERATE, ADMIN})],
+    [
+        (READ, {READ}),
+        (CALL, {READ, CALL}),
+        (OPERATE, {READ, CALL, OPERATE}),
+        (ADMIN, {READ, CALL, OPERATE, ADMIN}),
+    ],
 )
 def test_each_scope_includes_those_below(scope: Scope, allowed: set[Scope]) -> None:
     principal = Principal("one", scope)

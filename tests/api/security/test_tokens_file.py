@@ -49,7 +49,10 @@ def with_line(line: str) -> str:
         ('hash = "sha256:abc"', "needs a hash; write hash = "),
         ('hash = "md5:d41d8cd98f00b204e9800998ecf8427e"', "needs a hash; write hash = "),
         (f'token = "{TOKEN}"', "is in plain text; write only its hash"),
-        ("scopes = []", 'needs scopes, such as ["operate"], from read, operate, admin, not []'),
+        (
+            "scopes = []",
+            'needs scopes, such as ["operate"], from read, call, operate, admin, not []',
+        ),
         ('scopes = "read"', "needs scopes"),
         ('scopes = ["read", "root"]', "not ['read', 'root']"),
         ("scopes = [1]", "needs scopes"),
