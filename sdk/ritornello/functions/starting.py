@@ -94,6 +94,7 @@ class Start:
         step = step_for(task, self._app, f"{self._definition.name}.{name}", start, args, kwargs)
         step.work.starts, step.is_repeatable = keys_of, True
         self._parent = "" if step.record.cluster else task.activation.world.view.id
+        firsts = [one._replace(call=replace(one.call, parent=self._parent)) for one in firsts]
         try:
             value = await do(step)
         finally:

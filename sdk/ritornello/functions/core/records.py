@@ -63,7 +63,10 @@ A large result of a step, or a call with large arguments, is a reference: see
     {"n": 6, "step": "render", "large": "ritornello:large:sha256:2c26…"}
 
 When a run restarts, a new call replaces the journal. It lists the messages that were already
-received.
+received. A schedule does the same for its next time. So such a session has many *rounds*, and each
+call says how the round before it has ended. A rewind to 0 keeps `at` and `anew`, and ends no round.
+
+    {"function": "report", "at": 1790000000000, "last": {"outcome": "returned", "result": 3}}
 """
 
 from collections.abc import Sequence
@@ -81,6 +84,17 @@ ENDED = "ritornello.ended"  # name of the message in which the cluster reports a
 Place = tuple[str, int]  # an operation's task and number
 Alarm = tuple[str, str, int]  # a timer's task and label, and its number among those timers
 
+NO_VALUE = msgspec.Raw()
+
+
+class Round(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How a round has ended."""
+
+    outcome: str  # returned, failed, skipped or restarted; later releases may have more
+    result: msgspec.Raw = NO_VALUE  # only a small one
+    error: str = ""  # why it has failed, or was skipped
+    failures: int = 0  # in a row, at the end of a round that has failed
+
 
 class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     """The function and its arguments. The first chunk of a run."""
@@ -93,6 +107,10 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     restarted: bool = False
     anew: str = ""  # a random value, new for each restart
     amounts: dict[int, int] = {}  # of steps that a rewind to 0 has deleted: see `Journal.amounts`
+    parent: str = ""  # id of the run that has started this one, in the same cluster
+    last: Round | None = None
+    failing: str = ""  # the last error of a schedule, from a failed round until one returns
+    by_hand: bool = False  # whether somebody has asked a schedule to run now
 
 
 class Trouble(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -117,9 +135,6 @@ class Kind(Choices):
     PUT_BACK = auto()  # a recorded message was not received after all
     NOTE = auto()  # no operation
     NEWER = auto()  # an operation of a newer release
-
-
-NO_VALUE = msgspec.Raw()
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
