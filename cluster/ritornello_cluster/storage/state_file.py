@@ -205,7 +205,7 @@ class StateFile:
                 connection.close()
         finally:
             if not self.is_committed:
-                _remove_all(self._file_path)
+                remove_all(self._file_path)
 
     # Reading
 
@@ -327,14 +327,14 @@ class StateFile:
         if self._is_writing or not self.is_committed:
             raise RuntimeError("cannot copy while a checkpoint is being written")
         part = path + _PART
-        _remove_all(part)
+        remove_all(part)
         try:
             with self._guard("copy") as connection:
                 _back_up(connection, part)
             put_in_place(part, path)
         except BaseException:
             with contextlib.suppress(StorageError):  # the first error matters more
-                _remove_all(part)
+                remove_all(part)
             raise
 
     # Internal
@@ -381,8 +381,8 @@ class StateFile:
         """Create an empty file with a temporary name."""
         self._has_failed = False
         self._file_path = path = self.path + _NEW
-        _remove_all(path)
-        _create_private(path)
+        remove_all(path)
+        create_private(path)
         try:
             with sqlite_errors(path, "create"):
                 self._connection = connection = connect(path, "mode=rw")
@@ -434,7 +434,7 @@ class StateFile:
             self._has_meta = True
         elif table.kind == MESSAGE and self._has_times:
             rows = list(map(with_time, rows))
-        _execute_many(connection, _insert, (table.name, len(rows[0])), rows)
+        execute_many(connection, _insert, (table.name, len(rows[0])), rows)
 
     def _migrate(self, connection: sqlite3.Connection, meta: Row) -> None:
         """Upgrade the file to the format that the state needs."""
@@ -506,10 +506,10 @@ class StateFile:
                     rows = long if len(data) <= _COPIED_BYTES else huge
                 rows.append((stored_id, position, data))
         for table in self._chunk_tables:
-            _execute_many(connection, _remove_from, (table,), replaced)
+            execute_many(connection, _remove_from, (table,), replaced)
         short_table, long_table = self._chunk_tables[0], self._chunk_tables[-1]
-        _execute_many(connection, _insert, (short_table, 3), short)
-        _execute_many(connection, _insert, (long_table, 3), long)
+        execute_many(connection, _insert, (short_table, 3), short)
+        execute_many(connection, _insert, (long_table, 3), long)
         for row in huge:
             connection.execute(_insert(long_table, 3, 1), row)
 
@@ -517,10 +517,10 @@ class StateFile:
         keys = [table.key_of(identity) for identity in identities]
         if table.kind == SESSION:
             self._write_sessions(connection)
-        _execute_many(connection, _remove, (table.name, table.key), keys)
+        execute_many(connection, _remove, (table.name, table.key), keys)
         if table.kind == SESSION:
             for chunks in self._chunk_tables:
-                _execute_many(connection, _remove, (chunks, table.key), keys)
+                execute_many(connection, _remove, (chunks, table.key), keys)
 
 
 def verify(path: str, cluster_id: str) -> Summary:
@@ -615,7 +615,7 @@ def _remove_from(table: str, row_count: int) -> str:
     )
 
 
-def _execute_many(
+def execute_many(
     connection: sqlite3.Connection,
     statement: Callable[..., str],
     arguments: tuple[Any, ...],
@@ -673,7 +673,7 @@ def _with_siblings(path: str) -> list[Path]:
     return [Path(path + suffix) for suffix in ("", *_SIBLINGS)]
 
 
-def _create_private(path: str) -> None:
+def create_private(path: str) -> None:
     """Create an empty file that only its owner can access, whatever the umask is."""
     try:
         os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
@@ -718,7 +718,7 @@ def _sync(path: str) -> None:
         os.close(descriptor)
 
 
-def _remove_all(path: str) -> None:
+def remove_all(path: str) -> None:
     """Remove a database, and SQLite's files next to it."""
     try:
         for one in _with_siblings(path):
@@ -728,7 +728,7 @@ def _remove_all(path: str) -> None:
 
 
 def _back_up(connection: sqlite3.Connection, path: str) -> None:
-    _create_private(path)
+    create_private(path)
     with contextlib.closing(connect(path, "mode=rw")) as target:
         # No journal and no sync: an unfinished copy is deleted, and a finished one synced later.
         target.execute("PRAGMA journal_mode = OFF")

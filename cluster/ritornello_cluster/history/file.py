@@ -1,0 +1,503 @@
+"""`history.db`: the ended runs that a node knows, and the parts of the log that they cover.
+
+Rows and their span are written in one transaction. So whatever a crash loses is a gap, and rows
+that come again are recognized. Commits do not wait for the disk; `sync` does.
+
+The file shrinks with each commit that frees pages (`auto_vacuum`), and deleted rows are
+overwritten. Their last copy is in SQLite's log, until `tidy` empties it.
+"""
+
+import contextlib
+import sqlite3
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import pairwise
+from pathlib import Path
+from threading import RLock
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ritornello_cluster.history.rows import (
+    END_MAX,
+    SLOT_MS,
+    Copy,
+    Count,
+    Deletion,
+    Details,
+    Page,
+    Query,
+    Row,
+    Run,
+    packed,
+    unpacked,
+)
+from ritornello_cluster.history.schema import (
+    APPLICATION_ID,
+    BLOCK_ROWS,
+    FORMAT_VERSION,
+    TABLES,
+    Block,
+    class_of,
+    columns_of,
+    listed,
+    numbers,
+    parts_of,
+    select,
+    summary_of,
+)
+from ritornello_cluster.history.search import Search, counts_of, first_end_at
+from ritornello_cluster.history.spans import Span, joined, missing
+from ritornello_cluster.storage.errors import ClosedError, DamagedError, OtherVersionError
+from ritornello_cluster.storage.state_file import create_private, execute_many, remove_all
+from ritornello_cluster.storage.state_reading import connect, sqlite_errors
+from ritornello_cluster.storage.state_schema import signed
+
+_PAGE_BYTES = 4096
+_LOG_BYTES = 4 << 20  # SQLite moves its log into the file at this size
+_STEP_ROWS = 2048  # the most that `tidy` deletes or `copy` reads at a time
+_STEP_BYTES = 2 << 20
+
+_SETTINGS = (
+    f"page_size = {_PAGE_BYTES}",
+    "auto_vacuum = FULL",
+    "locking_mode = EXCLUSIVE",
+    "journal_mode = WAL",
+    "synchronous = NORMAL",
+    "secure_delete = FAST",
+    "temp_store = MEMORY",
+    "cache_size = -8192",
+    f"wal_autocheckpoint = {_LOG_BYTES // _PAGE_BYTES}",
+    f"journal_size_limit = {2 * _LOG_BYTES}",
+)
+
+# One seek for each class, instead of a scan.
+_CLASSES = """(
+    WITH RECURSIVE found (one) AS (
+        SELECT min(class) FROM runs
+        UNION ALL SELECT (SELECT min(class) FROM runs WHERE class > one) FROM found WHERE one >= 0
+    ) SELECT one FROM found WHERE one >= 0
+)"""
+
+
+class Contents(Struct, frozen=True, array_like=True):
+    """What the file says about itself."""
+
+    owner: str
+    covered: tuple[Span, ...] = ()  # ascending; includes `dropped`
+    dropped: Span = Span(0, 0, 0, 0)  # too old, or there was no room
+    rows: int = 0
+
+
+class HistoryFile:
+    """Any thread may call the methods, which block. The properties and `gaps` never block.
+
+    Methods raise `StorageError`, and have then changed nothing. After `DamagedError`, call `reset`.
+    """
+
+    def __init__(self, path: str | None, owner: str) -> None:
+        """Open or create the file; in memory without a path. Another owner's file is emptied."""
+        self._path = path
+        self._name = path or "the history"
+        self._lock = RLock()
+        self._connection: sqlite3.Connection | None = None
+        self._contents = Contents(owner)  # as committed
+        self._size_bytes = 0
+        self._blocks: list[Block] = []
+        self._classes: set[int] = set()  # of all rows, and of some deleted ones
+        self._is_loaded = False  # whether the last two agree with the file
+        self._has_remains = True  # SQLite's log may have deleted data
+        self._open()
+        if self._contents.owner != owner:
+            self._contents = Contents(owner)
+            self.reset()
+
+    @property
+    def covered(self) -> tuple[Span, ...]:
+        """The spans that lack no rows, except dropped and deleted ones."""
+        return self._contents.covered
+
+    @property
+    def since_ms(self) -> int:
+        """Runs that have ended before this time were dropped."""
+        return self._contents.dropped.stop_ms
+
+    @property
+    def rows(self) -> int:
+        return self._contents.rows
+
+    @property
+    def size_bytes(self) -> int:
+        """Without SQLite's log, which usually has up to 4 MiB."""
+        return self._size_bytes
+
+    def gaps(self, stop: int = 0, stop_ms: int = 0) -> list[Span]:
+        """What is missing before the last covered span, or before `stop` if that is later."""
+        covered = self.covered
+        if covered and covered[-1].stop > stop:
+            stop, stop_ms = covered[-1].stop, covered[-1].stop_ms
+        return missing(covered, Span(0, stop, 0, stop_ms))
+
+    def close(self) -> None:
+        with self._lock, sqlite_errors(self._name, "close"):
+            connection, self._connection = self._connection, None
+            if connection is not None:
+                connection.close()
+
+    def reset(self) -> None:
+        """Begin again with an empty file."""
+        with self._lock:
+            self.close()
+            self._contents = Contents(self._contents.owner)
+            if self._path is not None:
+                remove_history(self._path)
+            self._open()
+
+    # Writing
+
+    def write(self, rows: Sequence[Row], span: Span, deletions: Iterable[Deletion] = ()) -> None:
+        """Add all rows of a span, and then apply deletions. Skips what is covered already.
+
+        Raises `ValueError` unless the rows ascend, and are in the span.
+        """
+        ends = [row.summary.end for row in rows]
+        if any(first >= last for first, last in pairwise([span.start - 1, *ends, span.stop])):
+            raise ValueError(f"the rows do not ascend within {span}")
+        with self._transaction() as change:
+            for part in missing(self.covered, span):
+                new = rows[bisect_left(ends, part.start) : bisect_left(ends, part.stop)]
+                for start in range(0, len(new), BLOCK_ROWS):
+                    self._insert(change.connection, new[start : start + BLOCK_ROWS], part.start)
+                change.rows += len(new)
+                change.covered = joined(change.covered, part)
+            self._delete(change, deletions)
+
+    def delete(self, deletions: Iterable[Deletion]) -> int:
+        """Returns the number of deleted runs. They stay a part of `counts`."""
+        with self._transaction() as change:
+            return self._delete(change, deletions)
+
+    def sync(self) -> None:
+        """Make all writes survive a power cut."""
+        with self._using("sync") as connection:
+            connection.execute("PRAGMA wal_checkpoint(FULL)").fetchall()
+
+    def tidy(self, now_ms: int, keep_ms: int, budget_bytes: int) -> bool:
+        """Drop a few things that have expired or exceed the budget. False if there were none.
+
+        The first call hides all expired runs.
+        """
+        with self._transaction() as change:
+            connection = change.connection
+            self._expire(change, now_ms - keep_ms)
+            has_dropped = _drop_runs(change) or _drop_details(
+                connection, f"WHERE until_ms <= {now_ms:d} ORDER BY until_ms"
+            )
+            if not has_dropped and self._size_bytes > budget_bytes:
+                has_dropped = _drop_details(connection, "ORDER BY ending")
+                if not has_dropped:
+                    oldest = f"SELECT ending FROM runs ORDER BY ending LIMIT {_STEP_ROWS}"
+                    self._hide_runs(change, f"ending IN ({oldest})")
+                    has_dropped = _drop_runs(change)
+        with self._using("write") as connection:
+            if self._has_remains and not has_dropped:
+                connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+            self._has_remains = has_dropped
+        return has_dropped
+
+    # Reading
+
+    def search(self, query: Query, limit_s: float = 0.08) -> Page:
+        with self._using("read") as connection:
+            search = Search(connection, self._blocks, self._classes, query)
+            runs, cursor = search.page(self._contents.dropped.stop, limit_s)
+            since_ms = query.since_ms or 0
+            until_ms = END_MAX if query.until_ms is None else query.until_ms
+            gaps = [
+                one for one in self.gaps() if since_ms <= one.stop_ms and one.start_ms < until_ms
+            ]
+            return Page(runs, cursor, gaps, self.since_ms)
+
+    def read(self, id: int, end: int | None = None, *, now_ms: int) -> Run | None:
+        """The newest row of a session, or the one with this end."""
+        with self._using("read") as connection:
+            query = Query(id=id, before=None if end is None else end + 1, limit=1)
+            runs = self.search(query).runs
+            if not runs or end not in {None, runs[0].end}:
+                return None
+            found = connection.execute(
+                "SELECT data, until_ms FROM details WHERE ending = ? AND until_ms > ?",
+                (runs[0].end, now_ms),
+            ).fetchone()
+            if found is None:
+                return Run(runs[0], None, 0)
+            return Run(runs[0], unpacked(found[0], Details), found[1])
+
+    def counts(self, theme: int, since_ms: int, until_ms: int, step_ms: int) -> list[Count]:
+        """Count the runs of a theme in steps, which begin at multiples of `step_ms`."""
+        if step_ms <= 0 or step_ms % SLOT_MS:
+            raise ValueError(f"a step must be a multiple of {SLOT_MS} ms")
+        with self._using("read") as connection:
+            classes = [one for one in self._classes if parts_of(one)[0] == theme]
+            return counts_of(connection, classes, since_ms, until_ms, step_ms)
+
+    def copy(self, gap: Span, size_bytes: int = 1 << 20, now_ms: int = 0) -> Copy | None:
+        """The newest part of a peer's gap that this file has. One row may exceed the size."""
+        with self._using("read") as connection:
+            dropped = self._contents.dropped
+            kept = gap.cut(Span(dropped.stop, END_MAX, dropped.stop_ms, END_MAX))
+            parts = [part for one in self.covered if kept and (part := kept.cut(one))]
+            if not parts:
+                return None
+            span = parts[-1]
+            source = (
+                "runs LEFT JOIN details ON details.ending = runs.ending "
+                f"AND until_ms > {now_ms:d} WHERE runs.ending < {span.stop:d} AND runs.ending >="
+            )
+            sizes = numbers(
+                connection,
+                ["ending", "size"],
+                "(SELECT runs.ending, length(summary) + coalesce(length(data), 0) AS size "
+                f"FROM {source} {span.start:d} ORDER BY 1 DESC LIMIT {_STEP_ROWS})",
+            )
+            ends = _fitting(sizes[::-1], size_bytes)
+            columns = ["hex(summary)", "hex(data)", "coalesce(until_ms, 0)"]
+            found = select(connection, columns, f"{source} {ends[-1]}") if ends else []
+            rows = sorted(map(_row_of, found), key=lambda row: row.summary.end)
+            if len(ends) < len(sizes) or len(ends) == _STEP_ROWS:
+                span = replace(span, start=ends[-1], start_ms=rows[0].summary.ended_ms)
+            return Copy(rows, span)
+
+    # The connection
+
+    def _open(self) -> None:
+        path = self._path
+        if path is not None and not Path(path).exists():
+            remove_history(path)  # SQLite would apply the log of an earlier file
+            create_private(path)
+        with sqlite_errors(self._name, "open"):
+            self._connection = connect(path or "history", "mode=rw" if path else "mode=memory")
+        try:
+            self._is_loaded = True
+            with self._using("open") as connection:
+                self._prepare(connection)
+                self._load(connection)
+        except BaseException:
+            self.close()
+            raise
+
+    def _prepare(self, connection: sqlite3.Connection) -> None:
+        for setting in _SETTINGS:
+            connection.execute(f"PRAGMA {setting}").fetchall()
+        tables = sorted(str(sql) for (sql,) in connection.execute("SELECT sql FROM sqlite_master"))
+        if not tables:
+            connection.execute("BEGIN")
+            connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
+            connection.execute(f"PRAGMA user_version = {FORMAT_VERSION}")
+            for table in TABLES:
+                connection.execute(table)
+            connection.execute("INSERT INTO contents VALUES (?)", (packed(self._contents),))
+            connection.execute("COMMIT")
+            return
+        (application,) = connection.execute("PRAGMA application_id").fetchone()
+        (version,) = connection.execute("PRAGMA user_version").fetchone()
+        if application == APPLICATION_ID and version > FORMAT_VERSION:
+            raise OtherVersionError(self._name, version, FORMAT_VERSION)
+        if application != APPLICATION_ID or tables != sorted(TABLES):
+            raise DamagedError(self._name, "it does not have the tables of a history")
+
+    def _load(self, connection: sqlite3.Connection) -> None:
+        ((data,),) = select(connection, ["hex(data)"], "contents")
+        self._contents = unpacked(bytes.fromhex(data), Contents)
+        self._blocks = [Block(*one) for one in numbers(connection, Block._fields, "blocks")]
+        self._classes = {one for (one,) in numbers(connection, ["one"], _CLASSES)}
+        self._size_bytes = _size_of(connection)
+        self._is_loaded = True
+
+    @contextlib.contextmanager
+    def _using(self, operation: str) -> Iterator[sqlite3.Connection]:
+        with self._lock, sqlite_errors(self._name, operation):
+            connection = self._connection
+            if connection is None:
+                raise ClosedError(self._name)
+            try:
+                if not self._is_loaded:
+                    connection.rollback()
+                    self._load(connection)
+                yield connection
+            except (ValueError, TypeError) as error:  # a value is not what was written
+                raise DamagedError(self._name, str(error)) from error
+
+    @contextlib.contextmanager
+    def _transaction(self) -> Iterator["_Change"]:
+        with self._using("write") as connection:
+            old = self._contents
+            change = _Change(connection, old.covered, old.dropped, old.rows)
+            self._is_loaded = False  # if this fails, the next call rolls it back
+            connection.execute("BEGIN")
+            yield change
+            new = Contents(old.owner, change.covered, change.dropped, change.rows)
+            if new != old:
+                connection.execute("UPDATE contents SET data = ?", (packed(new),))
+            connection.execute("COMMIT")
+            self._contents, self._size_bytes = new, _size_of(connection)
+            self._is_loaded = True
+
+    # Parts of transactions
+
+    def _insert(self, connection: sqlite3.Connection, rows: Sequence[Row], start: int) -> None:
+        """Insert rows of an uncovered span that begins at `start`."""
+        first = rows[0].summary
+        place = bisect_right(self._blocks, first.end, key=lambda block: block.start)
+        # A block never spans a gap, because copied rows would make it grow without a limit.
+        joins = next((one.start for one in self.covered if one.stop == start), start)
+        block = self._blocks[place - 1] if place else None
+        if block is None or block.start < joins or block.size >= BLOCK_ROWS:
+            block = Block(first.end, first.ended_ms, len(rows))
+            self._blocks.insert(place, block)
+        else:
+            block = self._blocks[place - 1] = block._replace(size=block.size + len(rows))
+        connection.execute("INSERT OR REPLACE INTO blocks VALUES (?, ?, ?)", block)
+
+        runs, details = [], []
+        counts: dict[tuple[int, int], list[int]] = {}
+        for row in rows:
+            summary = row.summary
+            runs.append(columns_of(summary, block.start))
+            if row.details is not None:
+                details.append((summary.end, row.details_until_ms, row.details))
+            slot = class_of(summary), summary.ended_ms // SLOT_MS * SLOT_MS
+            counts.setdefault(slot, []).append(summary.ended_ms - summary.started_ms)
+        self._classes.update(class_ for class_, _ in counts)
+        sums = [(*slot, len(took), sum(took), max(took)) for slot, took in counts.items()]
+        execute_many(connection, _insertion, ("runs", len(runs[0])), runs)
+        execute_many(connection, _insertion, ("details", 3), details)
+        execute_many(connection, _addition, (), sums)
+
+    def _delete(self, change: "_Change", deletions: Iterable[Deletion]) -> int:
+        connection, deletions = change.connection, list(deletions)
+        if not deletions:
+            return 0
+        before = connection.total_changes
+        whole = [(signed(one.id), one.last) for one in deletions if not one.only_details]
+        every = [(signed(one.id), one.last) for one in deletions]
+        execute_many(connection, _deletion, ("details",), every)
+        between = connection.total_changes
+        execute_many(connection, _deletion, ("runs",), whole)
+        count = connection.total_changes - between
+        change.rows -= count
+        self._has_remains |= connection.total_changes > before
+        return count
+
+    def _expire(self, change: "_Change", old_ms: int) -> None:
+        """Hide the runs that have ended before a time, and give up the gaps before it."""
+        for gap in self.gaps():
+            if gap.stop_ms < old_ms:
+                self._hide(change, gap.stop, gap.stop_ms)
+        self._hide_runs(change, f"ending < {first_end_at(change.connection, self._blocks, old_ms)}")
+
+    def _hide_runs(self, change: "_Change", condition: str) -> None:
+        """Hide the newest row with a condition, and all before it."""
+        last = change.connection.execute(
+            f"SELECT ending, ended_ms FROM runs WHERE {condition} ORDER BY ending DESC LIMIT 1"
+        ).fetchone()
+        if last is not None:
+            self._hide(change, last[0] + 1, last[1])
+
+    def _hide(self, change: "_Change", stop: int, stop_ms: int) -> None:
+        """Note that no rows before `stop` are wanted."""
+        if stop <= change.dropped.stop:
+            return
+        change.dropped = Span(0, stop, 0, stop_ms)
+        change.covered = joined(change.covered, change.dropped)
+        unused = bisect_right(self._blocks, stop, key=lambda block: block.start) - 1
+        if unused > 0:
+            del self._blocks[:unused]
+            change.connection.execute("DELETE FROM blocks WHERE start < ?", self._blocks[0][:1])
+        change.connection.execute(
+            f"DELETE FROM counts WHERE class IN ({listed(self._classes)}) AND slot_ms <= ?",
+            (stop_ms - SLOT_MS,),
+        )
+
+
+class _Change(Struct):
+    """A transaction, and what `Contents` will say after it."""
+
+    connection: sqlite3.Connection
+    covered: tuple[Span, ...]
+    dropped: Span
+    rows: int
+
+
+def remove_history(path: str) -> None:
+    """Remove a file that is not open, if it exists."""
+    remove_all(path)
+
+
+def _size_of(connection: sqlite3.Connection) -> int:
+    return int(connection.execute("PRAGMA page_count").fetchone()[0]) * _PAGE_BYTES
+
+
+def _fitting(sizes: Iterable[tuple[int, ...]], room_bytes: int) -> list[int]:
+    """The first ends whose rows fit into the room, but at least one."""
+    ends: list[int] = []
+    for end, size_bytes in sizes:
+        room_bytes -= size_bytes
+        if ends and room_bytes < 0:
+            break
+        ends.append(end)
+    return ends
+
+
+def _drop_runs(change: _Change) -> bool:
+    """Drop some of the hidden rows, their details first. False if there are none."""
+    connection, hidden = change.connection, f"WHERE ending < {change.dropped.stop} ORDER BY ending"
+    if _drop_details(connection, hidden):
+        return True
+    some = f"SELECT ending FROM runs {hidden} LIMIT {_STEP_ROWS}"
+    count = connection.execute(f"DELETE FROM runs WHERE ending IN ({some})").rowcount
+    change.rows -= count
+    return count > 0
+
+
+def _drop_details(connection: sqlite3.Connection, which: str) -> bool:
+    """Drop some of the details that a clause selects. False if there are none."""
+    source = f"(SELECT ending, length(data) AS size FROM details {which} LIMIT {_STEP_ROWS})"
+    ends = _fitting(numbers(connection, ["ending", "size"], source), _STEP_BYTES)
+    if ends:
+        connection.execute(f"DELETE FROM details WHERE ending IN ({listed(ends)})")
+    return bool(ends)
+
+
+def _row_of(columns: Sequence[str]) -> Row:
+    summary, details, until_ms = columns
+    data = bytes.fromhex(details) or None
+    if data is not None:
+        unpacked(data, Details)  # damage must not spread
+    return Row(summary_of(summary), data, int(until_ms))
+
+
+# Statements for `execute_many`
+
+
+def _values(width: int, count: int) -> str:
+    return "VALUES " + ", ".join([f"({', '.join('?' * width)})"] * count)
+
+
+def _insertion(table: str, width: int, count: int) -> str:
+    # With OR ROLLBACK, SQLite need not save each page to undo only this statement.
+    return f"INSERT OR ROLLBACK INTO {table} {_values(width, count)}"
+
+
+def _addition(count: int) -> str:
+    return f"""INSERT OR REPLACE INTO counts
+        SELECT column1, column2, column3 + coalesce(runs, 0), column4 + coalesce(total_ms, 0),
+            max(column5, coalesce(longest_ms, 0))
+        FROM ({_values(5, count)}) LEFT JOIN counts ON class = column1 AND slot_ms = column2"""
+
+
+def _deletion(table: str, count: int) -> str:
+    return f"""DELETE FROM {table} WHERE ending IN (
+        SELECT ending FROM ({_values(2, count)}) CROSS JOIN runs INDEXED BY by_id
+        WHERE id = column1 AND ending <= column2
+    )"""

@@ -1,0 +1,160 @@
+"""The rows of the history, the questions about them, and the answers.
+
+The file and the peers get these types as arrays. So the order of their fields is part of the
+format.
+"""
+
+from enum import IntEnum
+from typing import TypeVar
+from zlib import crc32
+
+import msgspec
+from msgspec import Struct
+
+from ritornello_cluster.history.spans import Span
+
+_POSITION_BITS = 20  # an entry of the log ends far fewer sessions
+END_MAX = 2**63 - 1
+SLOT_MS = 300_000  # runs are counted for each five minutes
+
+T = TypeVar("T")
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+def end_of(index: int, position: int = 0) -> int:
+    """The key of a row: the entry of the log that has ended the run, and the place in it."""
+    return index << _POSITION_BITS | position
+
+
+def index_of(end: int) -> int:
+    return end >> _POSITION_BITS
+
+
+class Outcome(IntEnum):
+    """How a run or a round has ended."""
+
+    RETURNED = 0
+    CANCELLED = 1
+    RESTARTED = 2
+    FAILED = 3
+    SKIPPED = 4
+    UNKNOWN = 5  # a round of a worker that does not say
+
+
+class Summary(Struct, frozen=True, array_like=True, gc=False):
+    """What lists show of a run or a round."""
+
+    end: int
+    id: int
+    theme: int
+    key: bytes | None
+    group: str
+    parent: int  # 0: none
+    started_ms: int
+    ended_ms: int
+    outcome: Outcome
+    failures: int = 0
+    error: str = ""  # the first line of the last one
+    is_round: bool = False  # the session went on
+    planned_ms: int | None = None  # the time of a scheduled run
+
+
+class Details(Struct, frozen=True, array_like=True, gc=False):
+    """The session just before its end. It may be personal, so it has its own expiry."""
+
+    chunks: tuple[bytes, ...]  # the journal
+    messages: tuple[tuple[int, str, bytes, int], ...] = ()  # number, name, data and time
+    values: tuple[tuple[str, bytes, int], ...] = ()  # name, data and time
+    history: tuple[tuple[int, str, int, int, int], ...] = ()  # see `HistoryEntry`
+    result: bytes | None = None
+    next_call: bytes | None = None  # it says how a round has ended
+
+
+class Row(Struct, frozen=True, array_like=True, gc=False):
+    """A run as it is written and copied."""
+
+    summary: Summary
+    details: bytes | None = None  # see `packed`
+    details_until_ms: int = 0
+
+
+class Run(Struct, frozen=True):
+    """A run as it is read."""
+
+    summary: Summary
+    details: Details | None
+    details_until_ms: int
+
+
+class Copy(Struct, frozen=True, array_like=True):
+    """All rows that a node has in a span, for a peer."""
+
+    rows: list[Row]
+    span: Span
+
+
+class Deletion(Struct, frozen=True):
+    """Deletes the rows of a session with `end <= last`."""
+
+    id: int
+    last: int = END_MAX
+    only_details: bool = False
+
+
+class Query(Struct, frozen=True, kw_only=True):
+    """Conditions that must all hold. None is no condition."""
+
+    themes: frozenset[int] | None = None
+    id: int | None = None
+    key: bytes | None = None
+    group: str | None = None
+    parent: int | None = None
+    text: str | None = None  # the key or the group
+    outcomes: frozenset[Outcome] | None = None
+    failed: bool | None = None  # whether the run had a failure
+    since_ms: int | None = None  # `since_ms <= ended_ms < until_ms`
+    until_ms: int | None = None
+    before: int | None = None  # the cursor of the previous page
+    limit: int = 50
+
+
+class Page(Struct, frozen=True):
+    """Runs, newest first. After the time limit, even an empty page has a cursor."""
+
+    runs: list[Summary]
+    cursor: int | None
+    gaps: list[Span]  # within the times of the query
+    since_ms: int  # older runs were dropped
+
+
+class Count(Struct):
+    """The runs of a theme that have ended in some time."""
+
+    start_ms: int
+    outcomes: dict[Outcome, int] = {}
+    runs: int = 0
+    failed: int = 0
+    total_ms: int = 0  # of their durations
+    longest_ms: int = 0
+
+
+class GarbledError(ValueError):
+    """Bytes are not what `packed` has returned."""
+
+
+def packed(value: Struct) -> bytes:
+    """Encode a value with a checksum, because SQLite notices no damage inside a value."""
+    data = _encode(value)
+    return data + crc32(data).to_bytes(4)
+
+
+def unpacked(data: bytes, kind: type[T]) -> T:
+    """Decode what `packed` has returned. Raises `GarbledError`."""
+    body = memoryview(data)[:-4]
+    if crc32(body).to_bytes(4) != data[-4:]:
+        raise GarbledError("a checksum is wrong")
+    try:
+        return msgspec.msgpack.decode(body, type=kind)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise GarbledError(str(error)) from error

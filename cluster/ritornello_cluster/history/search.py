@@ -1,0 +1,210 @@
+"""Finds runs in the tables of the history, newest first. All values in its SQL are numbers."""
+
+import sqlite3
+import time
+from bisect import bisect_left
+from collections.abc import Collection, Sequence
+from itertools import groupby
+
+from ritornello_cluster.history.rows import END_MAX, Count, Query, Summary
+from ritornello_cluster.history.schema import (
+    Block,
+    hash_of,
+    listed,
+    numbers,
+    parts_of,
+    select,
+    summary_of,
+)
+from ritornello_cluster.storage.state_schema import signed
+
+_FIRST_BLOCKS = 4  # are searched whatever the time limit is, so that each page makes progress
+_GROWTH = 4  # of the number of blocks, from one statement to the next
+_RANGES_MAX = 24  # of classes; each costs a seek in each block
+_SAMPLE = 1000  # rows that are counted to find the rarest condition
+_STEPS = 100_000  # of SQLite between two looks at the clock: a few milliseconds
+
+_Term = tuple[str, int]  # a column and its value
+_Condition = tuple[_Term, ...]  # holds if one of its terms does
+
+
+class Search:
+    """The search for one page."""
+
+    def __init__(
+        self,
+        connection: sqlite3.Connection,
+        blocks: Sequence[Block],
+        classes: Collection[int],
+        query: Query,
+    ) -> None:
+        self._connection = connection
+        self._blocks = blocks
+        self._query = query
+        self._conditions = _conditions_of(query)
+        wanted = {one: _is_wanted(one, query) for one in sorted(classes)}
+        self._classes = [one for one in wanted if wanted[one]]
+        neighbours = [list(run) for is_in, run in groupby(wanted, wanted.__getitem__) if is_in]
+        if len(neighbours) > _RANGES_MAX:
+            neighbours = [self._classes]
+        self._ranges = ", ".join(f"({run[0]}, {run[-1]})" for run in neighbours)
+
+    def page(self, bottom: int, limit_s: float) -> tuple[list[Summary], int | None]:
+        """Search the rows from the end `bottom` on. Returns the runs, and the cursor."""
+        query, deadline_s = self._query, time.monotonic() + limit_s
+        found: list[Summary] = []
+        if not self._classes:
+            return found, None
+        bottom = max(bottom, first_end_at(self._connection, self._blocks, query.since_ms or 0))
+        top = END_MAX if query.before is None else min(max(query.before, 0), END_MAX)
+        if query.until_ms is not None:
+            top = min(top, first_end_at(self._connection, self._blocks, query.until_ms))
+        rarest = self._conditions[0] if self._conditions else None
+        is_cheap = len(self._conditions) < 2 and (rarest is None or query.id is not None)  # noqa: PLR2004
+        count = len(self._blocks) if is_cheap else _FIRST_BLOCKS
+        try:
+            while top > bottom and len(found) < query.limit:
+                place = bisect_left(self._blocks, top, key=lambda block: block.start) - count
+                low = max(self._blocks[place].start, bottom) if place > 0 else bottom
+                wanted = query.limit - len(found)
+                some = self._summaries(rarest, low, top, wanted)
+                found += [one for one in some if _is_exact(one, query)]
+                top = some[-1].end if len(some) == wanted else low
+                if time.monotonic() > deadline_s:
+                    break
+                self._connection.set_progress_handler(lambda: time.monotonic() > deadline_s, _STEPS)
+                if count == _FIRST_BLOCKS and len(self._conditions) > 1 and top == low > bottom:
+                    rarest = min(self._conditions, key=lambda one: self._sample(one, bottom, low))
+                count = min(count * _GROWTH, len(self._blocks))
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode != sqlite3.SQLITE_INTERRUPT:
+                raise
+        finally:
+            self._connection.set_progress_handler(None, 0)
+        return found, top if top > bottom else None
+
+    def _summaries(self, first: _Condition | None, low: int, top: int, limit: int) -> list[Summary]:
+        """The newest rows between two ends. Only the condition `first` uses its index."""
+        others = "".join(
+            " AND (" + " OR ".join(f"+runs.{column} = {value}" for column, value in one) + ")"
+            for one in self._conditions
+            if one is not first
+        )
+        ends = " UNION ".join(
+            f"SELECT * FROM ({self._ends(term, low, top, others)} LIMIT {limit})"
+            for term in first or [None]
+        )
+        source = f"runs WHERE ending IN ({ends} ORDER BY 1 DESC LIMIT {limit})"
+        found = [summary_of(one) for (one,) in select(self._connection, ["hex(summary)"], source)]
+        return sorted(found, key=lambda one: -one.end)
+
+    def _sample(self, condition: _Condition, low: int, top: int) -> int:
+        """The end of the last of a few rows with this condition. The rarer, the lower."""
+        sql = "SELECT coalesce(({} LIMIT 1 OFFSET {}), 0)"
+        return max(
+            int(self._connection.execute(sql.format(ends, _SAMPLE)).fetchone()[0])
+            for ends in (self._ends(term, low, top, "") for term in condition)
+        )
+
+    def _ends(self, term: _Term | None, low: int, top: int, others: str) -> str:
+        """A statement for the ends of the rows with a term, newest first."""
+        classes = listed(self._classes)
+        rest = f"ending >= {low} AND ending < {top}{others}"
+        if term is None or term[0] == "id":
+            index = "by_class WHERE" if term is None else f"by_id WHERE id = {term[1]} AND"
+            return (
+                f"SELECT ending FROM runs INDEXED BY {index} class IN ({classes}) AND {rest} "
+                "ORDER BY ending DESC"
+            )
+        column, value = term
+        has_term = f"runs INDEXED BY by_{column} WHERE block = start AND {column} = {value}"
+        first = max(bisect_left(self._blocks, low + 1, key=lambda block: block.start) - 1, 0)
+        return (
+            f"SELECT ending FROM blocks CROSS JOIN (VALUES {self._ranges}) CROSS JOIN {has_term} "
+            f"AND start >= {self._blocks[first].start} AND start < {top} "
+            f"AND EXISTS (SELECT 1 FROM {has_term}) "
+            f"AND class BETWEEN column1 AND column2 AND +class IN ({classes}) AND {rest} "
+            "ORDER BY start DESC, ending DESC"
+        )
+
+
+def first_end_at(connection: sqlite3.Connection, blocks: Sequence[Block], at_ms: int) -> int:
+    """The end of the first run that has ended at this time or later, or `END_MAX`."""
+    if not blocks:
+        return END_MAX
+    at_ms = min(max(at_ms, 0), END_MAX)
+    place = bisect_left(blocks, at_ms, key=lambda block: block.start_ms)  # time never goes back
+    found = connection.execute(
+        "SELECT ending FROM runs WHERE ending >= ? AND ended_ms >= ? ORDER BY ending LIMIT 1",
+        (blocks[max(place - 1, 0)].start, at_ms),
+    ).fetchone()
+    return END_MAX if found is None else int(found[0])
+
+
+def counts_of(
+    connection: sqlite3.Connection,
+    classes: Sequence[int],
+    since_ms: int,
+    until_ms: int,
+    step_ms: int,
+) -> list[Count]:
+    """Add up the runs of some classes, for each step that has any."""
+    source = f"""(
+        SELECT slot_ms / {step_ms} * {step_ms} AS start_ms, class, sum(runs) AS runs,
+            sum(total_ms) AS total_ms, max(longest_ms) AS longest_ms
+        FROM counts WHERE class IN ({listed(classes)})
+            AND slot_ms >= {since_ms - since_ms % step_ms} AND slot_ms < {until_ms}
+        GROUP BY 1, 2
+    )"""
+    found: dict[int, Count] = {}
+    columns = ["start_ms", "class", "runs", "total_ms", "longest_ms"]
+    for start_ms, class_, runs, total_ms, longest_ms in numbers(connection, columns, source):
+        _, outcome, has_failed = parts_of(class_)
+        count = found.setdefault(start_ms, Count(start_ms))
+        count.outcomes[outcome] = count.outcomes.get(outcome, 0) + runs
+        count.runs += runs
+        count.failed += runs * has_failed
+        count.total_ms += total_ms
+        count.longest_ms = max(count.longest_ms, longest_ms)
+    return list(found.values())
+
+
+def _conditions_of(query: Query) -> list[_Condition]:
+    """The conditions that have an index, those that tend to be rare first."""
+    found: list[_Condition] = []
+    if query.id is not None:
+        found.append((("id", signed(query.id)),))
+    if query.key is not None:
+        found.append((("key_hash", hash_of(query.key)),))
+    if query.parent is not None:
+        found.append((("parent", signed(query.parent)),))
+    if query.text is not None:
+        text = hash_of(_encoded(query.text))
+        found.append((("key_hash", text), ("group_hash", text)))
+    if query.group is not None:
+        found.append((("group_hash", hash_of(_encoded(query.group))),))
+    return found
+
+
+def _is_wanted(class_: int, query: Query) -> bool:
+    theme, outcome, has_failed = parts_of(class_)
+    return (
+        (query.themes is None or theme in query.themes)
+        and (query.outcomes is None or outcome in query.outcomes)
+        and query.failed in {None, has_failed}
+    )
+
+
+def _is_exact(run: Summary, query: Query) -> bool:
+    """Whether a row from an index really fits. Hashes collide, and an index may be damaged."""
+    return (
+        (query.themes is None or run.theme in query.themes)
+        and query.id in {None, run.id}
+        and query.key in {None, run.key}
+        and query.group in {None, run.group}
+        and (query.text is None or query.text == run.group or _encoded(query.text) == run.key)
+    )
+
+
+def _encoded(text: str) -> bytes:
+    return text.encode(errors="surrogatepass")

@@ -1,0 +1,46 @@
+"""Parts of the log: those that a history covers, and the gaps between them."""
+
+from collections.abc import Sequence
+
+from msgspec import Struct
+
+
+class Span(Struct, frozen=True, array_like=True):
+    """The ends with `start <= end < stop`, and the cluster's time at both borders."""
+
+    start: int
+    stop: int
+    start_ms: int
+    stop_ms: int
+
+    def cut(self, other: "Span") -> "Span | None":
+        """The part that is in `other` too, if there is one."""
+        first = self if self.start >= other.start else other
+        last = self if self.stop <= other.stop else other
+        if first.start >= last.stop:
+            return None
+        return Span(first.start, last.stop, first.start_ms, last.stop_ms)
+
+
+def joined(spans: Sequence[Span], new: Span) -> tuple[Span, ...]:
+    """Add a span to ascending ones. Spans that touch become one."""
+    found: list[Span] = []
+    for one in sorted([*spans, new], key=lambda span: span.start):
+        if not found or one.start > found[-1].stop:
+            found.append(one)
+        elif one.stop > found[-1].stop:
+            found[-1] = Span(found[-1].start, one.stop, found[-1].start_ms, one.stop_ms)
+    return tuple(one for one in found if one.start < one.stop)
+
+
+def missing(spans: Sequence[Span], whole: Span) -> list[Span]:
+    """The parts of `whole` that are in none of the ascending `spans`."""
+    borders = [(whole.start, whole.start_ms)]
+    for one in spans:
+        borders += [(one.start, one.start_ms), (one.stop, one.stop_ms)]
+    borders.append((whole.stop, whole.stop_ms))
+    between = (
+        Span(start, stop, start_ms, stop_ms).cut(whole)
+        for (start, start_ms), (stop, stop_ms) in zip(borders[::2], borders[1::2], strict=True)
+    )
+    return [one for one in between if one is not None]
