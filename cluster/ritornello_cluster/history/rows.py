@@ -24,11 +24,8 @@ _encode = msgspec.msgpack.Encoder().encode
 
 def end_of(index: int, position: int = 0) -> int:
     """The key of a row: the entry of the log that has ended the run, and the place in it."""
-    return index << _POSITION_BITS | position
-
-
-def index_of(end: int) -> int:
-    return end >> _POSITION_BITS
+    # Each restore adds 2**40 to the index, and begins with an empty history.
+    return (index << _POSITION_BITS | position) & END_MAX
 
 
 class Outcome(IntEnum):

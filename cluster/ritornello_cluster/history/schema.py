@@ -32,10 +32,10 @@ TABLES = (
 )""",
     "CREATE INDEX by_class ON runs (class)",
     "CREATE INDEX by_id ON runs (id, class)",
-    *(
-        f"CREATE INDEX by_{column} ON runs (block, {column}, class) WHERE {column} IS NOT NULL"
-        for column in ("parent", "key_hash", "group_hash")
-    ),
+    "CREATE INDEX by_parent ON runs (block, parent, class) WHERE parent IS NOT NULL",
+    "CREATE INDEX by_group_hash ON runs (block, group_hash, class) WHERE group_hash IS NOT NULL",
+    """CREATE INDEX by_key_hash ON runs (block, key_hash, class, group_hash)
+    WHERE key_hash IS NOT NULL""",
     "CREATE TABLE details (ending INTEGER PRIMARY KEY, until_ms INTEGER, data BLOB)",
     "CREATE INDEX by_until ON details (until_ms)",
     """CREATE TABLE counts (
