@@ -296,7 +296,6 @@ async def test_a_node_stops_even_if_its_disk_hangs(
         sync(self)
 
     monkeypatch.setattr(OsFile, "sync", hang)
-    monkeypatch.setattr(OsFile, "begin_sync", lambda *_: False)
     try:
         waiting = asyncio.ensure_future(node.submit(New(7, b"a")))
         await asyncio.sleep(0.05)

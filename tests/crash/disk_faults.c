@@ -7,20 +7,16 @@
    fail   return EIO, like a disk that has lost data
    lie    return 0 without a sync
    kill   kill the process before the sync
-
-   The process has no asynchronous I/O, so all its syncs go through this library.
 */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <signal.h>
-#include <stdarg.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/syscall.h>
 #include <unistd.h>
 
 enum { WORD_BYTES = 16, PART_BYTES = 256, PATH_BYTES = 4096 };
@@ -84,22 +80,4 @@ int fdatasync(int descriptor)
     if (real == NULL)
         real = (int (*)(int))dlsym(RTLD_NEXT, "fdatasync");
     return real(descriptor);
-}
-
-long syscall(long number, ...)
-{
-    static long (*real)(long, ...);
-    long given[6];
-    va_list arguments;
-    if (number == SYS_io_setup) {
-        errno = ENOSYS;
-        return -1;
-    }
-    va_start(arguments, number);
-    for (int place = 0; place < 6; place++)
-        given[place] = va_arg(arguments, long);
-    va_end(arguments);
-    if (real == NULL)
-        real = (long (*)(long, ...))dlsym(RTLD_NEXT, "syscall");
-    return real(number, given[0], given[1], given[2], given[3], given[4], given[5]);
 }

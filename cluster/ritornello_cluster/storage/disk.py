@@ -23,7 +23,6 @@ from pathlib import Path
 from typing import Protocol, Self
 
 from ritornello_cluster.storage.errors import ClosedError, DiskError, LockedError
-from ritornello_cluster.storage.kernel_sync import KernelSync
 
 Buffer = bytes | bytearray | memoryview
 
@@ -61,12 +60,6 @@ class File(Protocol):
     def sync(self) -> None:
         """Make all written data durable."""
 
-    def begin_sync(self, bell: int) -> bool:
-        """Begin a sync that signals the eventfd `bell` at its end. Call `sync` next.
-
-        Returns False if that is not possible.
-        """
-
     def close(self) -> None:
         """Close the file. Closing twice does nothing."""
 
@@ -99,16 +92,12 @@ class Directory(Protocol):
 
 
 class OsFile:
-    __slots__ = ("_descriptor", "_kernel_sync", "path", "size_bytes")
+    __slots__ = ("_descriptor", "path", "size_bytes")
 
-    def __init__(
-        self, path: str, descriptor: int, size_bytes: int, kernel_sync: KernelSync | None = None
-    ) -> None:
-        """Without `kernel_sync`, `begin_sync` does nothing, and returns False."""
+    def __init__(self, path: str, descriptor: int, size_bytes: int) -> None:
         self.path = path
         self.size_bytes = size_bytes
         self._descriptor = descriptor
-        self._kernel_sync = kernel_sync
 
     def read(self, offset: int, size_bytes: int) -> bytes:
         if self._descriptor < 0:
@@ -135,16 +124,9 @@ class OsFile:
         if self._descriptor < 0:
             raise ClosedError(self.path)
         try:
-            begun = self._kernel_sync
-            if begun is not None and begun.descriptor == self._descriptor:
-                begun.end()  # only this sync reports its errors: another one might succeed
-            else:
-                os.fdatasync(self._descriptor)
+            os.fdatasync(self._descriptor)
         except OSError as error:
             raise DiskError.of(self.path, "sync", error) from error
-
-    def begin_sync(self, bell: int) -> bool:
-        return self._kernel_sync is not None and self._kernel_sync.begin(self._descriptor, bell)
 
     def close(self) -> None:
         descriptor, self._descriptor = self._descriptor, -1
@@ -168,7 +150,6 @@ class OsDirectory:
         self.path = path
         self._access = os.O_RDONLY if is_read_only else os.O_RDWR
         self._aborts_gentle_create = False  # read by the thread in `create`
-        self._kernel_sync = KernelSync()
         try:
             self._descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         except OSError as error:
@@ -205,7 +186,7 @@ class OsDirectory:
         except OSError as error:
             os.close(descriptor)
             raise DiskError.of(path, "open", error) from error
-        return OsFile(path, descriptor, status.st_size, self._kernel_sync)
+        return OsFile(path, descriptor, status.st_size)
 
     def create(self, name: str, size_bytes: int, *, gently: bool = False) -> OsFile:
         path = self._path(name)
@@ -229,7 +210,7 @@ class OsDirectory:
             if isinstance(error, ClosedError):
                 raise
             raise DiskError.of(path, "create", error) from error
-        return OsFile(path, descriptor, size_bytes, self._kernel_sync)
+        return OsFile(path, descriptor, size_bytes)
 
     def abort_gentle_create(self) -> None:
         """Abort a gentle `create`, which then raises `ClosedError`.
@@ -260,7 +241,6 @@ class OsDirectory:
         """Close and unlock the directory. Closing twice does nothing."""
         if self._descriptor < 0:
             return
-        self._kernel_sync.close()
         os.close(self._lock)
         os.close(self._descriptor)
         self._lock = self._descriptor = -1

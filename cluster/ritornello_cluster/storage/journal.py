@@ -20,19 +20,16 @@ Why not ...
 * mmap: a failed write is a signal, not an error that can be handled. A page fault stops the whole
   event loop. The order of writes to the disk is unknown.
 * O_DIRECT: it avoids the copy in the page cache, but needs aligned memory, which costs a copy too.
+* asynchronous I/O, to save waking the thread: `io_submit` blocks on a frozen file system, and
+  containers usually forbid io_uring.
 * one growing file: each fsync would also have to write the new file size.
 
 There is one fsync at a time. Writes that arrive meanwhile share the next frame, so a busy disk gets
 larger frames, not a longer queue.
 
-The event loop writes frames of up to `LOOP_MAX_BYTES`, because waking a thread costs more than the
-write. The kernel syncs (`kernel_sync.py`) while the event loop goes on, so a slow or hanging disk
-does not stop it. Only the copy to the page cache can: the kernel may delay it if too many pages
-wait for the disk. If a copy takes longer than `LOOP_WRITE_S`, or the kernel cannot sync by itself,
-a thread syncs, and writes all frames of the next `SLOW_DISK_S`.
-
-The thread also writes larger frames, and frames that need a new segment. Creating a segment would
-delay the writes, so a second thread does it.
+The thread does all writes, because even a copy to the page cache can block: the kernel updates the
+file's times, may have to read the page first, and holds all writers of a frozen file system.
+Creating a segment would delay the writes, so a second thread does it.
 
 A write that is too large for one frame uses several frames. Each frame is synced before the next is
 written, and the caller is answered after the last. A crash may leave only the first records. No
@@ -42,8 +39,6 @@ acknowledged operation is lost.
 
 import asyncio
 import logging
-import os
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -88,11 +83,6 @@ FSYNC_BUCKETS_S = (
 
 # Waiting writes share a frame up to about this size. Larger frames would not be more efficient.
 JOIN_MAX_BYTES = 8 << 20
-# The event loop writes frames up to about this size.
-LOOP_MAX_BYTES = 128 << 10
-# If a write blocks the event loop for this long, it writes nothing for `SLOW_DISK_S`.
-LOOP_WRITE_S = 0.005
-SLOW_DISK_S = 0.25
 # Wait this long after a failure to create a spare segment.
 UPKEEP_RETRY_S = 10.0
 # Wait this long before the next attempt to write to a full disk.
@@ -138,20 +128,10 @@ class Journal:
         self._files = files
         self._abort_gentle_create = abort_gentle_create
         self._join_max_bytes = min(join_max_bytes, files.payload_max_bytes)
-        self._loop_max_bytes = min(LOOP_MAX_BYTES, files.payload_max_bytes)
         self._loop = asyncio.get_running_loop()
         self._queue: SimpleQueue[_Write] = SimpleQueue()
         # Taken from the queue, but did not fit into the last frame.
         self._postponed: _Write | None = None
-        self._waiting: list[_Write] = []  # for the next frame of the event loop
-        self._syncing: list[_Write] = []  # in the last frame of the event loop
-        self._bell = -1  # becomes readable when that frame is durable
-        if sys.platform == "linux":
-            self._bell = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-            self._loop.add_reader(self._bell, self._end)
-        self._in_thread = 0  # number of unanswered writes that the thread has
-        self._thread_until_s = 0.0  # the thread has all writes before this time
-        self._begun_s = 0.0  # when the sync of the last frame began, until that frame is durable
         self._failure: StorageError | None = None  # the answer to all later writes
         self._full_error: DiskFullError | None = None
         self._is_closing = threading.Event()
@@ -213,7 +193,7 @@ class Journal:
     def write(self, records: Sequence[Record], then: Then, *, is_last: bool = False) -> None:
         """Write records. `then` is called on the event loop when the records are durable.
 
-        Does not wait for a sync. Writes are answered in order. A large write may need several
+        Does not wait for a disk. Writes are answered in order. A large write may need several
         frames, so a crash may leave its first records without the rest. The caller must not change
         `records` later. Only `close` sets `is_last`.
         """
@@ -224,14 +204,7 @@ class Journal:
             self._progress_at_s = time.monotonic()
         self._unanswered += 1
         self.counters.writes += 1
-        write = _Write(records, then, is_last)
-        if self._in_thread or time.monotonic() < self._thread_until_s:
-            self._in_thread += 1
-            self._queue.put(write)
-            return
-        self._waiting.append(write)
-        if len(self._waiting) == 1 and not self._syncing:
-            self._begin()
+        self._queue.put(_Write(records, then, is_last))
 
     async def flush(self) -> None:
         """Wait until all earlier writes are durable. Raises an error if a write has failed."""
@@ -244,7 +217,6 @@ class Journal:
         """
         if self._closed is None:
             self._closed = self._ask(is_last=True)
-            self._closed.add_done_callback(self._close_bell)
             self._is_closing.set()
         # A cancelled caller must not cancel the others.
         try:
@@ -252,11 +224,6 @@ class Journal:
         finally:
             if self._closed.done():
                 self._threads[0].join()  # does not block: the thread ends after its last answer
-
-    def _close_bell(self, _closed: object) -> None:
-        if self._bell >= 0:
-            self._loop.remove_reader(self._bell)
-            os.close(self._bell)
 
     def _ask(self, *, is_last: bool) -> asyncio.Future[None]:
         future: asyncio.Future[None] = self._loop.create_future()
@@ -283,84 +250,6 @@ class Journal:
                     {"message": "unexpected error in a journal callback", "exception": raised}
                 )
 
-    # In the event loop
-
-    def _begin(self) -> None:
-        """Write the waiting records, and begin to sync them. Or let the thread do it."""
-        writes, self._waiting = self._waiting, []
-        records = writes[0].records
-        if len(writes) > 1:
-            records = [record for write in writes for record in write.records]
-        size_bytes = _size_bytes(records)
-        if (
-            not records
-            or writes[-1].is_last
-            or size_bytes > self._loop_max_bytes
-            or not self._files.has_room(size_bytes)
-        ):
-            self._hand_over(writes)
-            return
-        begin_s = time.perf_counter()
-        self._attempt(self._append, records)
-        if self._failure is not None:
-            self._hand_over(writes)  # which answers later, and in order
-        elif self._begun_s - begin_s < LOOP_WRITE_S and self._files.begin_sync(self._bell):
-            self._syncing = writes
-        else:
-            self._thread_until_s = time.monotonic() + SLOW_DISK_S
-            self._hand_over([write._replace(records=()) for write in writes])
-
-    def _end(self) -> None:
-        """Answer the writes whose frame the kernel has synced."""
-        if sys.platform == "linux":
-            os.eventfd_read(self._bell)
-        self._attempt(self._sync)
-        writes, self._syncing = self._syncing, []
-        has_more = bool(self._waiting)  # otherwise the next write calls `_begin`
-        self._call_back(writes, self._failure)
-        if has_more:
-            self._loop.call_soon(self._begin)
-
-    def _hand_over(self, writes: Sequence[_Write]) -> None:
-        self._in_thread += len(writes)
-        for write in writes:
-            self._queue.put(write)
-
-    def _thread_has_written(self, writes: Sequence[_Write], error: StorageError | None) -> None:
-        self._in_thread -= len(writes)
-        self._call_back(writes, error)
-
-    # In the journal's thread, or in the event loop while the thread has nothing to do
-
-    def _attempt(self, step: Callable[..., None], *arguments: object) -> None:
-        """Do a step, unless an earlier one has failed. Remembers its failure."""
-        if self._failure is not None:
-            return
-        try:
-            step(*arguments)
-        except StorageError as error:
-            self._failure = error
-        except Exception as error:  # noqa: BLE001 - all waiting writes get it
-            self._failure = StorageError(f"the journal failed: {error!r}")
-            self._failure.__cause__ = error
-
-    def _append(self, records: Sequence[Record]) -> None:
-        self._files.append(records)
-        self._begun_s = time.perf_counter()
-        if self._full_error is not None:
-            self._full_error = None
-            _log.warning("the disk has space again, so the journal continues")
-
-    def _sync(self) -> None:
-        files, counters = self._files, self.counters
-        files.sync()
-        counters.fsync_s.observe(time.perf_counter() - self._begun_s)
-        self._begun_s = 0.0
-        counters.frames = files.frames
-        counters.bytes = files.written_bytes
-        counters.fsyncs += 1
-        self._ask_for_upkeep()
-
     # In the journal's thread
 
     def _run(self) -> None:
@@ -369,23 +258,43 @@ class Journal:
             writes, frames = self._next_writes()
             is_last = writes[-1].is_last
             for records in frames:
-                if records:
-                    self._attempt(self._append, records)
-                self._attempt(self._sync)
+                if self._failure is None:
+                    self._failure = self._write_frame(records)
             if is_last:
                 self._failure = self._close_files() or self._failure
             try:
-                self._loop.call_soon_threadsafe(self._thread_has_written, writes, self._failure)
+                self._loop.call_soon_threadsafe(self._call_back, writes, self._failure)
             except RuntimeError:
                 break  # the loop is closed
         if not is_last:
             self._close_files()
 
+    def _write_frame(self, records: Sequence[Record]) -> StorageError | None:
+        files, counters = self._files, self.counters
+        try:
+            files.append(records)
+            if self._full_error is not None:
+                self._full_error = None
+                _log.warning("the disk has space again, so the journal continues")
+            begin_s = time.perf_counter()
+            files.sync()
+        except StorageError as error:
+            return error
+        except Exception as error:  # noqa: BLE001 - all waiting writes get it
+            failure = StorageError(f"the journal failed: {error!r}")
+            failure.__cause__ = error
+            return failure
+        counters.fsync_s.observe(time.perf_counter() - begin_s)
+        counters.frames = files.frames
+        counters.bytes = files.written_bytes
+        counters.fsyncs += 1
+        self._ask_for_upkeep()
+        return None
+
     def _next_writes(self) -> tuple[list[_Write], list[Sequence[Record]]]:
         """Wait for a write. Returns the waiting writes that share a frame, and the frame's records.
 
-        A write that is too large for one frame gets several frames. A flush gets none. The first
-        frame is without records if the event loop has written it, and has not synced it.
+        A write that is too large for one frame gets several frames. A flush gets none.
         """
         held, self._postponed = self._postponed, None
         first = held or self._queue.get()
@@ -403,12 +312,9 @@ class Journal:
             size_bytes += write_bytes
             writes.append(write)
             records += write.records
-        frames: list[Sequence[Record]] = [()] if self._begun_s else []
         if size_bytes > self._join_max_bytes:
-            frames += _runs(records, self._files.payload_max_bytes)
-        elif records:
-            frames.append(records)
-        return writes, frames
+            return writes, list(_runs(records, self._files.payload_max_bytes))
+        return writes, [records] if records else []
 
     def _wait_for_space(self, error: DiskFullError) -> bool:
         """Wait before trying again to create a segment. Returns False when the journal closes."""

@@ -182,7 +182,8 @@ class JournalFiles:
         self._durable_base_index = replay.outline.base_index
         self._is_durable = True
         self._failure: StorageError | None = None
-        # Protects the next four attributes, which both `append` and `reclaim` change.
+        # Protects the next four attributes, which both `append` and `reclaim` change. The event
+        # loop takes it too, so never use the disk while you hold the lock.
         self._lock = threading.Lock()
         self._spare_bytes = settings.small_bytes
         self._old: deque[_Old] = deque(replay.old)  # contiguous, oldest first
@@ -291,16 +292,6 @@ class JournalFiles:
         except Exception as error:
             self._failure = RefusedError(f"invalid records: {error!r}")
             raise self._failure from error
-
-    def has_room(self, size_bytes: int) -> bool:
-        """Whether records of this size fit into the current segment, so `append` only writes."""
-        current = self._current
-        needed_bytes = FRAME_BYTES + size_bytes + SECTOR_BYTES
-        return needed_bytes <= current.free_bytes and current.header.version == VERSION
-
-    def begin_sync(self, bell: int) -> bool:
-        """Begin to sync the appended frame, as in `File.begin_sync`."""
-        return self._current.file.begin_sync(bell)
 
     def sync(self) -> None:
         """Make the appended frame durable."""
@@ -416,15 +407,14 @@ class JournalFiles:
 
     def _take_spare(self, needed_bytes: int) -> _Spare | None:
         """Take the first spare segment that is large enough. Removes smaller segments before it."""
-        with self._lock:
-            if needed_bytes > self._settings.segment_bytes:
-                return None  # large segments are rare: keep the spares for later
-            while self._spares:
-                spare = self._spares.popleft()
-                if spare.size_bytes >= needed_bytes:
-                    return spare
-                self._directory.remove(spare.name)
-        return None
+        if needed_bytes > self._settings.segment_bytes:
+            return None  # large segments are rare: keep the spares for later
+        while True:
+            with self._lock:
+                spare = self._spares.popleft() if self._spares else None
+            if spare is None or spare.size_bytes >= needed_bytes:
+                return spare
+            self._directory.remove(spare.name)
 
     def _is_reclaimable(self) -> bool:
         return self._old[0].max_index <= self._durable_base_index

@@ -150,7 +150,6 @@ async def test_a_slow_disk_is_listed_and_counted(
 
     async with server(tmp_path) as node, client(node) as caller:
         monkeypatch.setattr(warning_list, "_LOOK_S", 0.5)
-        monkeypatch.setattr(OsFile, "begin_sync", lambda *_: False)
         monkeypatch.setattr(OsFile, "sync", sync_slowly)
         for _ in range(15):
             await caller.stored()

@@ -9,6 +9,7 @@ import shutil
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -396,6 +397,31 @@ async def test_a_stalled_sync_is_measured(rig: JournalRig) -> None:
     rig.gate.open()
     await rig.answers.wait(2)
     assert rig.journal.stalled_s == 0
+
+
+@pytest.mark.parametrize(("owner", "call"), [(GatedFile, "write"), (GatedDirectory, "remove")])
+async def test_the_event_loop_goes_on_while_the_disk_hangs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, owner: type, call: str
+) -> None:
+    hangs, goes_on, real = threading.Event(), threading.Event(), getattr(owner, call)
+
+    def hang(*arguments: object) -> None:
+        hangs.set()
+        assert goes_on.wait(20), "the event loop has waited"
+        real(*arguments)
+
+    rig = JournalRig(tmp_path, replace(SETTINGS, segment_min_bytes=8192))
+    with rig.directory:
+        await until(lambda: not rig.files.wants_reclaim)
+        monkeypatch.setattr(owner, call, hang)
+        # A spare segment is removed if it is too small for a write.
+        rig.write(1, size_bytes=10 if call == "write" else 10_000)
+        await until(hangs.is_set)
+        assert rig.journal.size_bytes > 0
+        assert rig.journal.stalled_s > 0
+        goes_on.set()
+        await rig.journal.close()
+    assert rig.answers.got == [(1, None)]
 
 
 async def test_counters(rig: JournalRig) -> None:
