@@ -99,4 +99,9 @@ class Outage:
             reasons.append(self._membership.unreached(away))
         if new:
             reasons.append(f"{', '.join(new)} cannot vote with a new disk")
+        if new and 2 * len(new) >= len(member.voters):  # the others are no majority
+            reasons.append(
+                "start them with their old disks, or if those are lost for good, stop this node "
+                "and run `ritornello-server recover` on its data"
+            )
         return "no leader is known" + (f": {'; '.join(reasons)}" if reasons else "")

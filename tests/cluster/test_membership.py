@@ -188,6 +188,7 @@ async def test_an_emptied_disk_has_no_vote_until_it_has_caught_up(tmp_path: Path
     await asyncio.gather(*(node.start() for node in nodes))
     try:
         await until(lambda: "node-2, node-3 cannot vote" in nodes[0].replica.outage.reason)
+        assert "run `ritornello-server recover`" in nodes[0].replica.outage.reason
         assert {node.leader for node in nodes} == {None}
     finally:
         await asyncio.gather(*(node.stop() for node in nodes))
