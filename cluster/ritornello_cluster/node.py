@@ -167,7 +167,9 @@ class Node(Greeter):
         settings, loop = self.settings, self._loop
         found = await loop.run_in_executor(None, self._recover)
         self._journal = journal = Journal(
-            found.files, abort_gentle_create=found.directory.abort_gentle_create
+            found.files,
+            abort_gentle_create=found.directory.abort_gentle_create,
+            probe=found.directory.probe,
         )
         self._checkpoint = checkpoint = CheckpointThread(found.state_file, loop)
         if settings.tunes_collector:
@@ -380,8 +382,8 @@ class Node(Greeter):
         late = await self._close_all(closing)
         if self._directory is not None and late <= {_CONNECTIONS}:
             # Otherwise the disk hangs, and may still write: keep the lock until the process ends.
-            self._directory.close()
-            self._directory = None
+            directory, self._directory = self._directory, None
+            await self._close_all({"its directory": asyncio.to_thread(directory.close)})
 
     async def _close_all(self, closing: Mapping[str, Awaitable[object]]) -> set[str]:
         """Close all concurrently. Returns the names of the parts that were not closed in time."""

@@ -1,6 +1,6 @@
 """The checks behind `/livez` and `/readyz`.
 
-A node is *live* if its event loop runs and its disk responds to writes of the journal. If the event
+A node is *live* if its event loop runs and its disk responds to writes or probes. If the event
 loop is blocked, the check gets no answer. Liveness never depends on other nodes, so that
 supervisors do not restart the remaining nodes of a cluster that has lost its majority.
 
@@ -12,7 +12,9 @@ other running members, so that a rolling restart does not stop the next node too
 
 from ritornello_api.gateway import Gateway
 
+# A node whose disk has not responded for this long is not live, or not ready.
 JOURNAL_TIMEOUT_S = 30.0
+JOURNAL_READY_S = 5.0
 
 
 class Health:
@@ -25,20 +27,14 @@ class Health:
 
     def live(self) -> dict[str, str]:
         """The failed checks of `/livez`, each with its reason."""
-        failing: dict[str, str] = {}
-        if not self._gateway.is_started:
-            return failing
-        waited_s = self._gateway.journal_waits_s
-        if waited_s > JOURNAL_TIMEOUT_S:
-            failing["journal"] = f"the disk has not responded for {waited_s:.0f} s"
-        return failing
+        return self._disk(JOURNAL_TIMEOUT_S) if self._gateway.is_started else {}
 
     def ready(self) -> dict[str, str]:
         """The failed checks of `/readyz`, each with its reason."""
         gateway = self._gateway
         if not gateway.is_started:
             return {"state": f"loading, {gateway.loaded_percent or 0} %"}
-        failing = self.live()
+        failing = self._disk(JOURNAL_READY_S)
         if self.is_draining:
             failing["draining"] = "the node is about to stop"
         if gateway.outage:
@@ -48,3 +44,9 @@ class Health:
         if gateway.lag > self._lag_max:
             failing["lag"] = f"{gateway.lag} committed entries behind; the limit is {self._lag_max}"
         return failing
+
+    def _disk(self, timeout_s: float) -> dict[str, str]:
+        waited_s = self._gateway.journal_waits_s
+        if waited_s > timeout_s:
+            return {"journal": f"the disk has not responded for {waited_s:.0f} s"}
+        return {}

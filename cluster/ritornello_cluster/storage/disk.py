@@ -219,6 +219,15 @@ class OsDirectory:
         """
         self._aborts_gentle_create = True
 
+    def probe(self) -> None:
+        """Return when the disk has taken a change, which is the time of the lock file.
+
+        Errors are left to the next write, because no data depends on this.
+        """
+        with contextlib.suppress(OSError):
+            os.utime(self._lock)
+            os.fsync(self._lock)
+
     def rename(self, old: str, new: str) -> None:
         try:
             os.rename(old, new, src_dir_fd=self._descriptor, dst_dir_fd=self._descriptor)

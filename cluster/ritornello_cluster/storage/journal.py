@@ -29,7 +29,8 @@ larger frames, not a longer queue.
 
 The thread does all writes, because even a copy to the page cache can block: the kernel updates the
 file's times, may have to read the page first, and holds all writers of a frozen file system.
-Creating a segment would delay the writes, so a second thread does it.
+Creating a segment would delay the writes, so a second thread does it. While there are no
+writes, that thread also probes the disk, so that an idle node knows if its disk hangs.
 
 A write that is too large for one frame uses several frames. Each frame is synced before the next is
 written, and the caller is answered after the last. A crash may leave only the first records. No
@@ -85,6 +86,8 @@ FSYNC_BUCKETS_S = (
 JOIN_MAX_BYTES = 8 << 20
 # Wait this long after a failure to create a spare segment.
 UPKEEP_RETRY_S = 10.0
+# Probe a disk that had no write for this long.
+PROBE_S = 5.0
 # Wait this long before the next attempt to write to a full disk.
 FULL_RETRY_S = 1.0
 _SMALL_RECORD_BYTES = TEXT_MAX_BYTES + 32  # upper bound for all records except entries
@@ -122,11 +125,17 @@ class Journal:
         *,
         join_max_bytes: int = JOIN_MAX_BYTES,
         abort_gentle_create: Callable[[], None] | None = None,
+        probe: Callable[[], None] = lambda: None,
     ) -> None:
-        """`close` calls `abort_gentle_create`, so that it need not wait for a spare segment."""
+        """`close` calls `abort_gentle_create`, so that it need not wait for a spare segment.
+
+        `probe` blocks while the disk hangs.
+        """
         self.counters = Counters()
         self._files = files
         self._abort_gentle_create = abort_gentle_create
+        self._probe = probe
+        self._probe_at_s: float | None = None  # when the current probe began
         self._join_max_bytes = min(join_max_bytes, files.payload_max_bytes)
         self._loop = asyncio.get_running_loop()
         self._queue: SimpleQueue[_Write] = SimpleQueue()
@@ -172,13 +181,16 @@ class Journal:
 
     @property
     def stalled_s(self) -> float:
-        """How long the disk has not responded while a write waits, otherwise 0.
+        """How long the disk has not responded while a write or a probe waits, otherwise 0.
 
         A full disk does not count, because a restart would not help.
         """
-        if not self._unanswered or self._full_error is not None:
-            return 0.0
-        return time.monotonic() - self._progress_at_s
+        since_s = self._probe_at_s
+        if self._unanswered:
+            if self._full_error is not None:
+                return 0.0
+            since_s = min(since_s or self._progress_at_s, self._progress_at_s)
+        return 0.0 if since_s is None else time.monotonic() - since_s
 
     @property
     def full_error(self) -> DiskFullError | None:
@@ -355,11 +367,18 @@ class Journal:
 
     def _next_upkeep(self) -> Callable[[], None] | None:
         """Wait for work. While the disk is full, try again even if no write asks for it."""
-        is_full = isinstance(self._upkeep_error, DiskFullError)
-        try:
-            return self._upkeep_queue.get(timeout=UPKEEP_RETRY_S if is_full else None)
-        except Empty:
-            return self._files.reclaim
+        while True:
+            is_full = isinstance(self._upkeep_error, DiskFullError)
+            writes = self.counters.writes
+            try:
+                return self._upkeep_queue.get(timeout=UPKEEP_RETRY_S if is_full else PROBE_S)
+            except Empty:
+                if is_full:
+                    return self._files.reclaim
+            if self.counters.writes == writes:
+                self._probe_at_s = time.monotonic()
+                self._probe()
+                self._probe_at_s = None
 
     def _note_upkeep(self, error: StorageError | None) -> None:
         """Record whether a spare segment could be created. Log only changes."""

@@ -424,6 +424,20 @@ async def test_the_event_loop_goes_on_while_the_disk_hangs(
     assert rig.answers.got == [(1, None)]
 
 
+async def test_an_idle_journal_notices_that_its_disk_hangs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(journal, "PROBE_S", 0.01)
+    goes_on = threading.Event()
+    with OsDirectory(str(tmp_path)) as directory:
+        files, _ = JournalFiles.open(directory, IDENTITY, SETTINGS)
+        idle = Journal(files, probe=lambda: goes_on.wait(60))
+        await until(lambda: idle.stalled_s > 0.05)
+        goes_on.set()
+        await until(lambda: idle.stalled_s == 0)
+        await idle.close()
+
+
 async def test_counters(rig: JournalRig) -> None:
     for number in range(5):
         rig.write(number)
