@@ -26,6 +26,7 @@ import uvloop
 from ritornello_api.frontend import FrontEnd
 from ritornello_api.gateway import Gateway
 from ritornello_api.holding.budget import ErrorBudget
+from ritornello_api.http import console
 from ritornello_api.http.app import Http
 from ritornello_api.http.listening import HttpListener
 from ritornello_api.http.routes import ROUTES
@@ -33,6 +34,7 @@ from ritornello_api.process import descriptors, signals
 from ritornello_api.process.statuses import ExitStatus, disk_status
 from ritornello_api.security import Authenticator, FileWatch, NoTokens, ServerTls, Tokens, Watched
 from ritornello_api.settings.build import ServerSettings
+from ritornello_api.telemetry import logs
 from ritornello_api.telemetry.health import Health
 from ritornello_api.telemetry.tracing import Tracing
 from ritornello_cluster import MisalignedError, RemovedError
@@ -70,7 +72,9 @@ async def _serve(settings: ServerSettings) -> ExitStatus:
     with signals.on_leave(
         lambda name: loop.call_soon_threadsafe(server.leave, ExitStatus.STOPPED, name)
     ):
-        return await _run(server)
+        status = await _run(server)
+        await asyncio.to_thread(logs.flush)  # after this block, a signal ends the process at once
+        return status
 
 
 async def _run(server: "Server") -> ExitStatus:
@@ -127,6 +131,7 @@ class Server:
         http, operation = self.settings.http, self.settings.operation
         http = replace(http, connections=descriptors.connections_of(http.connections))
         loop = asyncio.get_running_loop()
+        await loop.run_in_executor(None, console.files)
         watched: list[Watched[Any]] = []
         tokens: Authenticator = NoTokens()
         tls: ServerTls | None = None

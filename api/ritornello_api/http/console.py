@@ -52,7 +52,7 @@ async def file(call: Call) -> web.Response:
 
 
 def _answer(call: Call, path: str) -> web.Response:
-    found = _files().get(path)
+    found = files().get(path)
     if found is None:
         raise refusal(404, "not_found", "the console has no such file")
     tag, headers, body = found
@@ -63,8 +63,8 @@ def _answer(call: Call, path: str) -> web.Response:
 
 
 @cache
-def _files() -> dict[str, tuple[str, dict[str, str], bytes]]:
-    """The ETag, headers and content of each file, by path."""
+def files() -> dict[str, tuple[str, dict[str, str], bytes]]:
+    """The ETag, headers and content of each file, by path. The first call blocks."""
     found = {}
     for path in _FOLDER.rglob("*"):
         media = _TYPES.get(path.suffix)

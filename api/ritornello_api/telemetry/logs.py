@@ -34,6 +34,8 @@ from structlog.stdlib import ProcessorFormatter
 from structlog.tracebacks import ExceptionDictTransformer
 from structlog.typing import Processor, WrappedLogger
 
+from ritornello_api.telemetry.log_thread import LogThread
+
 Line = MutableMapping[str, Any]
 
 _FIRST = ("time", "level", "logger", "node", "request_id", "message")
@@ -87,11 +89,18 @@ def request_id() -> str | None:
 
 
 def configure(format: str, level: str, node_id: str, stream: TextIO | None = None) -> None:  # noqa: A002 - the setting's name
-    """Log to `stream`, or to standard error. `format` and `level` are values of the settings.
+    """Log to standard error from a thread, or to `stream` at once.
+
+    `format` and `level` are values of the settings.
 
     A second call replaces the handler of the first call, and keeps handlers of other code.
     """
-    stream = sys.stderr if stream is None else stream
+    handler: logging.Handler
+    if stream is None:
+        stream = sys.stderr
+        handler = LogThread(stream.fileno(), stream.encoding)
+    else:
+        handler = _Handler(stream)
     is_console = format == "console" or (format == "auto" and stream.isatty())
     common: list[Processor] = [
         structlog.contextvars.merge_contextvars,
@@ -112,7 +121,6 @@ def configure(format: str, level: str, node_id: str, stream: TextIO | None = Non
         logger_factory=structlog.stdlib.LoggerFactory(),
         cache_logger_on_first_use=True,
     )
-    handler = _Handler(stream)
     handler.setFormatter(
         ProcessorFormatter(
             foreign_pre_chain=[*common, structlog.stdlib.ExtraAdder(), _add_request_id],
@@ -123,11 +131,23 @@ def configure(format: str, level: str, node_id: str, stream: TextIO | None = Non
         )
     )
     root = logging.getLogger()
-    for old in [one for one in root.handlers if isinstance(one, _Handler)]:
+    for old in [one for one in root.handlers if isinstance(one, _Handler | LogThread)]:
         root.removeHandler(old)
+        old.close()
     root.addHandler(handler)
     root.setLevel(level.upper())
     logging.captureWarnings(capture=True)
+
+
+def flush() -> None:
+    """Wait until all lines are written, unless the log hangs."""
+    for handler in logging.getLogger().handlers:
+        handler.flush()
+
+
+def dropped_lines() -> int:
+    """The number of lines that could not be written."""
+    return sum(one.dropped for one in logging.getLogger().handlers if isinstance(one, LogThread))
 
 
 class _Handler(logging.StreamHandler[TextIO]):
@@ -145,6 +165,8 @@ def _set_exc_info(_logger: WrappedLogger, method: str, line: Line) -> Line:
     """Add the traceback to `exception(...)` of structlog, as the standard library does."""
     if method == "exception":
         line.setdefault("exc_info", True)
+    if line.get("exc_info") is True:
+        line["exc_info"] = sys.exception()  # the log's thread could not find it
     return line
 
 

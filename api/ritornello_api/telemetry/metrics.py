@@ -33,6 +33,7 @@ from prometheus_client.registry import Collector
 from ritornello_api.gateway import Gateway
 from ritornello_api.process import release
 from ritornello_api.security.files import Watched
+from ritornello_api.telemetry import logs
 from ritornello_api.telemetry.meters import LAG_PERIOD_S, OTHER, HttpMeter, LoopLag, RefusalMeter
 from ritornello_api.words.answers import PhaseName
 from ritornello_api.words.requests import op_name
@@ -242,6 +243,11 @@ METRICS: tuple[Declared, ...] = (
         f"delayed by about as much.",
         lambda r: r.metrics.loop_lag.late_s.values(),
     ),
+    _counter(
+        "log_lines_dropped_total",
+        "Lines that the node could not write to its log, including lines of the audit log.",
+        lambda _: logs.dropped_lines(),
+    ),
     _counter("stalls_total", "How often the whole node was blocked for more than a second."),
     _gauge(
         "clock_offset_seconds",
@@ -354,7 +360,7 @@ METRICS: tuple[Declared, ...] = (
         "Writes that are not on disk yet.",
         lambda r: r.node.journal_waiting,
     ),
-    _gauge("journal_stalled_seconds", "How long the disk has not responded while a write waits."),
+    _gauge("journal_stalled_seconds", "How long the disk has not responded to a write or a probe."),
     _gauge(
         "spare_segment_error",
         "Whether the node failed to create a spare segment (0 or 1), for example on a full disk. "

@@ -1,10 +1,13 @@
 """Log lines in JSON and for the console, and secrets that they must not contain."""
 
+import errno
 import io
 import json
 import logging
 import os
 import re
+import subprocess
+import sys
 import warnings
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
@@ -13,9 +16,10 @@ from typing import Any
 import pytest
 import structlog
 
-from ritornello_api.telemetry import logs
+from ritornello_api.telemetry import log_thread, logs
 
 PLAIN = logging.getLogger("ritornello_cluster.replica")
+AUDIT = logging.getLogger("ritornello_api.audit")
 
 
 class Terminal(io.StringIO):
@@ -30,6 +34,9 @@ def _restore_logging(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     root = logging.getLogger()
     handlers, level = list(root.handlers), root.level
     yield
+    for added in set(root.handlers) - set(handlers):
+        if isinstance(added, log_thread.LogThread):
+            added.close()
     root.handlers[:] = handlers
     root.setLevel(level)
     logging.captureWarnings(capture=False)
@@ -261,12 +268,111 @@ def test_auto_is_the_console_format_on_a_terminal(stream: type[io.StringIO], is_
     assert sink.getvalue().startswith("{") is is_json
 
 
-def test_the_last_configuration_counts(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_last_configuration_counts(capfd: pytest.CaptureFixture[str]) -> None:
     first = io.StringIO()
     others = list(logging.getLogger().handlers)
     logs.configure("json", "info", "node-1", first)
     logs.configure("json", "info", "node-1")
     PLAIN.info("hello")
+    logs.flush()
     assert first.getvalue() == ""
-    assert json.loads(capsys.readouterr().err)["message"] == "hello"
+    assert json.loads(capfd.readouterr().err)["message"] == "hello"
     assert logging.getLogger().handlers[: len(others)] == others
+
+
+# The log's thread
+
+
+@pytest.mark.parametrize("is_blocking", [True, False])
+def test_a_full_pipe_costs_lines_and_the_log_says_how_many(
+    monkeypatch: pytest.MonkeyPatch, *, is_blocking: bool
+) -> None:
+    monkeypatch.setattr(log_thread, "WAITING_MAX", 3)
+    reading, writing = os.pipe()
+    os.set_blocking(writing, is_blocking)
+    with os.fdopen(reading) as pipe, os.fdopen(writing, "w") as stderr:
+        monkeypatch.setattr(sys, "stderr", stderr)
+        logs.configure("json", "info", "node-1")
+        PLAIN.info("x" * (2 << 20))  # more than a pipe holds
+        members = ["node-1"]
+        with logs.request("4f1c"):
+            PLAIN.info("members: %s", members)
+        members.clear()
+        try:
+            fail()
+        except ValueError:
+            structlog.get_logger("api").exception("failed")
+        for _ in range(5):
+            PLAIN.info("too much")
+        for number in range(4):
+            AUDIT.info("act %d", number)
+        PLAIN.critical("the end")
+        assert logs.dropped_lines() == 6
+        lines = [json.loads(pipe.readline()) for _ in range(8)]
+        [report] = [line["message"] for line in lines if line["logger"] == log_thread.__name__]
+        assert re.fullmatch("dropped 6 lines .*, 1 of them from the audit log", report)
+        _, changed, failed, *rest = (line for line in lines if line["message"] != report)
+        assert (changed["message"], changed["request_id"]) == ("members: ['node-1']", "4f1c")
+        assert failed["exception"][0]["exc_type"] == "ValueError"
+        assert [line["message"] for line in rest] == ["act 0", "act 1", "act 2", "the end"]
+        PLAIN.info("later")
+        assert json.loads(pipe.readline())["message"] == "later"
+
+
+def test_lines_for_a_reader_that_has_gone_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+    reading, writing = os.pipe()
+    os.close(reading)
+    with os.fdopen(writing, "w") as stderr:
+        monkeypatch.setattr(sys, "stderr", stderr)
+        logs.configure("json", "info", "node-1")
+        PLAIN.info("one")
+        PLAIN.info("two")
+        logs.flush()
+    assert logs.dropped_lines() == 2
+
+
+def test_after_a_full_disk_the_log_says_what_it_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_thread, "REPORT_S", 0.01)
+    reading, writing = os.pipe()
+    write, room_bytes = os.write, [10]
+
+    def write_what_fits(descriptor: int, data: bytes) -> int:
+        if descriptor != writing:
+            return write(descriptor, data)
+        if not room_bytes[0]:
+            raise OSError(errno.ENOSPC, "full")
+        done = write(descriptor, data[: room_bytes[0]])
+        room_bytes[0] -= done
+        return done
+
+    monkeypatch.setattr(os, "write", write_what_fits)
+    with os.fdopen(reading) as pipe, os.fdopen(writing, "w") as stderr:
+        monkeypatch.setattr(sys, "stderr", stderr)
+        logs.configure("json", "info", "node-1")
+        PLAIN.info("torn")
+        AUDIT.info("act")
+        logs.flush()
+        room_bytes[0] = 1000
+        assert pipe.readline() == '{"time": "\n'
+        assert re.match("dropped 2 lines .*, 1 of them", json.loads(pipe.readline())["message"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("end", "status", "is_read"),
+    [("sys.exit(7)", 7, True), ("sys.exit(7)", 7, False), ("1 / 0", 1, True)],
+)
+def test_a_process_writes_its_last_lines_but_exits_without_a_reader(
+    end: str, status: int, *, is_read: bool
+) -> None:
+    program = (
+        "import logging, sys; from ritornello_api.telemetry import logs\n"
+        "logs.configure('json', 'info', 'node-1')\n"
+        "for number in range(2000): logging.info('%d', number)\n"
+        f"sys.excepthook = lambda *_: None; {end}"
+    )
+    with subprocess.Popen([sys.executable, "-c", program], stderr=subprocess.PIPE) as process:  # noqa: S603
+        if is_read:
+            lines = process.stderr.read().splitlines()
+            assert [int(json.loads(line)["message"]) for line in lines] == list(range(2000))
+        assert process.wait(60) == status
