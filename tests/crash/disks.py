@@ -1,4 +1,4 @@
-"""File systems that can lose power or fill up, and syncs that fail.
+"""File systems that can lose power, freeze or fill up, and syncs that fail.
 
 This needs root and Linux tools. Without these, tests fail instead of being skipped, because a
 skipped test of durability would look like a passed test.
@@ -9,7 +9,8 @@ import fcntl
 import os
 import struct
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from shutil import which
 
@@ -20,6 +21,8 @@ from tests.crash.processes import Server
 # From linux/ext4.h. This request shuts the file system down: unflushed data is lost.
 _EXT4_IOC_SHUTDOWN = 0x8004587D
 _WITHOUT_LOG_FLUSH = 2
+# From linux/fs.h
+_FIFREEZE, _FITHAW = 0xC0045877, 0xC0045878
 
 _SOURCE = Path(__file__).with_name("disk_faults.c")
 _BLOCK = bytes(1 << 16)
@@ -78,6 +81,22 @@ class Disk:
         descriptor = os.open(self.mount, os.O_RDONLY)
         try:
             fcntl.ioctl(descriptor, _EXT4_IOC_SHUTDOWN, struct.pack("I", _WITHOUT_LOG_FLUSH))
+        finally:
+            os.close(descriptor)
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Block all writers. Not even SIGKILL ends a process before the thaw."""
+        # Otherwise this would freeze the file system of the machine.
+        assert self._is_mounted
+        assert self.mount.is_mount()
+        descriptor = os.open(self.mount, os.O_RDONLY)
+        try:
+            fcntl.ioctl(descriptor, _FIFREEZE, 0)
+            try:
+                yield
+            finally:
+                fcntl.ioctl(descriptor, _FITHAW, 0)
         finally:
             os.close(descriptor)
 
