@@ -82,6 +82,51 @@ def test_a_key_does_not_depend_on_what_earlier_steps_changed(
     assert first == again != second
 
 
+def test_a_changed_value_keeps_its_key_if_the_steps_change_their_order(
+    ritornello_server: LocalServer,
+) -> None:
+    app, provider = ritornello.sync.App(), Provider()
+
+    @app.function
+    def pay() -> None:
+        orders: list[dict[str, Any]] = [{"id": 1}, {"id": 2}]
+        for one in orders:
+            app.step(label, one)
+        for one in reversed(orders) if provider.keys else orders:
+            app.step(provider.charge, one)
+
+    with ritornello_server.run(app):
+        pay.start().result()
+    first, second, again = provider.keys
+    assert first == again != second
+
+
+def test_a_step_may_leave_its_argument_unreadable(ritornello_server: LocalServer) -> None:
+    app, calls = ritornello.sync.App(), []
+
+    @dataclass
+    class Row:  # like one of SQLAlchemy, which loads its fields again after a commit
+        name: str
+
+        def __getattr__(self, name: str) -> Any:
+            if name == "name":
+                calls.append("load")
+                raise ConnectionError
+            raise AttributeError(name)
+
+    def save(row: Row) -> None:
+        calls.append("save")
+        del row.name
+
+    @app.function(attempts=2)
+    def register() -> None:
+        app.step(save, Row("anna"))
+
+    with ritornello_server.run(app):
+        register.start().result()
+    assert calls == ["save"]
+
+
 KEY_OF_A_SET = """
 from ritornello.functions.values.arguments import Known, arguments_of
 to = {f"customer-{one}@example.com" for one in range(60)}
@@ -322,6 +367,32 @@ async def test_progress_begins_the_count_of_failures_anew(ritornello_server: Loc
         begun_ms = ritornello_server.clock.now_ms
         await (await long.start()).result()
         assert ritornello_server.clock.now_ms - begun_ms < 8 * 15_000  # the pauses do not grow
+
+
+async def test_progress_of_another_task_does_not_excuse_a_step_that_keeps_failing(
+    ritornello_server: LocalServer,
+) -> None:
+    app, calls = ritornello.App(), []
+
+    async def charge() -> None:
+        calls.append("charge")
+        await asyncio.sleep(0.01)
+        if len(calls) < 8:
+            raise ConnectionError
+
+    async def report() -> None:
+        for one in range(10):
+            await app.step(str, one)
+            await app.sleep("5s")
+
+    @app.function(attempts=3)
+    async def pay() -> None:
+        await asyncio.gather(report(), app.step(charge))
+
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked, match="3 failures in a row"):
+            await (await pay.start()).result()
+    assert len(calls) == 3
 
 
 async def test_giving_up_is_an_error_in_the_log(

@@ -71,6 +71,7 @@ class Journal:
     _taken_over: set[object] = set()  # noqa: RUF012 - `call_key` of each step in `claimed`
 
     trouble: Trouble | None = None  # error of the last failed attempt
+    failing = ""  # the step of `trouble`, if it has not ended since
     reports = 0  # notes that only people read
     is_marked = False  # whether workers of earlier releases refuse the run
     is_cancelled = False  # whether the run's cancellation has had its turn
@@ -126,6 +127,8 @@ class Journal:
             self._places[place] = Entry(one, self._turns, is_over)
         else:
             self._read_note(kind, one)
+        if one.step == self.failing:
+            self.failing = ""
         if one.large:
             self.large.add(one.large)
 
@@ -150,7 +153,8 @@ class Journal:
                 self.is_marked |= one is FORMAT
                 self.reports += bool(one.begun or one.line)
                 self.anew = one.anew or self.anew
-                self.trouble = one.trouble or self.trouble
+                if one.trouble is not None:
+                    self.trouble, self.failing = one.trouble, one.trouble.step
 
     @property
     def left(self) -> list[int]:

@@ -204,8 +204,14 @@ def kind_of(record: Record) -> Kind:
     return Kind.NOTE if record.forget is None else Kind.FORGET
 
 
-def is_progress(record: Record) -> bool:
-    """Whether a record has the end of a step, or a message."""
+def is_progress(record: Record, failing: str = "") -> bool:
+    """Whether a record has the end of a step, or a message.
+
+    While a step is `failing`, only its end counts. Otherwise a loop in another task would keep the
+    run from being parked.
+    """
+    if failing:
+        return record.step == failing
     return record.step is not None or (bool(record.n) and isinstance(record.message, int))
 
 

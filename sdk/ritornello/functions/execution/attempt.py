@@ -115,6 +115,7 @@ class Attempt:
     async def _execute(self) -> Ending:
         definition, world = self._definition, self._world
         journal = Journal(world.view.chunks)
+        world.failing = journal.failing
         activation = self.activation = self._activate(world, definition, journal)
         if definition.timeout_s is not None:
             world.limit(definition.timeout_s)

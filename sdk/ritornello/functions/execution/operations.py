@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.core.interruptions import Cancelled
+from ritornello.functions.core.journal import call_key
 from ritornello.functions.core.records import Call, Record
 from ritornello.functions.core.waits import For, State, Wait
 from ritornello.functions.execution.activation import Activation, Task, Work, not_stored
@@ -82,8 +83,9 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
         await activation.wait(step)
     if step.event is not None and step.event.changed and type(work.call) is partial:
         reachable = work.before or reachable_by(work.call)
-        for name in reachable.keys() & step.event.changed:
-            activation.known.add_changed(reachable[name])
+        call = msgspec.json.encode((call_key(step.event), step.event.amounts))
+        for name in step.event.changed:
+            activation.known.add_changed(reachable.get(name, []), call)
     return _result_of(activation, step, work.kind, activation.definition.final)
 
 

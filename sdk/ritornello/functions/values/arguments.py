@@ -57,7 +57,8 @@ class Known:
     """The ids, times and tokens in a run's arguments, results and messages."""
 
     def __init__(self) -> None:
-        self._changed: dict[int, object] = {}  # values that steps have changed, by id
+        # Values that steps have changed, by id, each with a checksum of those steps' calls
+        self._changed: dict[int, tuple[object, int]] = {}
         self._unread: list[bytes | msgspec.Raw] = []
         self._found: set[str] = set()
 
@@ -65,14 +66,24 @@ class Known:
         """Add the JSON of a run's arguments, of a step's result or of a message."""
         self._unread.append(answer)
 
-    def add_changed(self, contents: Contents) -> None:
-        """Add a value that a step has changed, in this activation or in an earlier one."""
-        self._changed.update((id(one), one) for one, _ in contents if type(one) is not tuple)
+    def add_changed(self, contents: Contents, call: bytes) -> None:
+        """Add a value that a step has changed, in this activation or in an earlier one.
+
+        The step's recorded `call` stands for the value from now on, and tells it from others.
+        """
+        changed = self._changed
+        found = {
+            id(one): (one, crc32(call, changed.get(id(one), (one, 0))[1]))
+            for one, _ in contents
+            if type(one) is not tuple
+        }
+        changed.update(found)
 
     def text_of(self, value: Any) -> str:  # noqa: ANN401 - of any type
-        """Return a value as JSON, or only its type if a step has changed a part of it."""
-        if self._changed and any(id(one) in self._changed for one, _ in contents_of(value)):
-            return type(value).__qualname__
+        """Return a value as JSON. If steps have changed a part of it, name their calls instead."""
+        for one, _ in contents_of(value) if self._changed else ():
+            if (changed := self._changed.get(id(one))) is not None:
+                return f"{type(value).__qualname__} x{changed[1]:x}"  # unlike an id or a time
         return _json_of(value)
 
     def end_of(self, text: str) -> int:

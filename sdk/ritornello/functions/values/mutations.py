@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache, partial
 from itertools import chain, islice
 from operator import is_
+from types import MemberDescriptorType
 from typing import Any
 
 import msgspec
@@ -25,14 +26,15 @@ def contents_of(value: Any) -> Contents:  # noqa: ANN401 - of any type
     left, room = [value], _ITEMS_MAX
     while left and room > 0:
         one = left.pop()
-        if (items := _items_of(one)) is not None:
-            try:
-                listed = [*islice(items, room)]
-            except RuntimeError:  # another thread is changing it
-                listed = []
-            found.append((one, listed))
-            left += [each for each in reversed(listed) if type(each) not in _LEAVES]
-            room -= len(listed) + 1
+        try:
+            if (items := _items_of(one)) is None:
+                continue
+            listed = [*islice(items, room)]
+        except Exception:  # noqa: BLE001 - of any class, and it must not fail a step that is done
+            listed = []
+        found.append((one, listed))
+        left += [each for each in reversed(listed) if type(each) not in _LEAVES]
+        room -= len(listed) + 1
     return found
 
 
@@ -43,8 +45,17 @@ def _items_of(value: Any) -> Iterable[Any] | None:  # noqa: ANN401 - of any type
     if issubclass(kind, _COLLECTIONS):
         items: Iterable[Any] = value
         return items
-    names = _fields_of(kind)
-    return None if names is None else (getattr(value, one, None) for one in names)
+    if (names := _fields_of(kind)) is None:
+        return None
+    # For other fields than slots, `getattr` could make an ORM ask its database.
+    own, slots = getattr(value, "__dict__", {}), _slots_of(kind)
+    return (getattr(value, one, None) if one in slots else own.get(one) for one in names)
+
+
+@lru_cache(1024)
+def _slots_of(kind: Any) -> frozenset[str]:  # noqa: ANN401 - any type
+    members = chain.from_iterable(vars(one).items() for one in kind.__mro__)
+    return frozenset(name for name, one in members if type(one) is MemberDescriptorType)
 
 
 @lru_cache(1024)

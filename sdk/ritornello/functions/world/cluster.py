@@ -108,7 +108,8 @@ class ClusterWorld(World):
             except (BadRequest, LimitExceeded) as refused:
                 error = refused
         if error is None:
-            if self.failures > 1 and self._can_reset and any(map(is_progress, records)):
+            may_reset = self.failures > 1 and self._can_reset
+            if may_reset and any(is_progress(one, self.failing) for one in records):
                 await self._reset_failures()
             return None
         if error.retryable or not isinstance(error, BadRequest | LimitExceeded):

@@ -44,6 +44,7 @@ class World(ABC):
         self.view = view  # the run as it was when the worker got it
         # In a row, if this attempt fails too. Progress may reset them.
         self.failures = failures_in_a_row(view.history, view.attempts)
+        self.failing = ""  # see `Journal.failing`
 
     # The clock
 
