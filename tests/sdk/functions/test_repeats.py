@@ -101,6 +101,30 @@ def test_a_changed_value_keeps_its_key_if_the_steps_change_their_order(
     assert first == again != second
 
 
+def test_after_a_rewind_a_changed_value_gets_another_key_only_if_it_is_corrected(
+    ritornello_server: LocalServer,
+) -> None:
+    app, prices, keys = ritornello.sync.App(), [10.5, 10.5, 12.5], []
+
+    @app.function
+    def pay() -> None:
+        order = {"price": app.step(prices.pop, 0), "at": time.time()}
+        app.step(lambda: label(order))
+        app.step(lambda _: keys.append(ritornello.step_key()), order)
+        if prices:
+            raise ritornello.Park("look")
+
+    with ritornello_server.run(app):
+        run = pay.start()
+        for _ in range(2):
+            with pytest.raises(RunParked):
+                run.result()
+            run.rewind(to=0)
+        run.result()
+    first, again, corrected = keys
+    assert first == again != corrected
+
+
 def test_a_step_may_leave_its_argument_unreadable(ritornello_server: LocalServer) -> None:
     app, calls = ritornello.sync.App(), []
 

@@ -41,7 +41,7 @@ is `asyncio.sleep` after operation 3 of its task, and the numbers count these ca
 
 A step names the arguments and variables that it has changed, so that later keys ignore them.
 
-    {"n": 1, "step": "add_tax", "changed": ["0"], "value": null}
+    {"n": 1, "step": "add_tax", "changed": {"0": 2768625435}, "value": null}
 
 A step that uses runs also names its `cluster`, because ids repeat between clusters. The text is
 empty for the run's own cluster, and missing in records of earlier releases.
@@ -141,7 +141,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     error: Raised | None = None  # a final error of the step, instead of `value`
     lost: str = ""  # why the value cannot be stored or read back
     kind: str = ""  # the annotated type, if the value is lost
-    changed: tuple[str, ...] = ()  # arguments and variables that the step has changed
+    changed: dict[str, int] = {}  # arguments and variables, with checksums from before the step
     existed: tuple[str, ...] = ()  # runs that the step was to start, but which existed already
     # The ms until the function cancelled the step, or "run" if the operation raised `Cancelled`
     cancelled: int | Literal["run"] | None = None

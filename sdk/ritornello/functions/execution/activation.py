@@ -521,7 +521,8 @@ class Activation(ABC):
                 if self._is_large(event):
                     event = await self._fitted(event)
             if work.before and (changed := changed_in(work.before)):
-                event = replace(event, changed=changed)
+                was = {one: self.known.checksum_of(work.before[one]) for one in changed}
+                event = replace(event, changed=was)
         except GeneratorExit:
             raise
         except BaseException as error:  # noqa: BLE001 - of any step

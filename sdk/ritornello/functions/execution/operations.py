@@ -83,8 +83,8 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
         await activation.wait(step)
     if step.event is not None and step.event.changed and type(work.call) is partial:
         reachable = work.before or reachable_by(work.call)
-        call = msgspec.json.encode((call_key(step.event), step.event.amounts))
-        for name in step.event.changed:
+        for name, was in step.event.changed.items():
+            call = msgspec.json.encode((call_key(step.event), step.event.amounts, was))
             activation.known.add_changed(reachable.get(name, []), call)
     return _result_of(activation, step, work.kind, activation.definition.final)
 

@@ -79,6 +79,14 @@ class Known:
         }
         changed.update(found)
 
+    def checksum_of(self, contents: Contents) -> int:
+        """Compute a checksum of the plain items of a value, without new ids and times."""
+        plain = [one for _, items in contents for one in items if type(one) in _LEAVES]
+        del plain[2 * _ITEMS_MAX :]  # the keys and values of the longest dict that counts
+        texts = [one[:_TEXT_CHARS] if type(one) is str else _json_of(one) for one in plain]
+        found = _sorted_checksum(",".join(map(self.without_new, texts)))
+        return found ^ _amounts_in(",".join(texts))
+
     def text_of(self, value: Any) -> str:  # noqa: ANN401 - of any type
         """Return a value as JSON. If steps have changed a part of it, name their calls instead."""
         for one, _ in contents_of(value) if self._changed else ():
