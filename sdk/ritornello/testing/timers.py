@@ -5,6 +5,7 @@ the test and in the threads of servers and clients. uvloop has a clock of its ow
 """
 
 import asyncio
+import sys
 import threading
 import time
 from typing import Any
@@ -15,7 +16,9 @@ _LOOP: Any = asyncio.SelectorEventLoop
 
 
 def _real_s(_loop: object) -> float:
-    return time.clock_gettime(time.CLOCK_MONOTONIC)  # the server needs Linux
+    if sys.platform == "win32":  # for mypy: the server needs Linux
+        raise NotImplementedError
+    return time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
 def keep_real(server: object) -> None:
