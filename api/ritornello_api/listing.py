@@ -56,9 +56,12 @@ class Query:
     consumer: bytes = b""
     reason: str = ""  # after `str.casefold`
     updated_ms: int | None = None  # only sessions that have not changed since then
+    accepts: Callable[[Session], bool] | None = None  # a further filter
 
     def matches(self, session: Session) -> bool:
         """Whether a session passes the filters."""
+        if self.accepts is not None and not self.accepts(session):
+            return False
         if self.phases is not None and session.phase not in self.phases:
             return False
         if self.updated_ms is not None and session.updated_ms > self.updated_ms:

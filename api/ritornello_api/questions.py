@@ -27,7 +27,7 @@ from ritornello_state.limits import HOUR_MS
 from ritornello_state.operations import Idempotent, Send
 from ritornello_state.records import Message
 
-_QUESTION = "ritornello.question"
+QUESTION = "ritornello.question"
 _AT_ONCE = 500  # sessions to look at before the event loop can do other work
 _ENDS = frozenset((EventKind.DONE, EventKind.REMOVED))
 
@@ -75,7 +75,7 @@ def _answered(answer: Message | None) -> Answered | None:
 
 
 def _has_question(messages: Iterable[Message]) -> bool:
-    return any(one.name == _QUESTION for one in messages)
+    return any(one.name == QUESTION for one in messages)
 
 
 class Questions:
@@ -98,7 +98,7 @@ class Questions:
         answers = {question_of(one.name): one for one in reversed(messages)}  # the first counts
         found: dict[int, Question] = {}
         for one in messages:
-            if one.name == _QUESTION:
+            if one.name == QUESTION:
                 with suppress(RecursionError, ValueError):  # any client can send this name
                     asked = msgspec.json.decode(one.data, type=Asked)
                     answered = _answered(answers.get(one.number))

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.browser
 
 DURATIONS_MS = [1, 999, 1_000, 90_000, 3_600_000, 5_400_500, 86_400_000, 1_234_567_890]
 DATA = '{"order": 12345678901234567890, "cents": 1e3, "note": "a \\"b\\", {1}", "none": []}'
-TIMELINES = Path(__file__).parents[1] / "sdk/functions/timelines.json"
+TIMELINES = Path(__file__).parents[1] / "journals/timelines.json"
 
 MISTAKES = {
     '{"ok": tru}': "Line 1, character 8",

@@ -108,11 +108,12 @@ def _is_null(content_type: str, body: bytes) -> bool:
     return content_type in _NULL and _NULL[content_type].fullmatch(body) is not None
 
 
-def unreadable(error: Exception, kind: type[Struct]) -> Refusal:
-    """Explain why a body is invalid."""
+def unreadable(error: Exception, kind: type[Struct], *, with_advice: bool = True) -> Refusal:
+    """Explain why a body is invalid. The advice is about the fields of sessions."""
     if isinstance(error, UnicodeDecodeError):
         return bad_request(f"the body is not valid UTF-8: {error.reason}")
-    text = explained(error).replace("Object", "the request").replace("`$`", "the request")
+    text = explained(error) if with_advice else str(error)
+    text = text.replace("Object", "the request").replace("`$`", "the request")
     if re.search("unknown field `[^`]*`$", text):
         text += f"; there are: {', '.join(kind.__struct_fields__)}"
     return bad_request(text.replace("`$.", "`").rstrip("."))

@@ -165,7 +165,7 @@ class Call:
             self._if_match = etags.revisions(text)
             if self._if_match:
                 given["if_revision"] = self._if_match[0].number  # `match` corrects it
-        data = await self._read()
+        data = await self.data()
         if not data and kind in _PLAIN and headers.get("Content-Length") == "0":
             codings.check_empty(headers)
         content_type = headers.get("Content-Type")
@@ -181,14 +181,21 @@ class Call:
                 self.front.names.resolve(self.principal, found)
         if data[:1] == b"{" and media in _DEFAULT_CONTENT_TYPES:
             self.note = bodies.fields_hint(kind, data)
-        key = headers.get("Idempotency-Key")
-        if key is not None:
-            if len(key) > 1 and key[0] == key[-1] == '"':  # quoted, as in the IETF draft
-                key = key[1:-1]
-            if not 0 < len(key) <= _IDEMPOTENCY_CHARS:
-                raise bad_request(f"Idempotency-Key must have 1 to {_IDEMPOTENCY_CHARS} characters")
-            found.idempotency_key = key
+        if "Idempotency-Key" in headers:
+            found.idempotency_key = self.idempotency_key
         return found
+
+    @property
+    def idempotency_key(self) -> str | None:
+        """The value of `Idempotency-Key`, if any. Raises `Refusal`."""
+        key = self.request.headers.get("Idempotency-Key")
+        if key is None:
+            return None
+        if len(key) > 1 and key[0] == key[-1] == '"':  # quoted, as in the IETF draft
+            key = key[1:-1]
+        if not 0 < len(key) <= _IDEMPOTENCY_CHARS:
+            raise bad_request(f"Idempotency-Key must have 1 to {_IDEMPOTENCY_CHARS} characters")
+        return key
 
     def trace(self, begun: Iterable[New]) -> None:
         """Copy the request's trace context to new sessions that have no trace context."""
@@ -203,7 +210,7 @@ class Call:
     async def fields(self, kind: type[S]) -> S:
         """Decode a body in which all fields are optional. Raises `Refusal`."""
         self.options()
-        data = await self._read()
+        data = await self.data()
         media = bodies.media_type(self.request.headers.get("Content-Type", ""))
         self.fields_given = found = bodies.read_fields(kind, media, data)
         return found
@@ -211,7 +218,7 @@ class Call:
     async def no_body(self, *options: str) -> dict[str, str]:
         """Check that there is no body, and return the query. Raises `Refusal`."""
         found = self.options(*options)
-        if await self._read():
+        if await self.data():
             raise bad_request("this request takes no body")
         return found
 
@@ -252,7 +259,7 @@ class Call:
         found: SessionView | None = checked(await self.wait_for(read))
         return found
 
-    async def _read(self) -> bytes:
+    async def data(self) -> bytes:
         """Read the body, and decompress it. Raises `Refusal`."""
         request = self.request
         if not request.body_exists:

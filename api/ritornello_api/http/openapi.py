@@ -45,6 +45,7 @@ _FULL_STATUS = 507
 
 _TAGS = {
     "sessions": "Pieces of work: create, acquire, change and end them.",
+    "runs": "Runs of durable functions: start, read, cancel and repair them.",
     "access": "Your rights, and how web pages sign in.",
     "themes": "Kinds of work, and their policies.",
     "questions": "What runs of functions ask people.",
@@ -106,6 +107,8 @@ _INTEGER = {"type": "integer", "format": "int64"}
 _PATH: dict[str, tuple[str, Any]] = {
     "theme": ("The theme: a name of your choice, such as `ship`, or a number.", ask.Theme),
     "id": ("The session's id.", ask.SessionId),
+    "function": ("The name of the function.", str),
+    "message": ("The name of the message, percent-encoded.", ask.ValueName),
     "member": ("The member's id.", str),
     "key": ("The session's key in its theme, percent-encoded.", ask.Key),
     "name": ("The consumer's name.", ask.ConsumerName),
@@ -300,6 +303,7 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
 def _types(routes: Sequence[Route]) -> Iterator[Any]:
     """The types of all requests and responses."""
     yield TxnResult  # used only inside `TxnAnswer`
+    yield Any
     for route in routes:
         for one in (body_of(route), *(reply.body for reply in route.replies)):
             if one is not None and one is not NO_BODY:
@@ -417,6 +421,12 @@ def _body(route: Route, schemas: Schemas) -> dict[str, Any] | None:
     kind = body_of(route)
     if kind is None:
         return None
+    if kind is bytes:  # it is stored as it is
+        json = {"schema": schemas.of(Any)}
+        return {
+            "required": False,
+            "content": {bodies.JSON: json, bodies.BYTES: {"schema": _BINARY}},
+        }
     # Other routes do not require a body: they accept fields in the query, or need no fields.
     is_required = route.asks is ask.Txn or route.method == "PATCH"
     schema = schemas.of(kind)
@@ -426,7 +436,7 @@ def _body(route: Route, schemas: Schemas) -> dict[str, Any] | None:
     example = _EXAMPLES.get(route.asks)
     if example is not None:
         one["examples"] = {"usual": {"value": example}}
-    content = dict.fromkeys(bodies.STRUCTURED, one)
+    content = {media: one for media in bodies.STRUCTURED if media in route.gives}
     if "data" in kind.__struct_fields__:
         content[bodies.BYTES] = {"schema": _BINARY}
         content["text/plain"] = {"schema": {"type": "string"}}

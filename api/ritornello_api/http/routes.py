@@ -32,6 +32,7 @@ from ritornello_api.http.bodies import JSON, SESSION
 from ritornello_api.http.calls import APPLIED_INDEX, EPOCH
 from ritornello_api.http.calls import SESSION as SESSION_HEADER
 from ritornello_api.http.route import Handler, Option, Reply, Route
+from ritornello_api.runs.routes import RUN_ROUTES
 from ritornello_api.security import Scope
 from ritornello_api.words import requests as ask
 from ritornello_api.words.answers import (
@@ -282,6 +283,7 @@ ROUTES: tuple[Route, ...] = (
         replies=(Reply(200, TxnAnswer, "All operations were done."),),
         problems=_STORING,
     ),
+    *RUN_ROUTES,
     Route(
         "GET /v1/questions",
         questions.show_all,

@@ -46,6 +46,7 @@ PROBLEM_TYPE = "application/problem+json"
 STATUSES: Mapping[str, int] = {
     "bad_request": 400,
     "malformed": 400,
+    "undo_unknown": 400,
     "not_stale": 400,  # only the reaper gets this error
     "unauthenticated": 401,
     "forbidden": 403,
@@ -53,6 +54,7 @@ STATUSES: Mapping[str, int] = {
     "session_not_found": 404,
     "member_not_found": 404,
     "question_not_found": 404,
+    "run_not_found": 404,
     "method_not_allowed": 405,
     "not_acceptable": 406,
     "request_timeout": 408,
@@ -61,6 +63,11 @@ STATUSES: Mapping[str, int] = {
     "member_change_refused": 409,
     "skipped": 409,
     "question_closed": 409,
+    "run_begun": 409,
+    "run_changed": 409,
+    "run_ended": 409,
+    "unknown_records": 409,
+    "no_history": 409,
     "name_conflict": 409,
     "unseen_messages": 409,
     "txn_aborted": 409,  # or the status of the operation that failed
@@ -69,6 +76,7 @@ STATUSES: Mapping[str, int] = {
     "too_large": 413,
     "unsupported_media": 415,
     "expectation_failed": 417,
+    "arguments_mismatch": 422,
     "idempotency_mismatch": 422,
     "limit_exceeded": 422,  # 507 for limits of the whole cluster
     "out_of_range": 422,

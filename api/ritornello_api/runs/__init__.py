@@ -1,0 +1,1 @@
+"""Reads and repairs the runs of durable functions. docs/journal.md describes their format."""

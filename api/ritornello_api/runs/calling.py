@@ -1,0 +1,156 @@
+"""Starts runs, and sends them messages. The scope `call` allows only these changes."""
+
+from contextlib import suppress
+
+import msgspec
+from aiohttp import web
+from msgspec import UNSET
+from msgspec.structs import asdict
+
+from ritornello_api.http.calls import Call
+from ritornello_api.runs import records
+from ritornello_api.runs.answers import Run, RunSentAnswer, StartedRun
+from ritornello_api.runs.ended import KEPT_STEPS
+from ritornello_api.runs.finding import (
+    find_open,
+    has_ended,
+    not_found,
+    run_of,
+    session_of,
+    target_of,
+    theme_of,
+)
+from ritornello_api.runs.requests import StartFields, fields_of, idempotency_key, is_repeated
+from ritornello_api.runs.values import DEPTH_MAX, is_too_deep
+from ritornello_api.words import requests as ask
+from ritornello_api.words.identifiers import session_text
+from ritornello_api.words.problems import Refusal, bad_request, refusal
+from ritornello_api.words.times import is_date
+from ritornello_state import Created, Phase, Sent
+from ritornello_state.operations import Target
+
+_RESERVED = "ritornello."
+
+
+async def start(call: Call) -> web.Response:
+    """Start a run.
+
+    The names and the number of the arguments must fit a declaration of the function.
+    """
+    function = call.parameters["function"]
+    theme = theme_of(call, function)
+    if function.isdigit() or function.startswith(KEPT_STEPS):
+        raise bad_request(f"a function's name cannot be a number, or begin with {KEPT_STEPS}")
+    fields = await fields_of(call, StartFields)
+    wait_ms = call.front.wait_ms(fields.wait)
+    new = _new(call, function, theme, fields)
+    encoded = new.encoded(None)
+    await call.catch_up()
+    gateway = call.front.gateway
+    holder = None if fields.key is None else await _holder(call, (theme, ask.key_of(fields.key)))
+    if holder is None and not is_repeated(call, new.idempotency_key):
+        _check(call, function, theme, fields)
+    call.front.names.number(function, call.principal)
+    created: Created = await call.submit(encoded)
+    run = await _started(call, created.session_id, wait_ms)
+    if run is None:
+        run = Run(
+            id=session_text(created.session_id),
+            function=function,
+            key=fields.key or UNSET,
+            phase="unknown",
+            summary="it has ended, and nothing of it is kept",
+            created_ms=gateway.now_ms,
+            updated_ms=gateway.now_ms,
+            ended_ms=gateway.now_ms,
+            failures=0,
+        )
+    answer = StartedRun(**asdict(run), created=created.created, declared=False)
+    if not answer.declared:
+        answer.note = f"no worker has declared {function}, so check its name and its arguments"
+    location = {"Location": f"{call.prefix}/v1/runs/{run.id}"}
+    return call.answer(answer, 201 if created.created else 200, location)
+
+
+def _new(call: Call, function: str, theme: int, fields: StartFields) -> ask.New:
+    first = msgspec.json.encode(records.Call(function, fields.args, fields.kwargs))
+    new = ask.New(
+        theme=theme,
+        key=fields.key,
+        data=msgspec.json.format(first, indent=-1),
+        priority=fields.priority,
+        repeat_after=fields.after,
+        on_conflict="reject" if fields.key is None else "return_existing",
+        group=fields.group,
+        idempotency_key=idempotency_key(call),
+    )
+    if new.idempotency_key and isinstance(fields.after, str) and is_date(fields.after):
+        raise bad_request(
+            "with an idempotency key, `after` cannot be a date: write seconds, or a duration such "
+            "as 5m"
+        )
+    call.trace((new,))
+    return new
+
+
+async def _holder(call: Call, target: Target) -> object:
+    """The run that has a key, if any. Raises `Refusal` if another kind of session has it."""
+    session = await session_of(call, target, is_stale=True)
+    try:
+        return session and await run_of(session)
+    except Refusal:
+        raise refusal(409, "key_conflict", "a session that is not a run has this key") from None
+
+
+def _check(call: Call, function: str, theme: int, fields: StartFields) -> None:
+    """Refuse a start that the Python client would refuse."""
+    if fields.group is None and call.front.gateway.theme(theme).policy.in_order:
+        raise bad_request(f"the runs of {function} are done in order, so each needs a `group`")
+
+
+async def _started(call: Call, session_id: int, wait_ms: int) -> Run | None:
+    """Read a run that was started. Nothing may fail now, or the caller would start another."""
+    with suppress(Refusal):  # the node stops, or has too many waiting requests
+        await session_of(call, session_id, wait_ms, is_stale=True)
+    with suppress(Refusal):
+        if session := await session_of(call, session_id, is_stale=True):
+            return (await run_of(session)).view(with_details=True)
+    return None
+
+
+async def send(call: Call) -> web.Response:
+    """Send a message to a run.
+
+    The body is the message, unchanged. The function gets JSON as a value, and other data as text
+    or bytes. An empty body is `true`.
+    """
+    call.options()
+    target, name = target_of(call), call.parameters["message"]
+    if not name or name.startswith(_RESERVED):
+        raise bad_request(f"the name of a message cannot be empty, or begin with {_RESERVED}")
+    data = await call.data()
+    if is_too_deep(data):
+        raise bad_request(f"the message has more than {DEPTH_MAX} levels of lists and objects")
+    asked = ask.Send(name=name, data=data, idempotency_key=idempotency_key(call))
+    await call.catch_up()
+    gateway = call.front.gateway
+    found = gateway.outline(target)
+    if found is not None and not call.principal.may_theme(found.theme):
+        raise not_found()
+    if found is None or found.phase is Phase.DONE:
+        is_fine = is_repeated(call, asked.idempotency_key) and not _is_unused(call, target)
+    else:
+        is_fine = records.call_of(gateway.first_chunk(found.session_id)) is not None
+    if not is_fine:
+        await find_open(call, target)  # says why not
+    try:
+        sent: Sent = await call.submit(asked.encoded_on(target, None))
+    except Refusal as error:
+        if error.problem.code in {"session_not_found", "wrong_phase"}:
+            raise has_ended("it takes no more messages") from error
+        raise
+    return call.answer(RunSentAnswer(id=session_text(sent.session_id), number=sent.number))
+
+
+def _is_unused(call: Call, target: Target) -> bool:
+    return isinstance(target, int) and call.front.gateway.is_unused_id(target)

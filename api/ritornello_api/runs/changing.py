@@ -1,0 +1,229 @@
+"""Cancels and repairs runs.
+
+Each change is planned from the run as it is. So a repeated request would plan other operations, and
+the cluster could not recognise it. Instead, its idempotency key includes the request, and a request
+whose key the cluster remembers is not planned again.
+"""
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+from aiohttp import web
+from msgspec import UNSET, Struct
+
+from ritornello_api.http.calls import Call
+from ritornello_api.runs import repairs
+from ritornello_api.runs.answers import RunCancelledAnswer
+from ritornello_api.runs.finding import find, find_open, session_of, target_of, theme_of
+from ritornello_api.runs.records import CANCEL, SCHEDULE
+from ritornello_api.runs.repairs import Operations
+from ritornello_api.runs.requests import (
+    CancelFields,
+    ForgetFields,
+    NoFields,
+    RewindFields,
+    fields_of,
+    idempotency_key,
+    is_repeated,
+)
+from ritornello_api.runs.status import OpenRun
+from ritornello_api.words import requests as ask
+from ritornello_api.words.identifiers import session_text
+from ritornello_api.words.problems import Refusal, bad_request, refusal
+from ritornello_state.operations import Target
+
+# These errors mean that the run has changed since it was read.
+_CHANGED = frozenset(("lease_lost", "revision_mismatch", "session_not_found", "wrong_phase"))
+_FULL = frozenset(("session_chunks", "session_bytes"))
+
+
+async def cancel(call: Call) -> web.Response:
+    """Cancel a run.
+
+    If its function can undo its steps, the run is asked to, and ends when it has. Otherwise it ends
+    at once.
+    """
+    target = target_of(call)
+    fields = await fields_of(call, CancelFields)
+    if fields.undo and fields.force:
+        raise bad_request("say `undo` or `force`, not both")
+    # One key for each way, so that a repeated request gets the same answer.
+    keys = {one: idempotency_key(call, "cancel", target, fields, one) for one in (True, False)}
+    await call.catch_up()
+    undoes = next((one for one, key in keys.items() if is_repeated(call, key)), None)
+    session_id = target if isinstance(target, int) else 0
+    if undoes is None:
+        run = await find_open(call, target)
+        undoes, session_id = _undoes(fields), ask.session_of(run.session.id)
+        await _change(call, session_id, keys[undoes], _asking if undoes else _removing)
+    if undoes:
+        await _wake(call, session_id or target)
+    return call.answer(
+        RunCancelledAnswer(id=session_text(session_id) if session_id else UNSET, undoes=undoes)
+    )
+
+
+def _undoes(fields: CancelFields) -> bool:
+    if not fields.undo and not fields.force:
+        raise refusal(
+            400,
+            "undo_unknown",
+            "no worker has declared the function, so the server does not know whether it can undo "
+            'its steps: send {"undo": true} if it has undo=True, or else {"force": true}',
+        )
+    return fields.undo
+
+
+def _asking(run: OpenRun) -> Operations:
+    return [ask.Send(id=run.session.id, name=CANCEL)]
+
+
+def _removing(run: OpenRun) -> Operations:
+    """The conditions protect the result of a run that has just returned."""
+    session = run.session
+    if session.phase == "active":
+        return [ask.Remove(id=session.id, epoch=session.epoch)]
+    return [ask.Remove(id=session.id, if_revision=session.revision)]
+
+
+async def _wake(call: Call, target: Target) -> None:
+    """A message wakes only runs that sleep or wait. Make a parked or failing run due, too."""
+    session = await session_of(call, target, is_stale=True)
+    if session is None or session.phase not in {"parked", "stored"}:
+        return
+    if not any(one.name == CANCEL for one in session.messages or ()):
+        return  # a later run with the same key
+    if session.phase == "parked":
+        asked: ask.TxnRequest = ask.Unpark(id=session.id, if_revision=session.revision)
+    else:
+        asked = ask.Store(id=session.id, repeat_after=0, if_revision=session.revision)
+    try:
+        await _submit(call, [asked], None)
+    except Refusal as error:  # the message is there, so the outcome is not `not_applied`
+        detail = f"the run is cancelled, but may not be awake: {error.problem.detail}"
+        raise refusal(504, "timed_out", detail, retryable=True, outcome="unknown") from error
+
+
+async def rewind(call: Call) -> web.Response:
+    """Rewind a run to an earlier step.
+
+    The run forgets all later entries of its timeline, and continues at once. If a worker has the
+    run, the worker is told to stop.
+    """
+    fields = await fields_of(call, RewindFields)
+    to = fields.step if fields.to is None else fields.to
+    if to is None or (fields.to is not None and fields.step is not None):
+        raise bad_request("say either `to`, the number of entries to keep, or the name of a `step`")
+    return await _repair(
+        call, "rewind", target_of(call), fields, lambda run: repairs.rewind(run, to)
+    )
+
+
+async def forget(call: Call) -> web.Response:
+    """Drop a wrong message.
+
+    If the run has received the message, it is rewound, and waits for a new one.
+    """
+    fields = await fields_of(call, ForgetFields)
+    if (number := fields.message) is None:
+        raise bad_request("say the number of the `message`")
+
+    def plan(run: OpenRun) -> Operations:
+        return repairs.forget(run, number, unparks=fields.unpark)
+
+    return await _repair(call, "forget", target_of(call), fields, plan)
+
+
+async def unpark(call: Call) -> web.Response:
+    """Let a parked run continue."""
+    fields = await fields_of(call, NoFields)
+    return await _repair(call, "unpark", target_of(call), fields, repairs.unpark)
+
+
+async def bring_forward(call: Call) -> web.Response:
+    """Let a run continue now, if it is planned, failing or asleep.
+
+    This ends the `app.sleep` that would end first.
+    """
+    fields = await fields_of(call, NoFields)
+
+    def plan(run: OpenRun) -> Operations:
+        return repairs.bring_forward(run, call.front.gateway.time_ms)
+
+    return await _repair(call, "bring_forward", target_of(call), fields, plan)
+
+
+async def run_now(call: Call) -> web.Response:
+    """Start the planned run of a schedule now.
+
+    It is refused once that run has begun.
+    """
+    target = theme_of(call, call.parameters["function"]), SCHEDULE.encode()
+    fields = await fields_of(call, NoFields)
+
+    def plan(run: OpenRun) -> Operations:
+        return repairs.run_now(run, call.front.gateway.time_ms)
+
+    return await _repair(call, "run_now", target, fields, plan)
+
+
+async def _repair(
+    call: Call, name: str, target: Target, fields: Struct, plan: Callable[[OpenRun], Operations]
+) -> web.Response:
+    """Change a run, and answer with it."""
+    wanted = getattr(fields, "if_revision", None)
+
+    def checked_plan(run: OpenRun) -> Operations:
+        if wanted not in {None, run.session.revision}:
+            raise refusal(409, "run_changed", "the run has changed since you read it")
+        return plan(run)
+
+    run = await _change(call, target, idempotency_key(call, name, target, fields), checked_plan)
+    if run is None:
+        return call.answer((await find(call, target)).view(with_details=True))
+    with suppress(Refusal):  # the change is done, also if the run is gone by now
+        found = await find(call, ask.session_of(run.session.id))
+        return call.answer(found.view(with_details=True))
+    return call.answer(run.view(with_details=True))
+
+
+async def _change(
+    call: Call, target: Target, key: str | None, plan: Callable[[OpenRun], Operations]
+) -> OpenRun | None:
+    """Plan and do a change, again if the run changes meanwhile.
+
+    Returns the run before the change; None if the request is a repeated one.
+    """
+    end_s = time.monotonic() + call.timeout_ms / 1000
+    while True:
+        try:
+            run = await find_open(call, target)
+            operations = plan(run)
+        except Refusal:
+            if is_repeated(call, key):
+                return None
+            raise
+        if is_repeated(call, key):
+            return None
+        if not operations or await _submit(call, operations, key):
+            return run
+        target = ask.session_of(run.session.id)  # its key may get another run
+        if time.monotonic() > end_s:
+            raise refusal(409, "run_changed", "the run changes too quickly", retryable=True)
+
+
+async def _submit(call: Call, operations: Operations, key: str | None) -> bool:
+    """Do a transaction. False if the run has changed since it was read."""
+    txn = ask.Txn(operations=operations, idempotency_key=key)
+    try:
+        await call.submit(txn.encoded(None), weight=txn.weight, asked=operations)
+    except Refusal as error:
+        cause = error.problem.extra.get("cause") or error.problem.fields()
+        if cause["code"] in _CHANGED or cause["code"] == "idempotency_mismatch":
+            return False
+        if cause.get("limit") in _FULL:
+            detail = "the run is full: rewind it to 0, or cancel it with `force`"
+            raise refusal(422, "limit_exceeded", detail) from error
+        raise
+    return True

@@ -1,0 +1,161 @@
+"""Requests about runs: their bodies, idempotency keys and times."""
+
+import re
+from hashlib import sha256
+from typing import Annotated, TypeVar
+
+import msgspec
+from msgspec import Meta, Raw, Struct
+
+from ritornello_api.http import bodies
+from ritornello_api.http.calls import Call
+from ritornello_api.runs.values import DEPTH_MAX, is_too_deep
+from ritornello_api.words import requests as ask
+from ritornello_api.words.problems import bad_request, refusal
+from ritornello_api.words.times import duration_ms, utc_date
+from ritornello_state.limits import DAY_MS, PRIORITY_DEFAULT, TIME_MAX_MS
+
+S = TypeVar("S", bound=Struct)
+
+_DAYS_AGO = {"today": 0, "yesterday": 1}
+_FIELDS_MAX = 1000
+
+
+class StartFields(Struct, kw_only=True, forbid_unknown_fields=True):
+    """The arguments of a run, and how to start it.
+
+    If a run has the `key`, or its result is still kept, you get that run. `after` delays the start.
+    `wait` is how long to wait for the end. With `check` false, any arguments are accepted.
+    """
+
+    args: list[Raw] = []
+    kwargs: dict[str, Raw] = {}
+    key: ask.Key | None = None
+    group: ask.Group | None = None
+    priority: ask.Priority = PRIORITY_DEFAULT
+    after: ask.Seconds = 0.0
+    wait: ask.Seconds = 0.0
+    check: bool = True
+
+
+class CancelFields(Struct, kw_only=True, forbid_unknown_fields=True):
+    """`undo` asks the run to undo its steps, and `force` ends it at once.
+
+    By default, the function's declarations decide.
+    """
+
+    undo: bool = False
+    force: bool = False
+
+
+class RewindFields(Struct, kw_only=True, forbid_unknown_fields=True):
+    """Keep the first `to` entries of the timeline, or those before the `step` with this name."""
+
+    to: ask.Messages | None = None
+    step: Annotated[str, Meta(min_length=1)] | None = None
+    if_revision: ask.Revision | None = None
+
+
+class ForgetFields(Struct, kw_only=True, forbid_unknown_fields=True):
+    """The number of the `message`. A parked run stays parked, unless you say `unpark`."""
+
+    message: ask.Messages | None = None
+    unpark: bool = False
+    if_revision: ask.Revision | None = None
+
+
+class NoFields(Struct, forbid_unknown_fields=True):
+    """An empty body, or an empty object."""
+
+
+class _Name:
+    """The name of a field. No two are equal, so a dictionary keeps duplicates."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
+_decode_names = msgspec.json.Decoder(dict[_Name, Raw], dec_hook=lambda _, text: _Name(text)).decode
+
+
+async def fields_of(call: Call, kind: type[S]) -> S:
+    """Decode a body as JSON, whatever its content type. Raises `Refusal`."""
+    call.options()
+    if "If-Match" in call.request.headers:
+        raise bad_request("this request does not support If-Match")
+    data = await call.data()
+    if data.strip() in {b"", b"null"}:
+        return kind()
+    if bodies.media_type(call.request.headers.get("Content-Type", "")) == bodies.MSGPACK:
+        raise refusal(415, "unsupported_media", f"send the fields as {bodies.JSON}")
+    # The call must fit into a chunk. The rest is for indentation.
+    if len(data) > (most := 2 * call.front.gateway.limits().chunk_bytes + 4096):
+        raise refusal(413, "too_large", f"the body has more than {most} bytes")
+    if is_too_deep(data):
+        raise bad_request(f"the body has more than {DEPTH_MAX} levels of lists and objects")
+    try:
+        data.decode()  # msgspec does not check the text of a `Raw`
+        found = msgspec.json.decode(data, type=kind)
+    except (RecursionError, ValueError) as error:
+        raise bodies.unreadable(error, kind, with_advice=False) from error
+    _check_names(data)
+    return found
+
+
+def _check_names(data: bytes | Raw, *, is_outer: bool = True) -> None:
+    """Refuse a field or a named argument that is there twice, since only the last would count."""
+    seen: set[str] = set()
+    for name, value in _decode_names(data).items():
+        if name.text in seen:
+            raise bad_request(f"the request has {name.text[:40]!a} twice")
+        if len(seen) == _FIELDS_MAX:
+            raise bad_request(f"a run can have {_FIELDS_MAX} named arguments")
+        seen.add(name.text)
+        if is_outer and name.text == "kwargs":
+            _check_names(value, is_outer=False)
+
+
+def idempotency_key(call: Call, *parts: object) -> str | None:
+    """The key for the cluster, if the request has one. Raises `Refusal`.
+
+    It includes the token's name, so that a caller cannot use up the keys of others.
+    """
+    given = call.idempotency_key
+    if given is None:
+        return None
+    return "runs:" + sha256(ascii((call.principal.name, given, *parts)).encode()).hexdigest()
+
+
+def is_repeated(call: Call, key: str | None) -> bool:
+    """Whether this node knows that the cluster has done a request with this idempotency key."""
+    return key is not None and call.front.gateway.has_receipt(key.encode())
+
+
+def time_in(query: dict[str, str], name: str, now_ms: int) -> int | None:
+    """Parse a time in the past, in ms since 1970; None if it is missing. Raises `Refusal`."""
+    text = query.get(name)
+    if text is None:
+        return None
+    found_ms = _time_ms(text.strip()[:100], now_ms)
+    if found_ms is None:
+        raise bad_request(
+            f"{name} is {text[:40]!a}; write a time such as 90m, 1d, yesterday, 2030-01-31 or "
+            "2030-01-31T09:00+01:00"
+        )
+    return min(max(found_ms, 0), TIME_MAX_MS)
+
+
+def _time_ms(text: str, now_ms: int) -> int | None:
+    plain = text.lower()
+    if plain in _DAYS_AGO:
+        return (now_ms // DAY_MS - _DAYS_AGO[plain]) * DAY_MS
+    if plain == "now":
+        return now_ms
+    if re.fullmatch("[0-9]{10}|[0-9]{13}", text):  # seconds or ms since 1970
+        return int(text.ljust(13, "0"))
+    # In a query, the + of a time zone arrives as a space.
+    zoned = re.sub(r"(:[0-9.]+) ([0-9]{2}(:?[0-9]{2})?)$", r"\1+\2", text)
+    if (date := utc_date(re.sub("(?i) ?utc$", "Z", zoned))) is not None:
+        return round(date.timestamp() * 1000)
+    ago_ms = duration_ms(re.sub("(?i)^-| ago$", "", text))
+    return None if ago_ms is None else now_ms - ago_ms

@@ -1,0 +1,126 @@
+"""The rows for runs in the table of routes."""
+
+from typing import Any
+
+from ritornello_api.http.bodies import JSON
+from ritornello_api.http.route import Handler, Option, Reply, Route
+from ritornello_api.runs import answers, calling, changing, lists, reading, requests
+from ritornello_api.security import Scope
+from ritornello_api.words import requests as ask
+
+_READING = (404, 409, 429, 503, 504)
+_WRITING = (*_READING, 412, 422, 507)
+_TIME = "`90m`, `1d`, `yesterday`, or a date such as `2030-01-31 09:00`, by default in UTC."
+
+_END = Option("end", str, "The `end` of an earlier round.")
+_LIMIT = Option("limit", ask.PageSize, "The maximum length of the page.")
+_RUN = Reply(200, answers.Run, "The run.")
+
+
+def _get(path: str, handler: Handler, reply: Reply, *options: Option) -> Route:
+    return Route(
+        f"GET {path}",
+        handler,
+        Scope.READ,
+        "runs",
+        options=options,
+        replies=(reply,),
+        problems=_READING,
+        gives=(JSON,),
+    )
+
+
+def _post(
+    path: str,
+    handler: Handler,
+    fields: Any,  # noqa: ANN401 - a type
+    *replies: Reply,
+    scope: Scope = Scope.OPERATE,
+) -> Route:
+    traced = ("traceparent", "tracestate") if handler is calling.start else ()
+    return Route(
+        f"POST {path}",
+        handler,
+        scope,
+        "runs",
+        fields=fields,
+        headers=("Idempotency-Key", *traced),
+        replies=replies,
+        problems=_WRITING,
+        gives=(JSON,),
+    )
+
+
+def _of_a_run(path: str) -> tuple[Route, ...]:
+    """The routes of a single run, by id or by function and key."""
+    return (
+        _get(
+            path,
+            reading.show,
+            _RUN,
+            Option("wait", ask.Duration, "How long to wait for the end: `20` seconds, `1m`."),
+            _END,
+        ),
+        _get(
+            f"{path}/steps",
+            reading.steps,
+            Reply(200, answers.StepsAnswer, "A page."),
+            _LIMIT,
+            Option("cursor", str, "The number of the entry before the page."),
+            _END,
+        ),
+        _post(
+            f"{path}/messages/{{message}}",
+            calling.send,
+            bytes,
+            Reply(200, answers.RunSentAnswer, "The cluster has stored the message."),
+            scope=Scope.CALL,
+        ),
+        _post(
+            f"{path}/cancel",
+            changing.cancel,
+            requests.CancelFields,
+            Reply(200, answers.RunCancelledAnswer, "The run has ended, or will undo its steps."),
+        ),
+        _post(f"{path}/rewind", changing.rewind, requests.RewindFields, _RUN),
+        _post(f"{path}/forget", changing.forget, requests.ForgetFields, _RUN),
+        _post(f"{path}/unpark", changing.unpark, requests.NoFields, _RUN),
+        _post(f"{path}/bring_forward", changing.bring_forward, requests.NoFields, _RUN),
+    )
+
+
+RUN_ROUTES = (
+    _post(
+        "/v1/functions/{function}/runs",
+        calling.start,
+        requests.StartFields,
+        Reply(201, answers.StartedRun, "The new run.", ("Location",)),
+        Reply(200, answers.StartedRun, "The run that has the key.", ("Location",)),
+        scope=Scope.CALL,
+    ),
+    _get(
+        "/v1/runs",
+        lists.show_all,
+        Reply(200, answers.RunsAnswer, "A page."),
+        Option("ended", bool, "List the ended runs, not the open ones."),
+        Option("function", str, "Only runs of this function."),
+        Option("key", str, "Only runs with this key."),
+        Option("group", str, "Only runs of this group."),
+        Option(
+            "search",
+            str,
+            "Only runs with this id, key or group. For open runs, a part of the key or the group "
+            "is enough, in any case.",
+        ),
+        Option("parent", str, "Only runs that the run with this id has started."),
+        Option("phase", answers.RunPhase, "Only runs in this phase."),
+        Option("failed", bool, "Only runs that have had a failure. With `false`, only the others."),
+        Option("since", str, f"Only runs that have ended, or else changed, since then: {_TIME}"),
+        Option("until", str, "Only runs that have ended, or else begun, before then."),
+        _LIMIT,
+        Option("cursor", str, "The `cursor` of the previous page."),
+    ),
+    *_of_a_run("/v1/runs/{id}"),
+    *_of_a_run("/v1/functions/{function}/keys/{key}"),
+    _post("/v1/functions/{function}/run_now", changing.run_now, requests.NoFields, _RUN),
+)

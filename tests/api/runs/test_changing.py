@@ -1,0 +1,145 @@
+"""Cancel and repair runs over HTTP."""
+
+import asyncio
+
+import ritornello
+from ritornello.testing import LocalServer
+from tests.api.http.client import Client
+
+START = "/v1/functions/ship/runs"
+
+
+async def test_a_cancelled_run_undoes_its_steps_even_if_it_is_parked(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+    done: list[str] = []
+
+    @app.function(undo=True, attempts=1)
+    async def ship(name: str) -> None:
+        try:
+            await (app.step(int, "x") if name == "parked" else app.sleep("1d"))
+        except ritornello.Cancelled:
+            await app.step(done.append, name)
+            raise
+
+    async with ritornello_server.run(app) as running:
+        for name in ("sleeping", "parked"):
+            await http.post(START, json={"key": name, "args": [name]})
+            await running.advance(0)
+            run = f"/v1/functions/ship/keys/{name}"
+            assert (await http.get(run)).json["phase"] == name
+            assert (await http.post(f"{run}/cancel", json={"undo": True})).json["undoes"]
+            await running.advance(0)
+    assert done == ["sleeping", "parked"]
+
+
+async def test_without_a_declaration_the_caller_says_how_to_cancel(http: Client) -> None:
+    await http.post(START)
+    await http.post("/v1/sessions/1/acquire")
+    assert (await http.post("/v1/runs/1/cancel")).problem == (400, "undo_unknown")
+    assert (await http.post("/v1/runs/1/cancel", json={"undo": True, "force": True})).status == 400
+    answer = await http.post("/v1/runs/1/cancel", json={"force": True})
+    assert answer.json == {"id": "1", "undoes": False}
+    assert (await http.get("/v1/sessions/1")).status == 404
+
+
+async def test_a_parked_run_shows_its_failure_and_is_repaired(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+    labels = iter("ab")
+
+    def label() -> str:
+        return next(labels)
+
+    def charge(cents: str) -> int:
+        return int(cents)
+
+    @app.function(attempts=1)
+    async def ship() -> list[object]:
+        return [await app.step(label), await app.step(charge, await app.receive("paid"))]
+
+    async with ritornello_server.run(app) as running:
+        await http.post(START)
+        await http.post("/v1/runs/1/messages/paid", b"wrong")
+        run = (await http.get("/v1/runs/1?wait=60")).json
+        assert (run["phase"], run["failures"]) == ("parked", 1)
+        assert run["failed_step"].endswith("charge")
+        assert "return int(cents)" in run["trace"]
+        stale = {"message": 0, "if_revision": run["revision"] - 1}
+        assert (await http.post("/v1/runs/1/forget", json=stale)).problem == (409, "run_changed")
+        assert (await http.post("/v1/runs/1/forget", json={"message": 0})).json["phase"] == "parked"
+        await http.post("/v1/runs/1/unpark")
+        await running.advance(0)
+        assert (await http.post("/v1/runs/1/unpark")).problem == (409, "wrong_phase")
+        for wrong in ({}, {"to": 9}, {"step": "none"}, {"to": 0, "step": "label"}):
+            assert (await http.post("/v1/runs/1/rewind", json=wrong)).status == 400
+        await http.post("/v1/runs/1/rewind", json={"to": 0})
+        await http.post("/v1/runs/1/messages/paid", b'"7"')
+        assert (await http.get("/v1/runs/1?wait=60")).json["result"] == ["b", 7]
+        assert (await http.post("/v1/runs/1/cancel")).problem == (409, "run_ended")
+
+
+async def test_bringing_forward_ends_one_sleep_and_no_wait_for_a_message(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+    done: list[str] = []
+
+    async def nap(time: str) -> None:
+        await app.sleep(time)
+        await app.step(done.append, time)
+
+    @app.function
+    async def ship() -> None:
+        await nap("1d")
+        await asyncio.gather(nap("3d"), nap("2d"))
+        await app.receive("paid", timeout="9d")
+
+    async with ritornello_server.run(app) as running:
+        assert (await http.post(START, json={"after": "1h"})).json["phase"] == "planned"
+        for count in range(4):
+            assert (await http.post("/v1/runs/1/bring_forward")).status == 200
+            await running.advance(0)
+            assert done == ["1d", "2d", "3d"][:count]
+        assert (await http.post("/v1/runs/1/bring_forward")).problem == (409, "wrong_phase")
+    assert (await http.get("/v1/runs/1/steps")).json["steps"][0]["took_ms"] < 3_600_000
+
+
+async def test_a_schedule_runs_now_unless_its_run_has_begun(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+    done: list[int] = []
+
+    @app.function(cron="0 0 1 1 *")
+    async def report() -> None:
+        await app.step(done.append, 1)
+        await app.receive("go")
+
+    now, run = "/v1/functions/report/run_now", "/v1/functions/report/keys/schedule"
+    assert (await http.post(now)).problem == (404, "run_not_found")
+    async with ritornello_server.run(app) as running:
+        await running.advance(0)
+        planned_ms = (await http.get(run)).json["planned_ms"]
+        assert (await http.post(now)).status == 200
+        await running.advance(0)
+        assert (await http.post(now)).problem == (409, "run_begun")
+        await http.post(f"{run}/messages/go")
+        await running.advance(0)
+        assert (done, (await http.get(run)).json["planned_ms"]) == ([1], planned_ms)
+
+
+async def test_unknown_records_are_shown_and_stop_repairs(http: Client) -> None:
+    await http.post(START, json={"after": 60})
+    deep = b'{"n":1,"step":"a","value":' + b"[" * 200_000 + b"]" * 200_000 + b"}"
+    odd = (b'{"n":"format 99"}', b'{"n":1,"fly":2}', b"\xff", b'{"n":1,"sleep":1e99}', deep)
+    for record in odd:
+        await http.post("/v1/sessions/1/append", record)
+    assert (await http.get("/v1/runs/1")).json["unknown_records"] == len(odd)
+    steps = (await http.get("/v1/runs/1/steps")).json["steps"]
+    assert [one["kind"] for one in steps] == ["unknown"] * len(odd)
+    assert steps[1]["value"] == {"n": 1, "fly": 2}
+    answer = await http.post("/v1/runs/1/rewind", json={"to": 0})
+    assert answer.problem == (409, "unknown_records")

@@ -1,0 +1,135 @@
+"""Lists of runs, their filters, and what a token sees."""
+
+import asyncio
+from datetime import datetime
+from pathlib import Path
+
+import pytest
+
+import ritornello
+from ritornello.testing import LocalServer
+from ritornello_api.runs.requests import time_in
+from ritornello_api.runs.timeline import Turns, read
+from ritornello_api.words.problems import Refusal
+from tests.api.http.client import Client, client
+from tests.api.security.files import entry
+from tests.api.servers import server
+
+
+async def listed(http: Client, query: str) -> str:
+    """The ids on all pages."""
+    ids: list[str] = []
+    cursor = ""
+    while True:
+        page = (await http.get(f"/v1/runs?limit=2&{query}{cursor}")).json
+        ids += [one["id"] for one in page["runs"]]
+        if page["cursor"] is None:
+            return " ".join(ids)
+        cursor = f"&cursor={page['cursor']}"
+
+
+async def test_open_runs_are_filtered(ritornello_server: LocalServer, http: Client) -> None:
+    app = ritornello.App()
+    numbers = iter(["x", "1"])
+
+    @app.function
+    async def ship() -> None:
+        await app.receive("paid")
+
+    @app.function
+    async def bill() -> None:
+        await app.step(lambda: int(next(numbers)))
+        await app.sleep("30d")
+
+    async with ritornello_server.run(app) as running:
+        await ship.start(key="Order-1", group="anna")
+        await bill.start(key="order-1")
+        await running.advance("3d")
+        await ship.start(group="anna")
+        await ship.start(after="1d")
+        await running.advance(0)
+    await http.post("/v1/themes/ship/sessions", b'the "function" of a plain session')
+    await http.post("/v1/themes/ship/sessions", b'{"function":"ship","parent":"2"}')
+    for query, ids in {
+        "": "6 4 3 2 1",
+        "function=ship&group=anna": "3 1",
+        "function=other": "",
+        "key=order-1": "2",
+        "search=ORDER": "2 1",
+        "search=nn": "3 1",
+        "search=4": "4",
+        "parent=2": "6",
+        "phase=waiting": "3 1",
+        "phase=planned": "4",
+        "failed=true": "2",
+        "failed=false": "6 4 3 1",
+        "since=1d": "6 4 3",
+        "until=1d": "2 1",
+    }.items():
+        assert await listed(http, query) == ids, query
+    for wrong in ("phase=returned", "since=1d&until=2d", "failed=1", "key=", "parent=x", "a=b"):
+        assert (await http.get(f"/v1/runs?{wrong}")).status == 400, wrong
+
+
+def test_times_are_read_as_people_type_them() -> None:
+    def ms(date: str) -> int:
+        return round(datetime.fromisoformat(f"{date}Z").timestamp() * 1000)
+
+    now_ms = ms("2030-01-31T09:00")
+    for date, texts in {
+        "2030-01-30T09:00": ["1d", "1 day ago", "-24h", "86400", "2030-01-30 09:00 UTC"],
+        "2030-01-30T00:00": ["Yesterday", "2030-01-30", "2030-1-30", "20300130"],
+        "2030-01-31T08:00": ["2030-01-31T09:00+01:00", "2030-01-31T09:00:00 01:00", "1896076800"],
+        "1970-01-01T00:00": ["999999w", "0001-01-01"],
+    }.items():
+        for text in texts:
+            assert time_in({"since": text}, "since", now_ms) == ms(date), text
+    for text in ("", "soon", "6M", "30.01.2030", "01/02/2030", "2030-02-30", "nan", "9" * 5000):
+        with pytest.raises(Refusal):
+            time_in({"since": text}, "since", now_ms)
+
+
+async def test_a_token_sees_only_its_functions(tmp_path: Path) -> None:
+    own, other = "rit_" + "a" * 43, "rit_" + "b" * 43
+    tokens = entry(own, "own", '["call"]') + entry(other, "other", '["admin"]', 'themes = ["bill"]')
+    async with (
+        server(tmp_path, tokens=tokens) as node,
+        client(node, token=own) as caller,
+        client(node, token=other) as stranger,
+    ):
+        for who, function in ((caller, "ship"), (stranger, "bill")):
+            started = await who.post(
+                f"/v1/functions/{function}/runs", headers={"Idempotency-Key": "1"}
+            )
+            assert started.status == 201
+        assert (await listed(caller, ""), await listed(stranger, "")) == ("2 1", "2")
+        for method, path, body in (
+            ("GET", "?wait=60", None),
+            ("GET", "/steps", None),
+            ("POST", "/messages/paid", None),
+            ("POST", "/cancel", {"force": True}),
+            ("POST", "/rewind", {"to": 0}),
+        ):
+            hidden = await stranger.ask(method, f"/v1/runs/1{path}", json=body)
+            missing = await stranger.ask(method, f"/v1/runs/9{path}", json=body)
+            assert (hidden.status, hidden.json["detail"]) == (404, missing.json["detail"])
+        for path in ("/v1/runs?function=ship", "/v1/functions/ship/keys/a"):
+            assert (await stranger.get(path)).status == 403
+        assert (await stranger.post("/v1/functions/ship/runs")).status == 403
+
+
+@pytest.mark.parametrize(
+    "records",
+    [
+        [b'{"forget":1}'] * 5000 + [b'{"rewind":0}'] * 5000,
+        [b'{"n":1,"step":"a","value":"%s"}' % (b"x" * 1_000_000)] * 16,
+    ],
+    ids=["many", "large"],
+)
+async def test_a_long_journal_is_read_in_pieces(records: list[bytes]) -> None:
+    reading = asyncio.ensure_future(read([b'{"function":"ship"}', *records], Turns()))
+    turns = 0
+    while not reading.done():
+        turns += 1
+        await asyncio.sleep(0)
+    assert (turns > 15, reading.result().unknown_count) == (True, 0)
