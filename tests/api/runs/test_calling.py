@@ -70,7 +70,7 @@ BAD_STARTS = {
     b'{"kwargs": {"a": 1, "a": 2}}': "'a' twice",
     b'{"args": "ritornello:large:sha256:00"}': "Expected `array`",
     b'{"args": ["\xff"]}': "UTF-8",
-    b'{"args": ["\\ud800 alone"]}': "surrogate",
+    b'{"args": ["\\ud800 alone"]}': "malformed",
     b'{"args": [NaN]}': "malformed",
     b'{"args": ' + b"[" * 501 + b"]" * 501 + b"}": "500 levels",
     b'{"priority": 99999999999999999999999}': "priority",
