@@ -337,6 +337,19 @@ class Gateway:
         return self._machine.knows_links
 
     @property
+    def knows_declarations(self) -> bool:
+        """Whether all nodes of the cluster know workers, their declarations, and the history."""
+        return self._machine.knows_declarations
+
+    def is_declared(self, theme_id: int) -> bool:
+        """Whether workers have declared a function with this theme."""
+        return theme_id in self._machine.functions
+
+    def history_of(self, theme_id: int) -> int:
+        """The `History` of a theme, even if it has no sessions."""
+        return self._machine.history_of(theme_id)
+
+    @property
     def applied_index(self) -> int:
         """Last applied index; 0 before the start."""
         return self._machine.applied_index if self.is_started else 0

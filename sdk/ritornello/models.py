@@ -132,6 +132,10 @@ class Policy(Struct, frozen=True, kw_only=True):
     `max_active_per_group` limits the active sessions of each group. `max_starts_per_minute` limits
     how many sessions are handed out, and spreads them evenly. With `in_order=1`, only the oldest
     unfinished session of each group is handed out.
+
+    `history` says what the history keeps of ended sessions: nothing (`off`), a `summary`, also the
+    details for as long as the result (`keep`), or for as long as the summary (`full`). With `auto`,
+    a function's declaration decides, and other themes have no history.
     """
 
     repeat_ms: int
@@ -146,6 +150,7 @@ class Policy(Struct, frozen=True, kw_only=True):
     max_active_per_group: int = 0
     max_starts_per_minute: int = 0
     in_order: int = 0
+    history: Literal["auto", "off", "summary", "keep", "full"] = "auto"
 
 
 class ThemeView(Struct, frozen=True, kw_only=True):
@@ -338,6 +343,7 @@ class PolicyChanges(TypedDict, total=False):
     max_active_per_group: int
     max_starts_per_minute: int
     in_order: int
+    history: Literal["auto", "off", "summary", "keep", "full"]
 
 
 class SessionPage(Struct, frozen=True, kw_only=True):

@@ -14,6 +14,8 @@ all nodes that apply the same log have the same state. The only dependency is ms
     groups                               limits and orders the sessions of each group
     links                                finds the parents of a session
     execution, upkeep, machine           apply operations
+    declaring                            applies the operations of workers
+    deletions                            what was deleted from the history
     ended                                sessions for the history
     ledger, layout, events               track changes, and write checkpoints
     loading, preparing, damage           read and check checkpoints
@@ -42,6 +44,7 @@ from ritornello_state.codec import (
     encode_fields,
     themes_of_new,
 )
+from ritornello_state.deletions import Deleted
 from ritornello_state.ended import End, Ended
 from ritornello_state.errors import DamagedStateError, Failure, Outcome
 from ritornello_state.events import Event, EventKind
@@ -71,6 +74,7 @@ __all__ = [
     "Cause",
     "Created",
     "DamagedStateError",
+    "Deleted",
     "Done",
     "End",
     "Ended",

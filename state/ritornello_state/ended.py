@@ -38,7 +38,7 @@ class Ended(NamedTuple):
     messages: tuple[tuple[int, str, bytes, int], ...]  # number, name, data, time
     values: tuple[tuple[str, bytes, int], ...]  # name, data, time
     data: bytes  # the result, or the new first chunk
-    keep_ms: int  # how long the result is kept
+    keep_ms: int  # how long the result is kept; without a result, the declared `keep_ms`
     details: int  # the theme's `history` at that time
     trace: bytes
     size_bytes: int = 0  # about as much as all fields need

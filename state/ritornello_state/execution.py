@@ -40,6 +40,7 @@ from ritornello_state.limits import (
     PARENT_BYTES,
     PRIORITY_DEFAULT,
     PRIORITY_MAX,
+    REMOVED_CALL_BYTES_MAX,
     SESSION_OVERHEAD_BYTES,
     SESSION_VALUES_MAX,
     THEME_MAX,
@@ -49,13 +50,18 @@ from ritornello_state.limits import (
 from ritornello_state.links import NO_NOTICE, ON_END, ON_VALUE
 from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, LINKS_LEVEL
 from ritornello_state.operations import Cause, New, OnConflict
+from ritornello_state.policy import History
 from ritornello_state.records import (
+    CANCEL,
     HELD_MS,
     ID_MASK,
     NOTICE,
+    SCHEDULE_KEY,
     Consumer,
+    Deletion,
     HistoryEntry,
     Parent,
+    Removal,
     Session,
     SessionLink,
     Theme,
@@ -111,6 +117,7 @@ _STORE_CAUSES: Final = {int(one): one for one in Cause if one not in {Cause.PARK
 _RELEASE_CAUSES: Final = {
     int(one): one for one in (Cause.FAILED, Cause.DISCONNECTED, Cause.SHUTDOWN)
 }
+_FULL: Final = int(History.FULL)
 _CONFLICTS: Final = frozenset(OnConflict)
 
 
@@ -344,7 +351,7 @@ class Executor:
             growth_bytes += len(data) + CHUNK_OVERHEAD_BYTES
         self._check_state(growth_bytes)
         if session.theme.history:
-            self._remember(session, End.REPLACED, epoch, data, 0)
+            self._remember(session, End.REPLACED, epoch, data, session.theme.keep_ms)
         self._change(session)
         if tables.unused:
             tables.mark_used(session, epoch)
@@ -516,15 +523,49 @@ class Executor:
         self._emit_stored(session)
         return Stored(session.session_id, session.revision, session.due_ms, parked=False)
 
-    def remove(self, operation: tuple[Any, ...]) -> int:
+    def abandon(self, operation: tuple[Any, ...]) -> int:
+        return self.remove(operation, is_abandoned=True)
+
+    def remove(self, operation: tuple[Any, ...], *, is_abandoned: bool = False) -> int:
         _, target, epoch, if_revision = operation
         session = self._find(target, epoch, _REMOVE, if_revision)
         _REMOVE.check(session.phase, NOTHING)
-        if session.theme.history and session.phase is not DONE:
-            self._remember(session, End.REMOVED, epoch, b"", 0)
+        if session.phase is DONE:
+            self._delete_details(session)
+        else:
+            if session.theme.history:
+                self._remember(session, End.REMOVED, epoch, b"", session.theme.keep_ms)
+            if session.key is not None and session.key == SCHEDULE_KEY:
+                self._end_schedule(session, is_abandoned=is_abandoned)
         if self._tables.unused:
             self._tables.mark_used(session, epoch)
         return self._end(session)
+
+    def _delete_details(self, done: Session) -> None:
+        """Let the details in the history go with a result, unless the theme keeps them longer."""
+        tables, theme = self._tables, done.theme
+        # The theme may have had a history when the session ended, even if it has none now.
+        may_have = theme.policy.history != 0 or theme.theme_id in tables.functions
+        if may_have and theme.history != _FULL and done.due_ms != HELD_MS:
+            index = tables.applied_index
+            tables.delete(Deletion(done.session_id, index, done.due_ms, only_details=True))
+
+    def _end_schedule(self, session: Session, *, is_abandoned: bool) -> None:
+        """Record how the schedule of a declared function ends."""
+        tables = self._tables
+        function = tables.functions.get(session.theme.theme_id)
+        if function is None:
+            return
+        if function.mark != self._ledger.mark:
+            self._ledger.will_change(function)
+        is_cancelled = CANCEL in [one.name for one in tables.messages_of(session)]
+        call = session.chunks[0] if session.chunks else b""
+        function.removal = Removal(
+            is_abandoned and not is_cancelled,
+            tables.now_ms,
+            len(session.chunks) > 1,
+            call if len(call) <= REMOVED_CALL_BYTES_MAX else b"",
+        )
 
     def finish(self, operation: tuple[Any, ...]) -> int:
         _, target, epoch, result, keep_ms, seen = operation
@@ -538,6 +579,8 @@ class Executor:
         self._check_only_chunk(len(result))
         if session.theme.history:
             self._remember(session, End.FINISHED, epoch, result, keep_ms)
+        if session.key is not None and session.key == SCHEDULE_KEY:
+            self._end_schedule(session, is_abandoned=False)
         if tables.unused:
             tables.mark_used(session, epoch)
         if self._links.parents.size:

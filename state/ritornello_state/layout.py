@@ -8,12 +8,20 @@ from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
 from ritornello_state import codec
-from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, LINKS_LEVEL
+from ritornello_state.members import (
+    DECLARATIONS_LEVEL,
+    DEFAULTS_LEVEL,
+    FUNCTIONS_LEVEL,
+    LINKS_LEVEL,
+)
 from ritornello_state.policy import OLDER_RANGES, UNORDERED_RANGES, Defaults, Policy
 from ritornello_state.records import (
     ANSWERS,
     CHECK,
     CONSUMER,
+    DECLARATION,
+    DELETION,
+    FUNCTION,
     GROUP,
     ID_BITS,
     LINK,
@@ -22,16 +30,22 @@ from ritornello_state.records import (
     NAME,
     NEVER,
     PARENT,
+    PULSE,
     RECEIPT,
     SESSION,
     THEME,
     VALUE,
     WINDOW,
+    WORKER,
     Answers,
     Consumer,
+    Declaration,
+    Deletion,
+    Function,
     Identity,
     Message,
     Parent,
+    Pulse,
     Receipt,
     Record,
     Session,
@@ -41,6 +55,7 @@ from ritornello_state.records import (
     ThemeName,
     Value,
     Window,
+    Worker,
 )
 from ritornello_state.results import pack_result
 from ritornello_state.transitions import READY, STORED
@@ -49,6 +64,7 @@ LAYOUT_VERSION: Final = 4
 FUNCTIONS_VERSION: Final = 5  # from level 3 on; adds messages, names of themes, and two phases
 DEFAULTS_VERSION: Final = 6  # from level 5 on; adds defaults of policies, and a cause
 LINKS_VERSION: Final = 7  # from level 6 on; adds links, values, times of messages, and `in_order`
+DECLARATIONS_VERSION: Final = 8  # from level 7 on; adds functions, workers, deletions and `history`
 
 # Such an int has two digits of 30 bits in CPython, and needs 32 bytes.
 DIGEST_MASK: Final = 2**60 - 1
@@ -96,10 +112,16 @@ FIELDS: Final[dict[int, tuple[str, ...]]] = {
     VALUE: ("session_id", "name", "at_ms", "data"),
     PARENT: ("session_id", "generation"),
     LINK: ("session_id", "parent_id", "generation", "notify", "is_own"),
+    FUNCTION: ("theme_id", "deciding_hash", "removal"),
+    DECLARATION: ("theme_id", "body_hash", "number", "first_ms", "history", "keep_ms", "body"),
+    WORKER: ("worker_id", "name", "host", "version", "slots", "started_ms", "declared"),
+    PULSE: ("worker_id", "active", "seen_ms", "expires_ms"),
+    DELETION: ("session_id", "only_details", "log_index", "expires_ms"),
     CHECK: ("digest", "applied_index"),
 }
 
 _ITEM_BYTES: Final = 200
+_DECLARED_BYTES: Final = 32  # for each function of a worker
 
 # Up to this size, hashing all chunks of a session again is cheaper than storing their hash.
 _REHASH_MAX_BYTES: Final = 4096
@@ -120,6 +142,8 @@ class Item(NamedTuple):
 
 def version_at(level: int) -> int:
     """The version of the layout for a state with the rules of this level."""
+    if level >= DECLARATIONS_LEVEL:
+        return DECLARATIONS_VERSION
     if level >= LINKS_LEVEL:
         return LINKS_VERSION
     if level >= DEFAULTS_LEVEL:
@@ -161,6 +185,8 @@ def item_bytes(one: Item) -> int:
         size_bytes += len(fields[2])
     elif kind in (MESSAGE, VALUE) and fields is not None:
         size_bytes += len(fields[3])
+    elif kind in (DECLARATION, WORKER) and fields is not None:
+        size_bytes += len(fields[-1]) * (1 if kind == DECLARATION else _DECLARED_BYTES)
     return size_bytes
 
 
@@ -204,6 +230,26 @@ def _attached_fields(record: Record) -> tuple[Any, ...]:
         case SessionLink():
             ids = (record.session_id, record.parent_id)
             return (*ids, record.generation, record.notify, int(record.is_own))
+        case Deletion():
+            return (*record.identity, record.log_index, record.expires_ms)
+        case _:
+            return _declared_fields(record)
+
+
+def _declared_fields(record: Record) -> tuple[Any, ...]:
+    """The fields of a record of functions and workers."""
+    match record:
+        case Pulse():
+            return (record.worker_id, record.active, record.seen_ms, record.expires_ms)
+        case Worker():
+            texts = (record.name, record.host, record.release)
+            return (record.worker_id, *texts, record.slots, record.started_ms, record.declared)
+        case Function():
+            removal = None if record.removal is None else tuple(record.removal)
+            return (record.theme_id, record.deciding_hash, removal)
+        case Declaration():
+            first = (record.theme_id, record.body_hash, record.number, record.first_ms)
+            return (*first, record.history, record.keep_ms, record.body)
         case _:
             raise TypeError(f"unknown type of record: {record!r}")
 
@@ -213,9 +259,10 @@ def policy_fields(
 ) -> tuple[Any, ...]:
     """The stored form of a policy. Later additions are left out if they are not used."""
     values = tuple([getattr(policy, name) for name in UNORDERED_RANGES])
-    if policy.in_order:
+    if policy.in_order or policy.history:
         settings, manual = defaults or Defaults((), ())
-        return (*values, started_us, settings, manual, policy.in_order)
+        values = (*values, started_us, settings, manual, policy.in_order)
+        return (*values, policy.history) if policy.history else values
     if defaults is not None:
         return (*values, started_us, defaults.settings, defaults.manual)
     older = len(OLDER_RANGES)

@@ -36,6 +36,17 @@ LINK_TARGETS_MAX: Final = 1000  # in one Link
 SESSION_VALUES_MAX: Final = 1000  # they are dropped with their session, in one step
 # A session that nobody holds gets no more notices than this. Its next holder asks with Link anyway.
 UNREAD_NOTICES_MAX: Final = 1000
+WORKERS_MAX: Final = 16_384
+WORKER_FUNCTIONS_MAX: Final = 4096
+WORKER_ID_BYTES_MAX: Final = 1024
+WORKER_CHARS_MAX: Final = 200  # for its name, its host and its release
+WORKER_RENEWS_MS: Final = 30 * SECOND_MS
+WORKER_EXPIRES_MS: Final = 90 * SECOND_MS
+WORKER_GRACE_MS: Final = 45 * SECOND_MS  # the least time that a worker has under a new leader
+DECLARATION_BYTES_MAX: Final = 64 * KIB
+LIVE_DECLARATIONS_MAX: Final = 100  # of one function
+EARLIER_DECLARATIONS: Final = 8  # that a function keeps without a worker
+REMOVED_CALL_BYTES_MAX: Final = 2 * KIB  # the call of a removed schedule is kept up to this size
 TRACE_BYTES_MAX: Final = 568  # W3C Trace Context, 3.2 and 3.3: 55 + 512, and a separator
 
 # Overheads that are added to the bytes of data, keys, traces and reasons. They are constants, not
@@ -49,6 +60,11 @@ VALUE_OVERHEAD_BYTES: Final = 400
 NOTICE_BYTES: Final = 332  # the whole message, so that the number of notices gives their size
 LINK_BYTES: Final = 500
 PARENT_BYTES: Final = 200  # for each session that has made links
+FUNCTION_BYTES: Final = 500 + REMOVED_CALL_BYTES_MAX
+DECLARATION_OVERHEAD_BYTES: Final = 400
+WORKER_OVERHEAD_BYTES: Final = 1000
+DECLARED_BYTES: Final = 200  # for each function of a worker
+DELETION_BYTES: Final = 400  # less than a session, so that removing one always frees room
 RECEIPT_OVERHEAD_BYTES: Final = 500  # for each result in the receipt
 
 

@@ -14,8 +14,10 @@ from typing import Any
 
 from ritornello_state import codec, layout
 from ritornello_state.damage import checked_int, damaged, require
+from ritornello_state.declaring import hash_of
 from ritornello_state.errors import DamagedStateError, Failure
 from ritornello_state.layout import (
+    DECLARATIONS_VERSION,
     DEFAULTS_VERSION,
     FIELDS,
     FUNCTIONS_VERSION,
@@ -35,6 +37,7 @@ from ritornello_state.limits import (
 from ritornello_state.links import ON_VALUE
 from ritornello_state.machine import StateMachine
 from ritornello_state.members import (
+    DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
     LIMITS_LEVEL,
@@ -43,12 +46,22 @@ from ritornello_state.members import (
 )
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.packing import PACKED_MAX_BYTES, session_of
-from ritornello_state.policy import OLDER_RANGES, POLICY_RANGES, UNORDERED_RANGES, Defaults, Policy
+from ritornello_state.policy import (
+    OLDER_RANGES,
+    POLICY_RANGES,
+    UNORDERED_RANGES,
+    Defaults,
+    History,
+    Policy,
+)
 from ritornello_state.preparing import DUE_MAX_MS, Bounds, Packed, Prepared, prepare
 from ritornello_state.records import (
     ANSWERS,
     CHECK,
     CONSUMER,
+    DECLARATION,
+    DELETION,
+    FUNCTION,
     GROUP,
     ID_BITS,
     ID_MASK,
@@ -58,17 +71,24 @@ from ritornello_state.records import (
     NAME,
     NEVER,
     PARENT,
+    PULSE,
     RECEIPT,
     SESSION,
     THEME,
     VALUE,
     WINDOW,
+    WORKER,
     Answers,
     Consumer,
+    Declaration,
+    Deletion,
+    Function,
     Message,
     Parent,
+    Pulse,
     Receipt,
     Record,
+    Removal,
     Session,
     SessionGroup,
     SessionLink,
@@ -76,13 +96,14 @@ from ritornello_state.records import (
     ThemeName,
     Value,
     Window,
+    Worker,
 )
 from ritornello_state.results import unpack_result
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import DONE
 
 _number = attrgetter("number")
-_POLICY_LENGTHS = (len(OLDER_RANGES), *(len(UNORDERED_RANGES) + more for more in (1, 3, 4)))
+_POLICY_LENGTHS = (len(OLDER_RANGES), *(len(UNORDERED_RANGES) + more for more in (1, 3, 4, 5)))
 _STARTED_MAX_US = 2 * TIME_MAX_MS * 1000
 _CONSUMER_ID = FIELDS[SESSION].index("consumer_id")
 _SAME_KEY = "another session has the same key"
@@ -119,6 +140,11 @@ class Loader:
             VALUE: _value,
             PARENT: _parent,
             LINK: _link,
+            FUNCTION: _function,
+            DECLARATION: _declaration,
+            WORKER: _worker,
+            PULSE: _pulse,
+            DELETION: _deletion,
         }
 
     def feed(self, items: Iterable[Item]) -> None:
@@ -170,6 +196,12 @@ class Loader:
             messages.sort(key=_number)
             if len(set(map(_number, messages))) != len(messages):
                 raise DamagedStateError(f"session {messages[0].session_id}: duplicate message")
+        if tables.workers.keys() != tables.pulses.keys():
+            raise DamagedStateError("a worker has no pulse")
+        for theme_id, function in tables.functions.items():
+            if function.find(function.deciding_hash) is None:
+                raise DamagedStateError(f"function {theme_id}: its declaration is missing")
+            tables.follow_declaration(theme_id)
         digest = (tables.ledger.digest() + layout.digest_of(self._meta)) & layout.DIGEST_MASK
         if digest != self._digest:
             raise DamagedStateError(f"the digest of the state is {digest}, expected {self._digest}")
@@ -193,6 +225,8 @@ class Loader:
                 found.level = DEFAULTS_LEVEL
             elif fields[0] == LINKS_VERSION:
                 found.level = LINKS_LEVEL
+            elif fields[0] == DECLARATIONS_VERSION:
+                found.level = DECLARATIONS_LEVEL
             self._meta = item
             return
         tables = self._tables
@@ -221,7 +255,7 @@ def _is_session(item: object) -> bool:
 
 def _tables(fields: tuple[Any, ...]) -> Tables:
     version, applied_index, term, now_ms, horizon, *counters = fields[: len(FIELDS[META])]
-    if version not in (LAYOUT_VERSION, FUNCTIONS_VERSION, DEFAULTS_VERSION, LINKS_VERSION):
+    if version not in range(LAYOUT_VERSION, DECLARATIONS_VERSION + 1):
         raise ValueError(f"layout version {version} is not supported")
     last_session_id, key_epoch, turn, limits = counters
     settings = {}
@@ -251,16 +285,17 @@ def _theme(tables: Tables, fields: tuple[Any, ...]) -> Theme:
     require(len(policy) in _POLICY_LENGTHS, "the policy has an unknown number of settings")
     settings = dict(zip(UNORDERED_RANGES, policy, strict=False))
     later = policy[len(UNORDERED_RANGES) :]  # see `layout.policy_fields`
-    if len(policy) == _POLICY_LENGTHS[-1]:
-        *later, settings["in_order"] = later
-        require(bool(settings["in_order"]), "the policy has unnecessary settings")
+    later, newest = later[:3], later[3:]
+    if newest:
+        settings.update(zip(("in_order", "history"), newest, strict=False))
+        require(bool(newest[-1]), "the policy has unnecessary settings")
     _check_settings(settings.items())
     tables.set_policy(theme, Policy(**settings))
     if later:
         started_us, *defaults = later
         if not defaults:
             require(any(policy[len(OLDER_RANGES) : -1]), "the policy has unnecessary settings")
-        elif defaults != [(), ()] or not theme.policy.in_order:
+        elif defaults != [(), ()] or not newest:
             theme.defaults = _defaults(*defaults)
         theme.started_us = checked_int(started_us, _STARTED_MAX_US)
         tables.throttle(theme)
@@ -396,6 +431,70 @@ def _link(tables: Tables, fields: tuple[Any, ...]) -> SessionLink:
     )
     tables.attach(link)
     return link
+
+
+def _function(tables: Tables, fields: tuple[Any, ...]) -> Function:
+    theme_id, deciding_hash, removal = fields
+    require(theme_id not in tables.functions, "duplicate")
+    require(type(deciding_hash) is str, "the hash is not a str")
+    function = Function(checked_int(theme_id, THEME_MAX), deciding_hash)
+    if removal is not None:
+        require(tuple(map(type, removal)) == (bool, int, bool, bytes), "invalid removal")
+        function.removal = Removal(*removal)
+    tables.keep_function(function)
+    return function
+
+
+def _declaration(tables: Tables, fields: tuple[Any, ...]) -> Declaration:
+    theme_id, body_hash, number, first_ms, history, keep_ms, body = fields
+    require(type(body) is bytes and body_hash == hash_of(body), "the hash differs from the body")
+    require(tables.declaration(theme_id, body_hash) is None, "duplicate")
+    declaration = Declaration(
+        checked_int(theme_id, THEME_MAX),
+        body_hash,
+        checked_int(number, COUNTER_MAX),
+        checked_int(first_ms, TIME_MAX_MS),
+        checked_int(history, History.FULL),
+        checked_int(keep_ms, TIME_MAX_MS),
+        body,
+    )
+    tables.keep_declaration(declaration)
+    return declaration
+
+
+def _worker(tables: Tables, fields: tuple[Any, ...]) -> Worker:
+    require(tuple(map(type, fields)) == (bytes, str, str, str, int, int, tuple), "invalid fields")
+    worker = Worker(*fields)
+    require(worker.worker_id not in tables.workers, "duplicate")
+    tables.keep_worker(worker)
+    return worker
+
+
+def _pulse(tables: Tables, fields: tuple[Any, ...]) -> Pulse:
+    worker_id, active, seen_ms, expires_ms = fields
+    require(worker_id in tables.workers, "its worker is missing")
+    require(worker_id not in tables.pulses, "duplicate")
+    pulse = Pulse(
+        worker_id,
+        checked_int(active, COUNTER_MAX),
+        checked_int(seen_ms, tables.now_ms),
+        checked_int(expires_ms, 2 * TIME_MAX_MS),
+    )
+    tables.keep_pulse(pulse)
+    return pulse
+
+
+def _deletion(tables: Tables, fields: tuple[Any, ...]) -> Deletion:
+    session_id, only_details, log_index, expires_ms = fields
+    deletion = Deletion(
+        checked_int(session_id, COUNTER_MAX),
+        checked_int(log_index, tables.applied_index),
+        checked_int(expires_ms, 2 * TIME_MAX_MS),
+        only_details=bool(checked_int(only_details, 1)),
+    )
+    require(tables.deletions.find(deletion) is None, "duplicate")
+    tables.attach(deletion)
+    return deletion
 
 
 def _owner(tables: Tables, session_id: int) -> Session:

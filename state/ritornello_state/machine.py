@@ -3,16 +3,18 @@
 The results of `StateMachine.apply` depend only on the state and the batch. Two machines that
 applied the same batches in the same order have the same state, the same results and equal digests.
 This module decodes batches, recognises repeated ones, and calls the method for each operation.
-These methods are in `execution` and `upkeep`.
+These methods are in `execution`, `upkeep` and `declaring`.
 """
 
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 from typing import Any, Final
 
 from ritornello_state import codec, layout
+from ritornello_state.declaring import Declaring
+from ritornello_state.deletions import Deleted
 from ritornello_state.ended import Ended
 from ritornello_state.errors import (
     Failure,
@@ -31,6 +33,7 @@ from ritornello_state.execution import Executor
 from ritornello_state.ledger import Capture
 from ritornello_state.limits import LIMIT_RANGES, LIMITS, RECEIPT_OVERHEAD_BYTES, Limits
 from ritornello_state.members import (
+    DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
     LIMITS_LEVEL,
@@ -42,6 +45,7 @@ from ritornello_state.members import (
 from ritornello_state.operations import (
     GROWN,
     OPERATION_BY_CODE,
+    Abandon,
     Acquire,
     AcquireSession,
     Append,
@@ -49,10 +53,14 @@ from ritornello_state.operations import (
     Barrier,
     Behind,
     Claim,
+    Declare,
+    DeleteHistory,
     Finish,
+    ForgetFunction,
     ForgetProposer,
     Heartbeat,
     Idempotent,
+    Leave,
     Link,
     NameTheme,
     New,
@@ -62,6 +70,7 @@ from ritornello_state.operations import (
     Publish,
     Release,
     Remove,
+    Renew,
     Replace,
     ResetFailures,
     ResetPolicy,
@@ -83,12 +92,15 @@ from ritornello_state.records import (
     HELD_MS,
     ID_BITS,
     ID_MASK,
+    Function,
     Message,
+    Pulse,
     Receipt,
     Session,
     Theme,
     Value,
     Window,
+    Worker,
 )
 from ritornello_state.results import Created, Done, Result
 from ritornello_state.tables import Tables
@@ -123,6 +135,8 @@ class Applied:
     """Active sessions that moved to another consumer."""
     ended: tuple[Ended, ...]
     """The ended sessions of themes with a history, in order."""
+    deleted: tuple[Deleted, ...]
+    """What the history must delete, after it has added `ended`."""
 
     def __init__(  # a generated one would not be compiled
         self,
@@ -134,6 +148,7 @@ class Applied:
         raw_events: tuple[RawEvent, ...] = (),
         moved: tuple[int, ...] = (),
         ended: tuple[Ended, ...] = (),
+        deleted: tuple[Deleted, ...] = (),
     ) -> None:
         self.index = index
         self.results = results
@@ -143,6 +158,7 @@ class Applied:
         self.raw_events = raw_events
         self.moved = moved
         self.ended = ended
+        self.deleted = deleted
 
     def events(self) -> Iterator[Event]:
         """The changes, in order."""
@@ -158,6 +174,7 @@ class StateMachine:
         self._tables = tables = Tables(limits) if tables is None else tables
         self._executor = executor = Executor(tables)
         self._upkeep = upkeep = Upkeep(tables)
+        declaring = Declaring(tables, upkeep)
         in_txn: dict[type[Operation], Handler] = {
             New: executor.new,
             Append: executor.append,
@@ -184,10 +201,16 @@ class StateMachine:
             Pause: upkeep.pause,
             Resume: upkeep.resume,
             Txn: self._txn,
+            Abandon: executor.abandon,
+            Declare: declaring.declare,
+            Renew: declaring.renew,
+            Leave: declaring.leave,
+            ForgetFunction: declaring.forget_function,
+            DeleteHistory: declaring.delete_history,
         }
         everything: dict[type[Operation], Handler] = {
             **repeatable,
-            Tick: upkeep.tick,
+            Tick: declaring.tick,
             Barrier: upkeep.barrier,
             Heartbeat: upkeep.heartbeat,
             Idempotent: self._idempotent,
@@ -282,6 +305,8 @@ class StateMachine:
         applied = Applied(index, answers, awake=awake, raw_events=tuple(events), moved=tuple(moved))
         if executor.ended:
             applied.ended, executor.ended = tuple(executor.ended), []
+        if tables.deletions.fresh:
+            applied.deleted = tables.deletions.take_fresh()
         return applied
 
     def _apply_members(self, index: int, entry: bytes) -> Applied:
@@ -296,7 +321,7 @@ class StateMachine:
                 self._upkeep.use_exponential_backoff()
             tables.level = LIMITS_LEVEL
         if members.level >= DEFAULTS_LEVEL:
-            tables.level = max(tables.level, min(members.level, LINKS_LEVEL))
+            tables.level = max(tables.level, min(members.level, DECLARATIONS_LEVEL))
         self._select_operations()
         return Applied(index, ())
 
@@ -442,6 +467,11 @@ class StateMachine:
         return self._tables.level >= LINKS_LEVEL
 
     @property
+    def knows_declarations(self) -> bool:
+        """Whether the cluster supports workers, their declarations, and the history."""
+        return self._tables.level >= DECLARATIONS_LEVEL
+
+    @property
     def least_level(self) -> int:
         """The lowest level that a list of members can have for this state; 0: any."""
         if self._tables.level >= DEFAULTS_LEVEL:
@@ -548,6 +578,32 @@ class StateMachine:
         """All themes with sessions or their own policy."""
         return iter(self._tables.themes.values())
 
+    @property
+    def functions(self) -> Mapping[int, Function]:
+        """The declared functions, by theme."""
+        return self._tables.functions
+
+    @property
+    def workers(self) -> Mapping[bytes, Worker]:
+        """The live workers, by id."""
+        return self._tables.workers
+
+    def pulse(self, worker_id: bytes) -> Pulse:
+        """The last renewal of a worker. Raises KeyError if it does not exist."""
+        return self._tables.pulses[worker_id]
+
+    def history_of(self, theme_id: int) -> int:
+        """The `History` of a theme, even if it has no sessions."""
+        return self._tables.history_of(theme_id)
+
+    def deletions(self) -> Iterator[Deleted]:
+        """What was deleted from the history. Batches may be applied between two items."""
+        return self._tables.deletions.all()
+
+    def deletions_of(self, session_id: int) -> list[Deleted]:
+        """What was deleted from the history of one session."""
+        return self._tables.deletions.of(session_id)
+
     def answered(self, proposer: str, incarnation: int, sequence: int) -> Applied | None:
         """The results of an applied batch, if they are still stored."""
         window = self._tables.windows.get(proposer)
@@ -599,14 +655,13 @@ class StateMachine:
     def next_wake_ms(self) -> int | None:
         """When a Tick may next have work, or None.
 
-        The work is: due sessions, expired leases and receipts, links that no longer count, and
+        The work is: due sessions, expired leases and records, links that no longer count, and
         themes whose pace allows a start again. The time is in the past if a Tick has work now.
         """
-        receipt = self._tables.first_to_expire()
         times_ms = (
             self.next_due_ms,
             self._tables.leases.next_check_ms(),
-            None if receipt is None else receipt.expires_ms,
+            self._tables.next_expiry_ms,
             self._tables.next_start_ms,
             self._tables.now_ms if self._tables.links.may_have_ended else None,
         )
@@ -614,14 +669,14 @@ class StateMachine:
 
     @property
     def is_behind_time(self) -> bool:
-        """Whether the last Tick has left due sessions, leases, receipts or links to the next."""
+        """Whether the last Tick has left due sessions, leases, records or links to the next."""
         if self._tables.links.is_behind:
             return True
         now_ms, due_ms = self._tables.now_ms, self.next_due_ms
         if (due_ms is not None and due_ms <= now_ms) or self._tables.leases.is_due(now_ms):
             return True
-        receipt = self._tables.first_to_expire()
-        return receipt is not None and receipt.expires_ms <= now_ms
+        expiry_ms = self._tables.next_expiry_ms
+        return expiry_ms is not None and expiry_ms <= now_ms
 
     # Checkpoints
 

@@ -457,6 +457,86 @@ class ResetFailures(Operation):
     epoch: int | None
 
 
+@dataclass(frozen=True, slots=True)
+class Declare(Operation):
+    """Add or replace a worker, with one declaration for each of its functions. Returns None.
+
+    `known` names stored declarations by theme and hash. `new` has the others: theme, name of the
+    function, `History`, `keep_ms`, and body. A hash that is not stored is `Malformed`.
+    """
+
+    code: ClassVar[int] = 33
+    since: ClassVar[int] = 7
+    worker: bytes
+    name: str = ""
+    host: str = ""
+    release: str = ""
+    slots: int = 0
+    active: int = 0
+    known: tuple[tuple[int, str], ...] = ()
+    new: tuple[tuple[int, str, int, int, bytes], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Renew(Operation):
+    """Say that a worker lives, and how many runs it has. Returns 1, or 0 if it is unknown."""
+
+    code: ClassVar[int] = 34
+    since: ClassVar[int] = 7
+    renews: ClassVar[bool] = True
+    worker: bytes
+    active: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Leave(Operation):
+    """Remove a worker, if it is known. Returns None."""
+
+    code: ClassVar[int] = 35
+    since: ClassVar[int] = 7
+    ends: ClassVar[bool] = True
+    worker: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetFunction(Operation):
+    """Drop the declarations of a function, unless it has workers. Returns their number."""
+
+    code: ClassVar[int] = 36
+    since: ClassVar[int] = 7
+    ends: ClassVar[bool] = True
+    theme: int
+
+
+@dataclass(frozen=True, slots=True)
+class DeleteHistory(Operation):
+    """Delete what the history has of a session so far. Returns None.
+
+    The state remembers that for `keep_ms`: see `deletions`.
+    """
+
+    code: ClassVar[int] = 37
+    since: ClassVar[int] = 7
+    session_id: int
+    keep_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class Abandon(Operation):
+    """A Remove that comes from the connection that holds the session.
+
+    The epoch does not prove that, because a client that cancels a run reads it. So a schedule that
+    is removed counts as cancelled, and one that is abandoned can be restored.
+    """
+
+    code: ClassVar[int] = 38
+    since: ClassVar[int] = 7
+    ends: ClassVar[bool] = True
+    target: Target
+    epoch: int | None
+    if_revision: int | None = None
+
+
 OPERATIONS: tuple[type[Operation], ...] = (
     New,
     Append,
@@ -490,6 +570,12 @@ OPERATIONS: tuple[type[Operation], ...] = (
     Link,
     Publish,
     ResetFailures,
+    Declare,
+    Renew,
+    Leave,
+    ForgetFunction,
+    DeleteHistory,
+    Abandon,
 )
 OPERATION_BY_CODE = {operation.code: operation for operation in OPERATIONS}
 # Operations whose last field was added later. This field is encoded only if it is not empty.

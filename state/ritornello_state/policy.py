@@ -23,6 +23,15 @@ class Backoff(IntEnum):
     EXPONENTIAL = 1
 
 
+class History(IntEnum):
+    """What the history keeps of a theme's ended sessions."""
+
+    OFF = 0
+    SUMMARY = 1  # no details
+    KEEP = 2  # details for as long as a result is kept
+    FULL = 3  # details for as long as the summary
+
+
 @dataclass(frozen=True, slots=True)
 class Policy:
     """The settings of a theme. A limit of 0 means no limit."""
@@ -63,6 +72,10 @@ class Policy:
     in_order: int = bounded(
         0, 0, 1, "1: the sessions of a group go one at a time, in the order of their creation."
     )
+    # Needs level 7: see `ORDERED_RANGES`. Unless it is 0, it is a `History` plus 1.
+    history: int = bounded(
+        0, 0, 4, "What the history keeps of ended sessions; auto: what the function declares."
+    )
 
     def delay_ms(self, session_id: int, attempts: int) -> int:
         """The delay until a session is due again after `attempts` attempts."""
@@ -98,6 +111,7 @@ POLICY_RANGES = ranges(Policy)
 # older releases write the same bytes.
 OLDER_RANGES = dict(list(POLICY_RANGES.items())[:9])
 UNORDERED_RANGES = dict(list(POLICY_RANGES.items())[:11])  # settings that exist below level 6
+ORDERED_RANGES = dict(list(POLICY_RANGES.items())[:12])  # settings that exist below level 7
 DEFAULT_POLICY = Policy()
 # For themes with a name, such as the themes of durable functions
 NAMED_POLICY = Policy(backoff=int(Backoff.EXPONENTIAL))

@@ -12,6 +12,8 @@ from ritornello_state.errors import Failure
 from ritornello_state.groups import Groups
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
+    DECLARATION_OVERHEAD_BYTES,
+    DECLARED_BYTES,
     GROUP_OVERHEAD_BYTES,
     HISTORY_OVERHEAD_BYTES,
     MESSAGE_OVERHEAD_BYTES,
@@ -20,6 +22,7 @@ from ritornello_state.limits import (
     SESSION_OVERHEAD_BYTES,
     TIME_MAX_MS,
     VALUE_OVERHEAD_BYTES,
+    WORKER_OVERHEAD_BYTES,
 )
 from ritornello_state.operations import Cause
 from ritornello_state.ordered import OrderedInts
@@ -43,12 +46,19 @@ GROUP: Final = 9
 VALUE: Final = 10
 PARENT: Final = 11
 LINK: Final = 12
-CHECK: Final = 13
+FUNCTION: Final = 13
+DECLARATION: Final = 14
+WORKER: Final = 15
+PULSE: Final = 16
+DELETION: Final = 17
+CHECK: Final = 18
 
 NEVER: Final = -1
 # The due time of a result that has expired, and stays only for a parent. No Tick reaches it.
 HELD_MS: Final = 2 * TIME_MAX_MS
 NOTICE: Final = "ritornello.ended"  # the name of the message that tells a parent about a child
+CANCEL: Final = "ritornello.cancel"  # the name of the message that asks a run to undo its steps
+SCHEDULE_KEY: Final = b"schedule"  # of the session that runs a function at its scheduled times
 
 # A session's place in an index is an int with the session's id in its lowest bits.
 ID_BITS: Final = 64
@@ -104,6 +114,7 @@ class Theme(Record):
         "grouped",
         "groups",
         "history",
+        "keep_ms",
         "keys",
         "paused",
         "policy",
@@ -140,7 +151,8 @@ class Theme(Record):
         self.throttled_until_ms = 0  # no start before this time, to keep the pace; 0: now
         self.counts = [0] * len(Phase)  # number of sessions by phase
         self.size_bytes = 0
-        self.history = 0  # what the history keeps of its sessions; 0: nothing
+        self.history = 0  # a `History`, from the policy or the deciding declaration
+        self.keep_ms = 0  # of the deciding declaration
         self.roll = Roll()  # ids of the theme's sessions, and of some removed sessions
 
     @property
@@ -598,3 +610,175 @@ class ThemeName(Record):
     @property
     def identity(self) -> int:
         return self.theme_id
+
+
+class Declaration(Record):
+    """One version of a function, as its workers have described it. It never changes."""
+
+    __slots__ = (
+        "body",
+        "body_hash",
+        "first_ms",
+        "history",
+        "keep_ms",
+        "number",
+        "theme_id",
+        "worker_count",
+    )
+    kind = DECLARATION
+
+    def __init__(
+        self,
+        theme_id: int,
+        body_hash: str,
+        number: int,
+        first_ms: int,
+        history: int,
+        keep_ms: int,
+        body: bytes,
+    ) -> None:
+        super().__init__()
+        self.theme_id = theme_id
+        self.body_hash = body_hash
+        self.number = number  # rises with each new declaration of the function
+        self.first_ms = first_ms
+        self.history = history  # a `History`
+        self.keep_ms = keep_ms
+        self.body = body
+        self.worker_count = 0  # derived from the workers, and not stored
+
+    @property
+    def identity(self) -> tuple[int, str]:
+        return self.theme_id, self.body_hash
+
+    @property
+    def size_bytes(self) -> int:
+        """How much the record adds to the state's size."""
+        return DECLARATION_OVERHEAD_BYTES + len(self.body)
+
+
+class Removal(NamedTuple):
+    """How the session of a function's schedule has last ended."""
+
+    is_abandoned: bool  # by its worker; otherwise somebody has cancelled it
+    at_ms: int
+    has_begun: bool
+    call: bytes  # its first chunk; empty if that is too long
+
+
+class Function(Record):
+    """A theme that workers have declared: see `declaring`."""
+
+    __slots__ = ("deciding_hash", "declarations", "removal", "theme_id")
+    kind = FUNCTION
+    changeable: ClassVar[tuple[str, ...]] = ("removal",)
+
+    def __init__(self, theme_id: int, deciding_hash: str) -> None:
+        super().__init__()
+        self.theme_id = theme_id
+        self.deciding_hash = deciding_hash
+        self.removal: Removal | None = None
+        self.declarations: list[Declaration] = []  # oldest first; derived, and not stored
+
+    @property
+    def identity(self) -> int:
+        return self.theme_id
+
+    def find(self, body_hash: str) -> Declaration | None:
+        """The declaration with this hash."""
+        for one in self.declarations:
+            if one.body_hash == body_hash:
+                return one
+        return None
+
+    @property
+    def deciding(self) -> Declaration:
+        """The newest live declaration; without workers, the last one that was."""
+        found = self.find(self.deciding_hash)
+        if found is None:
+            raise LookupError(f"function {self.theme_id} lacks its deciding declaration")
+        return found
+
+    @property
+    def live(self) -> list[Declaration]:
+        """The declarations that have a worker, newest first."""
+        return [one for one in reversed(self.declarations) if one.worker_count]
+
+    @property
+    def worker_count(self) -> int:
+        """The number of workers that have the function."""
+        return sum([one.worker_count for one in self.declarations])
+
+
+class Worker(Record):
+    """A process that has declared functions. A change makes a new record."""
+
+    __slots__ = ("declared", "host", "name", "release", "slots", "started_ms", "worker_id")
+    kind = WORKER
+
+    def __init__(
+        self,
+        worker_id: bytes,
+        name: str,
+        host: str,
+        release: str,
+        slots: int,
+        started_ms: int,
+        declared: tuple[tuple[int, str], ...],
+    ) -> None:
+        super().__init__()
+        self.worker_id = worker_id
+        self.name = name
+        self.host = host
+        self.release = release
+        self.slots = slots
+        self.started_ms = started_ms
+        self.declared = declared  # theme and hash of each declaration, sorted
+
+    @property
+    def identity(self) -> bytes:
+        return self.worker_id
+
+    @property
+    def size_bytes(self) -> int:
+        """How much the worker and its pulse add to the state's size."""
+        texts = len(self.worker_id) + len(self.name) + len(self.host) + len(self.release)
+        return WORKER_OVERHEAD_BYTES + texts + DECLARED_BYTES * len(self.declared)
+
+
+class Pulse(Record):
+    """The part of a worker that each renewal changes."""
+
+    __slots__ = ("active", "expires_ms", "seen_ms", "worker_id")
+    kind = PULSE
+
+    def __init__(self, worker_id: bytes, active: int, seen_ms: int, expires_ms: int) -> None:
+        super().__init__()
+        self.worker_id = worker_id
+        self.active = active  # the number of its runs
+        self.seen_ms = seen_ms
+        self.expires_ms = expires_ms
+
+    @property
+    def identity(self) -> bytes:
+        return self.worker_id
+
+
+class Deletion(Record):
+    """Says that rows of a session were deleted from the history: see `deletions`."""
+
+    __slots__ = ("expires_ms", "log_index", "only_details", "session_id")
+    kind = DELETION
+
+    def __init__(
+        self, session_id: int, log_index: int, expires_ms: int, *, only_details: bool
+    ) -> None:
+        super().__init__()
+        self.session_id = session_id
+        self.only_details = only_details
+        self.log_index = log_index
+        self.expires_ms = expires_ms
+
+    @property
+    def identity(self) -> tuple[int, int]:
+        return self.session_id, int(self.only_details)

@@ -22,6 +22,7 @@ from itertools import chain
 from typing import Final
 
 from ritornello_state import packing
+from ritornello_state.deletions import Deletions
 from ritornello_state.errors import Failure, LimitExceeded, Malformed, Refused
 from ritornello_state.events import EventKind, RawEvent
 from ritornello_state.expiries import Expiries
@@ -29,6 +30,8 @@ from ritornello_state.leases import LeaseCalendar
 from ritornello_state.ledger import Ledger, Undo
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
+    DELETION_BYTES,
+    FUNCTION_BYTES,
     LINK_BYTES,
     PARENT_BYTES,
     THEME_MAX,
@@ -42,6 +45,9 @@ from ritornello_state.records import (
     ANSWERS,
     CHECK,
     CONSUMER,
+    DECLARATION,
+    DELETION,
+    FUNCTION,
     GROUP,
     HELD_MS,
     ID_BITS,
@@ -52,15 +58,21 @@ from ritornello_state.records import (
     NEVER,
     PARENT,
     PRIORITY_SHIFT,
+    PULSE,
     RECEIPT,
     SESSION,
     THEME,
     VALUE,
     WINDOW,
+    WORKER,
     Answers,
     Consumer,
+    Declaration,
+    Deletion,
+    Function,
     Message,
     Parent,
+    Pulse,
     Receipt,
     Record,
     Session,
@@ -70,6 +82,7 @@ from ritornello_state.records import (
     ThemeName,
     Value,
     Window,
+    Worker,
 )
 from ritornello_state.results import Created, Result
 from ritornello_state.shards import Shards
@@ -125,6 +138,10 @@ class Tables:
         self.names: dict[int, ThemeName] = {}
         self.values: Shards[int, dict[str, Value]] = Shards()  # by session id; no dict is empty
         self.links = Links()
+        self.functions: dict[int, Function] = {}  # by theme
+        self.workers: dict[bytes, Worker] = {}
+        self.pulses: dict[bytes, Pulse] = {}  # one for each worker
+        self.deletions = Deletions()
         # Derived from the fields above, and not stored:
         self.size_bytes = 0
         self.notices: Shards[int, int] = Shards()  # their number, by session id; never 0
@@ -132,6 +149,7 @@ class Tables:
         self.throttled = OrderedInts()  # throttled_until_ms << 32 | id, of themes
         self.leases = LeaseCalendar(self.unpacked.get, self.consumers.get)
         self.expiries = Expiries()  # of receipts
+        self.worker_expiries = Expiries()
         # Session id -> idempotency key, which is dropped when the session's first epoch is used.
         self.unused: dict[int, bytes] = {}
         self.awake: set[Theme] = set()  # themes that may have new sessions to hand out
@@ -471,7 +489,7 @@ class Tables:
         ranks = set(theme.ready).union(*theme.groups.queues())
         return (rank & ID_MASK for rank in sorted(ranks))
 
-    # Values and links
+    # Values, links and deletions
 
     def values_of(self, session_id: int) -> Mapping[str, Value]:
         """The values of a session, by name."""
@@ -481,17 +499,17 @@ class Tables:
         """How much its values add to the size of a session."""
         return sum([one.size_bytes for one in self.values_of(session_id).values()])
 
-    def add(self, record: Value | Parent | SessionLink) -> None:
+    def add(self, record: Value | Parent | SessionLink | Deletion) -> None:
         """Add a new record. For a value, the caller changes the size of the session."""
         self.ledger.created(record)
         self.attach(record)
 
-    def discard(self, record: Value | Parent | SessionLink) -> None:
+    def discard(self, record: Value | Parent | SessionLink | Deletion) -> None:
         """The reverse of `add`."""
         self.ledger.removed(record)
         self._detach(record)
 
-    def attach(self, record: Value | Parent | SessionLink) -> None:
+    def attach(self, record: Value | Parent | SessionLink | Deletion) -> None:
         """Add a new, loaded or restored record to its index."""
         if isinstance(record, Value):
             values = self.values.get(record.session_id) or {}
@@ -500,11 +518,14 @@ class Tables:
         elif isinstance(record, Parent):
             self.links.add_parent(record)
             self.size_bytes += PARENT_BYTES
+        elif isinstance(record, Deletion):
+            self.deletions.add(record)
+            self.size_bytes += DELETION_BYTES
         else:
             self.links.add(record)
             self.size_bytes += LINK_BYTES
 
-    def _detach(self, record: Value | Parent | SessionLink) -> None:
+    def _detach(self, record: Value | Parent | SessionLink | Deletion) -> None:
         if isinstance(record, Value):
             values = self.values.get(record.session_id) or {}
             del values[record.name]
@@ -513,6 +534,9 @@ class Tables:
         elif isinstance(record, Parent):
             self.links.remove_parent(record)
             self.size_bytes -= PARENT_BYTES
+        elif isinstance(record, Deletion):
+            self.deletions.remove(record)
+            self.size_bytes -= DELETION_BYTES
         else:
             self.links.remove(record)
             self.size_bytes -= LINK_BYTES
@@ -542,6 +566,87 @@ class Tables:
         self.links.is_behind = link is not None
         return events
 
+    def delete(self, deletion: Deletion) -> None:
+        """Add a new deletion, in place of an earlier one with the same identity."""
+        earlier = self.deletions.find(deletion)
+        if earlier is not None:
+            deletion.expires_ms = max(deletion.expires_ms, earlier.expires_ms)
+            self.discard(earlier)
+        self.add(deletion)
+        self.deletions.fresh.append(deletion)
+
+    def expire_deletions(self, count: int) -> None:
+        """Drop up to `count` expired deletions."""
+        for _ in range(count):
+            first = self.deletions.first_to_expire()
+            if first is None or first.expires_ms > self.now_ms:
+                break
+            self.discard(first)
+
+    # Functions and workers. These methods index new and loaded records.
+
+    def declaration(self, theme_id: int, body_hash: str) -> Declaration | None:
+        """The declaration of a function with this hash."""
+        function = self.functions.get(theme_id)
+        return None if function is None else function.find(body_hash)
+
+    def keep_function(self, function: Function) -> None:
+        """Add a function. Its deciding declaration must follow."""
+        self.functions[function.theme_id] = function
+        self.size_bytes += FUNCTION_BYTES
+
+    def keep_declaration(self, declaration: Declaration) -> None:
+        """Add a declaration to its function."""
+        declarations = self.functions[declaration.theme_id].declarations
+        place = len([one for one in declarations if one.number < declaration.number])
+        declarations.insert(place, declaration)
+        self.size_bytes += declaration.size_bytes
+
+    def keep_worker(self, worker: Worker) -> None:
+        """Add a worker. Its pulse must follow."""
+        self.workers[worker.worker_id] = worker
+        self.count_worker(worker, 1)
+
+    def count_worker(self, worker: Worker, by: int) -> None:
+        """Count a worker that comes (1) or goes (-1)."""
+        self.size_bytes += by * worker.size_bytes
+        for theme_id, body_hash in worker.declared:
+            declaration = self.declaration(theme_id, body_hash)
+            if declaration is None:
+                raise LookupError(f"function {theme_id} has no declaration {body_hash}")
+            declaration.worker_count += by
+
+    def keep_pulse(self, pulse: Pulse) -> None:
+        """Add the pulse of a worker."""
+        self.pulses[pulse.worker_id] = pulse
+        self.worker_expiries.add(pulse.expires_ms, pulse.worker_id)
+
+    def history_of(self, theme_id: int) -> int:
+        """The `History` of a theme: that of its policy, or else that of its function."""
+        theme, function = self.themes.get(theme_id), self.functions.get(theme_id)
+        if theme is not None and theme.policy.history:
+            return theme.policy.history - 1
+        return 0 if function is None else function.deciding.history
+
+    def follow_declaration(self, theme_id: int) -> None:
+        """Update what a theme derives from its policy and its deciding declaration."""
+        theme, function = self.themes.get(theme_id), self.functions.get(theme_id)
+        if theme is not None:
+            theme.history = self.history_of(theme_id)
+            theme.keep_ms = 0 if function is None else function.deciding.keep_ms
+
+    @property
+    def next_expiry_ms(self) -> int | None:
+        """When the next receipt, worker or deletion expires, or None."""
+        receipt, deletion = self.first_to_expire(), self.deletions.first_to_expire()
+        worker = self.worker_expiries.first()
+        found_ms = None if receipt is None else receipt.expires_ms
+        if deletion is not None and (found_ms is None or deletion.expires_ms < found_ms):
+            found_ms = deletion.expires_ms
+        if worker is not None and (found_ms is None or worker[0] < found_ms):
+            found_ms = worker[0]
+        return found_ms
+
     # Themes and consumers
 
     def check_theme(self, theme_id: int) -> None:
@@ -559,6 +664,8 @@ class Tables:
         if theme is None:
             policy = self.default_policy(theme_id)
             theme = self.themes[theme_id] = Theme(theme_id, self.turn, policy)
+            if theme_id in self.functions:
+                self.follow_declaration(theme_id)
             self.ledger.created(theme)
             self.idle[theme] = None
         return theme
@@ -586,6 +693,7 @@ class Tables:
     def set_policy(self, theme: Theme, policy: Policy) -> None:
         """Change the policy of a theme."""
         before, theme.policy = theme.policy, policy
+        self.follow_declaration(theme.theme_id)
         if policy.max_active_per_group != before.max_active_per_group:
             theme.groups.set_limit(policy.max_active_per_group)
         if policy.in_order and not before.in_order:
@@ -851,7 +959,7 @@ class Tables:
                 del record.chunks[undo.chunk_count :]
             elif isinstance(record, Theme):
                 self.throttle(record)
-            elif record in gone and isinstance(record, (Value, Parent, SessionLink)):
+            elif record in gone and isinstance(record, (Value, Parent, SessionLink, Deletion)):
                 self.attach(record)
             self.ledger.undone(undo, removed=record in gone)
         for session in sessions:
@@ -875,7 +983,7 @@ class Tables:
                 self._count_notice(record.session_id, -1)
         elif isinstance(record, SessionGroup):
             record.theme.grouped.pop(record.session_id)
-        elif isinstance(record, (Value, Parent, SessionLink)):
+        elif isinstance(record, (Value, Parent, SessionLink, Deletion)):
             self._detach(record)
         self.ledger.removed(record)
 
@@ -906,6 +1014,11 @@ class Tables:
             VALUE: [one for values in self.values.values() for one in values.values()],
             PARENT: list(self.links.parents.values()),
             LINK: [one for links in self.links.by_child.values() for one in links.values()],
+            FUNCTION: list(self.functions.values()),
+            DECLARATION: [one for each in self.functions.values() for one in each.declarations],
+            WORKER: list(self.workers.values()),
+            PULSE: list(self.pulses.values()),
+            DELETION: list(self.deletions.by_key.values()),
         }
         return [by_kind.get(kind, ()) for kind in range(CHECK)]
 
@@ -919,6 +1032,7 @@ class Tables:
         found += [*self.messages.parts, *self.receipts.parts, *self.expiries.parts]
         found += [*self.values.parts, *self.notices.parts, *self.links.parents.parts]
         found += [*self.links.by_child.parts, *self.links.ordered.parts]
+        found += [*self.deletions.by_key.parts, *self.deletions.expiries.parts]
         for theme in self.themes.values():
             if theme.population > _PART_SESSIONS:
                 found += [*theme.keys.parts, *theme.roll.parts, *theme.ready.parts]

@@ -23,11 +23,12 @@ from ritornello_state.limits import (
     TIME_MAX_MS,
     Range,
 )
-from ritornello_state.members import LIMITS_LEVEL, LINKS_LEVEL
+from ritornello_state.members import DECLARATIONS_LEVEL, LIMITS_LEVEL, LINKS_LEVEL
 from ritornello_state.policy import (
     DEFAULT_POLICY,
     NAMED_POLICY,
     OLDER_RANGES,
+    ORDERED_RANGES,
     POLICY_RANGES,
     UNORDERED_RANGES,
     Defaults,
@@ -111,7 +112,7 @@ class Upkeep:
     def _policy_ranges(self) -> dict[str, Range]:
         """The settings of a policy that the cluster's level has."""
         if self._tables.level >= LINKS_LEVEL:
-            return POLICY_RANGES
+            return POLICY_RANGES if self._tables.level >= DECLARATIONS_LEVEL else ORDERED_RANGES
         return UNORDERED_RANGES if self._tables.level >= LIMITS_LEVEL else OLDER_RANGES
 
     def _follow_defaults(self, theme: Theme, manual: tuple[str, ...]) -> None:

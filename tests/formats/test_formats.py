@@ -24,7 +24,7 @@ from ritornello_cluster.consensus.log import NO_OP
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.state_reading import connect, has_table
 from ritornello_state import Backoff, Phase, StateMachine
-from ritornello_state.members import DEFAULTS_LEVEL, LEVEL
+from ritornello_state.members import DEFAULTS_LEVEL, LEVEL, LINKS_LEVEL
 from ritornello_state.operations import NameTheme, New, Send
 from tests.formats.write import content, stored
 
@@ -108,9 +108,9 @@ async def test_an_upgrade_can_be_reverted(commit: str, has_groups: bool, tmp_pat
         assert has_table(connection, "session_groups") is has_groups
 
 
-async def test_the_format_stays_until_the_cluster_has_level_6(tmp_path: Path) -> None:
+async def test_the_format_stays_until_the_cluster_has_its_level(tmp_path: Path) -> None:
     unpack(Path(__file__).parent / "d1de5f3", tmp_path)
-    for level, version in ((DEFAULTS_LEVEL, 7), (LEVEL, 8)):
+    for level, version in ((DEFAULTS_LEVEL, 7), (LINKS_LEVEL, 8), (LEVEL, 9)):
         async with Node(settings(tmp_path, level)) as node:
             await node.wait_until_ready()
             while node.status().level < level:  # noqa: ASYNC110 - there is no event
@@ -119,7 +119,7 @@ async def test_the_format_stays_until_the_cluster_has_level_6(tmp_path: Path) ->
         with closing(connect(str(tmp_path / STATE), "mode=ro")) as connection:
             assert connection.execute("PRAGMA user_version").fetchone() == (version,)
     messages = read_checkpoint(tmp_path / STATE).machine.messages(sent.session_id)
-    assert [one.at_ms > 0 for one in messages] == [False, False, True]
+    assert [one.at_ms > 0 for one in messages] == [False, False, True, True]
 
 
 async def test_a_node_can_continue_with_the_data(directory: Path) -> None:
@@ -137,7 +137,7 @@ async def test_a_node_can_continue_with_the_data(directory: Path) -> None:
             await node.submit(New(7, data=b"new", group="customer"))
             await node.submit(NameTheme(8, "mail"))
     after = read_checkpoint(directory / STATE).machine
-    assert after.knows_links  # so the data has the newest format
+    assert after.knows_declarations  # so the data has the newest format
     assert after.theme(8).policy.backoff == Backoff.EXPONENTIAL
     assert {one.session_id: one.data for one in after.sessions()}.items() >= before.items()
     assert sum(one.phase is not Phase.DONE for one in after.sessions()) == len(before) + 4

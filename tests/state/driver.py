@@ -19,6 +19,7 @@ from ritornello_state import (
 )
 from ritornello_state.layout import FIELDS
 from ritornello_state.members import (
+    DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
     LINKS_LEVEL,
@@ -30,6 +31,8 @@ from ritornello_state.operations import (
     Acquire,
     Append,
     Await,
+    Declare,
+    DeleteHistory,
     Finish,
     Heartbeat,
     Idempotent,
@@ -52,6 +55,9 @@ from ritornello_state.operations import (
 from ritornello_state.records import ANSWERS, CHECK, META, WINDOW
 
 # After this log entry, a cluster accepts all operations.
+LEVEL_7 = encode_members(
+    Members("c", DECLARATIONS_LEVEL, (Listed("node-1", "", 1, is_voter=True),))
+)
 LEVEL_6 = encode_members(Members("c", LINKS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 LEVEL_5 = encode_members(Members("c", DEFAULTS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 LEVEL_3 = encode_members(Members("c", FUNCTIONS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
@@ -163,6 +169,7 @@ RICH_THEME, PAUSED_THEME = 7, 8
 RICH_KEYS = {PARKED_ID: b"parked", STORED_ID: b"stored", READY_ID: b"ready", ACTIVE_ID: b"active"}
 RICH_NOW_MS = 1_000_000
 RICH_CONSUMER = b"consumer-1"
+RICH_WORKER = b"worker-1"
 
 
 def rich_batches() -> list[bytes]:
@@ -207,6 +214,14 @@ def rich_batches() -> list[bytes]:
         ResetFailures(CONSUMED_ID, 1),
         Link(WAITING_ID, (ACTIVE_ID, CONSUMED_ID, DONE_ID), 1),
         SetPolicy(9, (("in_order", 1),)),
+    )
+    driver.apply_bytes(LEVEL_7)
+    driver.apply(
+        Declare(RICH_WORKER, "h:1", "h", "0.7.0", 10, new=((RICH_THEME, "ship", 2, 1000, b"{}"),)),
+        New(RICH_THEME, b"schedule", b"call", repeat_after_ms=0),
+        Remove((RICH_THEME, b"schedule"), None),
+        DeleteHistory(REMOVED_ID, 3_600_000),
+        SetPolicy(9, (("history", 2),)),
     )
     driver.advance(1000)
     return driver.batches

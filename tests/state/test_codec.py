@@ -72,6 +72,7 @@ from ritornello_state.operations import (
     GROWN,
     OPERATION_BY_CODE,
     OPERATIONS,
+    Abandon,
     Acquire,
     AcquireSession,
     Append,
@@ -79,10 +80,14 @@ from ritornello_state.operations import (
     Barrier,
     Behind,
     Claim,
+    Declare,
+    DeleteHistory,
     Finish,
+    ForgetFunction,
     ForgetProposer,
     Heartbeat,
     Idempotent,
+    Leave,
     Link,
     NameTheme,
     New,
@@ -91,6 +96,7 @@ from ritornello_state.operations import (
     Publish,
     Release,
     Remove,
+    Renew,
     Replace,
     ResetFailures,
     ResetPolicy,
@@ -194,6 +200,17 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "ResetFailures-absent": ResetFailures(1, None),
     "ResetFailures-present": ResetFailures(1, 2),
     "ResetFailures-by-key": ResetFailures(KEY, 2),
+    "Declare-absent": Declare(b"worker"),
+    "Declare-present": Declare(
+        b"worker", "h:1", "h", "0.7.0", 10, 3, (), ((8, "mail", 2, 1000, b"{}"),)
+    ),
+    "Renew": Renew(b"worker", 3),
+    "Leave": Leave(b"worker"),
+    "ForgetFunction": ForgetFunction(7),
+    "DeleteHistory": DeleteHistory(1, 86_400_000),
+    "Abandon-absent": Abandon(1, None),
+    "Abandon-present": Abandon(1, 2, 3),
+    "Abandon-by-key": Abandon(KEY, 2),
 }
 
 BATCH_SAMPLES: dict[str, tuple[str, int, int, int, tuple[Operation, ...]]] = {

@@ -14,11 +14,13 @@ import pytest
 
 from ritornello_state import Applied, Failure, Operation, encode, encode_batch, load
 from ritornello_state.codec import plain
+from ritornello_state.declaring import hash_of
 from ritornello_state.errors import LimitExceeded, Malformed, UnknownOperation
 from ritornello_state.limits import LIMIT_RANGES
 from ritornello_state.operations import (
     GROWN,
     OPERATIONS,
+    Abandon,
     Acquire,
     AcquireSession,
     Append,
@@ -27,10 +29,14 @@ from ritornello_state.operations import (
     Behind,
     Cause,
     Claim,
+    Declare,
+    DeleteHistory,
     Finish,
+    ForgetFunction,
     ForgetProposer,
     Heartbeat,
     Idempotent,
+    Leave,
     Link,
     NameTheme,
     New,
@@ -40,6 +46,7 @@ from ritornello_state.operations import (
     Publish,
     Release,
     Remove,
+    Renew,
     Replace,
     ResetFailures,
     ResetPolicy,
@@ -64,6 +71,7 @@ from tests.state.driver import (
     RICH_CONSUMER,
     RICH_NOW_MS,
     RICH_THEME,
+    RICH_WORKER,
     STORED_ID,
     WAITING_ID,
     Driver,
@@ -140,6 +148,8 @@ JUNK: tuple[Any, ...] = (
     (("chunk_bytes", True),),
     (("no such setting", 1),),
     (("repeat_ms", 2**64 - 1), ("repeat_ms", 0)),
+    ((7, "ship", 2**63, -1, b""),),
+    ((7, "no such hash"),),
     (1, 7, None, b"", 0, None, 0, None),
     tuple(range(300)),
     ((((((((((),),),),),),),),),),
@@ -195,6 +205,12 @@ VALID: tuple[Operation, ...] = (
     Claim(ACTIVE_ID, 1, b"consumer"),
     Claim(CONSUMED_ID, None, b"consumer", (RICH_CONSUMER,)),
     Behind(()),
+    Declare(b"new", "h:2", "h", "1", 4, 1, ((RICH_THEME, hash_of(b"{}")),), ((9, "a", 2, 5, b""),)),
+    Renew(RICH_WORKER, 2),
+    Leave(RICH_WORKER),
+    ForgetFunction(RICH_THEME),
+    DeleteHistory(REMOVED_ID, 1000),
+    Abandon(ACTIVE_ID, 1, 1),
 )
 
 

@@ -55,9 +55,12 @@ from ritornello_state.records import (
     ANSWERS,
     CHECK,
     CONSUMER,
+    DELETION,
     META,
+    PULSE,
     SESSION,
     WINDOW,
+    WORKER,
     Session,
     Theme,
 )
@@ -76,7 +79,7 @@ _STORES_A_BATCH = 256
 _UNFINISHED = "journal.restoring"
 _IGNORED_NAMES = frozenset(("lost+found",))  # exists on new volumes
 
-_FORGOTTEN = frozenset((CONSUMER, WINDOW, ANSWERS, CHECK))
+_FORGOTTEN = frozenset((CONSUMER, WINDOW, ANSWERS, WORKER, PULSE, DELETION, CHECK))
 _COUNTERS = {
     META: {"last_session_id": SESSION_STEP, "key_epoch": EPOCH_STEP},
     SESSION: {"epoch": EPOCH_STEP, "revision": REVISION_STEP},

@@ -21,11 +21,13 @@ from ritornello_cluster.storage.state_schema import (
     FORMAT_VERSION,
     POLICIES_VERSION,
     TABLE_BY_KIND,
+    TIMES_VERSION,
     Row,
 )
 from ritornello_state import FIELDS, Cause, Item, Loader, Phase, StateMachine, layout
 from ritornello_state.errors import DamagedStateError
 from ritornello_state.layout import (
+    DECLARATIONS_VERSION,
     DEFAULTS_VERSION,
     FUNCTIONS_VERSION,
     LAYOUT_VERSION,
@@ -34,6 +36,8 @@ from ritornello_state.layout import (
 from ritornello_state.limits import COUNTER_MAX, HOUR_MS, SEQUENCE_MAX, TIME_MAX_MS
 from ritornello_state.policy import DEFAULT_POLICY
 from ritornello_state.records import (
+    DECLARATION,
+    FUNCTION,
     GROUP,
     LINK,
     MESSAGE,
@@ -56,7 +60,11 @@ _AHEAD_MS = 24 * HOUR_MS  # how far the cluster's clock may be ahead of this mac
 # cluster could not continue from them.
 _COUNTERS_MAX = SEQUENCE_MAX // 2
 _COUNTERS = {META: ("key_epoch", "turn"), SESSION: ("epoch", "revision")}
-_LAYOUTS = {POLICIES_VERSION: DEFAULTS_VERSION, FORMAT_VERSION: LINKS_VERSION}  # by format
+_LAYOUTS = {  # by format
+    POLICIES_VERSION: DEFAULTS_VERSION,
+    TIMES_VERSION: LINKS_VERSION,
+    FORMAT_VERSION: DECLARATIONS_VERSION,
+}
 
 
 class CheckpointScan:
@@ -90,7 +98,7 @@ class CheckpointScan:
         themes = self._valid_themes(meta)
         receipts = [one for one in self._items(RECEIPT) if self._is_valid(meta, one)]
         sessions = self._valid_sessions(meta, themes, readable)
-        others = list(self._valid_others(meta, themes, sessions))
+        others = [*self._valid_others(meta, themes, sessions), *self._valid_functions(meta)]
         if found is None:
             self.problems.append("the clock and the counters were derived from themes and sessions")
             meta = _derived_meta(meta, [*themes.values(), *receipts, *sessions.values(), *others])
@@ -291,6 +299,27 @@ class CheckpointScan:
                     owners = [themes[_fields(session)["theme_id"]], session]
                 if self._is_valid(meta, *owners, item):
                     yield item
+
+    def _valid_functions(self, meta: Item) -> list[Item]:
+        """The functions whose deciding declaration is valid. Workers declare themselves again."""
+        functions = {
+            _fields(one)["theme_id"]: one
+            for one in self._items(FUNCTION)
+            if self._is_valid(meta, one)
+        }
+        declarations = {
+            one.identity: one
+            for one in self._items(DECLARATION)
+            if (function := functions.get(_fields(one)["theme_id"]))
+            and self._is_valid(meta, function, one)
+        }
+        kept = {
+            theme_id: one
+            for theme_id, one in functions.items()
+            if (theme_id, _fields(one)["deciding_hash"]) in declarations
+        }
+        of_kept = [one for one in declarations.values() if _fields(one)["theme_id"] in kept]
+        return [*kept.values(), *of_kept]
 
     # The clock and the counters
 

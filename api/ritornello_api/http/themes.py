@@ -14,7 +14,7 @@ from ritornello_api.http.settings import changes_in, settings_in, settings_type
 from ritornello_api.security.audit import DONE
 from ritornello_api.telemetry.activity import Activity
 from ritornello_api.words.problems import bad_request
-from ritornello_state import Backoff, encode
+from ritornello_state import encode
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.operations import (
     Operation,
@@ -29,12 +29,17 @@ from ritornello_state.policy import POLICY_RANGES
 _PAGE, _PAGE_MAX = 100, 1000
 _AT_ONCE = 20  # themes to read before the event loop can do other work
 
+BackoffName = Literal["fixed", "exponential"]
+HistoryName = Literal["auto", "off", "summary", "keep", "full"]
+# Settings whose values have names, in the order of their numbers
+_NAMES = {"backoff": get_args(BackoffName), "history": get_args(HistoryName)}
+
 
 class PolicyView(Struct, kw_only=True):
     """The policy of a theme for its sessions. 0 means that there is no limit."""
 
     repeat_ms: int
-    backoff: Literal["fixed", "exponential"]
+    backoff: BackoffName
     repeat_cap_ms: int
     jitter_permille: int
     lease_ms: int
@@ -45,6 +50,7 @@ class PolicyView(Struct, kw_only=True):
     max_active_per_group: int
     max_starts_per_minute: int
     in_order: int
+    history: HistoryName
 
 
 # The cluster checks whether numbers are in range, and its errors name the range.
@@ -52,7 +58,8 @@ PolicyFields: Any = settings_type(
     "PolicyFields",
     POLICY_RANGES,
     "The settings of a policy to change.",
-    backoff=Literal["fixed", "exponential"],
+    backoff=BackoffName,
+    history=HistoryName,
 )
 
 
@@ -114,13 +121,12 @@ def _answer(activity: Activity, view: ThemeView) -> ThemeAnswer:
 
 
 def _shown(settings: Iterable[tuple[str, int]]) -> dict[str, Any]:
-    return {name: Backoff(one).name.lower() if name == "backoff" else one for name, one in settings}
+    return {name: _NAMES[name][one] if name in _NAMES else one for name, one in settings}
 
 
 def _numbered(settings: dict[str, Any]) -> tuple[tuple[str, int], ...]:
     return tuple(
-        (name, int(Backoff[one.upper()]) if name == "backoff" else one)
-        for name, one in settings.items()
+        (name, _NAMES[name].index(one) if name in _NAMES else one) for name, one in settings.items()
     )
 
 

@@ -44,7 +44,6 @@ from ritornello_cluster.storage.state_reading import (
 )
 from ritornello_cluster.storage.state_schema import (
     APPLICATION_ID,
-    FORMAT_VERSION,
     GROUPS,
     GROUPS_SQL,
     MIGRATIONS,
@@ -53,6 +52,7 @@ from ritornello_cluster.storage.state_schema import (
     SCHEMAS,
     SHORT_CHUNK_BYTES,
     TABLE_BY_KIND,
+    TIMES_VERSION,
     Row,
     Table,
     needs_groups,
@@ -444,7 +444,7 @@ class StateFile:
                 connection.execute(sql)
             connection.execute(f"PRAGMA user_version = {later}")
             self._chunk_tables = chunk_tables(connection)
-        self._has_times = max(version, version_of(meta)) >= FORMAT_VERSION
+        self._has_times = max(version, version_of(meta)) >= TIMES_VERSION
         if needs_groups(meta) and not has_table(connection, GROUPS):
             connection.execute(GROUPS_SQL)
 

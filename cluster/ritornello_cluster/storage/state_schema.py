@@ -2,7 +2,8 @@
 
 Version 5 of the format added the list of members, and a separate table for long chunks. Version 6
 added messages, groups and names of themes. Version 7 has the same tables, with more in policies and
-histories. Version 8 added values, links, and the times of messages. A file is upgraded only when
+histories. Version 8 added values, links, and the times of messages. Version 9 added functions,
+workers and deletions. A file is upgraded only when
 the state needs it (see `version_of`). Until then, the previous release can still open it. The first
 release with version 6 had no table for groups: its files get one at level 4 (see `needs_groups`).
 
@@ -28,28 +29,39 @@ import crc32c
 import msgpack
 
 from ritornello_state import FIELDS, codec
-from ritornello_state.layout import DEFAULTS_VERSION, FUNCTIONS_VERSION, LINKS_VERSION
+from ritornello_state.layout import (
+    DECLARATIONS_VERSION,
+    DEFAULTS_VERSION,
+    FUNCTIONS_VERSION,
+    LINKS_VERSION,
+)
 from ritornello_state.members import LIMITS_LEVEL, Members
 from ritornello_state.policy import OLDER_RANGES, UNORDERED_RANGES
 from ritornello_state.records import (
     ANSWERS,
     CONSUMER,
+    DECLARATION,
+    DELETION,
+    FUNCTION,
     GROUP,
     LINK,
     MESSAGE,
     META,
     NAME,
     PARENT,
+    PULSE,
     RECEIPT,
     SESSION,
     THEME,
     VALUE,
     WINDOW,
+    WORKER,
     Identity,
 )
 
 # Also stored in `user_version`. Raise FORMAT_VERSION whenever LAYOUT_VERSION is raised.
-OLDEST_VERSION, MEMBERS_VERSION, MESSAGES_VERSION, POLICIES_VERSION, FORMAT_VERSION = 4, 5, 6, 7, 8
+OLDEST_VERSION, MEMBERS_VERSION, MESSAGES_VERSION, POLICIES_VERSION = 4, 5, 6, 7
+TIMES_VERSION, FORMAT_VERSION = 8, 9
 APPLICATION_ID = 0x52746E6C  # "Rtnl", identifies the file's type to `file` and SQLite
 PAGE_BYTES = 16_384
 
@@ -188,14 +200,55 @@ _OF_LINKS: dict[str, str] = {
     PRIMARY KEY (session_id, parent_id)
 ) WITHOUT ROWID""",
 }
+_OF_WORKERS: dict[str, str] = {
+    "functions": """CREATE TABLE functions (
+    theme_id INTEGER PRIMARY KEY,
+    deciding_hash TEXT NOT NULL,
+    removal BLOB
+)""",
+    "declarations": """CREATE TABLE declarations (
+    theme_id INTEGER,
+    body_hash TEXT,
+    number INTEGER NOT NULL,
+    first_ms INTEGER NOT NULL,
+    history INTEGER NOT NULL,
+    keep_ms INTEGER NOT NULL,
+    body BLOB NOT NULL,
+    PRIMARY KEY (theme_id, body_hash)
+) WITHOUT ROWID""",
+    "workers": """CREATE TABLE workers (
+    worker_id BLOB PRIMARY KEY,
+    name TEXT NOT NULL,
+    host TEXT NOT NULL,
+    version TEXT NOT NULL,
+    slots INTEGER NOT NULL,
+    started_ms INTEGER NOT NULL,
+    declared TEXT NOT NULL
+) WITHOUT ROWID""",
+    "pulses": """CREATE TABLE pulses (
+    worker_id BLOB PRIMARY KEY,
+    active INTEGER NOT NULL,
+    seen_ms INTEGER NOT NULL,
+    expires_ms INTEGER NOT NULL
+) WITHOUT ROWID""",
+    "deletions": """CREATE TABLE deletions (
+    session_id INTEGER,
+    only_details INTEGER,
+    log_index INTEGER NOT NULL,
+    expires_ms INTEGER NOT NULL,
+    PRIMARY KEY (session_id, only_details)
+) WITHOUT ROWID""",
+}
 # The text that SQLite makes when the column is added.
 _TIMED_MESSAGES = _OF_FUNCTIONS["messages"].replace("BLOB NOT NULL", "BLOB NOT NULL, at_ms INTEGER")
+_WITH_LINKS = {**_WITH_MEMBERS, **_OF_FUNCTIONS, "messages": _TIMED_MESSAGES, **_OF_LINKS}
 SCHEMAS = {
     OLDEST_VERSION: SCHEMA,
     MEMBERS_VERSION: _WITH_MEMBERS,
     MESSAGES_VERSION: {**_WITH_MEMBERS, **_OF_FUNCTIONS},
     POLICIES_VERSION: {**_WITH_MEMBERS, **_OF_FUNCTIONS},
-    FORMAT_VERSION: {**_WITH_MEMBERS, **_OF_FUNCTIONS, "messages": _TIMED_MESSAGES, **_OF_LINKS},
+    TIMES_VERSION: _WITH_LINKS,
+    FORMAT_VERSION: {**_WITH_LINKS, **_OF_WORKERS},
 }
 
 GROUPS = "session_groups"
@@ -211,7 +264,8 @@ MIGRATIONS: dict[int, tuple[str, ...]] = {
     ),
     MESSAGES_VERSION: tuple(_OF_FUNCTIONS.values()),
     POLICIES_VERSION: (),
-    FORMAT_VERSION: ("ALTER TABLE messages ADD COLUMN at_ms INTEGER", *_OF_LINKS.values()),
+    TIMES_VERSION: ("ALTER TABLE messages ADD COLUMN at_ms INTEGER", *_OF_LINKS.values()),
+    FORMAT_VERSION: tuple(_OF_WORKERS.values()),
 }
 
 # In a table without rowids, a row with a longer chunk needs a page of its own.
@@ -294,8 +348,10 @@ _AT_MS = len(FIELDS[MESSAGE])
 
 def version_of(fields: Row) -> int:
     """Return the format version that a state needs, given the fields of its META."""
-    if fields[0] == LINKS_VERSION:
+    if fields[0] == DECLARATIONS_VERSION:
         return FORMAT_VERSION
+    if fields[0] == LINKS_VERSION:
+        return TIMES_VERSION
     if fields[0] == DEFAULTS_VERSION:
         return POLICIES_VERSION
     if fields[0] == FUNCTIONS_VERSION:
@@ -333,7 +389,8 @@ def _tuples(value: Any) -> Any:  # noqa: ANN401 - any JSON value
 
 
 # See `layout.policy_fields`.
-_SETTINGS = (*UNORDERED_RANGES, "started_us", "defaults", "manual", "in_order")
+_SETTINGS = (*UNORDERED_RANGES, "started_us", "defaults", "manual", "in_order", "history")
+_POLICIES = (_SETTINGS, _SETTINGS[:-1], _SETTINGS[:-2], _SETTINGS[:-4], tuple(OLDER_RANGES))
 
 
 def _theme_row(fields: Row) -> Row:
@@ -345,7 +402,7 @@ def _theme_row(fields: Row) -> Row:
 def _theme_fields(row: Row) -> Row:
     theme_id, policy, paused, served = row
     settings = json.loads(policy)
-    if tuple(settings) not in (_SETTINGS, _SETTINGS[:-1], _SETTINGS[:-3], tuple(OLDER_RANGES)):
+    if tuple(settings) not in _POLICIES:
         raise ValueError(f"the policy of theme {theme_id} has missing or unknown settings")
     if paused not in {0, 1}:
         raise ValueError(f"theme {theme_id} has an invalid value for `paused`")
@@ -384,6 +441,22 @@ def _session_fields(row: Row) -> Row:
     return (unsigned(stored_id), *others, HISTORIES[history.encode()], chunk_count)
 
 
+def _function_row(fields: Row) -> Row:
+    return (*fields[:-1], _packed(fields[-1]))
+
+
+def _function_fields(row: Row) -> Row:
+    return (*row[:-1], _unpacked(row[-1]))
+
+
+def _worker_row(fields: Row) -> Row:
+    return (*fields[:-1], _json(fields[-1]))
+
+
+def _worker_fields(row: Row) -> Row:
+    return (*row[:-1], _tuples(json.loads(row[-1])))
+
+
 def _signed_id_row(fields: Row) -> Row:
     return (signed(fields[0]), *fields[1:])
 
@@ -397,7 +470,7 @@ def _message_fields(row: Row) -> Row:
 
 
 def with_time(row: Row) -> Row:
-    """The row of a message for version 8, whose last column is null if the time is unknown."""
+    """The row of a message from version 8 on, whose last column is null if the time is unknown."""
     return row if len(row) > _AT_MS else (*row, None)
 
 
@@ -426,5 +499,10 @@ TABLES = (
     Table(VALUE, "session_values", ("session_id", "name"), _signed_id_row, _unsigned_id_fields),
     Table(PARENT, "parents", ("session_id",), _signed_id_row, _unsigned_id_fields),
     Table(LINK, "links", ("session_id", "parent_id"), _signed_id_row, _unsigned_id_fields),
+    Table(FUNCTION, "functions", ("theme_id",), _function_row, _function_fields),
+    Table(DECLARATION, "declarations", ("theme_id", "body_hash"), _unchanged, _unchanged),
+    Table(WORKER, "workers", ("worker_id",), _worker_row, _worker_fields),
+    Table(PULSE, "pulses", ("worker_id",), _unchanged, _unchanged),
+    Table(DELETION, "deletions", ("session_id", "only_details"), _unchanged, _unchanged),
 )
 TABLE_BY_KIND = {table.kind: table for table in TABLES}

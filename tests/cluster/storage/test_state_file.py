@@ -47,10 +47,12 @@ from ritornello_cluster.storage.state_schema import (
     OLDEST_VERSION,
     PAGE_BYTES,
     POLICIES_VERSION,
+    TIMES_VERSION,
 )
 from ritornello_state import Capture, Item
 from ritornello_state.layout import FIELDS
 from ritornello_state.members import (
+    DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
     LINKS_LEVEL,
@@ -277,7 +279,8 @@ def test_the_variable_limit_of_old_sqlite_releases_is_respected(
         (2, MEMBERS_VERSION),
         (FUNCTIONS_LEVEL, MESSAGES_VERSION),
         (DEFAULTS_LEVEL, POLICIES_VERSION),
-        (LINKS_LEVEL, FORMAT_VERSION),
+        (LINKS_LEVEL, TIMES_VERSION),
+        (DECLARATIONS_LEVEL, FORMAT_VERSION),
     ],
 )
 def test_a_list_of_members_raises_the_format_version(

@@ -23,15 +23,23 @@ from ritornello_cluster.storage.state_schema import (
     SCHEMA,
     TABLE_BY_KIND,
     TABLES,
+    TIMES_VERSION,
     Row,
     signed,
     unsigned,
 )
 from ritornello_state import FIELDS, LAYOUT_VERSION, Item, StateMachine
 from ritornello_state.errors import LimitExceeded
-from ritornello_state.layout import DEFAULTS_VERSION, FUNCTIONS_VERSION, LINKS_VERSION, fields_of
+from ritornello_state.layout import (
+    DECLARATIONS_VERSION,
+    DEFAULTS_VERSION,
+    FUNCTIONS_VERSION,
+    LINKS_VERSION,
+    fields_of,
+)
 from ritornello_state.limits import LIMIT_RANGES
 from ritornello_state.members import (
+    DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
     LINKS_LEVEL,
@@ -59,7 +67,7 @@ from tests.cluster.storage.state_files import (
     listing,
     listing_of,
 )
-from tests.state.driver import LEVEL_6, RICH_NOW_MS, Driver, replay, rich_batches
+from tests.state.driver import LEVEL_7, RICH_NOW_MS, Driver, replay, rich_batches
 
 INT63 = 2**63 - 1
 
@@ -87,7 +95,8 @@ def test_the_schema_of_each_version_is_stable(
             MEMBERS_VERSION: 2,
             MESSAGES_VERSION: FUNCTIONS_LEVEL,
             POLICIES_VERSION: DEFAULTS_LEVEL,
-            FORMAT_VERSION: LINKS_LEVEL,
+            TIMES_VERSION: LINKS_LEVEL,
+            FORMAT_VERSION: DECLARATIONS_LEVEL,
         }[version]
         machine.apply(1, encode_members(Members("a1", level, (listed,))))
     checkpoint(file, machine)
@@ -107,11 +116,11 @@ def test_the_schema_of_each_version_is_stable(
 def test_a_new_layout_needs_a_new_format() -> None:
     # After a change of ritornello_state.layout, existing files must still be readable.
     assert (LAYOUT_VERSION, FUNCTIONS_VERSION, DEFAULTS_VERSION, LINKS_VERSION) == (4, 5, 6, 7)
-    assert FORMAT_VERSION == 8
+    assert (DECLARATIONS_VERSION, FORMAT_VERSION) == (8, 9)
 
 
 def test_columns_are_the_fields_of_the_records(file: StateFile, tmp_path: Path) -> None:
-    checkpoint(file, replay([LEVEL_6]))
+    checkpoint(file, replay([LEVEL_7]))
     file.copy(str(tmp_path / "copy"))
     for table in TABLES:
         columns = read(tmp_path / "copy", f"PRAGMA table_info({table.name})")

@@ -21,6 +21,7 @@ const TITLES = {
   max_active_per_group: "Active sessions per group",
   max_starts_per_minute: "Starts per minute",
   in_order: "Each group in order (0 or 1)",
+  history: "History of ended sessions",
 };
 const CHOICES = { fixed: "stay the same", exponential: "double each time" };
 const ORDER = Object.keys(TITLES);

@@ -1,0 +1,263 @@
+"""Applies the operations of workers, which declare their functions.
+
+A declaration is *live* while a worker has it. A function keeps its live declarations and a few
+others, in the order of their first appearance. The newest live one *decides*. Without workers, the
+last one that did stays. So an old worker that restarts changes nothing.
+
+A renewal changes only the worker's `Pulse`, so checkpoints write each declaration once. The state
+never reads the body of a declaration.
+
+As in `execution`, each method makes all its checks before it changes anything.
+"""
+
+from hashlib import blake2b
+from typing import Any
+
+from ritornello_state.errors import LimitExceeded, Malformed, NameConflict, Refused
+from ritornello_state.limits import (
+    COUNTER_MAX,
+    DECLARATION_BYTES_MAX,
+    DELETION_BYTES,
+    EARLIER_DECLARATIONS,
+    FUNCTION_BYTES,
+    LIVE_DECLARATIONS_MAX,
+    NAME_CHARS_MAX,
+    THEME_MAX,
+    TIME_MAX_MS,
+    WORKER_CHARS_MAX,
+    WORKER_EXPIRES_MS,
+    WORKER_FUNCTIONS_MAX,
+    WORKER_GRACE_MS,
+    WORKER_ID_BYTES_MAX,
+    WORKERS_MAX,
+)
+from ritornello_state.operations import NameTheme
+from ritornello_state.policy import History
+from ritornello_state.records import Declaration, Deletion, Function, Pulse, Worker
+from ritornello_state.tables import Tables
+from ritornello_state.upkeep import Upkeep
+
+_KNOWN = (int, str)
+_NEW = (int, str, int, int, bytes)
+
+
+def hash_of(body: bytes) -> str:
+    """The hash of a declaration, which identifies it within its function."""
+    return blake2b(body, digest_size=8).hexdigest()
+
+
+def _check(limit: str, value: int, bound: int, least: int = 0) -> None:
+    if not least <= value <= bound:
+        raise Refused(LimitExceeded(limit, value, bound))
+
+
+def _check_counts(*counts: int) -> None:
+    if not all(0 <= one <= COUNTER_MAX for one in counts):
+        raise Refused(Malformed("slots or active is out of range"))
+
+
+def _has_types(entries: tuple[Any, ...], types: tuple[type, ...]) -> bool:
+    return all(type(one) is tuple and tuple(map(type, one)) == types for one in entries)
+
+
+class Declaring:
+    """Applies operations to the workers, functions and deletions of `tables`."""
+
+    def __init__(self, tables: Tables, upkeep: Upkeep) -> None:
+        self._tables = tables
+        self._ledger = tables.ledger
+        self._upkeep = upkeep
+
+    def declare(self, operation: tuple[Any, ...]) -> None:
+        _, worker_id, name, host, release, slots, active, known, new = operation
+        tables = self._tables
+        _check_counts(slots, active)
+        _check("worker_bytes", len(worker_id), WORKER_ID_BYTES_MAX, 1)
+        _check("worker_chars", max(map(len, (name, host, release))), WORKER_CHARS_MAX)
+        _check("worker_functions", len(known) + len(new), WORKER_FUNCTIONS_MAX)
+        if not (_has_types(known, _KNOWN) and _has_types(new, _NEW)):
+            raise Refused(Malformed("a declaration has the wrong fields"))
+        if len({one[0] for one in (*known, *new)}) < len(known) + len(new):
+            raise Refused(Malformed("a function is declared twice"))
+        found = [self._known(*one) for one in known] + [self._new(*one) for one in new]
+        found.sort(key=lambda one: one.theme_id)
+        before = tables.workers.get(worker_id)
+        started_ms = tables.now_ms if before is None else before.started_ms
+        declared = tuple([one.identity for one in found])
+        worker = Worker(worker_id, name, host, release, slots, started_ms, declared)
+        self._check_room(worker, before, found, len({one[0] for one in new} - tables.names.keys()))
+
+        for theme_id, function_name, *_ in new:
+            self._upkeep.name_theme((NameTheme.code, theme_id, function_name))
+        for one in found:
+            if tables.declaration(*one.identity) is None:
+                self._add(one)
+        if before is not None:
+            self._drop(before)
+        pulse = Pulse(worker_id, active, tables.now_ms, tables.now_ms + WORKER_EXPIRES_MS)
+        tables.keep_worker(worker)
+        tables.keep_pulse(pulse)
+        self._ledger.created(worker)
+        self._ledger.created(pulse)
+        self._settle([worker] if before is None else [before, worker])
+
+    def _known(self, theme_id: int, body_hash: str) -> Declaration:
+        found = self._tables.declaration(theme_id, body_hash)
+        if found is None:
+            raise Refused(Malformed("no declaration has this hash"))
+        return found
+
+    def _new(
+        self, theme_id: int, name: str, history: int, keep_ms: int, body: bytes
+    ) -> Declaration:
+        """The stored declaration with this body, or else one that is not stored yet."""
+        tables = self._tables
+        if not (
+            0 <= theme_id <= THEME_MAX
+            and 0 <= history <= History.FULL
+            and 0 <= keep_ms <= TIME_MAX_MS
+        ):
+            raise Refused(Malformed("theme, history or keep_ms is out of range"))
+        _check("name_chars", len(name), NAME_CHARS_MAX, 1)
+        _check("declaration_bytes", len(body), DECLARATION_BYTES_MAX)
+        given = tables.names.get(theme_id)
+        if given is not None and given.name != name:
+            raise Refused(NameConflict(theme_id, given.name))
+        function, body_hash = tables.functions.get(theme_id), hash_of(body)
+        number = 1 if function is None else function.declarations[-1].number + 1
+        return tables.declaration(theme_id, body_hash) or Declaration(
+            theme_id, body_hash, number, tables.now_ms, history, keep_ms, body
+        )
+
+    def _check_room(
+        self, worker: Worker, before: Worker | None, found: list[Declaration], name_count: int
+    ) -> None:
+        tables = self._tables
+        if before is None:
+            _check("workers", len(tables.workers) + 1, WORKERS_MAX)
+        if name_count:
+            _check("themes", len(tables.names) + name_count, tables.limits.themes)
+        growth_bytes = worker.size_bytes - (0 if before is None else before.size_bytes)
+        for one in found:
+            function = tables.functions.get(one.theme_id)
+            if function is None:
+                growth_bytes += FUNCTION_BYTES
+            elif not one.worker_count:
+                _check("live_declarations", len(function.live) + 1, LIVE_DECLARATIONS_MAX)
+            if tables.declaration(*one.identity) is None:
+                growth_bytes += one.size_bytes
+        if growth_bytes > 0:
+            _check("state_bytes", tables.size_bytes + growth_bytes, tables.limits.state_bytes)
+
+    def _add(self, declaration: Declaration) -> None:
+        tables = self._tables
+        if declaration.theme_id not in tables.functions:
+            function = Function(declaration.theme_id, declaration.body_hash)
+            tables.keep_function(function)
+            self._ledger.created(function)
+        tables.keep_declaration(declaration)
+        self._ledger.created(declaration)
+
+    def renew(self, operation: tuple[Any, ...]) -> int:
+        _, worker_id, active = operation
+        _check_counts(active)
+        pulse = self._tables.pulses.get(worker_id)
+        if pulse is None:
+            return 0
+        self._extend(pulse, WORKER_EXPIRES_MS)
+        pulse.seen_ms, pulse.active = self._tables.now_ms, active
+        return 1
+
+    def _extend(self, pulse: Pulse, by_ms: int) -> None:
+        if pulse.mark != self._ledger.mark:
+            self._ledger.will_change(pulse)
+        self._tables.worker_expiries.remove(pulse.expires_ms, pulse.worker_id)
+        pulse.expires_ms = self._tables.now_ms + by_ms
+        self._tables.worker_expiries.add(pulse.expires_ms, pulse.worker_id)
+
+    def leave(self, operation: tuple[Any, ...]) -> None:
+        worker = self._tables.workers.get(operation[1])
+        if worker is not None:
+            self._drop(worker)
+            self._settle([worker])
+
+    def forget_function(self, operation: tuple[Any, ...]) -> int:
+        tables = self._tables
+        function = tables.functions.get(operation[1])
+        if function is None:
+            return 0
+        if function.worker_count:
+            return function.worker_count
+        for one in list(function.declarations):
+            self._forget(function, one)
+        self._ledger.removed(function)
+        del tables.functions[function.theme_id]
+        tables.size_bytes -= FUNCTION_BYTES
+        tables.follow_declaration(function.theme_id)
+        return 0
+
+    def delete_history(self, operation: tuple[Any, ...]) -> None:
+        _, session_id, keep_ms = operation
+        tables = self._tables
+        if not (0 < session_id <= COUNTER_MAX and 0 < keep_ms <= TIME_MAX_MS):
+            raise Refused(Malformed("session_id or keep_ms is out of range"))
+        _check("state_bytes", tables.size_bytes + DELETION_BYTES, tables.limits.state_bytes)
+        expires_ms = tables.now_ms + keep_ms
+        tables.delete(Deletion(session_id, tables.applied_index, expires_ms, only_details=False))
+
+    def tick(self, operation: tuple[Any, ...]) -> int:
+        """Apply a Tick, and drop a page of expired workers and of expired deletions."""
+        tables = self._tables
+        term = tables.term
+        now_ms = self._upkeep.tick(operation)
+        if tables.workers:
+            if tables.term > term:  # nobody could renew without a leader
+                while (pulse := self._expiring(now_ms + WORKER_GRACE_MS - 1)) is not None:
+                    self._extend(pulse, WORKER_GRACE_MS)
+            self._expire_workers(tables.limits.tick_page)
+        if tables.deletions.by_key.size:
+            tables.expire_deletions(tables.limits.tick_page)
+        return now_ms
+
+    def _expiring(self, until_ms: int) -> Pulse | None:
+        first = self._tables.worker_expiries.first()
+        return None if first is None or first[0] > until_ms else self._tables.pulses[first[1]]
+
+    def _expire_workers(self, count: int) -> None:
+        gone: list[Worker] = []
+        while count > 0 and (pulse := self._expiring(self._tables.now_ms)) is not None:
+            worker = self._tables.workers[pulse.worker_id]
+            count -= 1 + len(worker.declared)
+            self._drop(worker)
+            gone.append(worker)
+        self._settle(gone)
+
+    def _drop(self, worker: Worker) -> None:
+        """Remove a worker. `_settle` must follow."""
+        tables = self._tables
+        pulse = tables.pulses.pop(worker.worker_id)
+        self._ledger.removed(pulse)
+        self._ledger.removed(worker)
+        tables.worker_expiries.remove(pulse.expires_ms, pulse.worker_id)
+        del tables.workers[worker.worker_id]
+        tables.count_worker(worker, -1)
+
+    def _settle(self, workers: list[Worker]) -> None:
+        """Find the deciding declarations of these workers' functions, and forget old ones."""
+        for theme_id in dict.fromkeys(one for worker in workers for one, _ in worker.declared):
+            function = self._tables.functions[theme_id]
+            live = function.live
+            if live and live[0].body_hash != function.deciding_hash:
+                if function.mark != self._ledger.mark:
+                    self._ledger.will_change(function)
+                function.deciding_hash = live[0].body_hash
+            self._tables.follow_declaration(theme_id)
+            earlier = [one for one in function.declarations if not one.worker_count]
+            others = [one for one in earlier if one.body_hash != function.deciding_hash]
+            for one in others[: max(len(earlier) - EARLIER_DECLARATIONS, 0)]:
+                self._forget(function, one)
+
+    def _forget(self, function: Function, declaration: Declaration) -> None:
+        self._ledger.removed(declaration)
+        function.declarations.remove(declaration)
+        self._tables.size_bytes -= declaration.size_bytes

@@ -1,0 +1,75 @@
+"""Records of what was deleted from the history.
+
+Each node has its own history, outside the state. A node that was away, or that copies rows from a
+peer, would keep deleted runs. So a deletion stays in the state for as long as its rows can exist.
+"""
+
+from collections.abc import Iterator
+from itertools import chain
+from typing import NamedTuple
+
+from ritornello_state.ordered import OrderedInts
+from ritornello_state.records import ID_BITS, ID_MASK, Deletion
+from ritornello_state.shards import Shards
+
+
+class Deleted(NamedTuple):
+    """Deletes the rows of a session that were written up to this index of the log."""
+
+    session_id: int
+    log_index: int
+    only_details: bool
+
+
+class Deletions:
+    """The deletions, by session and by time of expiry."""
+
+    def __init__(self) -> None:
+        self.by_key: Shards[int, Deletion] = Shards()
+        self.expiries = OrderedInts()  # expires_ms << 64 | key
+        self.fresh: list[Deletion] = []  # made by this batch, also by transactions that failed
+
+    def find(self, one: Deletion) -> Deletion | None:
+        """The deletion with the same identity."""
+        return self.by_key.get(_key_of(one))
+
+    def add(self, one: Deletion) -> None:
+        """Add a deletion with a new identity."""
+        self.by_key.put(_key_of(one), one)
+        self.expiries.add(one.expires_ms << ID_BITS | _key_of(one))
+
+    def remove(self, one: Deletion) -> None:
+        """The reverse of `add`."""
+        self.by_key.pop(_key_of(one))
+        self.expiries.remove(one.expires_ms << ID_BITS | _key_of(one))
+
+    def first_to_expire(self) -> Deletion | None:
+        """The deletion that expires next."""
+        first = self.expiries.first()
+        return None if first is None else self.by_key.get(first & ID_MASK)
+
+    def take_fresh(self) -> tuple[Deleted, ...]:
+        """The deletions that this batch has added."""
+        fresh, self.fresh = self.fresh, []
+        return tuple([_deleted(one) for one in fresh if self.find(one) is one])
+
+    def of(self, session_id: int) -> list[Deleted]:
+        """The deletions of one session."""
+        found = [self.by_key.get(session_id << 1), self.by_key.get(session_id << 1 | 1)]
+        return [_deleted(one) for one in found if one is not None]
+
+    def all(self) -> Iterator[Deleted]:
+        """All deletions. Batches may be applied between two of them."""
+        return map(_deleted, chain.from_iterable(map(_copy, self.by_key.parts)))
+
+
+def _copy(part: dict[int, Deletion]) -> list[Deletion]:
+    return list(part.values())
+
+
+def _key_of(one: Deletion) -> int:
+    return one.session_id << 1 | one.only_details
+
+
+def _deleted(one: Deletion) -> Deleted:
+    return Deleted(one.session_id, one.log_index, one.only_details)
