@@ -45,9 +45,7 @@ class Search:
         wanted = {one: _is_wanted(one, query) for one in sorted(classes)}
         self._classes = [one for one in wanted if wanted[one]]
         neighbours = [list(run) for is_in, run in groupby(wanted, wanted.__getitem__) if is_in]
-        if len(neighbours) > _RANGES_MAX:
-            neighbours = [self._classes]
-        self._ranges = ", ".join(f"({run[0]}, {run[-1]})" for run in neighbours)
+        self._ranges = [f"({run[0]}, {run[-1]})" for run in neighbours]
 
     def page(self, bottom: int, limit_s: float) -> tuple[list[Summary], int | None]:
         """Search the rows from the end `bottom` on. Returns the runs, and the cursor."""
@@ -119,13 +117,21 @@ class Search:
         column, value = term
         has_term = f"runs INDEXED BY by_{column} WHERE block = start AND {column} = {value}"
         first = max(bisect_left(self._blocks, low + 1, key=lambda block: block.start) - 1, 0)
-        return (
-            f"SELECT ending FROM blocks CROSS JOIN (VALUES {self._ranges}) CROSS JOIN {has_term} "
-            f"AND start >= {self._blocks[first].start} AND start < {top} "
-            f"AND EXISTS (SELECT 1 FROM {has_term}) "
-            f"AND class BETWEEN column1 AND column2 AND +class IN ({classes}) AND {rest} "
-            "ORDER BY start DESC, ending DESC"
-        )
+        blocks = f"start >= {self._blocks[first].start} AND start < {top}"
+        if len(self._ranges) <= _RANGES_MAX:  # seek each wanted range of classes
+            return f"""SELECT ending
+                FROM blocks CROSS JOIN (VALUES {", ".join(self._ranges)}) CROSS JOIN {has_term}
+                AND {blocks} AND EXISTS (SELECT 1 FROM {has_term})
+                AND class BETWEEN column1 AND column2 AND {rest}
+                ORDER BY start DESC, ending DESC"""
+        # Seek each class that the term has in the block.
+        return f"""WITH RECURSIVE present (start, one) AS (
+                SELECT start, {self._classes[0] - 1} FROM blocks WHERE {blocks}
+                UNION ALL SELECT start, (SELECT min(class) FROM {has_term} AND class > one)
+                FROM present WHERE one < {self._classes[-1]}
+            )
+            SELECT ending FROM present CROSS JOIN {has_term}
+            AND +one IN ({classes}) AND class = one AND {rest} ORDER BY ending DESC"""
 
 
 def first_end_at(connection: sqlite3.Connection, blocks: Sequence[Block], at_ms: int) -> int:
