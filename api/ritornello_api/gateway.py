@@ -9,7 +9,7 @@ Each callback is called once, with the current state, perhaps before the method 
 
 import asyncio
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from heapq import nsmallest
 from itertools import islice
@@ -50,7 +50,7 @@ from ritornello_state.errors import LeaseLost, SessionNotFound
 from ritornello_state.limits import MIB, TIME_MAX_MS, Limits
 from ritornello_state.operations import Target
 from ritornello_state.policy import DEFAULT_POLICY
-from ritornello_state.records import Message, Theme
+from ritornello_state.records import SCHEDULE_KEY, Function, Message, Pulse, Theme, Worker
 from ritornello_state.results import Acquired, Created, Done, Linked
 from ritornello_state.transitions import ACTIVE
 
@@ -344,6 +344,41 @@ class Gateway:
     def is_declared(self, theme_id: int) -> bool:
         """Whether workers have declared a function with this theme."""
         return theme_id in self._machine.functions
+
+    def declared_themes(self) -> Iterable[int]:
+        """The themes of all declared functions. Use them before the next `await`."""
+        return self._machine.functions
+
+    def function(self, theme_id: int) -> Function | None:
+        """A declared function. Use it before the next `await`."""
+        return self._machine.functions.get(theme_id)
+
+    def has_declaration(self, theme_id: int, body_hash: str) -> bool:
+        """Whether a function has the declaration with this hash."""
+        function = self.function(theme_id)
+        return function is not None and function.find(body_hash) is not None
+
+    @property
+    def workers(self) -> Mapping[bytes, Worker]:
+        """The live workers, by id."""
+        return self._machine.workers
+
+    def pulse(self, worker_id: bytes) -> Pulse:
+        """The last renewal of a live worker."""
+        return self._machine.pulse(worker_id)
+
+    def schedule(self, theme_id: int) -> Session | None:
+        """The open session with the key of a schedule. Use it before the next `await`."""
+        session = self._machine.session((theme_id, SCHEDULE_KEY))
+        return None if session is None or session.phase is Phase.DONE else session
+
+    def is_schedule(self, session_id: int) -> bool:
+        """Whether a session is the schedule of a declared function."""
+        machine = self._machine
+        session = machine.session(session_id) if machine.functions else None
+        if session is None or session.key != SCHEDULE_KEY:
+            return False
+        return session.theme.theme_id in machine.functions
 
     def history_of(self, theme_id: int) -> int:
         """The `History` of a theme, even if it has no sessions."""

@@ -99,6 +99,8 @@ def read_fields(kind: type[S], content_type: str, body: bytes) -> S:
         raise refusal(415, "unsupported_media", _NO_DATA)
     try:
         found: S = decode(body, type=kind)
+    except RecursionError as error:
+        raise bad_request("the body is nested too deeply") from error
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise unreadable(error, kind) from error
     return found

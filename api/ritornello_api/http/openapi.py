@@ -109,6 +109,7 @@ _PATH: dict[str, tuple[str, Any]] = {
     "id": ("The session's id.", ask.SessionId),
     "function": ("The name of the function.", str),
     "message": ("The name of the message, percent-encoded.", ask.ValueName),
+    "worker": ("The id that the worker has chosen.", ask.ConsumerName),
     "member": ("The member's id.", str),
     "key": ("The session's key in its theme, percent-encoded.", ask.Key),
     "name": ("The consumer's name.", ask.ConsumerName),

@@ -31,6 +31,7 @@ from ritornello_api.http import (
 from ritornello_api.http.bodies import JSON, SESSION
 from ritornello_api.http.calls import APPLIED_INDEX, EPOCH
 from ritornello_api.http.calls import SESSION as SESSION_HEADER
+from ritornello_api.http.function_routes import function_routes
 from ritornello_api.http.route import Handler, Option, Reply, Route
 from ritornello_api.runs.routes import RUN_ROUTES
 from ritornello_api.security import Scope
@@ -417,6 +418,7 @@ ROUTES: tuple[Route, ...] = (
         )
         for handler in (themes.pause, themes.resume)
     ),
+    *function_routes(_CONSISTENCY, _PAGING),
     Route(
         "GET /v1/cluster",
         cluster.show,

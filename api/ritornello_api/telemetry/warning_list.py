@@ -20,6 +20,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ritornello_api.functions.schedules import failing_schedules, plan_of
 from ritornello_api.gateway import Gateway
 from ritornello_api.security.files import Watched
 from ritornello_api.security.tls import ServerTls
@@ -84,6 +85,7 @@ class WarningList:
         self._seen: dict[tuple[str, str | None, str | None], _Seen] = {}
         self._samples = deque([_Sample(0, 0.0, 0)], maxlen=10 * _MINUTE + 1)
         self._themes: dict[int, int | None] = {}  # see `Gateway.troubled_themes`
+        self._failing: list[int] = []  # themes whose schedule has failed
         self._themes_due_s = 0.0  # when to read the themes again
         self._backup_ms = 0
         self._failed_backup_ms = 0
@@ -156,6 +158,9 @@ class WarningList:
         for one in self._gateway.themes(islice(filter(may_theme, self._themes), THEMES_MAX)):
             is_stuck = one.oldest_due_ms == self._themes[one.theme]
             yield from warnings.of_theme(one, now_ms, is_stuck=is_stuck)
+        for theme in islice(filter(may_theme, self._failing), THEMES_MAX):
+            name = str(self._gateway.theme_label(theme))
+            yield from warnings.of_schedule(name, plan_of(self._gateway, theme).error)
 
     def _dated(self, one: ClusterWarning) -> ClusterWarning:
         """Add the time at which this warning appeared, unless it already has a time."""
@@ -182,6 +187,7 @@ class WarningList:
         begin_s = time.monotonic()
         if begin_s >= self._themes_due_s:
             self._themes = await self._gateway.troubled_themes(self._gateway.time_ms - IDLE_MS)
+            self._failing = await failing_schedules(self._gateway)
             self._themes_due_s = begin_s + (time.monotonic() - begin_s) / _THEMES_SHARE
 
     def _look(self) -> None:

@@ -26,6 +26,7 @@ Code = Literal[
     "no_workers",
     "node_unavailable",
     "peer_certificate_expires",
+    "schedule_failing",
     "sessions_parked",
     "state_full",
     "theme_late",
@@ -292,6 +293,19 @@ def of_theme(one: ThemeView, now_ms: int, *, is_stuck: bool) -> Found:
                 theme=name,
                 since_ms=one.oldest_due_ms,
             )
+
+
+def of_schedule(name: str, error: str) -> Found:
+    """Report a schedule from a failure until a success. `error` is empty at other times."""
+    if error:
+        yield ClusterWarning(
+            "schedule_failing",
+            "warn",
+            f"The schedule of {name} is failing: {error}",
+            f"`ritornello runs show {name}/schedule` has more. The warning ends when a scheduled "
+            "run returns.",
+            theme=name,
+        )
 
 
 def _limit_of(one: ThemeView) -> str:

@@ -108,6 +108,7 @@ class Service:
         self._readers: set[Reader] = set()  # requests that wait for live output
         self.deferred: deque[Callable[[], None]] = deque()  # reads that wait for room
         self._pusher: Pusher | None = None  # once the consumer has given credit
+        self._cancelled: dict[int, int] = {}  # epochs of schedules: see `_note_cancel`
         self._is_draining = False
         self._knows_messages = False  # whether the client accepts pushed messages
         self.in_flight = 0  # requests whose answers are not sent yet
@@ -459,6 +460,8 @@ class Service:
     ) -> None:
         """Do one operation of a session's holder: the most frequent case, with the fewest steps."""
         if request.epoch is None:
+            if type(request) is ask.Remove:
+                self._note_cancel(request.target)
             self._transact(request)
             return
         target, ends, late = request.target, request.becomes.ends, None
@@ -466,10 +469,29 @@ class Service:
         session = target if type(target) is int else self._session(target, request.epoch)
         ended = session if ends and isinstance(session, int) else 0
         if ended:
-            late = partial(self._consumer.late_verdict, Held(ended, request.epoch))
+            held = Held(ended, request.epoch)
+            late = partial(self._consumer.late_verdict, held)
+            if type(request) is ask.Remove and self._abandons(held, request):
+                encoded = encode(op.Abandon(ended, request.epoch, request.if_revision))
         heard = None if request.heard is None else {session: request.heard}
         changed = partial(self._changed, request.seq, ended)
         self._consumer.submit(encoded, changed, (session,), is_ending=ends, late=late, heard=heard)
+
+    def _note_cancel(self, target: op.Target) -> None:
+        """A client that cancels a run first tries without an epoch, even if it holds the run."""
+        session_id = self._gateway.session_id(target) if self._consumer.held else 0
+        if session_id in self._consumer.held and self._gateway.is_schedule(session_id):
+            self._cancelled[session_id] = self._consumer.held[session_id]
+
+    def _abandons(self, held: Held, request: ask.Remove) -> bool:
+        """Whether a worker removes a schedule that it holds, and nobody has asked for that."""
+        session_id, epoch = held
+        return (
+            self._gateway.is_schedule(session_id)
+            and self._cancelled.pop(session_id, 0) != epoch
+            and self._consumer.held.get(session_id) == epoch
+            and request.idempotency_key is None
+        )
 
     def _changed(self, seq: int, ended: int, result: Result) -> None:
         """Answer a change. Do not report a session as lost that the consumer has `ended`."""

@@ -53,6 +53,8 @@ STATUSES: Mapping[str, int] = {
     "not_found": 404,
     "session_not_found": 404,
     "member_not_found": 404,
+    "function_not_found": 404,
+    "worker_not_found": 404,
     "question_not_found": 404,
     "run_not_found": 404,
     "method_not_allowed": 405,
@@ -69,6 +71,7 @@ STATUSES: Mapping[str, int] = {
     "unknown_records": 409,
     "no_history": 409,
     "name_conflict": 409,
+    "function_has_workers": 409,
     "unseen_messages": 409,
     "txn_aborted": 409,  # or the status of the operation that failed
     "wrong_phase": 409,
@@ -99,7 +102,7 @@ STATUSES: Mapping[str, int] = {
     "timed_out": 504,
 }
 # Limits of the whole cluster. A request that exceeds them gets the status 507.
-_FULL = frozenset({"consumers", "disk_bytes", "receipts", "state_bytes", "themes"})
+_FULL = frozenset({"consumers", "disk_bytes", "receipts", "state_bytes", "themes", "workers"})
 
 _TEXT_IDS = {"session_id": "id", "holder_id": "holder"}
 

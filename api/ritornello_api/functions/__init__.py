@@ -1,0 +1,1 @@
+"""Functions as their workers declare them: declarations, schedules, and their views."""

@@ -1,0 +1,105 @@
+"""What a worker says about a function.
+
+The state keeps a declaration as the JSON of `Declaration`. Unknown fields are dropped, so that
+workers of later releases can declare their functions too.
+"""
+
+from functools import lru_cache
+from typing import Annotated, Any, Literal, NamedTuple
+
+import msgspec
+from msgspec import Meta, Struct
+
+from ritornello_api.gateway import Gateway
+from ritornello_api.words.problems import bad_request
+from ritornello_state.limits import TIME_MAX_MS
+
+_Text = Annotated[str, Meta(max_length=500)]
+_SCHEMA_DEPTH_MAX = 64  # so that no answer is too deep to encode
+
+
+class Parameter(Struct, frozen=True, kw_only=True):
+    """A parameter of a function. `args` and `kwargs` take all further arguments."""
+
+    name: _Text
+    kind: Literal["positional", "either", "keyword", "args", "kwargs"] = "either"
+    required: bool = True
+
+
+class Schedule(Struct, frozen=True, kw_only=True):
+    """When a function runs by itself. It has either `every_ms` or `cron`."""
+
+    every_ms: Annotated[int, Meta(ge=1, le=TIME_MAX_MS)] | None = None
+    cron: _Text | None = None
+    zone: _Text | None = None
+    missed: Literal["once", "skip"] = "once"
+    give_way: bool = False
+
+
+class Declaration(Struct, frozen=True, kw_only=True):
+    """One version of a function.
+
+    `attempts` is null if there is no limit. With `undo`, a cancelled run undoes its steps.
+    `history` says how long the details of ended runs are kept: not at all (`summary`), for
+    `keep_ms` (`keep`), or as long as the summary (`full`). `schema` is a JSON Schema of the
+    arguments, for forms.
+    """
+
+    parameters: list[Parameter]
+    doc: _Text = ""
+    attempts: Annotated[int, Meta(ge=1, le=2**53)] | None
+    undo: bool = False
+    keep_ms: Annotated[int, Meta(ge=0, le=TIME_MAX_MS)]
+    history: Literal["summary", "keep", "full"] = "keep"
+    schedule: Schedule | None = None
+    schema: dict[str, Any] | None = None
+
+
+class Declared(NamedTuple):
+    """The declarations of a function that count, without their schemas."""
+
+    deciding: Declaration
+    live: tuple[Declaration, ...]  # newest first; empty without workers
+
+    @property
+    def schedule(self) -> Schedule | None:
+        """The schedule of the newest live declaration that has one."""
+        return next((one.schedule for one in self.live if one.schedule is not None), None)
+
+
+def declared(gateway: Gateway, theme: int) -> Declared | None:
+    """The declarations of a function; None if it has none."""
+    function = gateway.function(theme)
+    if function is None:
+        return None
+    live = tuple(without_schema(one.body) for one in function.live)
+    return Declared(without_schema(function.deciding.body), live)
+
+
+decoded = msgspec.json.Decoder(Declaration).decode
+
+
+@lru_cache(maxsize=8192)
+def without_schema(body: bytes) -> Declaration:
+    """Decode a stored declaration, and leave out its largest part."""
+    return msgspec.structs.replace(decoded(body), schema=None)
+
+
+def encoded(name: str, declaration: Declaration) -> bytes:
+    """The body that the state keeps. Raises `Refusal`."""
+    schedule = declaration.schedule
+    if schedule is not None and (schedule.every_ms is None) == (schedule.cron is None):
+        raise bad_request(f"the schedule of {name} needs either `every_ms` or `cron`")
+    if _is_deeper(declaration.schema, _SCHEMA_DEPTH_MAX):
+        raise bad_request(f"the schema of {name} has more than {_SCHEMA_DEPTH_MAX} levels")
+    try:
+        return msgspec.json.encode(declaration)
+    except TypeError as error:  # msgpack has more types
+        raise bad_request(f"the schema of {name} is not JSON") from error
+
+
+def _is_deeper(value: object, depth: int) -> bool:
+    if not isinstance(value, dict | list):
+        return False
+    inner = value.values() if isinstance(value, dict) else value
+    return not depth or any(_is_deeper(one, depth - 1) for one in inner)

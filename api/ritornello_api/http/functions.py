@@ -1,0 +1,196 @@
+"""Declared functions, with their workers, the numbers of their runs, and their schedules."""
+
+import asyncio
+from heapq import nsmallest
+from typing import Literal, get_args
+
+from aiohttp import web
+from msgspec import UNSET, Struct, UnsetType
+
+from ritornello_api.functions.declarations import (
+    Declaration,
+    Schedule,
+    declared,
+    decoded,
+)
+from ritornello_api.functions.schedules import RemovedBy, plan_of
+from ritornello_api.gateway import Gateway
+from ritornello_api.http.calls import Call, number_in
+from ritornello_api.http.workers import PAGE, PAGE_MAX, WorkerView, function_theme, workers_of
+from ritornello_api.words.identifiers import session_text
+from ritornello_api.words.problems import Refusal, refusal
+from ritornello_state import encode
+from ritornello_state.operations import ForgetFunction
+
+HistoryKept = Literal["off", "summary", "keep", "full"]  # in the order of `History`
+
+_AT_ONCE = 20  # functions to read before the event loop can do other work
+
+
+class SessionCounts(Struct, kw_only=True):
+    """The number of a function's sessions in each phase."""
+
+    stored: int
+    ready: int
+    active: int
+    parked: int
+    done: int
+
+
+class ScheduleView(Struct, kw_only=True):
+    """The schedule of a function.
+
+    `schedule` is null if it is no longer declared. `id` is that of its run, and null while it is
+    off. `at_ms` is the planned time of the next or the present round. It is `failing` from a
+    failure until a success.
+    """
+
+    schedule: Schedule | None
+    id: str | None
+    at_ms: int | None
+    removed_by: RemovedBy | None
+    failing: bool
+    error: str
+
+
+class DeclarationView(Struct, kw_only=True):
+    """One version of a function. The newest one with a worker decides, or the last that did."""
+
+    hash: str
+    first_ms: int
+    worker_count: int
+    decides: bool
+    declaration: Declaration
+
+
+class FunctionAnswer(Struct, kw_only=True):
+    """A function, with its deciding declaration.
+
+    `history` follows the theme's policy, or else the declaration. Lists have no `declarations`, no
+    `workers` and no schemas. `declarations` are newest first, and `workers` are the first 100.
+    """
+
+    name: str
+    theme: int
+    hash: str
+    declaration: Declaration
+    worker_count: int
+    paused: bool
+    history: HistoryKept
+    counts: SessionCounts
+    oldest_due_ms: int | None
+    schedule: ScheduleView | None
+    declarations: list[DeclarationView] | UnsetType = UNSET
+    workers: list[WorkerView] | UnsetType = UNSET
+
+
+class FunctionsAnswer(Struct, kw_only=True):
+    """A page of functions, by name. `cursor` is null on the last page."""
+
+    functions: list[FunctionAnswer]
+    cursor: str | None = None
+
+
+class ForgottenAnswer(Struct):
+    """The function is no longer declared."""
+
+
+def _answer(gateway: Gateway, theme: int) -> FunctionAnswer | None:
+    function, found = gateway.function(theme), declared(gateway, theme)
+    if function is None or found is None:
+        return None
+    view, plan = gateway.theme(theme), plan_of(gateway, theme)
+    times = found.schedule or found.deciding.schedule
+    is_planned = bool(plan.session_id) and plan.at_ms is not None
+    schedule = ScheduleView(
+        schedule=times,
+        id=session_text(plan.session_id) if is_planned else None,
+        at_ms=plan.at_ms if is_planned else None,
+        removed_by=plan.removed_by,
+        failing=bool(plan.error),
+        error=plan.error,
+    )
+    return FunctionAnswer(
+        name=view.name,
+        theme=theme,
+        hash=function.deciding_hash,
+        declaration=found.deciding,
+        worker_count=function.worker_count,
+        paused=view.paused,
+        history=get_args(HistoryKept)[gateway.history_of(theme)],
+        counts=SessionCounts(
+            stored=view.stored,
+            ready=view.ready,
+            active=view.active,
+            parked=view.parked,
+            done=view.done,
+        ),
+        oldest_due_ms=view.oldest_due_ms,
+        schedule=schedule if times is not None or is_planned else None,
+    )
+
+
+async def show_all(call: Call) -> web.Response:
+    """List the functions that workers have declared."""
+    query = call.options("limit", "cursor", "consistency")
+    limit, after = number_in(query, "limit", PAGE, 1, PAGE_MAX), query.get("cursor", "")
+    if not call.accepts_stale:
+        await call.catch_up()
+    gateway = call.front.gateway
+    themes = filter(call.principal.may_theme, gateway.declared_themes())
+    named = [(name, one) for one in themes if (name := gateway.theme_name(one)) > after]
+    page = nsmallest(limit + 1, named)
+    found: list[FunctionAnswer] = []
+    for start in range(0, min(limit, len(page)), _AT_ONCE):
+        some = page[start : min(start + _AT_ONCE, limit)]
+        found += filter(None, [_answer(gateway, theme) for _, theme in some])
+        await asyncio.sleep(0)
+    cursor = page[limit - 1][0] if len(page) > limit else None
+    return call.answer(FunctionsAnswer(functions=found, cursor=cursor))
+
+
+async def show(call: Call) -> web.Response:
+    """Read a function, with all its declarations and its workers."""
+    call.options("consistency")
+    if not call.accepts_stale:
+        await call.catch_up()
+    gateway, theme = call.front.gateway, function_theme(call, call.parameters["function"])
+    workers = await workers_of(call, theme, "", PAGE)
+    answer, function = _answer(gateway, theme), gateway.function(theme)
+    if answer is None or function is None:
+        raise _not_found(call)
+    answer.workers = workers.workers
+    answer.declaration = decoded(function.deciding.body)
+    answer.declarations = [
+        DeclarationView(
+            hash=one.body_hash,
+            first_ms=one.first_ms,
+            worker_count=one.worker_count,
+            decides=one.body_hash == function.deciding_hash,
+            declaration=decoded(one.body),
+        )
+        for one in reversed(function.declarations)
+    ]
+    return call.answer(answer)
+
+
+async def forget(call: Call) -> web.Response:
+    """Forget the declarations of a function that has no workers, such as one that was renamed.
+
+    Its runs and their history stay.
+    """
+    await call.no_body()
+    await call.catch_up()
+    theme = function_theme(call, call.parameters["function"])
+    if not call.front.gateway.is_declared(theme):
+        raise _not_found(call)
+    if await call.submit(encode(ForgetFunction(theme)), is_ending=True):
+        raise refusal(409, "function_has_workers", "the function has workers: stop them first")
+    return call.answer(ForgottenAnswer())
+
+
+def _not_found(call: Call) -> Refusal:
+    detail = f"no worker has declared {call.parameters['function']}"
+    if not call.front.gateway.knows_declarations:
+        detail += "; that needs level 7, so upgrade all nodes"
+    return refusal(404, "function_not_found", detail)

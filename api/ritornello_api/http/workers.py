@@ -1,0 +1,270 @@
+"""Workers: they declare their functions, renew their records, and leave.
+
+A worker's id in the state begins with a hash of its token's name. So no token can change the
+workers of another one.
+"""
+
+import asyncio
+import re
+from collections.abc import Iterator
+from hashlib import sha256
+from typing import Annotated
+
+from aiohttp import web
+from msgspec import Meta, Struct
+
+from ritornello_api.functions.declarations import Declaration, Schedule, declared, encoded
+from ritornello_api.functions.schedules import RemovedBy, plan_of
+from ritornello_api.http.calls import Call, number_in
+from ritornello_api.words.identifiers import theme_number
+from ritornello_api.words.problems import Refusal, bad_request, refusal
+from ritornello_state import encode
+from ritornello_state.declaring import hash_of
+from ritornello_state.limits import WORKER_CHARS_MAX, WORKER_RENEWS_MS
+from ritornello_state.operations import Declare, Leave, Renew
+from ritornello_state.policy import History
+from ritornello_state.records import Worker
+
+PAGE, PAGE_MAX = 100, 1000
+
+_ID = re.compile(r"[A-Za-z0-9._-]{1,64}")
+_AT_ONCE = 2000  # functions of workers to read before the event loop can do other work
+
+_Text = Annotated[str, Meta(max_length=WORKER_CHARS_MAX)]
+_Count = Annotated[int, Meta(ge=0, le=2**31 - 1)]
+
+
+class WorkerFields(Struct, kw_only=True):
+    """A worker, and its functions by name. It has `active` runs now, and `slots` at most."""
+
+    name: _Text = ""
+    host: _Text = ""
+    release: _Text = ""
+    slots: _Count = 0
+    active: _Count = 0
+    functions: dict[str, Declaration] = {}
+
+
+class RenewFields(Struct, kw_only=True):
+    """How many runs the worker has now."""
+
+    active: _Count = 0
+
+
+class PlanView(Struct, kw_only=True):
+    """The schedule of the newest live declaration that has one, and the state of its session.
+
+    `at_ms` and `begun` are about the planned run, or about the one that was removed. A schedule
+    that a `worker` has removed should be restored. After a `cancel` it stays off.
+    """
+
+    schedule: Schedule
+    planned: bool
+    at_ms: int | None
+    begun: bool
+    removed_by: RemovedBy | None
+    removed_ms: int | None
+
+
+class RenewedAnswer(Struct, kw_only=True):
+    """Renew after `renew_ms`. `schedules` has those of the worker's functions, by name."""
+
+    now_ms: int
+    renew_ms: int
+    expires_ms: int
+    schedules: dict[str, PlanView]
+
+
+class LeftAnswer(Struct):
+    """The worker is gone."""
+
+
+class WorkerView(Struct, kw_only=True):
+    """A live worker. `functions` has the hash of each of its declarations."""
+
+    id: str
+    name: str
+    host: str
+    release: str
+    slots: int
+    active: int
+    started_ms: int
+    seen_ms: int
+    functions: dict[str, str]
+
+
+class WorkersAnswer(Struct, kw_only=True):
+    """A page of workers. `cursor` is null on the last page."""
+
+    workers: list[WorkerView]
+    cursor: str | None = None
+
+
+def function_theme(call: Call, name: str) -> int:
+    """The theme of a function that the caller may use. Raises `Refusal`."""
+    if name.isdigit() or theme_number(name) is None:
+        raise bad_request(
+            f"{name[:80]!a} is not the name of a function: write a letter or '_', then up to 99 "
+            "letters, digits, '_', '.' and '-'"
+        )
+    call.principal.require_themes(theme_number(name) or 0)
+    return call.front.names.number(name)
+
+
+def _worker_id(call: Call) -> bytes:
+    text = call.parameters["worker"]
+    if not _ID.fullmatch(text):
+        raise bad_request(
+            f"{text[:80]!a} is not the id of a worker: write 1 to 64 ASCII letters, digits, '.', "
+            "'-' and '_'"
+        )
+    return f"{sha256(call.principal.name.encode()).hexdigest()[:16]}/{text}".encode()
+
+
+async def _require_level(call: Call) -> None:
+    if not call.front.gateway.knows_declarations:
+        await call.catch_up()
+    if not call.front.gateway.knows_declarations:
+        detail = "declarations need level 7; try again a minute after all nodes are upgraded"
+        raise refusal(503, "unknown_operation", detail, retryable=True)
+
+
+async def declare(call: Call) -> web.Response:
+    """Add a worker with its functions, or replace it.
+
+    The worker chooses its id, and renews its record from then on.
+    """
+    worker_id = _worker_id(call)
+    fields = await call.fields(WorkerFields)
+    new = [
+        (
+            function_theme(call, name),
+            name,
+            int(History[one.history.upper()]),
+            one.keep_ms,
+            encoded(name, one),
+        )
+        for name, one in fields.functions.items()
+    ]
+    await _require_level(call)
+    about = (worker_id, fields.name, fields.host, fields.release, fields.slots, fields.active)
+    # The log needs only the hashes of declarations that the state has.
+    hashes = [(theme, hash_of(body)) for theme, *_, body in new]
+    known = {one[0]: one for one in hashes if call.front.gateway.has_declaration(*one)}
+    others = tuple(one for one in new if one[0] not in known)
+    try:
+        await call.submit(encode(Declare(*about, tuple(known.values()), others)))
+    except Refusal as refused:
+        if not known or refused.problem.code != "malformed":
+            raise
+        await call.submit(encode(Declare(*about, (), tuple(new))))  # one was forgotten meanwhile
+    return _renewed(call, worker_id)
+
+
+async def renew(call: Call) -> web.Response:
+    """Say that a worker lives, and get the schedules of its functions.
+
+    A worker expires after 90 seconds without this. It must then declare its functions again.
+    """
+    worker_id = _worker_id(call)
+    fields = await call.fields(RenewFields)
+    await _require_level(call)
+    worker = call.front.gateway.workers.get(worker_id)
+    if worker is not None:  # the token may have lost a theme
+        call.principal.require_themes(*(theme for theme, _ in worker.declared))
+    await call.submit(encode(Renew(worker_id, fields.active)), is_ending=True)
+    return _renewed(call, worker_id)
+
+
+def _renewed(call: Call, worker_id: bytes) -> web.Response:
+    gateway = call.front.gateway
+    worker = gateway.workers.get(worker_id)
+    if worker is None:
+        detail = "the worker has expired or left: declare its functions again"
+        raise refusal(404, "worker_not_found", detail)
+    schedules: dict[str, PlanView] = {}
+    for theme, _ in worker.declared:
+        found = declared(gateway, theme)
+        if found is not None and found.schedule is not None and call.principal.may_theme(theme):
+            plan = plan_of(gateway, theme)
+            schedules[gateway.theme_name(theme)] = PlanView(
+                schedule=found.schedule,
+                planned=bool(plan.session_id),
+                at_ms=plan.at_ms,
+                begun=plan.has_begun,
+                removed_by=plan.removed_by,
+                removed_ms=plan.removed_ms,
+            )
+    answer = RenewedAnswer(
+        now_ms=gateway.now_ms,
+        renew_ms=WORKER_RENEWS_MS,
+        expires_ms=gateway.pulse(worker_id).expires_ms,
+        schedules=schedules,
+    )
+    return call.answer(answer)
+
+
+async def leave(call: Call) -> web.Response:
+    """Remove a worker that stops. It is no error if it is gone."""
+    worker_id = _worker_id(call)
+    await call.no_body()
+    await _require_level(call)
+    await call.submit(encode(Leave(worker_id)), is_ending=True)
+    return call.answer(LeftAnswer())
+
+
+async def show_all(call: Call) -> web.Response:
+    """List the live workers."""
+    query = call.options("function", "limit", "cursor", "consistency")
+    theme = function_theme(call, query["function"]) if "function" in query else None
+    limit = number_in(query, "limit", PAGE, 1, PAGE_MAX)
+    if not call.accepts_stale:
+        await call.catch_up()
+    return call.answer(await workers_of(call, theme, query.get("cursor", ""), limit))
+
+
+async def workers_of(call: Call, theme: int | None, after: str, limit: int) -> WorkersAnswer:
+    """A page of the workers that the caller may see; with a theme, only those that have it."""
+    gateway, start = call.front.gateway, after.encode()
+    found: list[WorkerView] = []
+    last, work = b"", 0
+    for worker_id in sorted(one for one in gateway.workers if one > start):
+        worker = gateway.workers.get(worker_id)
+        if worker is None:
+            continue
+        if _is_wanted(call, worker, theme):
+            if len(found) == limit:
+                return WorkersAnswer(workers=found, cursor=last.decode())
+            found.append(_view_of(call, worker))
+            last = worker_id
+        work += 1 + len(worker.declared)
+        if work >= _AT_ONCE:
+            work = 0
+            await asyncio.sleep(0)
+    return WorkersAnswer(workers=found)
+
+
+def _visible(call: Call, worker: Worker) -> Iterator[tuple[int, str]]:
+    return (one for one in worker.declared if call.principal.may_theme(one[0]))
+
+
+def _is_wanted(call: Call, worker: Worker, theme: int | None) -> bool:
+    if theme is None and call.principal.may_all_themes:
+        return True
+    return any(theme in {None, one} for one, _ in _visible(call, worker))
+
+
+def _view_of(call: Call, worker: Worker) -> WorkerView:
+    gateway = call.front.gateway
+    pulse = gateway.pulse(worker.worker_id)
+    return WorkerView(
+        id=worker.worker_id.rpartition(b"/")[2].decode(),
+        name=worker.name,
+        host=worker.host,
+        release=worker.release,
+        slots=worker.slots,
+        active=pulse.active,
+        started_ms=worker.started_ms,
+        seen_ms=pulse.seen_ms,
+        functions={gateway.theme_name(theme): one for theme, one in _visible(call, worker)},
+    )

@@ -1,0 +1,252 @@
+"""Workers declare their functions, and clients read them."""
+
+import json
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ritornello_api.security.tokens import new_token
+from ritornello_state.members import DEFAULTS_LEVEL, LINKS_LEVEL
+from tests.api.http.client import Answer, Client, client
+from tests.api.security.files import entry
+from tests.api.servers import REPLICA, server, until
+from tests.api.test_functions import Node
+from tests.api.websocket.clients import connect
+
+PLAIN = {"parameters": [{"name": "address"}], "attempts": 3, "keep_ms": 1000}
+SCHEDULE = "/v1/themes/report/keys/schedule"
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[Any]:
+    found = Node()
+    await found.start()
+    found.freeze()
+    yield found
+    await found.stop()
+
+
+@pytest.fixture
+async def caller(node: Any) -> AsyncIterator[Client]:
+    async with client(node) as found:
+        yield found
+
+
+def every(seconds: int) -> dict[str, Any]:
+    return PLAIN | {"schedule": {"every_ms": seconds * 1000}}
+
+
+async def declare(caller: Client, worker: str, **functions: Any) -> Answer:
+    fields = {"name": f"h:{worker}", "host": "h", "release": "1.2", "slots": 8}
+    return await caller.put(f"/v1/workers/{worker}", json=fields | {"functions": functions})
+
+
+async def schedules(caller: Client, worker: str) -> Any:
+    return (await caller.post(f"/v1/workers/{worker}/renew")).json["schedules"]
+
+
+async def test_a_function_shows_its_declarations_workers_and_runs(caller: Client) -> None:
+    schema = {"type": "object", "maximum": 2**70}
+    await declare(caller, "old", ship=PLAIN)
+    await declare(caller, "new", ship=PLAIN | {"schema": schema, "of_a_later_release": 1})
+    await caller.post("/v1/workers/new/renew", json={"active": 3})
+    await caller.post("/v1/themes/ship/sessions?repeat_after=0")
+
+    ship = (await caller.get("/v1/functions/ship")).json
+    assert (ship["declaration"]["schema"], ship["declaration"]["attempts"]) == (schema, 3)
+    assert (ship["worker_count"], ship["counts"]["ready"], ship["schedule"]) == (2, 1, None)
+    newer, older = ship["declarations"]
+    assert (newer["hash"], newer["decides"], older["decides"]) == (ship["hash"], True, False)
+    assert [(one["name"], one["active"], one["functions"]) for one in ship["workers"]] == [
+        ("h:new", 3, {"ship": newer["hash"]}),
+        ("h:old", 0, {"ship": older["hash"]}),
+    ]
+    (listed,) = (await caller.get("/v1/functions")).json["functions"]
+    assert listed["declaration"] == ship["declaration"] | {"schema": None}
+
+
+async def test_a_worker_expires_without_renewals(node: Any, caller: Client) -> None:
+    await declare(caller, "a", ship=PLAIN)
+    await node.advance(89)
+    assert (await caller.post("/v1/workers/a/renew")).json["expires_ms"] == node.now_ms + 90_000
+    assert (await caller.delete("/v1/functions/ship")).problem == (409, "function_has_workers")
+    await node.advance(90)
+    assert (await caller.post("/v1/workers/a/renew")).problem == (404, "worker_not_found")
+    assert (await caller.get("/v1/functions/ship")).json["worker_count"] == 0
+    assert (await caller.delete("/v1/workers/a")).status == 200
+    assert (await caller.delete("/v1/functions/ship")).status == 200
+    assert (await caller.get("/v1/functions/ship")).problem == (404, "function_not_found")
+
+
+async def test_lists_have_pages(caller: Client) -> None:
+    for name in "cab":
+        await declare(caller, name, **{name: PLAIN})
+    for kind, field in (("functions", "name"), ("workers", "id")):
+        first = (await caller.get(f"/v1/{kind}?limit=2")).json
+        last = (await caller.get(f"/v1/{kind}?limit=2&cursor={first['cursor']}")).json
+        assert [one[field] for one in first[kind] + last[kind]] == ["a", "b", "c"]
+        assert last["cursor"] is None
+    (worker,) = (await caller.get("/v1/workers?function=b")).json["workers"]
+    assert worker["id"] == "b"
+
+
+async def test_the_newest_live_schedule_sets_the_times(caller: Client) -> None:
+    await declare(caller, "hourly", report=every(3600))
+    await declare(caller, "canary", report=every(60))
+    await declare(caller, "none", report=PLAIN)
+    await declare(caller, "restarted", report=every(3600))
+    assert (await schedules(caller, "none"))["report"]["schedule"]["every_ms"] == 60_000
+    await caller.delete("/v1/workers/canary")
+    assert (await schedules(caller, "none"))["report"]["schedule"]["every_ms"] == 3_600_000
+    await caller.delete("/v1/workers/hourly")
+    await caller.delete("/v1/workers/restarted")
+    assert await schedules(caller, "none") == {}
+
+
+@pytest.mark.parametrize(
+    ("how", "by"),
+    [
+        ("its holder", "worker"),
+        ("its holder, after a message", "cancel"),
+        ("its holder, for a caller", "cancel"),
+        ("another connection", "cancel"),
+        ("http", "cancel"),
+    ],
+)
+async def test_a_renewal_says_who_removed_a_schedule(
+    node: Any, caller: Client, how: str, by: str
+) -> None:
+    await declare(caller, "a", report=every(60))
+    async with connect(node) as holder, connect(node) as other:
+        call = json.dumps({"function": "report", "at": 5})
+        made = await holder.ask("new", theme="report", key="schedule", text=call)
+        run = {"id": made["id"], "epoch": made["epoch"]}
+        plan = (await schedules(caller, "a"))["report"]
+        assert (plan["planned"], plan["at_ms"], plan["removed_by"]) == (True, 5, None)
+        if how.endswith("message"):
+            await other.ask("send", id=run["id"], name="ritornello.cancel")
+        if how.endswith("caller"):
+            assert (await holder.error("remove", id=run["id"]))["code"] == "wrong_phase"
+        if how == "http":
+            await caller.delete(SCHEDULE, epoch=run["epoch"])
+        else:
+            await (holder if how.startswith("its") else other).ask("remove", **run)
+    plan = (await schedules(caller, "a"))["report"]
+    assert (plan["planned"], plan["at_ms"], plan["begun"]) == (False, 5, False)
+    assert (plan["removed_by"], plan["removed_ms"]) == (by, node.now_ms)
+
+
+async def test_a_schedule_is_failing_from_a_failure_until_a_success(
+    node: Any, caller: Client
+) -> None:
+    async def error() -> str:
+        shown = (await caller.get("/v1/functions/report")).json["schedule"]
+        assert shown["failing"] == bool(shown["error"])
+        return shown["error"]
+
+    async def plan(**fields: Any) -> None:
+        await node.advance(1)
+        call = {"function": "report", "at": node.now_ms, **fields}
+        await caller.post(f"{SCHEDULE}/replace", json.dumps(call).encode())
+
+    await declare(caller, "a", report=every(60))
+    await caller.post("/v1/themes/report/sessions?key=schedule&repeat_after=0")
+    await plan()
+    assert await error() == ""
+    for cause, reason in (("failed", "no rows\nat all"), ("requested", "it sleeps")):
+        (run,) = (await caller.post("/v1/acquire?themes=report")).json["sessions"]
+        fields = {"cause": cause, "reason": reason, "repeat_after": 0}
+        await caller.post(f"{SCHEDULE}/store", json=fields, epoch=run["epoch"])
+        assert await error() == "no rows"
+    await plan(failing="it gave up")
+    assert await error() == "it gave up"
+    await plan()
+    assert await error() == ""
+
+
+@pytest.mark.slow
+async def test_a_failing_schedule_is_a_warning(node: Any, caller: Client) -> None:
+    def warned() -> list[tuple[str, str]]:
+        found = node.front.warnings.current()
+        return [(one.theme, one.text) for one in found if one.code == "schedule_failing"]
+
+    call = json.dumps({"function": "report", "at": 5, "failing": "no rows"}).encode()
+    await caller.post("/v1/themes/report/sessions?key=schedule&repeat_after=60", call)
+    await caller.post("/v1/themes/plain/sessions?key=schedule&repeat_after=60", b"[" * 5000)
+    await until(warned)
+    assert warned() == [("report", "The schedule of report is failing: no rows")]
+    await caller.post(f"{SCHEDULE}/replace", b'{"function":"report","at":6}')
+    assert warned() == []
+
+
+async def test_the_policy_decides_the_history_before_the_declaration(caller: Client) -> None:
+    await declare(caller, "a", ship=PLAIN | {"history": "summary"})
+    for setting, kept in (("off", "off"), ("full", "full"), ("auto", "summary")):
+        theme = await caller.patch("/v1/themes/ship/policy", json={"history": setting})
+        assert theme.json["policy"]["history"] == setting
+        assert (await caller.get("/v1/functions/ship")).json["history"] == kept
+
+
+async def test_a_wrong_declaration_changes_nothing(caller: Client) -> None:
+    deep = json.loads('{"a":' * 70 + "1" + "}" * 70)
+    for name, fields, code, text in (
+        ("7", {}, "bad_request", "not the name of a function"),
+        ("a b", {}, "bad_request", "not the name of a function"),
+        ("b", {"attempts": 0}, "bad_request", "attempts"),
+        ("b", {"schedule": {}}, "bad_request", "either `every_ms` or `cron`"),
+        ("b", {"schema": deep}, "bad_request", "64 levels"),
+        ("b", {"schema": {"title": "x" * 70_000}}, "limit_exceeded", "declaration_bytes"),
+    ):
+        refused = (await declare(caller, "a", good=PLAIN, **{name: PLAIN | fields})).json
+        assert (refused["code"], text in refused["detail"]) == (code, True), refused
+    nested = b'{"functions":{"b":{"schema":{"a":' + b"[" * 50_000
+    headers = {"Content-Type": "application/json"}
+    assert (await caller.ask("PUT", "/v1/workers/a", nested, headers=headers)).status == 400
+    assert (await declare(caller, "a%2Fb", good=PLAIN)).status == 400
+    assert (await caller.get("/v1/functions")).json["functions"] == []
+    assert (await caller.get("/v1/workers")).json["workers"] == []
+
+
+async def test_a_token_declares_and_sees_only_its_functions(tmp_path: Path) -> None:
+    limited, free, reader = new_token(), new_token(), new_token()
+    tokens = (
+        entry(limited, "limited", '["operate"]', 'themes = ["ship"]')
+        + entry(free, "free", '["operate"]')
+        + entry(reader, "reader", '["read"]')
+    )
+    async with (
+        server(tmp_path, tokens=tokens) as node,
+        client(node, token=limited) as some,
+        client(node, token=free) as anybody,
+        client(node, token=reader) as reading,
+    ):
+        await declare(anybody, "both", ship=PLAIN, pay=PLAIN)
+        await declare(anybody, "secret", pay=PLAIN)
+        assert (await declare(some, "a", ship=PLAIN, pay=PLAIN)).status == 403
+        assert (await declare(reading, "a", ship=PLAIN)).status == 403
+        for path in ("/v1/functions/pay", "/v1/functions/none", "/v1/workers?function=pay"):
+            assert (await some.get(path)).status == 403
+        (function,) = (await some.get("/v1/functions")).json["functions"]
+        (worker,) = (await some.get("/v1/workers")).json["workers"]
+        assert (worker["id"], worker["functions"]) == ("both", {"ship": function["hash"]})
+
+        assert (await some.post("/v1/workers/secret/renew")).status == 404
+        assert (await declare(some, "secret", ship=PLAIN)).status == 200
+        await some.delete("/v1/workers/secret")
+        assert (await reading.get("/v1/functions/pay")).json["worker_count"] == 2
+
+
+@pytest.mark.parametrize("level", [DEFAULTS_LEVEL, LINKS_LEVEL])
+async def test_declarations_need_level_7(tmp_path: Path, level: int) -> None:
+    async with (
+        server(tmp_path, replica=replace(REPLICA, level=level)) as node,
+        client(node) as caller,
+    ):
+        assert (await declare(caller, "a", ship=PLAIN)).problem == (503, "unknown_operation")
+        assert (await caller.get("/v1/functions")).json["functions"] == []
+        assert "level 7" in (await caller.get("/v1/functions/ship")).json["detail"]
+        refused = await caller.patch("/v1/themes/7/policy", json={"history": "keep"})
+        assert "does not know this field or setting yet" in refused.json["detail"]
