@@ -32,6 +32,7 @@ from ritornello_api.words.requests import Part
 from ritornello_api.words.views import answer_of, cause_name, linked_view, message_view, view_of
 from ritornello_cluster import Address, MemberStatus, Node, NodeSettings, Status
 from ritornello_cluster.copies import StateCopy
+from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.meters import NodeMeters, Survey
 from ritornello_cluster.network.tls import TlsSource
 from ritornello_cluster.queues import Callback
@@ -221,6 +222,11 @@ class Gateway:
     def copy_state(self, timeout_ms: int) -> AbstractAsyncContextManager[StateCopy]:
         """A context with a copy of `state.db`: see `Node.copy_state`."""
         return self._node.copy_state(timeout_ms=timeout_ms)
+
+    @property
+    def history(self) -> Keeper:
+        """This node's history of ended runs: see `Keeper.read`."""
+        return self._node.history
 
     def watch_log(self, call: Callable[[bytes], object] | None) -> None:
         """Call `call` with the batches of other nodes before they are committed; None ends this."""

@@ -5,6 +5,8 @@ The changes since the last checkpoint go to the store in pieces, while batches c
 applied entry. Then the log is truncated, except for entries that followers still need. If the log
 has become too large, these entries are dropped too, and the followers get a snapshot.
 
+Entries before a checkpoint are never applied again, so its commit waits for the history.
+
 After a checkpoint, the machine packs the sessions in it, also in pieces.
 
 A full disk does not stop the node: the checkpoint is rolled back, and tried again.
@@ -13,6 +15,7 @@ A full disk does not stop the node: the checkpoint is rolled back, and tried aga
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from random import Random
 from typing import Protocol, Self
 
@@ -173,6 +176,7 @@ class Checkpoints:
         self.index = owner.machine.applied_index  # last entry in the checkpoint on disk
         self.written = 0  # checkpoints since the node started
         self.on_written: Callable[[], None] = _nothing
+        self.sync_history: Callable[[Callable[[], None]], None] = _call
 
     @property
     def pending_bytes(self) -> int:
@@ -254,6 +258,10 @@ class Checkpoints:
         if piece:
             self._store.put(piece, lambda error: self._pause(attempt, error))
         else:
+            self.sync_history(partial(self._commit, attempt))
+
+    def _commit(self, attempt: int) -> None:
+        if attempt == self._attempt:
             self._store.commit(self._index, self._term, lambda error: self._written(attempt, error))
 
     @property
@@ -374,6 +382,10 @@ class Checkpoints:
             elif waits_for_absent and not 0 < progress.match_index < base_index:
                 # A follower that lacks truncated entries needs a snapshot anyway.
                 yield progress.match_index or base_index
+
+
+def _call(then: Callable[[], None]) -> None:
+    then()
 
 
 def _nothing() -> None:

@@ -33,6 +33,8 @@ from ritornello_cluster.failures import (
     RemovedError,
     Stopping,
 )
+from ritornello_cluster.history.keeper import Keeper
+from ritornello_cluster.history.writer import HistoryThread, Writer
 from ritornello_cluster.introduction import Introduction
 from ritornello_cluster.membership import Change
 from ritornello_cluster.meters import NodeMeters, Survey, survey
@@ -71,6 +73,7 @@ _RELAY_BUFFER_BYTES = 1 << 20  # with more unsent data, relays would delay repli
 
 
 _CONNECTIONS = "its connections"
+_HISTORY_CLOSE_S = 1.0
 _POLL_S = 0.02
 _POLLS_PER_REQUEST = 50  # after this many polls, ask again, because the leader may have changed
 _ALONE_S = 1.0  # without a majority for this long, a stopping node no longer waits for answers
@@ -102,6 +105,8 @@ class Node(Greeter):
         self._replica: Replica | None = None
         self._journal: Journal | None = None
         self._checkpoint: CheckpointThread | None = None
+        self._history: Keeper | None = None
+        self._history_thread: HistoryThread | None = None
         self._transport: Transport | None = None
         self._directory: OsDirectory | None = None
         self._loop: asyncio.AbstractEventLoop
@@ -172,6 +177,11 @@ class Node(Greeter):
             probe=found.directory.probe,
         )
         self._checkpoint = checkpoint = CheckpointThread(found.state_file, loop)
+        # With the disk's id, so that a file from before the loss of the journal is not used.
+        owner = f"{settings.cluster_id}/{found.disk.disk_id}"
+        writer = Writer(settings.data_directory / "history.db", owner)
+        self._history_thread = thread = HistoryThread(writer, loop)
+        self._history = history = Keeper(found.machine, writer, thread.run, loop, settings.history)
         if settings.tunes_collector:
             self._collector = Collector()
         self._disk_is_new = found.disk.is_new
@@ -209,6 +219,10 @@ class Node(Greeter):
             disk=found.disk.disk_id,
             is_new=found.disk.is_new,
             address=str(settings.peers.get(settings.node_id, "")),
+            history=history,
+        )
+        history.free_bytes = partial(
+            reports.wanted_bytes, replica, found.space, found.state_file, journal
         )
         describe = partial(
             reports.condition, replica, _wall_ms(), found.space, found.state_file, journal
@@ -379,7 +393,11 @@ class Node(Greeter):
             closed: asyncio.Future[Any] = self._loop.create_future()
             self._checkpoint.close(partial(_set_once, closed))
             closing["its checkpoint"] = closed
+        history = None if self._history_thread is None else self._history_thread.close()
         late = await self._close_all(closing)
+        if history is not None:
+            # Only briefly: the last checkpoint has waited for it, and a restart replays the rest.
+            await asyncio.wait([history], timeout=_HISTORY_CLOSE_S)
         if self._directory is not None and late <= {_CONNECTIONS}:
             # Otherwise the disk hangs, and may still write: keep the lock until the process ends.
             directory, self._directory = self._directory, None
@@ -593,6 +611,13 @@ class Node(Greeter):
         if self._journal is None:
             raise ClusterError("the node is not started")
         return self._journal
+
+    @property
+    def history(self) -> Keeper:
+        """This node's history of ended runs. Raises `ClusterError` before the start."""
+        if self._history is None:
+            raise ClusterError("the node is not started")
+        return self._history
 
     @property
     def peer_tls(self) -> TlsSource | None:

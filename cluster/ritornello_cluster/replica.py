@@ -31,6 +31,8 @@ from ritornello_cluster.consensus.messages import (
     Forward,
     Handover,
     HandoverRefused,
+    HistoryPiece,
+    HistoryWanted,
     Installed,
     MalformedMessageError,
     MemberChange,
@@ -44,6 +46,8 @@ from ritornello_cluster.consensus.messages import (
 from ritornello_cluster.failures import RemovedError
 from ritornello_cluster.handovers import Handovers
 from ritornello_cluster.histogram import Histogram
+from ritornello_cluster.history.copying import Copying
+from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.introduction import NOBODY, Introduction
 from ritornello_cluster.membership import Membership
 from ritornello_cluster.memory import may_replace
@@ -158,6 +162,7 @@ class Replica:
         disk: int = 0,
         is_new: bool = False,
         address: str = "",
+        history: Keeper | None = None,
     ) -> None:
         """`machine` must have the state at the base of `log`, or at a later entry.
 
@@ -230,6 +235,11 @@ class Replica:
         self.checkpoints = Checkpoints(
             self, store, host, random, settings.checkpoint, self.snapshots.index_for
         )
+        self._history = history
+        self._copying: Copying | None = None
+        if history is not None:
+            self._copying = Copying(history, host, self.member.send, incarnation)
+            self.checkpoints.sync_history = history.sync
         self._has_caught_up = False  # whether this node has caught up with a leader since its start
         self._turn_is_due = False
         self._seen_index = self.member.committed_index  # last committed index that `turn` has seen
@@ -295,6 +305,8 @@ class Replica:
         self.checkpoints.stop()
         self.snapshots.stop()
         self.queue.fail(reason)
+        if self._history is not None:
+            self._history.stop()
 
     @property
     def lag(self) -> int:
@@ -356,6 +368,8 @@ class Replica:
         )
         if peer == self.member.leader:
             self.queue.restart()
+        if self._copying is not None:
+            self._copying.connected(peer, introduction.level)
 
     def disconnected(self, peer: str) -> None:
         self._streams.pop(peer, None)
@@ -364,6 +378,8 @@ class Replica:
         self.snapshots.disconnected(peer)
         self.membership.disconnected(peer)
         self.member.disconnected(peer)
+        if self._copying is not None:
+            self._copying.disconnected(peer)
 
     def receive(self, peer: str, payload: bytes | memoryview) -> None:
         """Handle a message. Raises `MalformedMessageError` before any change."""
@@ -460,6 +476,9 @@ class Replica:
                 self.membership.requested(peer, message)
             case MemberChangeAnswered():
                 self.membership.answered(message)
+            case HistoryWanted() | HistoryPiece():
+                if self._copying is not None:
+                    self._copying.receive(peer, message)
             case _:
                 raise MalformedMessageError(f"{type(message).__name__} is not handled")
 
@@ -573,6 +592,8 @@ class Replica:
                 self.applied_index = index
                 if command != NO_OP:
                     applied = machine.apply(index, command)
+                    if (applied.ended or applied.deleted) and self._history is not None:
+                        self._history.add(applied)
                     if machine.now_ms != self._ticked_ms:
                         self._ticked_ms = machine.now_ms
                         self._check_tick_delay()
@@ -705,6 +726,8 @@ class Replica:
         self.checkpoints.pause()
 
     def install(self, machine: StateMachine, index: int, term: int) -> None:
+        if self._history is not None:
+            self._history.install(machine)
         parts = self.machine.dismantle()
         self.machine = machine
         self.applied_index = index
@@ -784,6 +807,9 @@ class Replica:
         self.membership.check(leads=self.is_leader)
         self.snapshots.check()
         self.checkpoints.check()
+        if self._history is not None and self._copying is not None:
+            self._history.check()
+            self._copying.check()
         self.on_pulse()
         if self.checkpoints.pending_bytes or self.queue.no_room is not None:
             self._check_room()  # more often than every `COMPARE_S`, because the disk fills

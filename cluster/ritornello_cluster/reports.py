@@ -99,14 +99,7 @@ def condition(
     space.refresh()
     checkpoints = replica.checkpoints
     errors = (checkpoints.full_error, journal.full_error, journal.upkeep_error)
-    needs = file.needs
-    shortage = space.shortage(
-        needs.journal_bytes + journal.spare_bytes,
-        # The next checkpoint needs about as much space as the log entries since the last one.
-        max(needs.growth_bytes, checkpoints.pending_bytes),
-        file.reusable_bytes,
-        *errors,
-    )
+    shortage = space.shortage(*_needs(replica, file, journal), *errors)
     return Condition(
         version=version(),
         started_ms=started_ms,
@@ -120,6 +113,24 @@ def condition(
         connected=tuple(
             peer for peer, progress in member.replication.progress.items() if progress.is_connected
         ),
+    )
+
+
+def wanted_bytes(replica: Replica, space: Space, file: StateFile, journal: Journal) -> int:
+    """The free space that the history leaves: for new data, and for a snapshot or a backup."""
+    states = [one.state_bytes or 0 for one in replica.conditions.values()]
+    copy_bytes = max([replica.machine.size_bytes, replica.snapshots.offered_bytes, *states])
+    return space.wanted_bytes(*_needs(replica, file, journal)) + copy_bytes
+
+
+def _needs(replica: Replica, file: StateFile, journal: Journal) -> tuple[int, int, int]:
+    """The sizes for `Space.shortage`."""
+    needs = file.needs
+    return (
+        needs.journal_bytes + journal.spare_bytes,
+        # The next checkpoint needs about as much space as the log entries since the last one.
+        max(needs.growth_bytes, replica.checkpoints.pending_bytes),
+        file.reusable_bytes,
     )
 
 

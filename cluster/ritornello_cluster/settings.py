@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ritornello_cluster.failures import SettingsError
+from ritornello_cluster.history.keeper import HistorySettings
 from ritornello_cluster.memory import derived_limit
 from ritornello_cluster.network.settings import Address, Bind, Security, TransportSettings
 from ritornello_cluster.replica import ReplicaSettings
@@ -72,6 +73,7 @@ class NodeSettings:
     # As the leader, this node sets this limit for the state's size, unless an operator has set one.
     # 0: it sets none.
     state_bytes: int = field(default_factory=derived_limit)
+    history: HistorySettings = field(default_factory=HistorySettings)
 
     def __post_init__(self) -> None:
         _check_node_id("node_id", self.node_id)

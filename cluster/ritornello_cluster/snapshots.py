@@ -109,6 +109,7 @@ class Snapshots:
         self.sent = 0
         self.refused = 0  # transfers that failed on the follower's side
         self.installs = 0
+        self.offered_bytes = 0  # the size of the last snapshot that this node began to receive
         self.problem = ""  # why this node could not install the last snapshot that it received
 
     def stop(self) -> None:
@@ -318,6 +319,7 @@ class Snapshots:
         if receiving is not None and receiving.is_whole:
             return  # another snapshot is being verified, and will be answered
         self._drop()
+        self.offered_bytes = offer.size_bytes
         arrival = self._store.begin_arrival(offer.size_bytes)
         self._receiving = _Receiving(leader, offer, arrival)
         member.send(leader, ChunkWritten(member.term, offer.transfer, 0))
@@ -393,6 +395,7 @@ class Snapshots:
             self._owner.on_failure(raised)
             return
         self.installs += 1
+        self.offered_bytes = 0
         self.problem = ""
         _log.info(
             "%s has installed a snapshot from %s: %d bytes, up to entry %d",

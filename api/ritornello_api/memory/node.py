@@ -18,6 +18,8 @@ from ritornello_cluster import Address, MembersError, MemberStatus, Status
 from ritornello_cluster.condition import Condition, version
 from ritornello_cluster.failures import ClusterError, OperationError
 from ritornello_cluster.histogram import Histogram
+from ritornello_cluster.history.keeper import HistorySettings, Keeper
+from ritornello_cluster.history.writer import Writer
 from ritornello_cluster.meters import (
     DURATION_BUCKETS_S,
     LATENCY_BUCKETS_S,
@@ -60,6 +62,15 @@ class MemoryNode:
         # The node's incarnation, so that names of consumers are not reused after a restart.
         self._started_ms = self.clock.now_ms
         self.machine = StateMachine()
+        # A history in memory never waits for a disk, so it needs no thread.
+        self._writer = Writer(None, NODE_ID)
+        self.history = Keeper(
+            self.machine,
+            self._writer,
+            lambda job, then: loop.call_soon(then, job()),
+            loop,
+            HistorySettings(),
+        )
         self.machine.apply(1, encode_members(_MEMBERS))
         self.queue = DoubleQueue(NODE_ID, self._started_ms, loop, self, QueueSettings())
         self.queue.term = TERM
@@ -93,6 +104,8 @@ class MemoryNode:
         if self._timer is not None:
             self._timer.cancel()
         self.queue.fail("it was stopped")
+        self.history.stop()
+        self._writer.close()
 
     async def failure(self) -> Exception:
         """Wait until the node fails, because of a defect, and return the error."""
@@ -198,6 +211,7 @@ class MemoryNode:
         begin_s = self._loop.time()
         machine, queue = self.machine, self.queue
         applied = machine.apply(machine.applied_index + 1, batch.command)
+        self.history.add(applied)
         queue.limits = machine.limits
         queue.applied(batch, applied)
         self._listener.on_applied(applied)
@@ -208,6 +222,7 @@ class MemoryNode:
     def _pulse(self) -> None:
         """Check for expired leases and due sessions, unless `advance` is running and does this."""
         self._timer = self._loop.call_later(_PULSE_S, self._pulse)
+        self.history.check()
         if not self._advancing.locked():
             wake_ms = self.machine.next_wake_ms
             if wake_ms is not None and wake_ms <= self.clock.now_ms:

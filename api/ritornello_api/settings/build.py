@@ -19,6 +19,7 @@ from ritornello_api.telemetry.tracing import tracing_problem
 from ritornello_cluster import Address, ClusterError, NodeSettings, Security, TlsFiles
 from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.consensus.member import ConsensusSettings
+from ritornello_cluster.history.keeper import HistorySettings
 from ritornello_cluster.network.errors import NetworkError, SecurityError
 from ritornello_cluster.network.settings import Bind, addresses_in
 from ritornello_cluster.network.tls import load_contexts
@@ -222,6 +223,7 @@ class _Builder:
                 ),
                 timeout_ms=self._value("node.timeout_ms"),
                 stop_timeout_ms=self._value("node.stop_timeout_ms"),
+                history=HistorySettings(**self._group("history")),
             )
         except (ClusterError, NetworkError, ValueError) as error:
             # Rare: the table and the checks above find nearly all problems.

@@ -24,6 +24,7 @@ from typing import Any, NamedTuple
 from ritornello_cluster import Address, NodeSettings
 from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.consensus.member import ConsensusSettings
+from ritornello_cluster.history.keeper import HistorySettings
 from ritornello_cluster.network.settings import CLUSTER_CHARS_MAX, Bind
 from ritornello_cluster.queues import QueueSettings
 from ritornello_cluster.replica import ReplicaSettings
@@ -399,6 +400,7 @@ GROUPS: Mapping[str, str] = {
     "node": "The node's name, its data and the other members.",
     "journal": "The log on disk.",
     "checkpoint": "The state on disk, written in the background.",
+    "history": "Ended runs on disk. Each node has its own history.db.",
     "consensus": "Leader election. Use the same values on all nodes, except while you change them.",
     "queue": "Operations that wait for a batch.",
     "reaper": "Due sessions and expired leases.",
@@ -430,6 +432,7 @@ TABLE: tuple[Setting, ...] = (
     *_settings("node", NodeSettings),
     *_settings("journal", JournalSettings),
     *_settings("checkpoint", CheckpointSettings),
+    *_settings("history", HistorySettings),
     *_settings("consensus", ConsensusSettings),
     *_settings("queue", QueueSettings),
     *_settings("reaper", ReplicaSettings),

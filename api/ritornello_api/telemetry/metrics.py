@@ -38,6 +38,7 @@ from ritornello_api.telemetry.meters import LAG_PERIOD_S, OTHER, HttpMeter, Loop
 from ritornello_api.words.answers import PhaseName
 from ritornello_api.words.requests import op_name
 from ritornello_cluster.histogram import HistogramValues
+from ritornello_cluster.history.keeper import HistoryStatus
 from ritornello_cluster.meters import NodeMeters, Survey
 
 if TYPE_CHECKING:
@@ -63,6 +64,7 @@ class Reading(NamedTuple):
     front: "FrontEnd"
     node: NodeMeters
     survey: Survey
+    history: HistoryStatus
 
 
 class _UnmeasuredError(Exception):
@@ -380,6 +382,19 @@ METRICS: tuple[Declared, ...] = (
     _counter(
         "snapshots_installed_total", "Snapshots of the state that this node received from a leader."
     ),
+    # The history
+    _gauge("history_bytes", "Size of history.db.", lambda r: r.history.size_bytes),
+    _gauge("history_runs", "Ended runs and rounds in history.db.", lambda r: r.history.rows),
+    _gauge(
+        "history_queued_bytes",
+        "Ended runs that are not written yet. Above 32 MiB they are dropped, which makes a gap.",
+        lambda r: r.history.queued_bytes,
+    ),
+    _gauge(
+        "history_gaps",
+        "Times from which this node may lack ended runs. It copies them from its peers.",
+        lambda r: len(r.history.gaps),
+    ),
     # The state
     _gauge("state_bytes", "Size of the state, to compare with ritornello_state_limit_bytes."),
     _gauge("state_limit_bytes", "The size of the state above which new data is refused."),
@@ -568,10 +583,11 @@ class Metrics:
         """All metrics as text. Takes a few ms, and lets other tasks run in between."""
         if self._node.is_started:
             survey = await self._node.survey(busiest=THEMES_MAX)
-            reading = Reading(self, self._front, self._node.meters(), survey)
+            history = self._node.history.status()
+            reading = Reading(self, self._front, self._node.meters(), survey, history)
         else:
             nothing: Any = _Nothing()
-            reading = Reading(self, self._front, nothing, nothing)
+            reading = Reading(self, self._front, nothing, nothing, nothing)
         loop = asyncio.get_running_loop()
         text: list[bytes] = []
         begin_s = loop.time()

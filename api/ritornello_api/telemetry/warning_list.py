@@ -138,6 +138,7 @@ class WarningList:
         yield from warnings.of_disk_speed(
             node, write_s, gateway.journal_waits_s, is_leader=gateway.leader == node
         )
+        yield from warnings.of_history(node, gateway.history.status(), gateway.time_ms)
         yield from warnings.of_leases(node, last.leases_lost - samples[0].leases_lost)
         peer_tls = gateway.peer_tls
         yield from warnings.of_certificates(

@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from ritornello_api.gateway import ThemeView
 from ritornello_cluster import MemberStatus
+from ritornello_cluster.history.keeper import HistoryStatus
 from ritornello_cluster.network.certificates import Validity
 from ritornello_state.limits import DAY_MS, HOUR_MS, KIB, MINUTE_MS, SECOND_MS
 
@@ -21,6 +22,8 @@ Code = Literal[
     "disk_full",
     "disk_slow",
     "files_not_in_use",
+    "history_incomplete",
+    "history_not_written",
     "leases_lost",
     "member_unreachable",
     "no_workers",
@@ -130,6 +133,27 @@ def of_disk_speed(node: str, write_s: float, stalled_s: float, *, is_leader: boo
             "warn",
             f"The disk of {node} is slow: a write takes {_duration(write_s * SECOND_MS)}",
             cure,
+            node,
+        )
+
+
+def of_history(node: str, history: HistoryStatus, now_ms: int) -> Found:
+    """Check a node's history. An old gap is no news: no peer has its runs."""
+    if history.problem:
+        yield ClusterWarning(
+            "history_not_written",
+            "warn",
+            f"{node} cannot write its history: {history.problem}",
+            "Runs go on. Check the disk. To begin a new history, stop the node, and delete "
+            "history.db. It then copies what its peers have.",
+            node,
+        )
+    elif history.gaps and (age_ms := max(now_ms - history.gaps[-1].to_ms, 0)) < DAY_MS:
+        yield ClusterWarning(
+            "history_incomplete",
+            "info",
+            f"The history of {node} may lack runs that ended {_duration(age_ms)} ago or earlier",
+            "The node copies them if a peer has them. Until then, its answers name these times.",
             node,
         )
 

@@ -48,6 +48,8 @@ class Code(IntEnum):
     MEMBER_CHANGE_ANSWERED = 20
     REPORT = 21  # only to peers that sent their condition when they connected
     RELAY = 22  # only to peers that support level 5
+    HISTORY_WANTED = 23  # these two only to peers that support level 7
+    HISTORY_PIECE = 24
 
 
 class Append(NamedTuple):
@@ -236,6 +238,28 @@ class Relay(NamedTuple):
     data: bytes
 
 
+class HistoryWanted(NamedTuple):
+    """Asks for rows in a gap of the sender's history, see `history.copying`."""
+
+    term: int  # not used
+    number: int
+    offset: int  # in the answer with this number; 0 asks for a new answer
+    start: int  # the gap: see `Span`
+    stop: int
+    start_ms: int
+    stop_ms: int
+
+
+class HistoryPiece(NamedTuple):
+    """A piece of the answer to `HistoryWanted`. Without data, the sender has no answer."""
+
+    term: int  # not used
+    number: int
+    offset: int
+    size_bytes: int  # of the whole answer
+    data: bytes
+
+
 Message = (
     Append
     | Appended
@@ -259,6 +283,8 @@ Message = (
     | MemberChangeAnswered
     | Report
     | Relay
+    | HistoryWanted
+    | HistoryPiece
 )
 
 _BY_CODE: Final[dict[int, type[Message]]] = {
@@ -284,6 +310,8 @@ _BY_CODE: Final[dict[int, type[Message]]] = {
     Code.MEMBER_CHANGE_ANSWERED: MemberChangeAnswered,
     Code.REPORT: Report,
     Code.RELAY: Relay,
+    Code.HISTORY_WANTED: HistoryWanted,
+    Code.HISTORY_PIECE: HistoryPiece,
 }
 _CODES: Final[dict[type[Message], int]] = {kind: int(code) for code, kind in _BY_CODE.items()}
 

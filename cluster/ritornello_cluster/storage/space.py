@@ -56,14 +56,21 @@ class Space:
         free_bytes, total_bytes = self.free_bytes, self.total_bytes
         if free_bytes is None or total_bytes is None:
             return Shortage.NONE  # unknown
-        least_bytes = min(total_bytes // _LEAST_SHARE, _LEAST_MAX_BYTES)
-        reserve_bytes = max(fixed_bytes + growth_bytes, least_bytes)
+        reserve_bytes = self._reserve_bytes(fixed_bytes + growth_bytes)
         room_bytes = free_bytes + reusable_bytes
         if free_bytes < fixed_bytes or room_bytes < reserve_bytes:
             return Shortage.ALL_DATA
         if free_bytes < 2 * fixed_bytes or room_bytes < 2 * reserve_bytes:
             return Shortage.NEW_SESSIONS
         return Shortage.NONE
+
+    def wanted_bytes(self, fixed_bytes: int, growth_bytes: int, reusable_bytes: int) -> int:
+        """Free space with which there is no shortage, and time to free more before there is one."""
+        reserve_bytes = self._reserve_bytes(fixed_bytes + growth_bytes)
+        return max(5 * fixed_bytes // 2, 5 * reserve_bytes // 2 - reusable_bytes)
+
+    def _reserve_bytes(self, needed_bytes: int) -> int:
+        return max(needed_bytes, min((self.total_bytes or 0) // _LEAST_SHARE, _LEAST_MAX_BYTES))
 
     def _read(self) -> None:
         try:

@@ -1,0 +1,172 @@
+"""Fills the gaps of a node's history with rows from its peers, in the background.
+
+A node asks one peer at a time for its newest gap. The peer answers with the newest part of the gap
+that it has. A row can be larger than a frame, so the node fetches each answer in pieces. When all
+peers have been asked for all gaps, the node pauses, and doubles the pause each time.
+"""
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+
+from msgspec.structs import astuple
+
+from ritornello_cluster.consensus.host import Host
+from ritornello_cluster.consensus.messages import HistoryPiece, HistoryWanted, Message
+from ritornello_cluster.history.file import HistoryFile
+from ritornello_cluster.history.keeper import Keeper
+from ritornello_cluster.history.rows import Copy, GarbledError, packed, unpacked
+from ritornello_cluster.history.spans import Span
+from ritornello_state.limits import KIB
+from ritornello_state.members import DECLARATIONS_LEVEL
+
+_log = logging.getLogger(__name__)
+
+_PIECE_BYTES = 256 * KIB
+_ANSWER_S = 10.0
+_PAUSE_MIN_S, _PAUSE_MAX_S = 1.0, 60.0
+
+
+@dataclass(slots=True)
+class _Request:
+    peer: str
+    number: int
+    gap: Span
+    asked_s: float
+    data: bytearray = field(default_factory=bytearray)
+
+
+class Copying:
+    """Both sides of copying. `first_number` must differ from that of earlier processes."""
+
+    def __init__(
+        self,
+        keeper: Keeper,
+        host: Host,
+        send: Callable[[str, Message], object],
+        first_number: int,
+    ) -> None:
+        self._keeper = keeper
+        self._host = host
+        self._send = send
+        self._number = first_number
+        self._peers: list[str] = []  # those that are connected, and know the messages
+        self._answers: dict[str, tuple[int, bytes]] = {}  # by peer, until its last piece is sent
+        self._request: _Request | None = None
+        self._is_writing = False
+        self._tried: set[tuple[str, int, int]] = set()  # peers and gaps, since the last pause
+        self._pause_s = _PAUSE_MIN_S
+        self._not_before_s = 0.0
+
+    def connected(self, peer: str, level: int) -> None:
+        self.disconnected(peer)
+        if level >= DECLARATIONS_LEVEL:
+            self._peers.append(peer)
+            self._pause_s, self._not_before_s = _PAUSE_MIN_S, 0.0
+
+    def disconnected(self, peer: str) -> None:
+        if peer in self._peers:
+            self._peers.remove(peer)
+        self._answers.pop(peer, None)
+        if self._request is not None and self._request.peer == peer:
+            self._request = None
+
+    def receive(self, peer: str, message: HistoryWanted | HistoryPiece) -> None:
+        if isinstance(message, HistoryWanted):
+            self._wanted(peer, message)
+        else:
+            self._received(peer, message)
+
+    # The node with a gap
+
+    def check(self) -> None:
+        """Ask for the next rows, if it is time."""
+        now_s, request = self._host.time(), self._request
+        if request is not None and now_s > request.asked_s + _ANSWER_S:
+            self._give_up(request)
+        if self._request is not None or self._is_writing or now_s < self._not_before_s:
+            return
+        gaps = self._keeper.gaps()
+        for gap in reversed(gaps):
+            for peer in self._peers:
+                if (peer, gap.start, gap.stop) not in self._tried:
+                    self._number += 1
+                    self._request = _Request(peer, self._number, gap, now_s)
+                    self._ask(self._request)
+                    return
+        self._tried.clear()
+        self._not_before_s = now_s + self._pause_s
+        self._pause_s = min(2 * self._pause_s, _PAUSE_MAX_S) if gaps else _PAUSE_MIN_S
+
+    def _ask(self, request: _Request) -> None:
+        request.asked_s = self._host.time()
+        gap = astuple(request.gap)
+        self._send(request.peer, HistoryWanted(0, request.number, len(request.data), *gap))
+
+    def _give_up(self, request: _Request) -> None:
+        """Ask another peer for this gap, and this peer last from now on."""
+        self._request = None
+        self._tried.add((request.peer, request.gap.start, request.gap.stop))
+        self._peers.sort(key=request.peer.__eq__)
+
+    def _received(self, peer: str, piece: HistoryPiece) -> None:
+        request = self._request
+        if request is None:
+            return
+        if (peer, piece.number, piece.offset) != (request.peer, request.number, len(request.data)):
+            return
+        request.data += piece.data
+        if piece.data and len(request.data) < piece.size_bytes:
+            self._ask(request)
+            return
+        try:
+            copy = unpacked(bytes(request.data), Copy) if piece.data else None
+        except GarbledError as error:
+            _log.warning("cannot read the history from %s: %s", peer, error)
+            copy = None
+        if copy is None:
+            self._give_up(request)
+            self.check()
+            return
+        self._request, self._is_writing = None, True
+        self._keeper.fill(copy, partial(self._filled, request))
+
+    def _filled(self, request: _Request, error: Exception | None) -> None:
+        self._is_writing = False
+        # A gap that has become smaller is another gap.
+        self._tried.add((request.peer, request.gap.start, request.gap.stop))
+        if error is None:
+            # Leave half of the time to the work of both nodes.
+            now_s = self._host.time()
+            pause_s = min(now_s - request.asked_s, _PAUSE_MIN_S)
+            self._pause_s, self._not_before_s = _PAUSE_MIN_S, now_s + pause_s
+            self._host.call_later(pause_s, self.check)
+
+    # Its peer
+
+    def _wanted(self, peer: str, wanted: HistoryWanted) -> None:
+        number, data = self._answers.get(peer, (0, b""))
+        if wanted.offset:
+            self._answer(peer, wanted, data if number == wanted.number else b"")
+            return
+        gap = Span(wanted.start, wanted.stop, wanted.start_ms, wanted.stop_ms)
+        now_ms = self._keeper.now_ms
+
+        def read(file: HistoryFile) -> bytes:
+            copy = file.copy(gap, _PIECE_BYTES, now_ms)
+            return b"" if copy is None else packed(copy)
+
+        self._keeper.ask(read, partial(self._answer, peer, wanted))
+
+    def _answer(self, peer: str, wanted: HistoryWanted, found: bytes | Exception) -> None:
+        if peer not in self._peers:
+            return  # it may run an earlier release by now
+        data = found if isinstance(found, bytes) else b""
+        stop = wanted.offset + _PIECE_BYTES
+        if stop < len(data):
+            self._answers[peer] = wanted.number, data
+        else:
+            self._answers.pop(peer, None)
+        piece = data[wanted.offset : stop]
+        self._send(peer, HistoryPiece(0, wanted.number, wanted.offset, len(data), piece))

@@ -1,0 +1,388 @@
+"""Keeps the history of one node: queues ended sessions, and plans the jobs of the `Writer`.
+
+This module runs on the event loop, and never waits for the file. One job runs at a time. What the
+queue cannot hold is dropped. The file then does not cover that part of the log, which makes a gap.
+
+Deletions are never lost: after a start, a snapshot or a full queue, all deletions of the state are
+applied again before the next read.
+"""
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from ritornello_cluster.consensus.host import Host
+from ritornello_cluster.failures import ClusterError
+from ritornello_cluster.history.file import HistoryFile
+from ritornello_cluster.history.rows import Copy, Deletion, end_of
+from ritornello_cluster.history.spans import Span
+from ritornello_cluster.history.writer import Call, Outcome, Part, Run, Work, Writer
+from ritornello_cluster.storage.errors import StorageError
+from ritornello_state import Applied, Ended, StateMachine
+from ritornello_state.deletions import Deleted
+from ritornello_state.limits import DAY_MS, GIB, HOUR_MS, MIB, bounded
+
+_log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+_BATCH_ROWS = 500
+_BATCH_BYTES = 4 * MIB
+_WRITE_S = 1.0  # between two writes, unless a batch is full; also the pause after a failed one
+_SYNC_S = 1.0  # the longest wait of a checkpoint
+_STALLED_S = 5.0  # after this time, reads fail
+_READS_MAX = 256
+_DELETIONS_PAGE = 2048
+_DELETION_BYTES = 200
+
+
+@dataclass(frozen=True, slots=True)
+class HistorySettings:
+    """How much a node keeps of ended runs."""
+
+    keep_ms: int = bounded(
+        30 * DAY_MS,
+        HOUR_MS,
+        3650 * DAY_MS,
+        "How long the summary of an ended run is kept. Use the same value on all nodes.",
+    )
+    size_bytes: int = bounded(
+        0,
+        0,
+        65_536 * GIB,
+        "The maximum size of history.db; 0 means a tenth of the disk. Above it, the oldest "
+        "details are dropped, and then the oldest summaries. The file also shrinks if the node "
+        "needs the space.",
+    )
+    queue_bytes: int = 32 * MIB  # of ended sessions that are not written yet
+
+
+class HistoryUnavailableError(ClusterError):
+    """This node cannot read its history now. Another node may."""
+
+
+class Gap(NamedTuple):
+    """A time, with both borders, from which this node may lack ended runs."""
+
+    from_ms: int  # 0: unknown
+    to_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class Found(Generic[T]):
+    """The result of a read, and what may be missing in it."""
+
+    value: T
+    gaps: tuple[Gap, ...]  # oldest first
+
+
+class HistoryStatus(NamedTuple):
+    """For metrics and warnings."""
+
+    problem: str  # why the file is not written; empty if it is
+    size_bytes: int
+    rows: int
+    queued_bytes: int
+    gaps: tuple[Gap, ...]
+    since_ms: int  # older runs were dropped; 0: none
+
+
+class _Job(NamedTuple):
+    call: Call
+    then: Callable[[Any], None]  # gets the result of the call, or an exception
+    deadline_s: float | None = None  # only a read has one
+
+
+class Keeper:
+    """The history of one node. `run` runs a job outside of the event loop."""
+
+    def __init__(
+        self, machine: StateMachine, writer: Writer, run: Run, host: Host, settings: HistorySettings
+    ) -> None:
+        self.keep_ms = settings.keep_ms
+        self.free_bytes: Callable[[], int] = lambda: 0  # the space that the node wants on its disk
+        self._writer = writer
+        self._run = run
+        self._host = host
+        self._settings = settings
+        # The queue. `_ends` has the sessions from `_start` up to the last applied entry.
+        self._parts: list[Part] = []
+        self._ends: list[tuple[int, tuple[Ended, ...]]] = []
+        self._deletions: list[Deletion] = []
+        self._rows = 0
+        self._queued_bytes = 0
+        self._syncs: list[Callable[[], None]] = []
+        self._jobs: deque[_Job] = deque()
+        # The job in the thread
+        self._work: Work | None = None
+        self._job: _Job | None = None
+        self._work_bytes = 0
+        self._begun_s = host.time()
+        self._problem = ""
+        self._is_dropping = False
+        self._is_tidying = False
+        self._tidied_s = host.time()
+        self._is_stopped = False
+        self._follow(machine)
+
+    # The state
+
+    def _follow(self, machine: StateMachine) -> None:
+        self._machine = machine
+        # Below its level, a cluster has no history, so nothing is missing.
+        self._start = self._now if machine.knows_declarations else (0, 0)
+        self._unapplied: Iterator[Deleted] | None = machine.deletions()
+        # The record of a deletion expires with its rows, so these must go before the next read.
+        self._is_tidying = True
+        self._jobs.appendleft(self._tidy_job(None))
+
+    @property
+    def now_ms(self) -> int:
+        """The replicated time. Rows expire by it, so that one wrong clock drops nothing."""
+        return self._machine.now_ms
+
+    @property
+    def _now(self) -> tuple[int, int]:
+        """The border after the last applied entry, and its time."""
+        return end_of(self._machine.applied_index + 1), self._machine.now_ms
+
+    def install(self, machine: StateMachine) -> None:
+        """Continue with the state of a snapshot. The entries in between are a gap."""
+        self._close_part()
+        self._follow(machine)
+        self._next()
+
+    def add(self, applied: Applied) -> None:
+        """Queue the ends and the deletions of the last applied entry."""
+        if ended := applied.ended:
+            self._ends.append((applied.index, ended))
+            self._rows += len(ended)
+            for one in ended:
+                self._queued_bytes += one.size_bytes
+        if applied.deleted:
+            self._deletions += _deletions(applied.deleted)
+            self._queued_bytes += _DELETION_BYTES * len(applied.deleted)
+        if self._work is None and not self._problem:
+            if self._is_full:
+                self._begin()
+        elif self._queued_bytes + self._work_bytes > self._settings.queue_bytes:
+            self._drop_queue()
+
+    @property
+    def _is_full(self) -> bool:
+        return self._rows >= _BATCH_ROWS or self._queued_bytes >= _BATCH_BYTES
+
+    def _drop_queue(self) -> None:
+        if not self._is_dropping:
+            self._is_dropping = True
+            _log.warning("the history is not written fast enough, so it gets a gap")
+        if self._deletions:
+            self._unapplied = self._machine.deletions()
+        self._parts, self._ends, self._deletions = [], [], []
+        self._rows = self._queued_bytes = 0
+        self._start = self._now
+
+    def _close_part(self) -> None:
+        (start, start_ms), (stop, stop_ms) = self._start, self._now
+        if start == stop:
+            return
+        parts = self._parts
+        if parts and parts[-1].span.stop == start:  # after a failed write
+            last = parts[-1]
+            last.span = Span(last.span.start, stop, last.span.start_ms, stop_ms)
+            last.ends += self._ends
+        else:
+            parts.append(Part(Span(start, stop, start_ms, stop_ms), self._ends))
+        self._ends, self._start = [], (stop, stop_ms)
+
+    # Jobs
+
+    def check(self) -> None:
+        """Do what is due. Call this several times a second."""
+        now_s = self._host.time()
+        if not self._is_tidying and now_s - self._tidied_s >= _WRITE_S:
+            self._is_tidying = True
+            self._jobs.append(self._tidy_job(None))  # like each job, it writes the queue
+        late = [one for one in (self._job, *self._jobs) if one and _is_late(one, now_s)]
+        for one in late:
+            if one is self._job:
+                self._job = None
+            else:
+                self._jobs.remove(one)
+        for one in late:
+            one.then(HistoryUnavailableError("the history of this node does not respond"))
+        self._next()
+
+    def _next(self) -> None:
+        if self._work is None and not self._is_stopped:
+            is_due = self._is_full or self._unapplied is not None
+            if self._jobs or self._syncs or (is_due and not self._problem):
+                self._begin()
+
+    def _begin(self) -> None:
+        self._close_part()
+        if self._unapplied is not None and not self._problem:
+            page = _deletions(islice(self._unapplied, _DELETIONS_PAGE))
+            self._deletions += page
+            if len(page) < _DELETIONS_PAGE:
+                self._unapplied = None
+        is_complete = self._unapplied is None
+        job = self._jobs[0] if self._jobs else None
+        if job is not None and (is_complete or self._problem or job.deadline_s is None):
+            self._job = self._jobs.popleft()
+        call = None if self._job is None else self._job.call
+        self._work = work = Work(self._parts, self._deletions, bool(self._syncs), call)
+        syncs, self._syncs = self._syncs, []
+        self._parts, self._deletions = [], []
+        self._work_bytes, self._queued_bytes, self._rows = self._queued_bytes, 0, 0
+        self._begun_s = self._host.time()
+        self._run(partial(self._writer.do, work), partial(self._done, work, syncs, is_complete))
+
+    def _done(
+        self,
+        work: Work,
+        syncs: list[Callable[[], None]],
+        is_complete: bool,  # noqa: FBT001 - whether the job has all deletions
+        outcome: Outcome,
+    ) -> None:
+        job, self._job, self._work = self._job, None, None
+        problem = outcome.problem
+        if problem is None:
+            if self._problem:
+                _log.info("the history is written again")
+            self._is_dropping = False
+        else:
+            if not self._problem:
+                _log.error("the history is not written: %s", problem)
+            self._parts[:0] = work.parts
+            self._deletions[:0] = work.deletions
+            self._queued_bytes += self._work_bytes
+            is_complete = is_complete and not work.deletions
+        self._problem, self._work_bytes = "" if problem is None else str(problem), 0
+        for then in syncs:
+            then()
+        if job is not None:
+            is_read = job.deadline_s is not None
+            if is_read and (not is_complete or isinstance(outcome.error, StorageError)):
+                job.then(HistoryUnavailableError("this node cannot use the file of its history"))
+            else:
+                job.then(outcome.error or outcome.value)
+        self._next()
+
+    @property
+    def _busy_s(self) -> float:
+        return 0.0 if self._work is None else self._host.time() - self._begun_s
+
+    def sync(self, then: Callable[[], object]) -> None:
+        """Call `then` when all ends so far are on disk, or when waiting for that is too slow."""
+        is_called = False
+
+        def once() -> None:
+            nonlocal is_called
+            if not is_called:
+                is_called = True
+                then()
+
+        self._host.call_later(0 if self._busy_s > _SYNC_S else _SYNC_S, once)
+        if self._busy_s <= _SYNC_S or not self._syncs:
+            self._syncs.append(once)
+        self._next()
+
+    def stop(self) -> None:
+        """Begin no more jobs, and fail the reads that wait."""
+        self._is_stopped = True
+        jobs, self._jobs, self._job = (self._job, *self._jobs), deque(), None
+        for one in jobs:
+            if one is not None and one.deadline_s is not None:
+                one.then(HistoryUnavailableError("this node is being stopped"))
+
+    def _tidy_job(self, budget_bytes: int | None) -> _Job:
+        """A step of tidying. The budget stays the same until the last step."""
+
+        def step(file: HistoryFile) -> int | None:
+            budget = budget_bytes
+            if budget is None:
+                budget = self._writer.budget(file, self._settings.size_bytes, free_bytes)
+            return budget if self._writer.tidy(file, now_ms, self.keep_ms, budget) else None
+
+        def done(found: int | Exception | None) -> None:
+            if isinstance(found, int):
+                self._jobs.append(self._tidy_job(found))
+                return
+            self._is_tidying, self._tidied_s = False, self._host.time()
+            if found is not None and not isinstance(found, StorageError):
+                _log.error("cannot tidy the history", exc_info=found)
+
+        now_ms, free_bytes = self.now_ms, self.free_bytes()
+        return _Job(step, done)
+
+    # Reading
+
+    def ask(self, call: Call, then: Callable[[Any], None]) -> None:
+        """Run `call` with the file, after all ends and deletions so far.
+
+        `then` gets the result, an exception of the call, or `HistoryUnavailableError`.
+        """
+        if self._is_stopped or self._busy_s > _STALLED_S or len(self._jobs) >= _READS_MAX:
+            then(HistoryUnavailableError("the history of this node does not respond"))
+            return
+        self._jobs.append(_Job(call, then, self._host.time() + _STALLED_S))
+        self._next()
+
+    async def read(self, call: Callable[[HistoryFile], T]) -> Found[T]:
+        """Like `ask`, with the gaps. Raises `HistoryUnavailableError`, and what `call` raises."""
+        answer: asyncio.Future[Found[T] | Exception] = asyncio.get_running_loop().create_future()
+        now = self._now
+        self.ask(
+            lambda file: Found(call(file), _times(file.gaps(*now))),
+            lambda found: None if answer.done() else answer.set_result(found),
+        )
+        found = await answer
+        if isinstance(found, Exception):
+            raise found
+        return found
+
+    def gaps(self) -> list[Span]:
+        """The parts of the log that are neither in the file nor on their way to it."""
+        file = self._writer.file
+        if file is None:
+            return []
+        for part in (*(() if self._work is None else self._work.parts), *self._parts):
+            return file.gaps(part.span.start, part.span.start_ms)
+        return file.gaps(*self._start)
+
+    def fill(self, copy: Copy, then: Callable[[Exception | None], None]) -> None:
+        """Add rows of a peer, which may not know all deletions yet."""
+        ids = {one.summary.id for one in copy.rows}
+        deletions = _deletions(one for each in ids for one in self._machine.deletions_of(each))
+        self.ask(lambda file: file.write(copy.rows, copy.span, deletions), then)
+
+    def status(self) -> HistoryStatus:
+        file, problem = self._writer.file, self._problem
+        if self._busy_s > _STALLED_S:
+            problem = "its file does not respond"
+        size_bytes, rows, since_ms = (
+            (0, 0, 0) if file is None else (file.size_bytes, file.rows, file.since_ms)
+        )
+        queued_bytes = self._queued_bytes + self._work_bytes
+        return HistoryStatus(problem, size_bytes, rows, queued_bytes, _times(self.gaps()), since_ms)
+
+
+def _is_late(job: _Job, now_s: float) -> bool:
+    return job.deadline_s is not None and job.deadline_s < now_s
+
+
+def _times(spans: Iterable[Span]) -> tuple[Gap, ...]:
+    return tuple(Gap(one.start_ms, one.stop_ms) for one in spans)
+
+
+def _deletions(found: Iterable[Deleted]) -> list[Deletion]:
+    return [
+        Deletion(one.session_id, last=end_of(one.log_index + 1) - 1, only_details=one.only_details)
+        for one in found
+    ]

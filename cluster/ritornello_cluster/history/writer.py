@@ -1,0 +1,188 @@
+"""The thread of the history, and what it does with the file.
+
+One thread does all jobs in order. Each job first writes what has ended since the last one, so a
+read sees all earlier ends. No error leaves a job: the history must never stop a node.
+"""
+
+import asyncio
+import contextlib
+import logging
+import shutil
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any, NamedTuple
+
+from ritornello_cluster.history.ends import row_of
+from ritornello_cluster.history.file import HistoryFile, remove_history
+from ritornello_cluster.history.rows import Deletion, end_of
+from ritornello_cluster.history.spans import Span
+from ritornello_cluster.reasons import reason_of
+from ritornello_cluster.storage.errors import DamagedError, DiskFullError, StorageError
+from ritornello_state import Ended
+from ritornello_state.limits import MIB
+
+_log = logging.getLogger(__name__)
+
+_DISK_SHARE = 10  # the default budget
+_MEMORY_BYTES = 256 * MIB  # the default budget without a disk
+# A smaller history would not save a disk that is full.
+_LEAST_BYTES, _LEAST_SHARE = 4 * MIB, 64
+
+Call = Callable[[HistoryFile], Any]
+
+
+@dataclass(slots=True)
+class Part:
+    """A part of the log, with its ended sessions by the index of their entry."""
+
+    span: Span
+    ends: list[tuple[int, tuple[Ended, ...]]] = field(default_factory=list)
+
+
+class Work(NamedTuple):
+    """What a job does, in this order."""
+
+    parts: Sequence[Part]
+    deletions: Sequence[Deletion]
+    syncs: bool
+    call: Call | None
+
+
+class Outcome(NamedTuple):
+    """The result of a job."""
+
+    problem: StorageError | None  # why the parts and deletions must be written again
+    value: Any = None  # of the call
+    error: Exception | None = None  # of the call
+
+
+Then = Callable[[Outcome], None]
+Run = Callable[[Callable[[], Outcome], Then], object]
+
+
+class Writer:
+    """Opens the file when it is needed, and replaces it if it is damaged. All methods block."""
+
+    def __init__(self, path: Path | None, owner: str) -> None:
+        """Without `path`, the file is in memory. A file of another `owner` is replaced."""
+        self.file: HistoryFile | None = None  # the loop may read the attributes that need no lock
+        self._path = path
+        self._owner = owner
+
+    def do(self, work: Work) -> Outcome:
+        """Do a job. Raises nothing."""
+        problem = None
+        try:
+            self._with_file(lambda file: _write(file, work))
+        except StorageError as error:
+            problem = error
+        except Exception as error:  # noqa: BLE001 - a defect
+            problem = StorageError(reason_of(error))
+        if work.call is None:
+            return Outcome(problem)
+        try:
+            return Outcome(problem, self._with_file(work.call))
+        except Exception as error:  # noqa: BLE001 - the caller gets it
+            return Outcome(problem, error=error)
+
+    def _with_file(self, call: Call) -> Any:  # noqa: ANN401 - the result of the call
+        try:
+            return call(self._open())
+        except DamagedError as error:
+            _log.error("%s; the node begins a new one, and copies what its peers have", error)
+            self._discard()
+            return call(self._open())
+
+    def _open(self) -> HistoryFile:
+        if self.file is None:
+            self.file = HistoryFile(None if self._path is None else str(self._path), self._owner)
+        return self.file
+
+    def _discard(self) -> None:
+        with contextlib.suppress(StorageError):
+            self.close()
+        if self._path is not None:
+            remove_history(str(self._path))
+
+    def close(self) -> None:
+        """Close the file. The next job opens it again."""
+        file, self.file = self.file, None
+        if file is not None:
+            file.close()
+
+    def budget(self, file: HistoryFile, size_bytes: int, free_bytes: int) -> int:
+        """The size that the file may have: at most `size_bytes`, and with `free_bytes` left."""
+        if self._path is None:
+            return size_bytes or _MEMORY_BYTES
+        try:
+            disk = shutil.disk_usage(self._path.parent)
+        except OSError:
+            return size_bytes or max(file.size_bytes, _MEMORY_BYTES)
+        least_bytes = min(_LEAST_BYTES, disk.total // _LEAST_SHARE)
+        room_bytes = max(file.size_bytes + disk.free - free_bytes, least_bytes)
+        return min(size_bytes or disk.total // _DISK_SHARE, room_bytes)
+
+    def tidy(self, file: HistoryFile, now_ms: int, keep_ms: int, budget_bytes: int) -> bool:
+        """Do one step of `HistoryFile.tidy`. Deletes the file if a full disk prevents that."""
+        try:
+            return file.tidy(now_ms, keep_ms, budget_bytes)
+        except DiskFullError:
+            if file.size_bytes <= budget_bytes:
+                raise
+        _log.error("the node deletes its history, because the disk is too full to shrink it")
+        self._discard()
+        return False
+
+
+def _write(file: HistoryFile, work: Work) -> None:
+    for part in work.parts:
+        try:
+            rows = [
+                row
+                for index, ends in part.ends
+                for position, one in enumerate(ends)
+                if (row := row_of(one, end_of(index, position))) is not None
+            ]
+            file.write(rows, part.span)
+        except StorageError:
+            raise
+        except Exception:  # noqa: BLE001 - it would fail again, so leave a gap
+            _log.exception("cannot add ended runs to the history")
+    if work.deletions:
+        file.delete(work.deletions)
+    if work.syncs:
+        file.sync()
+
+
+class HistoryThread:
+    """Runs the jobs of a writer in order, and calls back on the loop."""
+
+    def __init__(self, writer: Writer, loop: asyncio.AbstractEventLoop) -> None:
+        self._writer = writer
+        self._loop = loop
+        self._jobs: SimpleQueue[tuple[Callable[[], Outcome], Then] | None] = SimpleQueue()
+        self._closed: asyncio.Future[None] = loop.create_future()
+        # A daemon, so that the process can end while the file hangs.
+        threading.Thread(target=self._work, name="history", daemon=True).start()
+
+    def run(self, job: Callable[[], Outcome], then: Then) -> None:
+        self._jobs.put((job, then))
+
+    def close(self) -> "asyncio.Future[None]":
+        """Close the file after all jobs, and end the thread."""
+        self._jobs.put(None)
+        return self._closed
+
+    def _work(self) -> None:
+        for job, then in iter(self._jobs.get, None):
+            self._answer(then, job())
+        with contextlib.suppress(StorageError):
+            self._writer.close()
+        self._answer(self._closed.set_result, None)
+
+    def _answer(self, then: Callable[[Any], None], answer: object) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(then, answer)
