@@ -69,6 +69,7 @@ def test_all_stored_data_is_there(folder: Path, directory: Path) -> None:
         ]
         assert shown == theme["sessions"]
         assert found[theme_id]["policy"].items() >= theme["policy"].items()
+        assert found[theme_id].get("declarations") == theme.get("declarations")
         assert found[theme_id]["name"] == theme.get("name", "")
     assert found.keys() == expected.keys()
 

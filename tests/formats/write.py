@@ -21,10 +21,13 @@ from ritornello_api.words.views import view_of
 from ritornello_cluster import Node
 from ritornello_state import Backoff, Cause, StateMachine
 from ritornello_state.operations import (
+    Abandon,
     Acquire,
     AcquireSession,
     Append,
     Await,
+    Declare,
+    DeleteHistory,
     Finish,
     Idempotent,
     Link,
@@ -32,6 +35,7 @@ from ritornello_state.operations import (
     New,
     Park,
     Publish,
+    Remove,
     Replace,
     Send,
     SetDefaults,
@@ -42,6 +46,8 @@ from ritornello_state.operations import (
 from ritornello_state.policy import POLICY_RANGES
 from tests.api.commands.disks import HOUR_MS, LONG_DATA, alone, die
 
+_DECLARATION = b'{"parameters":[],"attempts":3,"keep_ms":600000}'
+
 
 def content(machine: StateMachine) -> dict[str, Any]:
     """The part of a state that clients can see."""
@@ -51,6 +57,8 @@ def content(machine: StateMachine) -> dict[str, Any]:
         policy["backoff"] = Backoff(theme.policy.backoff).name.lower()
         name = machine.theme_name(theme.theme_id)
         themes[str(theme.theme_id)] = {"name": name, "policy": policy, "sessions": []}
+    for theme_id, function in machine.functions.items():
+        themes[str(theme_id)]["declarations"] = [one.body.decode() for one in function.live]
     for session in sorted(machine.sessions(), key=lambda one: one.session_id):
         view = msgspec.json.decode(msgspec.json.encode(view_of(session)))
         messages = machine.messages(session.session_id)
@@ -104,6 +112,15 @@ async def live(directory: Path) -> None:
         child = started.results[0]
         await node.submit(Publish(child.session_id, child.epoch, "url", b"here"))
         await node.submit(Finish(child.session_id, child.epoch, b"held"))
+        for worker, body in ((b"old", _DECLARATION), (b"new", _DECLARATION.replace(b"3", b"5"))):
+            await node.submit(Declare(worker, "h:1", "h", new=((8, "mail", 2, HOUR_MS, body),)))
+        schedule: Any = await node.submit(New(8, b"schedule", b'{"function":"mail","at":5}'))
+        await node.submit(Abandon(schedule.session_id, schedule.epoch))
+        await node.submit(DeleteHistory(schedule.session_id, HOUR_MS))
+        read: Any = await node.submit(New(8))
+        await node.submit(Finish(read.session_id, read.epoch, b"result", HOUR_MS))
+        await node.submit(Remove(read.session_id, None))
+        await node.submit(SetPolicy(7, (("history", 2),)))
         index = node.machine.applied_index
         while node.status().checkpoint_index < index:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.01)

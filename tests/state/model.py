@@ -64,6 +64,7 @@ from ritornello_state.limits import (
 )
 from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, LINKS_LEVEL
 from ritornello_state.operations import (
+    Abandon,
     Acquire,
     AcquireSession,
     Append,
@@ -72,10 +73,14 @@ from ritornello_state.operations import (
     Behind,
     Cause,
     Claim,
+    Declare,
+    DeleteHistory,
     Finish,
+    ForgetFunction,
     ForgetProposer,
     Heartbeat,
     Idempotent,
+    Leave,
     Link,
     NameTheme,
     New,
@@ -86,6 +91,7 @@ from ritornello_state.operations import (
     Publish,
     Release,
     Remove,
+    Renew,
     Replace,
     ResetFailures,
     ResetPolicy,
@@ -136,7 +142,8 @@ IN_TXN = (
     Publish,
     ResetFailures,
 )
-IN_IDEMPOTENT = (*IN_TXN, SetPolicy, SetDefaults, ResetPolicy, Pause, Resume, Txn)
+OF_LEVEL_7 = (Declare, Renew, Leave, ForgetFunction, DeleteHistory, Abandon)
+IN_IDEMPOTENT = (*IN_TXN, SetPolicy, SetDefaults, ResetPolicy, Pause, Resume, Txn, *OF_LEVEL_7)
 
 ModelEvent = tuple[EventKind, int, int, bytes | None, int]
 Move = tuple[Phase, Act, Phase]
@@ -253,6 +260,9 @@ class ModelState:
     sessions: dict[int, ModelSession] = field(default_factory=dict)
     themes: dict[int, ModelTheme] = field(default_factory=dict)
     consumers: dict[bytes, int] = field(default_factory=dict)  # time of the last request
+    functions: dict[int, Any] = field(default_factory=dict)  # see `model_declaring`
+    # By session and whether only the details go: the log index, and the time of expiry
+    deletions: dict[tuple[int, bool], tuple[int, int]] = field(default_factory=dict)
     last_session_id: int = 0
     key_epoch: int = 0  # highest epoch of all removed sessions with a key
     turn: int = 0
@@ -308,6 +318,7 @@ class Model:
         self.knows_functions = False
         self.knows_defaults = False
         self.knows_links = False
+        self.knows_declarations = False
         self.created_in_txn: set[int] = set()
         self.is_in_txn = False
         # Set for each batch:
@@ -620,6 +631,7 @@ class Model:
             _raise_exceeded("receipt_expires_after_ms", after_ms, limits.receipt_expires_after_ms)
         is_full = receipt is None and len(self.receipts) >= limits.receipts
         ends = isinstance(operation.operation, Remove | Store | Park | Finish | Await)
+        ends = ends or isinstance(operation.operation, Leave | ForgetFunction | Abandon)
         if not ends or not self._is_known(operation.operation):
             if is_full:
                 _raise_exceeded("receipts", len(self.receipts) + 1, limits.receipts)
@@ -1205,6 +1217,7 @@ class Model:
     def known_settings(self) -> dict[str, Range]:
         later = [] if self.knows_functions else ["max_active_per_group", "max_starts_per_minute"]
         later += [] if self.knows_links else ["in_order"]
+        later += [] if self.knows_declarations else ["history"]
         return {name: one for name, one in POLICY_RANGES.items() if name not in later}
 
     def do_SetPolicy(self, operation: SetPolicy) -> Result:  # noqa: N802

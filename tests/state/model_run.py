@@ -62,7 +62,7 @@ from ritornello_state.records import (
 )
 from ritornello_state.results import unpack_result
 from tests.state.disk import Disk
-from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6
+from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7
 from tests.state.model import (
     Asked,
     Expected,
@@ -72,6 +72,7 @@ from tests.state.model import (
     failures_of,
     without_texts,
 )
+from tests.state.model_declaring import DeclaringModel
 
 T = TypeVar("T")
 
@@ -389,7 +390,7 @@ class Run:
     """The model, one or two nodes, and all checks."""
 
     def __init__(self) -> None:
-        self.model = Model(LIMITS)
+        self.model = DeclaringModel(LIMITS)
         self.nodes = [Node(StateMachine())]
         self.index = 0
         self.coverage = Coverage()
@@ -409,8 +410,9 @@ class Run:
                 return self._apply_junk(step)
             case RaiseLevel():
                 model = self.model
-                entry = (LEVEL_3, LEVEL_5, LEVEL_6)[model.knows_functions + model.knows_defaults]
-                self._apply_everywhere(entry)
+                steps = model.knows_functions + model.knows_defaults + model.knows_links
+                self._apply_everywhere((LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7)[steps])
+                model.knows_declarations = model.knows_links
                 model.knows_links = model.knows_defaults
                 model.knows_defaults = model.knows_functions
                 model.knows_functions = True
@@ -484,6 +486,7 @@ class Run:
         assert results == expected.results
         assert applied.duplicate == expected.duplicate
         assert applied.raw_events == expected.events
+        assert set(applied.deleted) == model.deleted(self.index)
         for event in applied.events():
             assert event.log_index == self.index
         assert self.machine.now_ms >= now_ms, "time went back"
@@ -522,6 +525,12 @@ class Run:
         assert machine.size_bytes == model.size_bytes
         assert machine.next_due_ms == model.next_due_ms
         self._check_wake()
+        assert set(machine.deletions()) == model.deleted()
+        assert machine.workers.keys() == model.workers.keys()
+        assert {
+            theme_id: (one.deciding_hash, [live.body_hash for live in one.live][::-1])
+            for theme_id, one in machine.functions.items()
+        } == {key: (one.deciding, model.live(key)) for key, one in state.functions.items()}
         assert set(machine.consumers()) == set(state.consumers)
         assert {one.theme_id for one in machine.themes()} == set(state.themes)
         for theme_id, expected in state.themes.items():
@@ -531,6 +540,7 @@ class Run:
             assert dict(theme.defaults.settings if theme.defaults else ()) == expected.defaults
             assert set(machine.manual_settings(theme)) == model.manual(theme_id)
             assert theme.paused == expected.paused
+            assert (theme.history, theme.keep_ms) == model.kept(theme_id)
             assert theme.served == expected.served
             assert theme.can_serve == model.can_serve(theme_id)
             sessions = model.of_theme(theme_id)
@@ -561,6 +571,7 @@ class Run:
             for session_id, session in model.state.sessions.items()
             for number, message in session.messages.items()
         }
+        assert {(item.kind, item.fields) for item in items if item.kind > LINK} == model.rows()
         sessions = model.state.sessions.values()
         assert {item.fields for item in items if item.kind == VALUE} == {
             (one.session_id, name, *value) for one in sessions for name, value in one.values.items()
@@ -669,7 +680,7 @@ class Run:
         """Check that `next_wake_ms` is not later than the next event that needs a Tick."""
         model = self.model
         times = [model.next_due_ms] if model.next_due_ms is not None else []
-        times += [one.expires_ms for one in model.receipts.values()]
+        times += [one.expires_ms for one in model.receipts.values()] + model.expiries()
         times += [
             _bucket_end(model.deadline_ms(one))
             for one in model.state.sessions.values()

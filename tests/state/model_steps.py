@@ -11,6 +11,8 @@ from random import Random
 from typing import TypeVar
 
 from ritornello_state import LIMITS, Cause, OnConflict, Phase
+from ritornello_state import operations as op
+from ritornello_state.declaring import hash_of
 from ritornello_state.errors import Malformed, TxnAborted, UnknownOperation, UnsupportedVersion
 from ritornello_state.limits import (
     LIMIT_RANGES,
@@ -60,17 +62,18 @@ from ritornello_state.operations import (
     Unpark,
 )
 from ritornello_state.policy import POLICY_RANGES
-from ritornello_state.records import NOTICE
+from ritornello_state.records import CANCEL, NOTICE, SCHEDULE_KEY
 from tests.state.model import (
     ASLEEP,
     IN_IDEMPOTENT,
     IN_TXN,
     MALFORMED,
+    OF_LEVEL_7,
     Asked,
-    Model,
     ModelSession,
     Raw,
 )
+from tests.state.model_declaring import DeclaringModel
 from tests.state.model_run import (
     Abandon,
     Batch,
@@ -158,6 +161,7 @@ _POLICIES: dict[str, tuple[int, ...]] = {
     # The first value allows one start in 20 s, which is longer than most runs.
     "max_starts_per_minute": (3, 60, 300, 600),
     "in_order": (1,),
+    "history": (1, 2, 3, 3, 4),
 }
 # These limits are set more often, because they only matter in themes with several sessions.
 _SHARING = ("max_active_per_group", "max_starts_per_minute", "in_order", "in_order")
@@ -195,6 +199,12 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     Link: 16,
     Publish: 5,
     ResetFailures: 3,
+    op.Declare: 8,
+    op.Renew: 2,
+    op.Leave: 2,
+    op.ForgetFunction: 1,
+    op.DeleteHistory: 1,
+    op.Abandon: 3,
     Raw: 1,
 }
 
@@ -239,7 +249,7 @@ class Writer:
         self._idempotent: list[Idempotent] = []
 
     @property
-    def model(self) -> Model:
+    def model(self) -> DeclaringModel:
         return self.run.model
 
     # Chances
@@ -254,7 +264,8 @@ class Writer:
     # Steps
 
     def step(self) -> Step:
-        if not self.model.knows_links and self.chance(10 if self.model.knows_functions else 5):
+        model = self.model
+        if not model.knows_declarations and self.chance(10 if model.knows_functions else 5):
             return RaiseLevel()
         kinds = (
             (self.batch, 70),
@@ -374,6 +385,8 @@ class Writer:
         random = self.random
         if kind in _ON_SESSION:
             return self._on_session(kind)
+        if kind in OF_LEVEL_7:
+            return self._of_level_7(kind)
         match kind.__name__:
             case "New":
                 if len(self._sessions()) < POPULATION:
@@ -421,6 +434,43 @@ class Writer:
                 return NameTheme(self._theme(), self._name())
             case _:
                 return random.choice(_RAW)
+
+    def _of_level_7(self, kind: type[Asked]) -> Operation:
+        random = self.random
+        worker, active = (
+            self.mostly(random.choice((b"u", b"v", b"ww")), 1, b""),
+            self.mostly(2, 2, -1),
+        )
+        match kind.__name__:
+            case "Declare":
+                return self._declare(worker, active)
+            case "Renew":
+                return op.Renew(worker, active)
+            case "Leave":
+                return op.Leave(worker)
+            case "ForgetFunction":
+                return op.ForgetFunction(self._theme())
+            case "DeleteHistory":
+                return op.DeleteHistory(random.randrange(4), random.choice((0, 1, 300, 5000)))
+            case _:
+                found = [one for one in self._sessions() if one.key == SCHEDULE_KEY]
+                if not found:
+                    return op.Abandon(self.model.state.last_session_id, 1)
+                one = random.choice(found)
+                return op.Abandon(one.session_id, one.epoch if one.phase is Phase.ACTIVE else None)
+
+    def _declare(self, worker: bytes, active: int) -> op.Declare:
+        known, new = [], []
+        for _ in range(self.random.choice((0, 1, 1, 2))):
+            theme, version = self.mostly(1, 50, self._theme()), self.random.randrange(20)
+            body = self.mostly(b"v%d" % version, 2, bytes(60_000), bytes(70_000))
+            if self.chance(20):
+                known.append((theme, hash_of(body)))
+            else:
+                name = self.mostly(self.model.names.get(theme, "n"), 5, self._name())
+                new.append((theme, name, self.mostly(version % 4, 1, 4), version, body))
+        name = self.mostly("h:1", 1, "n" * 201)
+        return op.Declare(worker, name, "h", "1", 8, active, tuple(known), tuple(new))
 
     def _release(self) -> Release:
         usual = self.random.choice((Cause.FAILED, Cause.DISCONNECTED, Cause.SHUTDOWN))
@@ -494,7 +544,7 @@ class Writer:
             times += [
                 model.deadline_ms(one) for one in self._sessions() if one.phase is Phase.ACTIVE
             ]
-            times += [one.expires_ms for one in model.receipts.values()]
+            times += [one.expires_ms for one in model.receipts.values()] + model.expiries()[-1:]
             times = [one for one in times if now_ms < one < now_ms + 100_000]
             if times:
                 by_ms = random.choice(times) - now_ms + random.choice((-1, 0, 0, 0, 1, 128))
@@ -575,7 +625,9 @@ class Writer:
                 )
             case "Send":
                 start = self.random.choice((None, b"", b"start"))
-                return Send(target, self.mostly(self._name(), 5, NOTICE), self._data(), start)
+                return Send(
+                    target, self.mostly(self._name(), 10, NOTICE, CANCEL), self._data(), start
+                )
             case "Link":
                 notify = self.mostly(1, 30, 0, 0, 0, 0, 2)
                 return Link(target, self._children(), notify, self.mostly("", 30, self._name()))
@@ -617,7 +669,7 @@ class Writer:
         return self.mostly(usual, 1, 7, 0, THEME_MAX, -1, THEME_MAX + 1)
 
     def _key(self) -> bytes | None:
-        usual = self.random.choice((None, None, b"k", b"l", b"mm"))
+        usual = self.random.choice((None, None, b"k", SCHEDULE_KEY, b"mm"))
         return self.mostly(usual, 1, b"", b"x" * 257)
 
     def _consumer(self) -> bytes | None:

@@ -34,7 +34,8 @@ incarnation=2 sequence=7 term=3`. Times count from the start of the scenario.
     consumers          with last request      size          as state_bytes counts it
     receipts           idempotency keys       session-ids   of all sessions
     messages s1        with their times       links         all, with their state
-    values s1          with their times
+    values s1          with their times       functions     with their declarations
+    deletions          from the history
 
     checkpoint         write the changes      checkpoint begin, checkpoint end: the same, but with
     restart            load them, replay      commands in between
@@ -77,7 +78,7 @@ from ritornello_state import (
 )
 from ritornello_state.limits import LIMIT_RANGES
 from ritornello_state.operations import Store, Tick
-from ritornello_state.policy import POLICY_RANGES
+from ritornello_state.policy import POLICY_RANGES, History
 from ritornello_state.records import (
     ANSWERS,
     CHECK,
@@ -309,9 +310,11 @@ class Runner:
             "checkpoint": self._checkpoint,
             "clock": self._show_clock,
             "consumers": self._show_consumers,
+            "deletions": self._show_deletions,
             "envelope": self._envelope,
             "events": self._show_events,
             "export-import": self._export_import,
+            "functions": self._show_functions,
             "level": self._raise_level,
             "limits": self._show_limits,
             "links": self._show_links,
@@ -505,6 +508,33 @@ class Runner:
             raise ValueError("the only levels are 3, 5, 6 and 7")
         self._apply(entries[level])
         return [f"the level is {level}"]
+
+    def _show_functions(self, command: Command) -> list[str]:
+        _no_arguments(command)
+        machine, lines = self._machine, []
+        for theme_id, function in sorted(machine.functions.items()):
+            history = History(machine.history_of(theme_id)).name.lower()
+            lines.append(f"{machine.theme_name(theme_id)}: history={history}")
+            for one in reversed(function.declarations):
+                words = [bytes_text(one.body), *(["decides"] if one is function.deciding else [])]
+                words += [
+                    f"{bytes_text(key)}(until {since_start(machine.pulse(key).expires_ms)})"
+                    for key, worker in sorted(machine.workers.items())
+                    if one.identity in worker.declared
+                ]
+                lines.append(" ".join([" ", *words]))
+            if function.removal is not None:
+                how = "abandoned" if function.removal.is_abandoned else "cancelled"
+                lines.append(f"  its schedule was {how}")
+        return lines or ["no functions"]
+
+    def _show_deletions(self, command: Command) -> list[str]:
+        _no_arguments(command)
+        return [
+            f"{'details' if one.only_details else 'all'} of s{one.session_id} "
+            f"up to index {one.log_index}"
+            for one in sorted(self._machine.deletions())
+        ] or ["no deletions"]
 
     def _export_import(self, command: Command) -> list[str]:
         _no_arguments(command)

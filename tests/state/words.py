@@ -26,18 +26,23 @@ from ritornello_state import (
     Session,
     Stored,
 )
+from ritornello_state.declaring import hash_of
 from ritornello_state.errors import KeyConflict, NotStale, TxnAborted
 from ritornello_state.limits import DAY_MS, HOUR_MS, LIMIT_RANGES, MINUTE_MS, SECOND_MS, YEAR_MS
 from ritornello_state.operations import (
     OPERATIONS,
     Acquire,
     Barrier,
+    Declare,
+    ForgetFunction,
     ForgetProposer,
     Heartbeat,
     Idempotent,
+    Leave,
     NameTheme,
     Pause,
     Release,
+    Renew,
     ResetPolicy,
     Resume,
     SetDefaults,
@@ -47,10 +52,13 @@ from ritornello_state.operations import (
     Tick,
     Txn,
 )
-from ritornello_state.policy import POLICY_RANGES
+from ritornello_state.policy import POLICY_RANGES, History
 from ritornello_state.records import (
     ANSWERS,
     CONSUMER,
+    DECLARATION,
+    DELETION,
+    FUNCTION,
     GROUP,
     HELD_MS,
     LINK,
@@ -58,11 +66,13 @@ from ritornello_state.records import (
     META,
     NAME,
     PARENT,
+    PULSE,
     RECEIPT,
     SESSION,
     THEME,
     VALUE,
     WINDOW,
+    WORKER,
 )
 
 # The start time of a scenario. It is not 0, so that confusing times and durations fails a test.
@@ -96,6 +106,11 @@ _KIND_NAMES = {
     VALUE: "value",
     PARENT: "parent",
     LINK: "link",
+    FUNCTION: "function",
+    DECLARATION: "declaration",
+    WORKER: "worker",
+    PULSE: "pulse",
+    DELETION: "deletion",
 }
 
 
@@ -224,7 +239,22 @@ def _to_member(kind: type[IntEnum]) -> Callable[[str], int]:
     return convert
 
 
+def _to_new(word: str) -> tuple[int, str, int, int, bytes]:
+    theme, name, history, keep, body = word.split(":")
+    return int(theme), name, _to_member(History)(history), to_duration_ms(keep), _to_bytes(body)
+
+
+def _to_known(word: str) -> tuple[int, str]:
+    theme, body = word.split(":")
+    return int(theme), hash_of(_to_bytes(body))
+
+
 _WORD_TO_FIELD: dict[str, Callable[[str], object]] = {
+    "active": to_int,
+    "known": lambda word: tuple(map(_to_known, word.split(","))),
+    "new": lambda word: tuple(map(_to_new, word.split(","))),
+    "session_id": to_int,
+    "worker": _to_bytes,
     "cause": _to_member(Cause),
     "consumer": _to_bytes,
     "count": to_int,
@@ -259,7 +289,11 @@ _WORD_TO_FIELD: dict[str, Callable[[str], object]] = {
 }
 # Fields that are written without their name.
 _PLAIN_FIELD: dict[type[Operation], str] = {
+    Declare: "worker",
+    ForgetFunction: "theme",
     ForgetProposer: "proposer",
+    Leave: "worker",
+    Renew: "worker",
     Heartbeat: "consumer",
     NameTheme: "theme",
     Pause: "theme",
@@ -467,7 +501,9 @@ def _int_line(asked: Operation | None, result: int) -> str:
     match asked:
         case Tick():
             return f"now {since_start(result)}"
-        case Heartbeat():
+        case ForgetFunction():
+            return f"it has {result} workers" if result else "forgotten"
+        case Heartbeat() | Renew():
             return f"renewed {result}"
         case Release():
             return f"still holds {result}"
