@@ -9,6 +9,7 @@ The methods take decoded operations. The types of their fields were already chec
 types inside lists (`operations.shapes`). Empty data does not add a chunk.
 """
 
+import re
 from heapq import nsmallest
 from itertools import chain
 from typing import Any, Final, Never
@@ -119,6 +120,12 @@ _RELEASE_CAUSES: Final = {
 }
 _FULL: Final = int(History.FULL)
 _CONFLICTS: Final = frozenset(OnConflict)
+# The form of a record of a run. No JSON decoder, because its limits may differ between nodes.
+_RECORD: Final = re.compile(rb'\s*\{\s*"(n|step|patch|rewind|forget)"\s*:.*\}\s*', re.DOTALL)
+_NO_RECORD: Final = (
+    "bring_forward would add this data to the journal of a run, and damage it: use "
+    "return_existing, or send the run a message"
+)
 
 
 def _exceeded(limit: str, value: int, bound: int) -> Never:
@@ -237,6 +244,11 @@ class Executor:
             _NEW.check(DONE, NOTHING)
             self._end(done)
 
+    def _is_run(self, session: Session) -> bool:
+        """Whether an open session is a run of a declared function."""
+        is_declared = session.theme.theme_id in self._tables.functions
+        return is_declared and bool(session.chunks) and b'"function"' in session.chunks[0]
+
     def _new_with_held_key(self, holder: Session, data: bytes, on_conflict: int) -> Created:
         if on_conflict == OnConflict.RETURN_EXISTING:
             return Created(holder.session_id, 0, holder.revision, False)  # noqa: FBT003
@@ -244,6 +256,8 @@ class Executor:
         if on_conflict == OnConflict.REJECT or not _NEW.allows(source, READY):
             raise Refused(KeyConflict(holder.session_id, source.name.lower()))
         if data:
+            if self._is_run(holder) and _RECORD.fullmatch(data) is None:
+                raise Refused(Malformed(_NO_RECORD))
             self._check_growth(holder, len(data))
         self._revise(holder)
         self._tables.leave(holder)
