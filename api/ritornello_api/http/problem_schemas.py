@@ -55,6 +55,10 @@ _BY_CODE = _described(
     maximum=(_INTEGER, "With `out_of_range`: the largest allowed value."),
     was_sent=(_FLAG, "With `timed_out` and `stopping`: whether the request had left the node."),
     waited_ms=(_INTEGER, "With `timed_out`: how long the node has waited."),
+    gaps=(
+        {"type": "array", "items": {"$ref": REFERENCE.format(name="Gap")}},
+        "With `run_not_found`: times for which this node may lack ended runs.",
+    ),
     reason=(_TEXT, "With `no_leader` and `stopping`: why."),
 )
 _OF_DOCUMENT = {

@@ -74,7 +74,8 @@ class Run(Struct, kw_only=True):
 
     It has ended if it has `ended_ms`. Only a run that has returned has a `result`, or a
     `result_reference` for a large one. `failures` counts those in a row while the run is open, and
-    then all. Lists leave out the fields from `has_details` on.
+    then all. Lists leave out the fields from `has_details` on. With `gaps`, the details or a newer
+    run may be missing at this node.
     """
 
     id: str
@@ -104,12 +105,14 @@ class Run(Struct, kw_only=True):
     args_reference: Text = UNSET
     result: Raw = NO_VALUE
     result_reference: Text = UNSET
+    result_base64: bytes | UnsetType = UNSET  # only a theme without a function has such results
     trace: Text = UNSET
     failed_ms: Number = UNSET
     revision: Number = UNSET
     steps: Number = UNSET
     messages: list[RunMessage] | UnsetType = UNSET
     unknown_records: Number = UNSET
+    gaps: list[Gap] | UnsetType = UNSET
 
 
 class StartedRun(Run, kw_only=True):
@@ -124,11 +127,15 @@ class StartedRun(Run, kw_only=True):
 
 
 class RunsAnswer(Struct, kw_only=True):
-    """A page of runs, newest first. Only the last page has no `cursor`; others may be empty."""
+    """A page of runs, newest first. Only the last page has no `cursor`; others may be empty.
+
+    Runs that ended before `kept_since_ms` were dropped.
+    """
 
     runs: list[Run]
     cursor: str | None
     gaps: list[Gap]
+    kept_since_ms: Number = UNSET
 
 
 class StepsAnswer(Struct, kw_only=True):
@@ -138,6 +145,7 @@ class StepsAnswer(Struct, kw_only=True):
     count: int
     cursor: str | None
     has_details: bool
+    gaps: list[Gap] | UnsetType = UNSET
 
 
 class RunSentAnswer(Struct, kw_only=True):

@@ -7,11 +7,14 @@ from aiohttp import web
 from msgspec import UNSET
 from msgspec.structs import asdict
 
+from ritornello_api.functions.declarations import declared
 from ritornello_api.http.calls import Call
 from ritornello_api.runs import records
 from ritornello_api.runs.answers import Run, RunSentAnswer, StartedRun
+from ritornello_api.runs.arguments import mismatch
 from ritornello_api.runs.ended import KEPT_STEPS
 from ritornello_api.runs.finding import (
+    find_ended,
     find_open,
     has_ended,
     not_found,
@@ -47,8 +50,8 @@ async def start(call: Call) -> web.Response:
     encoded = new.encoded(None)
     await call.catch_up()
     gateway = call.front.gateway
-    holder = None if fields.key is None else await _holder(call, (theme, ask.key_of(fields.key)))
-    if holder is None and not is_repeated(call, new.idempotency_key):
+    is_taken = fields.key is not None and await _is_taken(call, (theme, ask.key_of(fields.key)))
+    if not is_taken and not is_repeated(call, new.idempotency_key):
         _check(call, function, theme, fields)
     call.front.names.number(function, call.principal)
     created: Created = await call.submit(encoded)
@@ -65,7 +68,7 @@ async def start(call: Call) -> web.Response:
             ended_ms=gateway.now_ms,
             failures=0,
         )
-    answer = StartedRun(**asdict(run), created=created.created, declared=False)
+    answer = StartedRun(**asdict(run), created=created.created, declared=gateway.is_declared(theme))
     if not answer.declared:
         answer.note = f"no worker has declared {function}, so check its name and its arguments"
     location = {"Location": f"{call.prefix}/v1/runs/{run.id}"}
@@ -93,28 +96,37 @@ def _new(call: Call, function: str, theme: int, fields: StartFields) -> ask.New:
     return new
 
 
-async def _holder(call: Call, target: Target) -> object:
-    """The run that has a key, if any. Raises `Refusal` if another kind of session has it."""
-    session = await session_of(call, target, is_stale=True)
-    try:
-        return session and await run_of(session)
-    except Refusal:
-        raise refusal(409, "key_conflict", "a session that is not a run has this key") from None
+async def _is_taken(call: Call, target: Target) -> bool:
+    """Whether a run has a key. Raises `Refusal` if another kind of session has it."""
+    session = await session_of(call, target)
+    if session is not None and await run_of(session) is None:
+        raise refusal(409, "key_conflict", "a session that is not a run has this key")
+    return session is not None
 
 
 def _check(call: Call, function: str, theme: int, fields: StartFields) -> None:
-    """Refuse a start that the Python client would refuse."""
+    """Refuse a start that the Python client would refuse. Raises `Refusal`."""
     if fields.group is None and call.front.gateway.theme(theme).policy.in_order:
         raise bad_request(f"the runs of {function} are done in order, so each needs a `group`")
+    known = declared(call.front.gateway, theme)
+    if known is None:
+        return
+    declarations = known.live or (known.deciding,)
+    if fields.key == records.SCHEDULE and any(one.schedule for one in declarations):
+        raise bad_request(f"the key {fields.key} is for the schedule of {function}: use run_now")
+    problems = [mismatch(one, len(fields.args), fields.kwargs) for one in declarations]
+    if fields.check and all(problems):
+        raise refusal(422, "arguments_mismatch", f"{function}{problems[0]}")
 
 
 async def _started(call: Call, session_id: int, wait_ms: int) -> Run | None:
     """Read a run that was started. Nothing may fail now, or the caller would start another."""
     with suppress(Refusal):  # the node stops, or has too many waiting requests
-        await session_of(call, session_id, wait_ms, is_stale=True)
+        await session_of(call, session_id, wait_ms)
     with suppress(Refusal):
-        if session := await session_of(call, session_id, is_stale=True):
-            return (await run_of(session)).view(with_details=True)
+        session = await session_of(call, session_id)
+        found = await (find_ended(call, session_id) if session is None else run_of(session))
+        return None if found is None else found.view(with_details=True)
     return None
 
 

@@ -12,11 +12,11 @@ from contextlib import suppress
 from aiohttp import web
 from msgspec import UNSET, Struct
 
+from ritornello_api.functions.declarations import declared
 from ritornello_api.http.calls import Call
 from ritornello_api.runs import repairs
 from ritornello_api.runs.answers import RunCancelledAnswer
 from ritornello_api.runs.finding import find, find_open, session_of, target_of, theme_of
-from ritornello_api.runs.records import CANCEL, SCHEDULE
 from ritornello_api.runs.repairs import Operations
 from ritornello_api.runs.requests import (
     CancelFields,
@@ -32,6 +32,7 @@ from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_state.operations import Target
+from ritornello_state.records import CANCEL, SCHEDULE_KEY
 
 # These errors mean that the run has changed since it was read.
 _CHANGED = frozenset(("lease_lost", "revision_mismatch", "session_not_found", "wrong_phase"))
@@ -55,7 +56,7 @@ async def cancel(call: Call) -> web.Response:
     session_id = target if isinstance(target, int) else 0
     if undoes is None:
         run = await find_open(call, target)
-        undoes, session_id = _undoes(fields), ask.session_of(run.session.id)
+        undoes, session_id = _undoes(call, run, fields), ask.session_of(run.session.id)
         await _change(call, session_id, keys[undoes], _asking if undoes else _removing)
     if undoes:
         await _wake(call, session_id or target)
@@ -64,15 +65,23 @@ async def cancel(call: Call) -> web.Response:
     )
 
 
-def _undoes(fields: CancelFields) -> bool:
-    if not fields.undo and not fields.force:
+def _undoes(call: Call, run: OpenRun, fields: CancelFields) -> bool:
+    if fields.force:
+        return False
+    known = declared(call.front.gateway, run.session.theme)
+    if known is not None:
+        can_undo = any(one.undo for one in (known.deciding, *known.live))
+        if fields.undo and not can_undo:
+            raise bad_request("the function has no undo=True, so its run would not stop")
+        return can_undo
+    if not fields.undo:
         raise refusal(
             400,
             "undo_unknown",
             "no worker has declared the function, so the server does not know whether it can undo "
             'its steps: send {"undo": true} if it has undo=True, or else {"force": true}',
         )
-    return fields.undo
+    return True
 
 
 def _asking(run: OpenRun) -> Operations:
@@ -89,7 +98,7 @@ def _removing(run: OpenRun) -> Operations:
 
 async def _wake(call: Call, target: Target) -> None:
     """A message wakes only runs that sleep or wait. Make a parked or failing run due, too."""
-    session = await session_of(call, target, is_stale=True)
+    session = await session_of(call, target)
     if session is None or session.phase not in {"parked", "stored"}:
         return
     if not any(one.name == CANCEL for one in session.messages or ()):
@@ -159,7 +168,7 @@ async def run_now(call: Call) -> web.Response:
 
     It is refused once that run has begun.
     """
-    target = theme_of(call, call.parameters["function"]), SCHEDULE.encode()
+    target = theme_of(call, call.parameters["function"]), SCHEDULE_KEY
     fields = await fields_of(call, NoFields)
 
     def plan(run: OpenRun) -> Operations:

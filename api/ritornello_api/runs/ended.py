@@ -1,18 +1,33 @@
-"""Shows a run that has ended."""
+"""Shows a run that has ended, from its row in the history or from its session."""
 
 from dataclasses import dataclass
+from typing import Any
 
 from msgspec import UNSET
 
 from ritornello_api.runs.answers import Run
 from ritornello_api.runs.records import json_of
-from ritornello_api.runs.status import FAILURES
+from ritornello_api.runs.status import FAILURES, add_details
 from ritornello_api.runs.steps import Steps
-from ritornello_api.runs.timeline import Timeline
-from ritornello_api.runs.values import reference_in
+from ritornello_api.runs.timeline import Timeline, Turns, read
+from ritornello_api.runs.values import one_line, reference_in
 from ritornello_api.words.answers import SessionView
+from ritornello_api.words.identifiers import key_text, session_text
+from ritornello_api.words.views import message_view
+from ritornello_cluster.history import rows
+from ritornello_cluster.history.rows import Outcome
+from ritornello_state.records import Message
 
 KEPT_STEPS = "steps."  # begins the names of the themes for `keep_steps`
+
+_SUMMARIES = {
+    Outcome.RETURNED: "it has returned",
+    Outcome.CANCELLED: "it was cancelled",
+    Outcome.RESTARTED: "it has restarted",
+    Outcome.FAILED: "it has failed",
+    Outcome.SKIPPED: "it was skipped",
+    Outcome.UNKNOWN: "its worker has not said how it ended",
+}
 
 
 @dataclass(slots=True)
@@ -32,26 +47,64 @@ class EndedRun:
             key=session.key or UNSET,
             group=session.group,
             phase="returned",
-            summary="it has returned",
+            summary=_SUMMARIES[Outcome.RETURNED],
             created_ms=session.created_ms,
             updated_ms=session.updated_ms,
             ended_ms=session.updated_ms,
             failures=sum(one.times for one in session.history if one.cause in FAILURES),
-            has_details=False,
         )
-        has_result = add_result(run, b"".join(session.chunks or ()))
-        return cls(run) if has_result and not run.function.startswith(KEPT_STEPS) else None
+        add_result(run, b"".join(session.chunks or ()))
+        is_run = run.result_base64 is UNSET and not run.function.startswith(KEPT_STEPS)
+        return cls(run) if is_run else None
+
+    @classmethod
+    async def of_row(cls, row: rows.Run, function: str) -> "EndedRun":
+        """The run in a row of the history."""
+        run, details = summary_of(row.summary, function), row.details
+        run.has_details = details is not None
+        if details is None:
+            return cls(run)
+        if details.result is not None:
+            add_result(run, details.result)
+        timeline = await read(details.chunks, Turns())
+        if timeline is None:  # a theme without a function can have a history, too
+            return cls(run)
+        add_details(run, timeline, timeline.trouble)
+        run.worker = timeline.worker or UNSET
+        messages = (message_view(Message(row.summary.id, *one)) for one in details.messages)
+        return cls(run, timeline, Steps(run.id, messages, row.summary.ended_ms))
 
     def view(self, *, with_details: bool) -> Run:  # noqa: ARG002 - as for open runs
         return self.run
 
 
-def add_result(run: Run, data: bytes) -> bool:
-    """Add a result to a run. False if the data is none."""
+def summary_of(row: rows.Summary, function: str) -> Run:
+    """An ended run as a list shows it."""
+    phase: Any = row.outcome.name.lower()
+    has_cause = row.error and row.outcome in {Outcome.FAILED, Outcome.SKIPPED}
+    return Run(
+        id=session_text(row.id),
+        function=function,
+        key=UNSET if row.key is None else key_text(row.key),
+        group=row.group or UNSET,
+        parent=session_text(row.parent) if row.parent else UNSET,
+        phase=phase,
+        summary=_SUMMARIES[row.outcome] + (f": {one_line(row.error)}" if has_cause else ""),
+        created_ms=row.started_ms,
+        updated_ms=row.ended_ms,
+        planned_ms=UNSET if row.planned_ms is None else row.planned_ms,
+        ended_ms=row.ended_ms,
+        end=str(row.end),
+        failures=row.failures,
+        error=row.error or UNSET,
+    )
+
+
+def add_result(run: Run, data: bytes) -> None:
+    """Add a result to a run."""
     if (reference := reference_in(data)) is not None:
         run.result_reference = reference
     elif (result := json_of(data)) is not None:
         run.result = result
     else:
-        return False
-    return True
+        run.result_base64 = data

@@ -1,22 +1,40 @@
-"""Finds the run that a request names, among the sessions.
+"""Finds the run that a request names, among the sessions and in the history.
 
 A run of a function that the token may not use is not found, like one that does not exist.
 """
 
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from msgspec import UNSET
+
 from ritornello_api.http.calls import Call, checked
-from ritornello_api.runs.ended import EndedRun
+from ritornello_api.runs import history
+from ritornello_api.runs.answers import Gap
+from ritornello_api.runs.ended import EndedRun, add_result
 from ritornello_api.runs.status import OpenRun
 from ritornello_api.runs.timeline import Turns
+from ritornello_api.runs.values import utc
 from ritornello_api.words.answers import SessionView
 from ritornello_api.words.identifiers import A_THEME, session_number, theme_number
 from ritornello_api.words.problems import Refusal, refusal
 from ritornello_api.words.requests import key_of
+from ritornello_api.words.requests import session_of as id_of
 from ritornello_state import Failure
 from ritornello_state.operations import Target
 
+_OPTIONAL_MS = 1000  # for a read of the history that a request can do without
+_NO_RUN = "this session is not a run of a function"
 
-def not_found(detail: str = "there is no such run") -> Refusal:
-    return refusal(404, "run_not_found", detail)
+
+def not_found(detail: str = "there is no such run", gaps: Sequence[Gap] = ()) -> Refusal:
+    """Make the error for a missing run, which may have ended in one of the gaps."""
+    if gaps:
+        detail += f", but this node lacks the runs that ended from {utc(gaps[0].from_ms)} to "
+        detail += f"{utc(gaps[-1].to_ms)}: try again later, or use another node"
+    extra = {"gaps": list(gaps)} if gaps else {}
+    return Refusal(replace(refusal(404, "run_not_found", detail).problem, extra=extra))
 
 
 def has_ended(summary: str) -> Refusal:
@@ -43,13 +61,9 @@ def target_of(call: Call) -> Target:
     return number
 
 
-async def session_of(
-    call: Call, target: Target, wait_ms: int = 0, *, is_stale: bool = False
-) -> SessionView | None:
-    """Read a run's session, once it is done, parked or removed, or after `wait_ms`."""
+async def session_of(call: Call, target: Target, wait_ms: int = 0) -> SessionView | None:
+    """This node's copy of a session, once it is done, parked or removed, or after `wait_ms`."""
     endings, gateway = call.front.endings, call.front.gateway
-    if not is_stale:
-        await call.catch_up()
     outline = gateway.outline(target)
     if outline is None or not call.principal.may_theme(outline.theme):
         return None
@@ -64,30 +78,74 @@ async def session_of(
     return checked(found)
 
 
-async def run_of(session: SessionView) -> OpenRun | EndedRun:
-    """The run in a session. Raises `Refusal` if there is none."""
+async def run_of(session: SessionView) -> OpenRun | EndedRun | None:
+    """The run in a session, if it is one."""
     if session.phase == "done":
-        found: OpenRun | EndedRun | None = EndedRun.of_session(session)
-    else:
-        found = await OpenRun.read(session, Turns())
+        return EndedRun.of_session(session)
+    return await OpenRun.read(session, Turns())
+
+
+async def find(call: Call, target: Target, wait_ms: int = 0) -> OpenRun | EndedRun:
+    """Find a run, in the history too. Raises `Refusal`."""
+    await call.catch_up()
+    target = _pinned(call, target)
+    session = await session_of(call, target, wait_ms)
+    found = None if session is None else await run_of(session)
+    if session is None or (found is None and session.phase == "done"):
+        return await find_ended(call, target)
     if found is None:
-        raise not_found("this session is not a run of a function")
+        raise not_found(_NO_RUN)
+    if isinstance(found, OpenRun) or wait_ms:  # whoever waits for a result needs no details
+        return found
+    return await _with_details(call, found, session)
+
+
+def _pinned(call: Call, target: Target) -> Target:
+    """The id of the session that has a key now, since another one may get the key."""
+    return call.front.gateway.session_id(target) or target
+
+
+async def _with_details(call: Call, found: EndedRun, session: SessionView) -> EndedRun:
+    """Add what the history knows of a run whose result is kept. The result never depends on it."""
+    ended_ms = session.updated_ms
+    try:
+        row = await history.row_of(call, id_of(session.id), within_ms=_OPTIONAL_MS)
+    except Refusal:
+        gaps = [Gap(from_ms=ended_ms, to_ms=ended_ms)]
+    else:
+        if row.value is not None and not row.value.summary.is_round:
+            whole = await EndedRun.of_row(row.value, found.run.function)
+            add_result(whole.run, b"".join(session.chunks or ()))
+            return whole
+        gaps = history.gaps_of(row.gaps, ended_ms, ended_ms + 1)
+    found.run.has_details, found.run.gaps = False, gaps or UNSET
     return found
 
 
-async def find(
-    call: Call, target: Target, wait_ms: int = 0, end: str | None = None
-) -> OpenRun | EndedRun:
-    """Find a run, or its round with this `end`. Raises `Refusal`."""
-    session = await session_of(call, target, wait_ms)
-    if session is None or end is not None:
-        raise not_found()
-    return await run_of(session)
+async def find_ended(
+    call: Call, target: Target, end: int | None = None, within_ms: int | None = None
+) -> EndedRun:
+    """Find a run in the history, or its round with this `end`. Raises `Refusal`."""
+    row = await history.row_of(call, target, end, within_ms)
+    if row.value is None:
+        raise not_found(gaps=history.gaps_of(row.gaps, None, None))
+    summary = row.value.summary
+    found = await EndedRun.of_row(row.value, str(call.front.gateway.theme_label(summary.theme)))
+    if end is None and (summary.is_round or not isinstance(target, int)):  # one may be newer
+        found.run.gaps = history.gaps_of(row.gaps, summary.ended_ms, None) or UNSET
+    return found
 
 
 async def find_open(call: Call, target: Target) -> OpenRun:
     """Find a run to change. Raises `Refusal`."""
-    found = await find(call, target)
+    await call.catch_up()
+    session = await session_of(call, target)
+    found = None if session is None else await run_of(session)
+    if session is None:
+        with suppress(Refusal):  # only for a better error
+            found = await find_ended(call, target, within_ms=_OPTIONAL_MS)
+    if found is None:
+        raise not_found() if session is None else not_found(_NO_RUN)
     if isinstance(found, EndedRun):
         raise has_ended(found.run.summary)
     return found

@@ -5,21 +5,26 @@ from functools import partial
 from typing import get_args
 
 from aiohttp import web
+from msgspec import UNSET
+from msgspec.structs import replace
 
 from ritornello_api import listing
 from ritornello_api.http.calls import Call, flag_in, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
+from ritornello_api.runs import history
 from ritornello_api.runs.answers import EndedPhase, OpenPhase, Run, RunsAnswer
+from ritornello_api.runs.ended import summary_of
 from ritornello_api.runs.finding import session_of, theme_of
 from ritornello_api.runs.reading import PAGE, PAGE_MAX
-from ritornello_api.runs.requests import time_in
+from ritornello_api.runs.requests import span_in
 from ritornello_api.runs.status import OpenRun
 from ritornello_api.runs.timeline import Turns
 from ritornello_api.words.identifiers import key_text, session_number, session_text
-from ritornello_api.words.problems import bad_request, refusal
+from ritornello_api.words.problems import bad_request
 from ritornello_api.words.requests import key_of
 from ritornello_api.words.requests import session_of as id_of
 from ritornello_api.words.views import phases_of
+from ritornello_cluster.history import rows
 from ritornello_state import Phase, Session
 from ritornello_state.limits import MIB
 
@@ -55,11 +60,10 @@ async def show_all(call: Call) -> web.Response:
     given = call.options(*_OPTIONS)
     is_ended = bool(flag_in(given, "ended"))
     filters = _filters(call, given, is_ended=is_ended)
-    (before,) = cursor_in(given, 0)
+    # The cursors of the two lists differ in length, so that a mix-up is refused.
+    before, *_ = cursor_in(given, 0, 0) if is_ended else cursor_in(given, 0)
     await call.catch_up()
-    if is_ended:
-        raise refusal(409, "no_history", "the cluster keeps no history")
-    return call.answer(await _open(call, filters, before))
+    return call.answer(await (_ended if is_ended else _open)(call, filters, before))
 
 
 def _filters(call: Call, given: dict[str, str], *, is_ended: bool) -> _Filters:
@@ -85,12 +89,41 @@ def _filters(call: Call, given: dict[str, str], *, is_ended: bool) -> _Filters:
     )
 
 
-def span_in(given: dict[str, str], now_ms: int) -> tuple[int | None, int | None]:
-    """Parse `since` and `until`. Raises `Refusal`."""
-    since_ms, until_ms = (time_in(given, name, now_ms) for name in ("since", "until"))
-    if since_ms is not None and until_ms is not None and since_ms >= until_ms:
-        raise bad_request("since must be before until; a date without a time means 00:00 UTC")
-    return since_ms, until_ms
+async def _ended(call: Call, filters: _Filters, before: int) -> RunsAnswer:
+    """A page of the history."""
+    history.require_history(call)
+    gateway = call.front.gateway
+    query = rows.Query(
+        themes=history.themes_of(call) if filters.theme is None else frozenset((filters.theme,)),
+        key=filters.key,
+        group=filters.group,
+        parent=filters.parent and min(filters.parent, rows.END_MAX),
+        outcomes=None
+        if filters.phase is None
+        else frozenset((rows.Outcome[filters.phase.upper()],)),
+        failed=filters.failed,
+        since_ms=filters.since_ms,
+        until_ms=filters.until_ms,
+        before=min(before, rows.END_MAX) or None,
+        limit=filters.limit,
+    )
+    found = await history.search(call, replace(query, text=filters.search))
+    pages = [found.value]
+    if (run_id := session_number(filters.search or "")) and not gateway.is_unused_id(run_id):
+        pages.append((await history.search(call, replace(query, id=run_id))).value)
+    # Below the highest cursor, one of the pages is incomplete.
+    cursor = max(one.cursor or 0 for one in pages)
+    by_end = {one.end: one for page in pages for one in page.runs if one.end >= cursor}
+    ends = sorted(by_end, reverse=True)
+    if len(ends) > filters.limit:
+        del ends[filters.limit :]
+        cursor = ends[-1]
+    return RunsAnswer(
+        runs=[summary_of(by_end[one], str(gateway.theme_label(by_end[one].theme))) for one in ends],
+        cursor=cursor_text(cursor, 0) if cursor else None,
+        gaps=history.gaps_of(found.gaps, filters.since_ms, filters.until_ms),
+        kept_since_ms=found.value.since_ms or UNSET,
+    )
 
 
 async def _open(call: Call, filters: _Filters, before: int) -> RunsAnswer:
@@ -124,7 +157,7 @@ async def _open(call: Call, filters: _Filters, before: int) -> RunsAnswer:
         if len(runs) == filters.limit or turns.spent_bytes > _READ_BYTES:
             place = id_of(one.id) + 1
             break
-        session = await session_of(call, id_of(one.id), is_stale=True)
+        session = await session_of(call, id_of(one.id))
         if session is not None and session.phase != "done":
             await turns.spend(2048)  # for its view
             run = await OpenRun.read(session, turns)

@@ -1,11 +1,15 @@
 """Shows a run and its steps."""
 
 from aiohttp import web
+from msgspec import UNSET
 
 from ritornello_api.http.calls import Call, number_in
 from ritornello_api.runs.answers import Step, StepsAnswer
-from ritornello_api.runs.finding import find, target_of
+from ritornello_api.runs.ended import EndedRun
+from ritornello_api.runs.finding import find, find_ended, target_of
+from ritornello_api.runs.status import OpenRun
 from ritornello_api.runs.timeline import Turns
+from ritornello_cluster.history.rows import END_MAX
 from ritornello_state.limits import MIB
 
 PAGE, PAGE_MAX = 100, 1000
@@ -15,11 +19,10 @@ async def show(call: Call) -> web.Response:
     """Read a run.
 
     With `wait`, first waits until the run has ended or is parked. If the time runs out, the answer
-    is the open run, so look at its `phase`.
+    is the open run, so look at its `phase`. The answer to a wait may lack the arguments.
     """
     given = call.options("wait", "end")
-    wait_ms = call.front.wait_ms(given.get("wait", "0"))
-    found = await find(call, target_of(call), wait_ms, given.get("end"))
+    found = await _find(call, given)
     return call.answer(found.view(with_details=True))
 
 
@@ -28,9 +31,12 @@ async def steps(call: Call) -> web.Response:
     given = call.options("limit", "cursor", "end")
     limit = number_in(given, "limit", PAGE, 1, PAGE_MAX)
     after = number_in(given, "cursor", 0, 0, 2**53)
-    found = await find(call, target_of(call), 0, given.get("end"))
+    found = await _find(call, given)
+    gaps = found.run.gaps if isinstance(found, EndedRun) else UNSET
     if found.timeline is None or found.steps is None:
-        return call.answer(StepsAnswer(steps=[], count=0, cursor=None, has_details=False))
+        return call.answer(
+            StepsAnswer(steps=[], count=0, cursor=None, has_details=False, gaps=gaps)
+        )
     entries, turns = found.timeline.entries, Turns()
     page: list[Step] = []
     for number, entry in enumerate(entries[after : after + limit], after + 1):
@@ -40,4 +46,15 @@ async def steps(call: Call) -> web.Response:
             break
     last = after + len(page)
     cursor = str(last) if last < len(entries) else None
-    return call.answer(StepsAnswer(steps=page, count=len(entries), cursor=cursor, has_details=True))
+    return call.answer(
+        StepsAnswer(steps=page, count=len(entries), cursor=cursor, has_details=True, gaps=gaps)
+    )
+
+
+async def _find(call: Call, given: dict[str, str]) -> OpenRun | EndedRun:
+    target, wait_ms = target_of(call), call.front.wait_ms(given.get("wait", "0"))
+    if "end" not in given:
+        return await find(call, target, wait_ms)
+    end = number_in(given, "end", 0, 0, END_MAX - 1)
+    await call.catch_up()
+    return await find_ended(call, target, end)

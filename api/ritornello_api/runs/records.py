@@ -10,10 +10,11 @@ from typing import Annotated, Literal, TypeVar
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
+from ritornello_state.records import SCHEDULE_KEY
+
 T = TypeVar("T")
 
-CANCEL = "ritornello.cancel"  # the message that asks a run to undo its steps
-SCHEDULE = "schedule"  # the key of a schedule's session
+SCHEDULE = SCHEDULE_KEY.decode()
 NO_VALUE = Raw()
 
 Time = Annotated[int, Meta(ge=-(2**62), le=2**62)]

@@ -131,6 +131,14 @@ def is_repeated(call: Call, key: str | None) -> bool:
     return key is not None and call.front.gateway.has_receipt(key.encode())
 
 
+def span_in(given: dict[str, str], now_ms: int) -> tuple[int | None, int | None]:
+    """Parse `since` and `until`. Raises `Refusal`."""
+    since_ms, until_ms = (time_in(given, name, now_ms) for name in ("since", "until"))
+    if since_ms is not None and until_ms is not None and since_ms >= until_ms:
+        raise bad_request("since must be before until; a date without a time means 00:00 UTC")
+    return since_ms, until_ms
+
+
 def time_in(query: dict[str, str], name: str, now_ms: int) -> int | None:
     """Parse a time in the past, in ms since 1970; None if it is missing. Raises `Refusal`."""
     text = query.get(name)

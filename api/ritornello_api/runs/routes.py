@@ -4,7 +4,7 @@ from typing import Any
 
 from ritornello_api.http.bodies import JSON
 from ritornello_api.http.route import Handler, Option, Reply, Route
-from ritornello_api.runs import answers, calling, changing, lists, reading, requests
+from ritornello_api.runs import answers, calling, changing, lists, reading, remembered, requests
 from ritornello_api.security import Scope
 from ritornello_api.words import requests as ask
 
@@ -86,6 +86,15 @@ def _of_a_run(path: str) -> tuple[Route, ...]:
         _post(f"{path}/forget", changing.forget, requests.ForgetFields, _RUN),
         _post(f"{path}/unpark", changing.unpark, requests.NoFields, _RUN),
         _post(f"{path}/bring_forward", changing.bring_forward, requests.NoFields, _RUN),
+        Route(
+            f"DELETE {path}/history",
+            remembered.delete_history,
+            Scope.ADMIN,
+            "runs",
+            replies=(Reply(200, answers.RunDeletedAnswer, "No node shows the run any more."),),
+            problems=_WRITING,
+            gives=(JSON,),
+        ),
     )
 
 
@@ -123,4 +132,12 @@ RUN_ROUTES = (
     *_of_a_run("/v1/runs/{id}"),
     *_of_a_run("/v1/functions/{function}/keys/{key}"),
     _post("/v1/functions/{function}/run_now", changing.run_now, requests.NoFields, _RUN),
+    _get(
+        "/v1/functions/{function}/stats",
+        remembered.stats,
+        Reply(200, answers.StatsAnswer, "The counts."),
+        Option("since", str, f"By default, a week before `until`: {_TIME}"),
+        Option("until", str, "By default, now."),
+        Option("buckets", ask.PageSize, "About how many spans of time to count. Default: 48."),
+    ),
 )

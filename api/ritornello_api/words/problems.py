@@ -90,6 +90,7 @@ STATUSES: Mapping[str, int] = {
     "internal": 500,
     "copy_failed": 503,  # or 507
     "draining": 503,
+    "history_unavailable": 503,
     "loading": 503,
     "no_leader": 503,
     "stale_term": 503,

@@ -1,0 +1,103 @@
+"""Reads the history of this node for a request. A caller gets only rows of its own functions."""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from ritornello_api.http.calls import Call
+from ritornello_api.runs.answers import Gap
+from ritornello_api.words.problems import Refusal, refusal
+from ritornello_cluster.history import keeper, rows
+from ritornello_cluster.history.file import HistoryFile
+from ritornello_cluster.history.keeper import Found, HistoryUnavailableError
+from ritornello_state.operations import Target
+
+T = TypeVar("T")
+
+_THEMES_MAX = 256  # a token for more is not named in the query
+
+
+def require_history(call: Call) -> None:
+    """Raise `Refusal` unless the cluster keeps a history."""
+    if not call.front.gateway.knows_declarations:
+        detail = "the cluster keeps no history until all its nodes are upgraded"
+        raise refusal(409, "no_history", detail)
+
+
+async def read(call: Call, work: Callable[[HistoryFile], T]) -> Found[T]:
+    """Do some work with the file, in its thread. Raises `Refusal`."""
+    try:
+        return await call.front.gateway.history.read(work)
+    except HistoryUnavailableError as error:
+        raise _unavailable(str(error)) from error
+
+
+def _unavailable(why: str) -> Refusal:
+    detail = f"{why}: try again, or use another node"
+    return refusal(503, "history_unavailable", detail, retryable=True, retry_after_ms=1000)
+
+
+def gaps_of(found: Iterable[keeper.Gap], since_ms: int | None, until_ms: int | None) -> list[Gap]:
+    """The gaps that overlap a time."""
+    return [
+        Gap(from_ms=one.from_ms, to_ms=one.to_ms)
+        for one in found
+        if (since_ms is None or one.to_ms >= since_ms)
+        and (until_ms is None or one.from_ms < until_ms)
+    ]
+
+
+def themes_of(call: Call) -> frozenset[int] | None:
+    """The caller's themes for a query; None if they are too many."""
+    themes = call.principal.themes
+    ranges = [] if themes is None else [range(first, last + 1) for first, last in themes.ranges]
+    if themes is None or sum(map(len, ranges)) > _THEMES_MAX:
+        return None
+    return frozenset(theme for one in ranges for theme in one)
+
+
+async def row_of(
+    call: Call, target: Target, end: int | None = None, within_ms: int | None = None
+) -> Found[rows.Run | None]:
+    """The newest row of a run, or the one with this end. Raises `Refusal`."""
+    gateway = call.front.gateway
+    if not gateway.knows_declarations or (isinstance(target, int) and gateway.is_unused_id(target)):
+        return Found(None, ())
+    try:
+        async with asyncio.timeout((within_ms or call.timeout_ms) / 1000):
+            if not isinstance(target, int):
+                newest = await _newest(call, *target, end)
+                if newest.value is None:
+                    return Found(None, newest.gaps)
+                target, end = newest.value.id, newest.value.end
+            run_id, now_ms = target, gateway.time_ms
+            found = await read(call, lambda file: file.read(run_id, end, now_ms=now_ms))
+    except TimeoutError:
+        raise _unavailable("the history of this node is too slow") from None
+    if found.value is None or call.principal.may_theme(found.value.summary.theme):
+        return found
+    return Found(None, found.gaps)
+
+
+async def _newest(
+    call: Call, theme: int, key: bytes, end: int | None
+) -> Found[rows.Summary | None]:
+    before = None if end is None else end + 1
+    query = rows.Query(themes=frozenset((theme,)), key=key, before=before, limit=1)
+    while True:
+        found = await search(call, query)
+        page = found.value
+        if page.runs or page.cursor is None:
+            return Found(
+                next((one for one in page.runs if end in {None, one.end}), None), found.gaps
+            )
+        query = replace(query, before=page.cursor)
+
+
+async def search(call: Call, query: rows.Query) -> Found[rows.Page]:
+    """A page of rows. Raises `Refusal`."""
+    found = await read(call, lambda file: file.search(query))
+    own = [one for one in found.value.runs if call.principal.may_theme(one.theme)]
+    return Found(replace(found.value, runs=own), found.gaps)

@@ -1,0 +1,95 @@
+"""What the routes for runs do with the declarations of a function."""
+
+import inspect
+from itertools import combinations
+from typing import Any
+
+import msgspec
+
+from ritornello_api.functions.declarations import Declaration
+from ritornello_api.runs.arguments import mismatch
+from tests.api.http.client import Client
+
+START = "/v1/functions/ship/runs"
+
+
+def declaration(*names: str, **more: Any) -> dict[str, Any]:
+    return {"parameters": [{"name": one} for one in names], "attempts": 3, "keep_ms": 1000, **more}
+
+
+async def declare(http: Client, worker: str, ship: dict[str, Any]) -> None:
+    fields = {"name": worker, "host": "h", "release": "1", "slots": 1, "functions": {"ship": ship}}
+    assert (await http.put(f"/v1/workers/{worker}", json=fields)).status == 200
+
+
+async def test_arguments_must_fit_a_live_declaration_or_else_the_deciding_one(http: Client) -> None:
+    async def start(**fields: Any) -> int:
+        return (await http.post(START, json=fields)).status
+
+    first = (await http.post(START, json={"key": "k"})).json
+    assert (first["declared"], "no worker has declared ship" in first["note"]) == (False, True)
+    await declare(http, "old", declaration("address"))
+    await declare(http, "new", declaration("address", "weight"))
+    assert [await start(args=[1] * count) for count in range(4)] == [422, 201, 201, 422]
+    wrong = await http.post(START, json={"kwargs": {"adress": 1}})
+    assert wrong.json["detail"] == "ship(address, weight) takes no 'adress' in `kwargs`"
+    assert (await start(check=False), await start(key="k")) == (201, 200)
+    await http.delete("/v1/workers/old")
+    await http.delete("/v1/workers/new")
+    assert [await start(args=[1] * count) for count in (1, 2)] == [422, 201]
+
+
+def test_arguments_fit_exactly_if_python_binds_them() -> None:
+    kinds = ("positional", "either", "args", "keyword", "kwargs")
+    functions: list[Any] = [
+        lambda: 0,
+        lambda a, /, b, c=1: 0,  # noqa: ARG005
+        lambda a, /, b=1, *more, c, **named: 0,  # noqa: ARG005
+        lambda a, *, b, c=1: 0,  # noqa: ARG005
+    ]
+    for function in functions:
+        parameters = [
+            {"name": one.name, "kind": kinds[one.kind], "required": one.default is one.empty}
+            for one in inspect.signature(function).parameters.values()
+        ]
+        declared = msgspec.convert(declaration() | {"parameters": parameters}, Declaration)
+        for count in range(5):
+            for names in (one for size in range(4) for one in combinations([*"abc", "more"], size)):
+                try:
+                    function(*range(count), **dict.fromkeys(names))
+                except TypeError:
+                    assert mismatch(declared, count, names)
+                else:
+                    assert not mismatch(declared, count, names)
+
+
+async def test_a_start_cannot_take_the_key_of_a_schedule_or_pass_an_order(http: Client) -> None:
+    await declare(http, "w", declaration(schedule={"every_ms": 1000}))
+    assert (await http.post(START, json={"key": "schedule", "check": False})).status == 400
+    await http.put("/v1/themes/ship/defaults", json={"in_order": 1})
+    assert [(await http.post(START, json=one)).status for one in ({}, {"group": "a"})] == [400, 201]
+
+
+async def test_a_cancel_undoes_if_any_live_declaration_can(http: Client) -> None:
+    async def undoes(**fields: bool) -> Any:
+        run = (await http.post(START)).json["id"]
+        return (await http.post(f"/v1/runs/{run}/cancel", json=fields)).json.get("undoes")
+
+    await declare(http, "old", declaration(undo=True))
+    await declare(http, "new", declaration())
+    assert (await undoes(), await undoes(force=True)) == (True, False)
+    await http.delete("/v1/workers/old")
+    assert (await undoes(), await undoes(undo=True)) == (False, None)
+
+
+async def test_bring_forward_adds_only_records_to_a_run(http: Client) -> None:
+    async def add(key: str, data: bytes) -> int:
+        query = f"key={key}&repeat_after=1h&on_conflict=bring_forward"
+        return (await http.post(f"/v1/themes/ship/sessions?{query}", data)).status
+
+    await declare(http, "w", declaration())
+    call = b'{"function":"ship","kwargs":{"n":1}}'
+    assert [await add("run", one) for one in (call, call, b"more", b'{"n":1')] == [201, *[400] * 3]
+    assert (await http.get("/v1/runs/1")).json["phase"] == "planned"
+    assert [await add("run", one) for one in (b"", b'{"forget": 0}\n')] == [200, 200]
+    assert [await add("plain", b"text") for _ in range(2)] == [201, 200]

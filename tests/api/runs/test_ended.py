@@ -1,0 +1,179 @@
+"""Ended runs, from the history."""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import ritornello
+from ritornello.testing import LocalServer
+from ritornello_cluster.history.keeper import Found, Gap, HistoryUnavailableError, Keeper
+from tests.api.http.client import Client, client
+from tests.api.runs.test_declared import START, declaration, declare
+from tests.api.runs.test_lists import listed
+from tests.api.security.files import entry
+from tests.api.servers import server, until
+
+
+async def finished(http: Client, result: bytes = b"7", keep: str = "1h", **fields: Any) -> str:
+    run: str = (await http.post(START, json=fields)).json["id"]
+    epoch = (await http.post(f"/v1/sessions/{run}/acquire")).json["epoch"]
+    await http.post(f"/v1/sessions/{run}/finish?keep={keep}", result, epoch=epoch)
+    return run
+
+
+async def test_what_failed_yesterday_is_found_with_its_step_until_keep_ends(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+    sums = iter(["x", "7", "8"])
+
+    def charge() -> int:
+        return int(next(sums))
+
+    @app.function(keep="2d")
+    async def ship(address: str) -> list[Any]:
+        return [address, await app.step(charge), await app.receive("paid")]
+
+    await declare(http, "w", declaration("address", keep_ms=2 * 86_400_000))
+    async with ritornello_server.run(app) as running:
+        for key in "ab":
+            await ship.start("1 Main", key=key)
+            await ship.send(key, "paid", "card")
+            await running.advance("12h")
+        await (await ship.start("2 Main", key="c", group="anna", after="1h")).cancel()
+        for query, ids in {
+            "": "3 2 1",
+            "failed=true&since=2d": "1",
+            "since=13h&function=ship": "3 2",
+            "until=13h": "1",
+            "phase=cancelled": "3",
+            "search=anna": "3",
+            "search=2": "2",
+            "key=b&failed=false": "2",
+            "parent=ffffffffffffffff": "",
+        }.items():
+            assert await listed(http, f"ended=true&{query}") == ids, query
+        run = (await http.get("/v1/functions/ship/keys/a")).json
+        assert (run["args"], run["result"], run["failures"]) == (
+            ["1 Main"],
+            ["1 Main", 7, "card"],
+            1,
+        )
+        assert "int(next(sums))" in run["trace"]
+        steps = (await http.get("/v1/runs/1/steps")).json["steps"]
+        assert [one["value"] for one in steps] == [7, "card"]
+        cancelled = (await http.get("/v1/functions/ship/keys/c?wait=60")).json
+        assert (cancelled["phase"], "result" in cancelled) == ("cancelled", False)
+        assert (await http.post("/v1/runs/3/messages/paid")).problem == (409, "run_ended")
+        stats = (await http.get("/v1/functions/ship/stats?since=2d&buckets=8")).json
+        assert stats["bucket_ms"] == 6 * 3_600_000
+        assert [sum(one[name] for one in stats["buckets"]) for name in ("runs", "failed")] == [3, 1]
+        await running.advance("2d")
+    run = (await http.get("/v1/runs/1")).json
+    assert (run["phase"], run["has_details"], run["error"][:10]) == (
+        "returned",
+        False,
+        "ValueError",
+    )
+    assert not {"args", "result", "trace"} & run.keys()
+    assert not (await http.get("/v1/runs/1/steps")).json["has_details"]
+
+
+async def test_an_end_selects_a_round_and_deleting_takes_all_rounds(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+
+    @app.function
+    async def ship(number: int) -> None:
+        await app.receive("next")
+        app.restart(number + 1)
+
+    await declare(http, "w", declaration("number", keep_ms=86_400_000))
+    async with ritornello_server.run(app) as running:
+        await ship.start(1, key="k")
+        assert (await http.delete("/v1/runs/1/history")).problem == (409, "wrong_phase")
+        for _ in range(2):
+            await ship.send("k", "next")
+            await running.advance(0)
+    rounds = (await http.get("/v1/runs?ended=true")).json["runs"]
+    assert len(rounds) == 2
+    for run in ("/v1/runs/1", "/v1/functions/ship/keys/k"):
+        queries = ["", *(f"?end={one['end']}" for one in rounds)]
+        assert [(await http.get(run + one)).json["args"] for one in queries] == [[3], [2], [1]]
+        assert (await http.get(f"{run}?end={int(rounds[0]['end']) + 1}")).status == 404
+    assert (await http.delete("/v1/functions/ship/keys/k/history")).json == {"id": "1"}
+    assert await listed(http, "ended=true") == ""
+    assert (await http.delete("/v1/runs/2/history")).status == 404
+
+
+async def test_a_search_for_an_id_is_paged_with_the_keys_that_look_like_it(http: Client) -> None:
+    await declare(http, "w", declaration())
+    for key in ("2", "other", "2", "no", "2", "2"):
+        await finished(http, keep="0", key=key)
+    assert await listed(http, "ended=true&search=2") == "6 5 3 2 1"
+    cursor = (await http.get("/v1/runs?ended=true&limit=1")).json["cursor"]
+    assert (await http.get(f"/v1/runs?cursor={cursor}")).status == 400
+
+
+async def test_odd_results_are_shown(http: Client) -> None:
+    await declare(http, "w", declaration(history="full"))
+    reference = f"ritornello:large:sha256:{'0' * 64}"
+    for result, field, value in (
+        (reference.encode(), "result_reference", reference),
+        (b'"\xff"', "result_base64", "Iv8i"),
+    ):
+        run = (await http.get(f"/v1/runs/{await finished(http, result)}")).json
+        assert (run[field], "result" in run) == (value, False)
+
+
+async def test_answers_name_gaps_and_a_result_needs_no_history(
+    http: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await declare(http, "w", declaration())
+    await finished(http)
+    await finished(http, keep="0")
+    await http.delete("/v1/runs/2/history")
+    read = Keeper.read
+
+    async def with_gap(keeper: Keeper, call: Callable[[Any], Any]) -> Found[Any]:
+        return Found((await read(keeper, call)).value, (Gap(1000, 2000),))
+
+    async def broken(*_: object) -> None:
+        raise HistoryUnavailableError("the file hangs")
+
+    monkeypatch.setattr(Keeper, "read", with_gap)
+    for path in ("/v1/runs?ended=true", "/v1/runs/2", "/v1/functions/ship/stats?since=1970-01-01"):
+        assert (await http.get(path)).json["gaps"] == [{"from_ms": 1000, "to_ms": 2000}]
+    assert (await http.get("/v1/runs?ended=true&since=1d")).json["gaps"] == []
+    monkeypatch.setattr(Keeper, "read", broken)
+    assert (await http.get("/v1/runs/2")).problem == (503, "history_unavailable")
+    assert (await http.get("/v1/runs/1")).json["result"] == 7
+    assert (await http.get("/v1/runs/1/steps")).json["gaps"]
+
+
+@pytest.mark.parametrize("themes", ['["bill"]', '["bill", "1-100000"]'])
+async def test_a_token_sees_and_deletes_only_its_own_history(tmp_path: Path, themes: str) -> None:
+    own, other = "rit_" + "a" * 43, "rit_" + "b" * 43
+    tokens = entry(own, "own") + entry(other, "other", '["admin"]', f"themes = {themes}")
+    async with (
+        server(tmp_path, tokens=tokens) as node,
+        client(node, token=own) as owner,
+        client(node, token=other) as stranger,
+    ):
+        await until(lambda: node.front.gateway.knows_declarations)
+        await declare(owner, "w", declaration())
+        runs = [await finished(owner), await finished(owner, keep="0")]
+        assert await listed(stranger, "ended=true") == await listed(stranger, "ended=true&search=1")
+        assert await listed(stranger, "ended=true") == ""
+        for run in runs:
+            for answer in (
+                await stranger.get(f"/v1/runs/{run}"),
+                await stranger.post(f"/v1/runs/{run}/cancel"),
+                await stranger.delete(f"/v1/runs/{run}/history"),
+            ):
+                assert (answer.status, answer.json["detail"]) == (404, "there is no such run")
+        assert (await stranger.get("/v1/functions/ship/stats")).status == 403
+        assert await listed(owner, "ended=true") == "2 1"
