@@ -74,7 +74,7 @@ def test_a_test_leaves_the_real_store_alone(ritornello_server: LocalServer, tmp_
         run = export.start()
         run.result()
     with ritornello_server.run(app):
-        assert app.clean_large_values(keep=0) == Cleaned(used=1, unused=0, deleted=0)
+        assert app.clean_large_values(keep=0) == Cleaned(used=1, unused=1, deleted=0)  # in a copy
         assert run.result() == LARGE
     assert list(tmp_path.glob("export/*")) == [live]
 

@@ -68,16 +68,22 @@ _stand_ins: dict[tuple[str, str], Store] = {}  # by the test's server and the ap
 
 
 def stand_in_for(store: Store | None, server: str) -> Store | None:
-    """The store that a test uses instead of an app's own. An empty temporary folder stays."""
+    """The store that a test uses instead of an app's own.
+
+    A temporary folder stays if it is empty, and is copied otherwise.
+    """
     if store is None:
         return None
     key = server, str(store)
     if key not in _stand_ins:
         path = Path(str(store)).resolve()
-        is_temporary = path.is_relative_to(Path(tempfile.gettempdir()).resolve())
-        if not isinstance(store, Folder) or not is_temporary or any(path.glob("*")):
+        temporary = Path(tempfile.gettempdir()).resolve()
+        is_temporary = isinstance(store, Folder) and temporary in path.parents
+        if not is_temporary or any(path.glob("*")):
             store = Folder(Path(tempfile.mkdtemp(prefix="ritornello-")))
             atexit.register(shutil.rmtree, str(store), ignore_errors=True)
+            if is_temporary:  # the test may have prepared it
+                shutil.copytree(path, str(store), dirs_exist_ok=True)
         _stand_ins[key] = store
     return _stand_ins[key]
 
