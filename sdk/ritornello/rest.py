@@ -12,6 +12,7 @@ from ritornello.times import duration_of
 
 _AGE_MAX_S = 999_999_999  # the server's limit. No session is as old
 _PAGE = "500"
+_NO_WORKERS = ("unknown_operation", "limit_exceeded")  # a worker goes on without its record
 
 CLUSTER = Ask("GET", "/v1/cluster")
 LIMITS = Ask("GET", "/v1/cluster/limits")
@@ -88,6 +89,21 @@ def _of_theme(
     if name is None:
         return Ask(method, old_path, fields=fields)
     return Ask(method, f"/v1/themes/{name}{what}", fields=fields, old_path=old_path)
+
+
+def declare_worker(id: str, fields: Mapping[str, Any]) -> Ask:
+    """Create or replace the record of a worker, with the declarations of its functions."""
+    return Ask("PUT", f"/v1/workers/{id}", fields=fields, final=_NO_WORKERS)
+
+
+def renew_worker(id: str, active: int) -> Ask:
+    """Keep the record of a worker from expiring."""
+    return Ask("POST", f"/v1/workers/{id}/renew", fields={"active": active}, final=_NO_WORKERS)
+
+
+def remove_worker(id: str) -> Ask:
+    """Remove the record of a worker."""
+    return Ask("DELETE", f"/v1/workers/{id}")
 
 
 def questions(theme: Theme | None, cursor: str | None) -> Ask:

@@ -114,6 +114,11 @@ class Worker(WorkerBase[Handle, Middleware]):
             with suppress(RitornelloError):
                 self._intake.end()  # if more sessions arrive, `_begin` returns them
 
+    @property
+    def load(self) -> tuple[int, int]:
+        """The number of sessions that are being handled, and their maximum. Not for users."""
+        return len(self._tasks), self._options.concurrency
+
     async def _work(self, loop: asyncio.AbstractEventLoop) -> None:
         mailbox = Mailbox(loop)
         core = self._client.core

@@ -4,6 +4,7 @@ import asyncio
 import os
 import subprocess
 import sys
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -79,6 +80,24 @@ async def main():
 asyncio.run(main())
 """
 
+# One function has no schedule yet, and one has its old time.
+NIGHTLY = """
+import asyncio, sys
+import ritornello
+
+app = ritornello.App(sys.argv[1])
+
+@app.function
+async def added():
+    return "old"
+
+@app.function(cron="0 0 1 1 *")
+async def changed():
+    pass
+
+asyncio.run(app.worker().run())
+"""
+
 
 @pytest.fixture(scope="module")
 def earlier(tmp_path_factory: pytest.TempPathFactory) -> str:
@@ -123,6 +142,57 @@ async def test_an_earlier_worker_continues_a_run_or_hands_it_back(
             "send by new",
         ]
         assert await reminding.result() == "thank by new"
+
+
+async def test_a_schedule_outlasts_earlier_workers(
+    ritornello_server: LocalServer, earlier: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ritornello_api.http.workers.WORKER_RENEWS_MS", 100)
+    app, clock = ritornello.App(ritornello_server.url), ritornello_server.clock
+    runs: asyncio.Queue[Any] = asyncio.Queue()
+    is_free = asyncio.Event()
+
+    @app.function(every="1d")
+    async def added() -> None:
+        await app.step(runs.put_nowait, ritornello.current_run().scheduled)
+
+    @app.function(cron="0 0 1 7 *")
+    async def changed() -> None: ...
+
+    @app.function
+    async def block() -> None:
+        runs.put_nowait(None)
+        await is_free.wait()
+
+    async def replanned() -> None:
+        planned = await changed.get("schedule")
+        await until(app, planned, lambda view: view is not None and view.revision > revision)
+        await until(app, planned, lambda view: view is not None and view.json() == july)
+
+    worker = app.worker(concurrency=1)
+    running = asyncio.ensure_future(worker.run())
+    async with await app.opened() as client, asyncio.timeout(100):
+        first = await runs.get()
+        view = await client.get(("changed", "schedule"))
+        july, revision = view.json(), view.revision
+        await block.start()  # so that the earlier worker gets the next run
+        await runs.get()
+        command = sys.executable, "-c", NIGHTLY, ritornello_server.url
+        env = {**os.environ, "PYTHONPATH": earlier}
+        old = await asyncio.create_subprocess_exec(*command, env=env, cwd=tmp_path)
+        try:
+            await replanned()
+            schedule = await added.get("schedule")
+            clock.advance("1d")
+            await until(app, schedule, lambda view: view is None)
+            is_free.set()
+            assert await runs.get() == first + timedelta(days=1)
+        finally:
+            old.kill()
+            await old.wait()
+            is_free.set()
+            worker.stop()
+            await running
 
 
 async def refund(url: str, **env: str) -> None:

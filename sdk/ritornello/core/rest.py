@@ -50,6 +50,7 @@ class Ask:
     fields: Mapping[str, Any] | None = None
     is_once: bool = False  # do not repeat the request if its answer was lost
     old_path: str = ""  # used for older servers, which do not know `path`
+    final: tuple[str, ...] = ()  # codes of refusals that are not worth a retry
 
 
 class Rest:
@@ -95,6 +96,8 @@ class Rest:
                             ask = replace(ask, path=ask.old_path, old_path="")
                             may_be_done = before
                             continue
+                        if found.code in ask.final:
+                            raise
                         error = found
                         if why is None or not isinstance(found, NotConnected):
                             why = found

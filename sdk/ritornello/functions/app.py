@@ -25,6 +25,7 @@ from ritornello.functions.execution.threads import check_thread
 from ritornello.functions.function import Function
 from ritornello.functions.messages import receive
 from ritornello.functions.runs import Run, as_step, check_name, step_for
+from ritornello.functions.schedules import Plans
 from ritornello.functions.steps import Step
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import Final
@@ -87,6 +88,8 @@ class App(AppBase):
         cancel_children: bool = False,
         deadline: Seconds | None = None,
         in_order: bool = False,
+        give_way: bool = False,
+        history: Literal["summary", "keep", "full"] = "keep",
     ) -> Callable[[Callable[P, Coroutine[Any, Any, R]]], Function[P, R]]: ...
 
     def function(self, call: Callable[..., Any] | None = None, /, **how: Any) -> Any:
@@ -105,7 +108,11 @@ class App(AppBase):
         With `every` (`"10m"`) or `cron` (`"0 6 * * mon-fri"`), the function also runs on a
         schedule, one run at a time. `zone` is the time zone of `cron`, by default UTC. If runs were
         missed because there was no worker, `missed="once"` makes up for them with a single run, and
-        `"skip"` drops them.
+        `"skip"` drops them. With `give_way`, a failing run is retried only until the next time.
+
+        The cluster's history has a summary of each run that has ended. It keeps the arguments,
+        steps and result for `keep`. With `history="summary"` it keeps none of these, and with
+        `"full"` it keeps them as long as the summary.
 
         `final` names the types of errors that retries cannot fix. If a step raises such an error,
         the function can catch it and continue. If the function itself raises such an error, the run
@@ -300,16 +307,19 @@ class FunctionWorker(WorkerShell[App, Worker]):
         client = await self._app.opened()
         worker = Worker(client, concurrency=self._concurrency, options=self._options)
         for definition in self._app.definitions:
-            worker.handler(definition.name)(_handle(definition, worker))
-        await self._begin(worker)
-        await worker.run(handle_signals=handle_signals)
+            worker.handler(definition.name)(_handle(definition, worker, self._plans))
+        try:
+            await self._begin(worker)
+            await worker.run(handle_signals=handle_signals)
+        finally:
+            await self._leave()
 
 
-def _handle(definition: Definition, worker: Worker) -> Handle:
+def _handle(definition: Definition, worker: Worker, plans: Plans) -> Handle:
     async def handle(session: Session) -> Verdict | None:
         # The next run can begin while the cluster stores the result of this one.
         session.core_held.slot = Slot.AT_VERDICT
         world = world_of(session, worker, definition.newest.rehearsal)
-        return await Attempt(definition, world, TaskActivation).work()
+        return await Attempt(definition, world, TaskActivation, plans).work()
 
     return handle

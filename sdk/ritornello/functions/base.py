@@ -3,7 +3,8 @@
 import os
 import ssl
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import Any, Generic, NoReturn, Protocol, TypeVar
 from weakref import WeakSet
@@ -11,13 +12,15 @@ from weakref import WeakSet
 from ritornello.client import Client
 from ritornello.core.core import Token
 from ritornello.core.nodes import node_urls
+from ritornello.errors import ClientClosed
 from ritornello.fields import Seconds
 from ritornello.functions.defaults import defaults_of
-from ritornello.functions.definition import Definition
+from ritornello.functions.definition import Definition, History
 from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import current, doing
-from ritornello.functions.planning import log_unserved_runs, plan, plan_again
-from ritornello.functions.schedules import Missed, Schedule
+from ritornello.functions.planning import log_unserved_runs, send_limits, send_limits_again
+from ritornello.functions.presence import Presence, Working
+from ritornello.functions.schedules import Missed, Plans, Schedule
 from ritornello.functions.values.final import Final
 from ritornello.functions.world.large import LargeValues
 from ritornello.functions.world.output import chunk_of
@@ -27,7 +30,7 @@ from ritornello.handlers import WorkerOptions
 from ritornello.limits import Options
 
 
-class Stoppable(Protocol):
+class Stoppable(Working, Protocol):
     """A worker, with or without an event loop."""
 
     hears_messages: bool
@@ -206,10 +209,12 @@ class AppBase:
         cancel_children: bool = False,
         deadline: Seconds | None = None,
         in_order: bool = False,
+        give_way: bool = False,
+        history: History = "keep",
     ) -> Definition:
         schedule = None
-        if (every, cron, zone, missed) != (None, None, None, "once"):
-            schedule = Schedule(every, cron, zone, missed)
+        if (every, cron, zone, missed) != (None, None, None, "once") or give_way:
+            schedule = Schedule(every, cron, zone, missed, give_way=give_way)
         made = Definition(
             call,
             name,
@@ -230,6 +235,7 @@ class AppBase:
             undo=undo,
             cancel_children=cancel_children,
             deadline=deadline,
+            history=history,
         )
         made.app = self
         made.large = LargeValues(self._store, made.name, self._blocking)
@@ -237,9 +243,9 @@ class AppBase:
         if before is not None:
             made.replace(before)
         self._definitions[made.theme] = made
-        if before is not None and (made.schedule is not None or made.defaults != before.defaults):
+        if before is not None:
             for worker in self._workers:
-                worker.plan_again(made)
+                worker.redefine(made, before)
         return made
 
     def begun(self, worker: "WorkerShell[Any, Any]") -> None:
@@ -263,25 +269,48 @@ class WorkerShell(Generic[A, W]):
         self._worker: W | None = None
         self._client: Client
         self._is_stopped = False
+        self._plans: Plans = {}
+        self._presence: Presence | None = None
         self.prepare: Callable[[W], object] | None = None  # called before `run`. Not for users
 
     async def _begin(self, worker: W) -> None:
         self._worker = worker
         client = self._client = await self._app.opened()
-        self._app.begun(self)
         definitions = self._app.definitions
+        presence = self._presence = Presence(client.core, worker, definitions, self._plans)
+        self._app.begun(self)
         worker.hears_messages = True
         log_unserved_runs(client, definitions)
-        await plan(client, definitions, lambda: self._is_stopped)
+        await send_limits(client, definitions, lambda: self._is_stopped)
+        is_done = False
+        while not is_done and not self._is_stopped:
+            is_done = await client.front.wait(presence.renew())
+            if not any(one.newest.schedule for one in definitions):
+                break  # its runs need no declaration
+        # In a test, only the test's clock counts.
+        presence.keep(is_due=not is_done, has_timer=not any(one.rehearsal for one in definitions))
         if self.prepare is not None:
             self.prepare(worker)
         if self._is_stopped:
             worker.stop()
 
-    def plan_again(self, definition: Definition) -> None:
-        """Send the limits and the schedule of a redefined function. Not for users."""
-        if not self._is_stopped:
-            plan_again(self._client, definition, lambda: self._is_stopped)
+    async def _leave(self) -> None:
+        presence, self._presence = self._presence, None
+        if presence is not None:
+            with suppress(ClientClosed):
+                await self._client.front.wait(presence.leave())
+
+    def renew(self) -> "Future[bool] | None":
+        """Renew the worker's record now, if it runs. Not for users."""
+        return None if self._presence is None else self._presence.renew()
+
+    def redefine(self, definition: Definition, before: Definition) -> None:
+        """Tell the cluster about a function that was defined again. Not for users."""
+        presence = self._presence
+        if presence is not None and not self._is_stopped:
+            presence.redefine(definition)
+            if definition.schedule is not None or definition.defaults != before.defaults:
+                send_limits_again(self._client, definition, lambda: self._is_stopped)
 
     def stop(self) -> None:
         """Stop taking runs, and end when the current ones return, fail or sleep."""

@@ -103,8 +103,9 @@ class Checker:
         definition = self._definition
         try:
             journal = Journal(one.chunks)
-            if journal.call.at is not None and definition.schedule is None:
-                return None  # the schedule was removed: a worker will remove this run
+            is_planned = journal.call.at is not None and not journal.has_begun
+            if is_planned and definition.schedule is None:
+                return None  # this code has no schedule, so it will not begin the run
             activation = activate(_Replay(one), definition, journal)
             function = await function_of(activation)
         except Exception as error:  # noqa: BLE001 - also of any store for large values

@@ -2,11 +2,9 @@
 
 import inspect
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import cached_property
-from typing import Any
-
-import msgspec
+from typing import Any, Literal, get_args
 
 from ritornello.errors import InvalidMessage, StepFailed
 from ritornello.fields import Seconds
@@ -20,6 +18,8 @@ from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.names import theme_number
 from ritornello.origins import Origin
 from ritornello.times import duration_of
+
+History = Literal["summary", "keep", "full"]
 
 _OWN = ("key", "after", "priority", "group")  # arguments of `start`
 _MANY = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
@@ -43,6 +43,7 @@ class Definition:
         undo: bool = False,
         cancel_children: bool = False,
         deadline: Seconds | None = None,
+        history: History = "keep",
     ) -> None:
         found = name or getattr(call, "__name__", "")
         try:
@@ -62,6 +63,14 @@ class Definition:
             raise ValueError("timeout is 0, so no attempt could succeed")
         self.can_undo = undo or cancel_children  # whether a cancellation is a message
         self.cancels_children = cancel_children
+        if self.can_undo and schedule is not None and schedule.declared.give_way:
+            raise ValueError(
+                "give_way cannot be used with undo or cancel_children: a run that gives way "
+                "would leave its steps as they are"
+            )
+        if history not in get_args(History):
+            raise ValueError(f"history is {history!r}; it must be summary, keep or full")
+        self.history = history
         self.deadline_s = None if deadline is None else duration_of(deadline, "deadline")
         if self.deadline_s == 0:
             raise ValueError("deadline is 0, so no run could succeed")
@@ -76,10 +85,10 @@ class Definition:
         self.has_warned = False  # whether the log already says that no worker takes its runs
         self.origin = Origin(call)
         self.successor: Definition | None = None  # a newer definition of the function
-        self._signature = inspect.signature(call)
-        kinds = {one.kind for one in self._signature.parameters.values()}
+        self.signature = inspect.signature(call)
+        kinds = {one.kind for one in self.signature.parameters.values()}
         self._is_simple = kinds <= {inspect.Parameter.POSITIONAL_OR_KEYWORD}
-        for one in self._signature.parameters.values():
+        for one in self.signature.parameters.values():
             if one.kind is one.KEYWORD_ONLY and one.name in _OWN:
                 raise ValueError(
                     f"{found} cannot have the keyword argument {one.name}: `start` has it too"
@@ -155,13 +164,13 @@ class Definition:
         if self._is_simple and not kwargs and len(args) == len(self._places[0]):
             return tuple(map(convert, args, *self._places)), {}  # `bind` is slow
         try:
-            bound = self._signature.bind(*args, **kwargs)
+            bound = self.signature.bind(*args, **kwargs)
         except TypeError as error:
             raise TypeError(f"{self.name}: {error}") from None
         for name, value in bound.arguments.items():
             kind = self._types.get(name, Any)
             what = f"{self.name}: argument {name}"
-            match self._signature.parameters[name].kind:
+            match self.signature.parameters[name].kind:
                 case inspect.Parameter.VAR_POSITIONAL:
                     bound.arguments[name] = tuple(convert(one, kind, what) for one in value)
                 case inspect.Parameter.VAR_KEYWORD:
@@ -174,13 +183,9 @@ class Definition:
     @cached_property
     def _places(self) -> tuple[list[Any], list[str]]:
         """The annotation of each parameter, and what errors call its argument."""
-        names = list(self._signature.parameters)
+        names = list(self.signature.parameters)
         kinds = [self._types.get(one, Any) for one in names]
         return kinds, [f"{self.name}: argument {one}" for one in names]
-
-    def planned(self, at_ms: int, received: Iterable[int] = ()) -> bytes:
-        """Encode the call of a scheduled run. `received` has the messages that earlier runs got."""
-        return msgspec.json.encode(Call(self.name, at=at_ms, received=sorted(received)))
 
 
 def time_text(time_s: float) -> str:

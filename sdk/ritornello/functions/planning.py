@@ -1,4 +1,4 @@
-"""Tasks of a worker at its start: send limits, plan schedules, warn of runs without a worker."""
+"""Tasks of a worker besides its runs: send limits, plan schedules, warn of runs without worker."""
 
 import asyncio
 import logging
@@ -8,22 +8,24 @@ from concurrent.futures import Future
 from contextlib import suppress
 from math import inf
 from threading import Thread
+from typing import Any
 
+import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ritornello import fields as say
 from ritornello import rest
+from ritornello.calls import Calls
 from ritornello.client import Client
-from ritornello.errors import (
-    DeadlineExceeded,
-    NotConnected,
-    RitornelloError,
-    SessionNotFound,
-    TxnAborted,
-)
+from ritornello.core.core import Core
+from ritornello.core.frames import Message
+from ritornello.core.requests import Request
+from ritornello.errors import RitornelloError, SessionNotFound, TxnAborted
 from ritornello.functions.core.journal import Journal
+from ritornello.functions.core.records import Call
 from ritornello.functions.definition import Definition, time_text
-from ritornello.functions.schedules import KEY, Schedule
+from ritornello.functions.schedules import HAND_BACK_S, KEY, Schedule
 from ritornello.lines import one_line
 from ritornello.models import ThemePage, ThemeView
 
@@ -31,8 +33,9 @@ _log = logging.getLogger("ritornello.functions")
 
 _TELL_S = 60.0
 _AGAIN_S = 0.5
-_TOO_OLD = frozenset(("not_found", "unknown_operation"))  # errors until the cluster is upgraded
+TOO_OLD = frozenset(("not_found", "unknown_operation"))  # errors until the cluster is upgraded
 _TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
+_CHECK_MS = 60_000  # a wrong plan is found within this time
 
 
 def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
@@ -97,22 +100,13 @@ def _log_long_times(client: Client, definitions: list[Definition]) -> None:
     client.core.rest(rest.LIMITS, _Limits, _TELL_S).add_done_callback(told)
 
 
-async def plan(client: Client, definitions: list[Definition], is_over: Callable[[], bool]) -> None:
-    """Send the limits of each function, and plan its schedule. Retries until a node answers."""
+async def send_limits(
+    client: Client, definitions: list[Definition], is_over: Callable[[], bool]
+) -> None:
+    """Send the limits of each function. Retries until a node answers."""
     _log_long_times(client, definitions)
-    is_told = False
     for one in definitions:
         await _send_defaults(client, one, is_over)
-        while (schedule := one.newest.schedule) is not None and not is_over():
-            try:
-                # Another worker may have planned the same schedule meanwhile.
-                with suppress(SessionNotFound, TxnAborted):
-                    await _plan(client, one, schedule)
-                break
-            except (DeadlineExceeded, NotConnected) as error:
-                if not is_told:
-                    _log.warning("cannot plan the schedule of %s yet: %s", one.name, error)
-                is_told = True
 
 
 async def _send_defaults(
@@ -130,7 +124,7 @@ async def _send_defaults(
         try:
             await client.front.wait(client.core.rest(ask, ThemeView, _TIMEOUT_S))
         except RitornelloError as error:
-            if not error.retryable and error.code not in _TOO_OLD:
+            if not error.retryable and error.code not in TOO_OLD:
                 error.detail = f"cannot set the limits of {definition.name}: {error.detail}"
                 raise
             if time.monotonic() > told_s + _TELL_S:
@@ -143,52 +137,122 @@ async def _send_defaults(
             return
 
 
-def plan_again(client: Client, definition: Definition, is_over: Callable[[], bool]) -> None:
-    """Call `plan` for a function that has changed while its worker runs, in a new thread."""
+def send_limits_again(client: Client, definition: Definition, is_over: Callable[[], bool]) -> None:
+    """Call `send_limits` for a function that has changed while its worker runs, in a new thread."""
 
     def work() -> None:
         try:
-            asyncio.run(plan(client, [definition], is_over))  # the client may be a blocking one
+            asyncio.run(send_limits(client, [definition], is_over))  # the client may be blocking
         except Exception:  # noqa: BLE001 - nothing waits for this thread
-            _log.exception("cannot send the new limits or schedule of %s", definition.name)
+            _log.exception("cannot send the new limits of %s", definition.name)
 
     Thread(target=work, name="ritornello-plan", daemon=True).start()
 
 
-async def _plan(client: Client, definition: Definition, schedule: Schedule) -> None:
-    # `Client.new(client, ...)` also works with a client without an event loop.
-    now_ms = definition.now_ms
-    first_ms = schedule.first_ms(now_ms)
-    created = await Client.new(
-        client,
+# Schedules. These coroutines run in the core's thread.
+
+
+class Planned(Struct):
+    """What the cluster tells a worker about a schedule that some live worker declares."""
+
+    schedule: dict[str, Any]  # that of the newest declaration
+    planned: bool = False  # whether its session exists
+    at_ms: int | None = None  # the time in its call, also after a removal
+    removed_by: str | None = None
+    begun: bool = False  # whether the removed run had begun
+
+    @property
+    def dropped_ms(self) -> int | None:
+        """The time of a run that a worker has removed instead of beginning it."""
+        return self.at_ms if self.removed_by == "worker" and not self.begun else None
+
+
+async def plan_first(
+    core: Core, definition: Definition, schedule: Schedule, found: Planned | None, now_ms: int
+) -> None:
+    """Plan a schedule for a worker that starts, also if somebody has cancelled it."""
+    at_ms = None if found is None else found.dropped_ms
+    if at_ms is None or at_ms <= now_ms - HAND_BACK_S * 1000:  # or else it was ended on purpose
+        at_ms = schedule.first_ms(now_ms)
+    if not await _create(core, definition, at_ms, now_ms):
+        await _correct(core, definition, schedule, now_ms, is_first=True)
+
+
+async def check_plan(
+    core: Core, definition: Definition, schedule: Schedule, found: Planned, now_ms: int
+) -> None:
+    """Correct what workers with other code have done to a schedule."""
+    if found.planned:
+        if found.at_ms is not None and not schedule.has(found.at_ms, now_ms):
+            await _correct(core, definition, schedule, now_ms, is_first=False)
+    elif found.removed_by == "worker":
+        at_ms = found.dropped_ms or schedule.after_ms(now_ms)
+        if await _create(core, definition, at_ms, now_ms):
+            _log.warning(
+                "restored the schedule of %s, which a worker without it had removed",
+                definition.name,
+            )
+
+
+async def _create(core: Core, definition: Definition, at_ms: int, now_ms: int) -> bool:
+    """Create the session of a schedule. Returns False if it exists."""
+    calls = Calls(core.options)
+    fields = calls.new(
         definition.theme,
-        definition.planned(first_ms),
+        msgspec.json.encode(Call(definition.name, at=at_ms)),
         key=KEY,
-        after=(first_ms - now_ms) / 1000,
+        priority=None,
+        after=max(at_ms - now_ms, 0) / 1000,
         on_conflict="return_existing",
-        timeout=_TIMEOUT_S,
+        trace=None,
+        group=None,
     )
-    if created.created:
-        return
-    view = await Client.get(client, created.id, timeout=_TIMEOUT_S)
-    journal = Journal(view.chunks)
-    at_ms = journal.call.at
-    if view.phase == "parked":
-        _log.warning(
-            "the schedule of %s is parked: %s; to continue: ritornello sessions unpark %s/%s",
-            definition.name,
-            one_line(view.history[-1].reason),
-            definition.name,
-            KEY,
-        )
-    if view.phase != "stored" or len(view.chunks) > 1 or at_ms is None:
-        return  # the run is active or parked, or was started by hand
-    if schedule.has(at_ms, now_ms):
-        return
-    planned = definition.planned(first_ms, journal.taken)
-    change = say.change("replace", created.id, planned, view.revision)
-    store = {"op": "store", "id": created.id, "repeat_after": (first_ms - now_ms) / 1000}
-    # In one transaction, so that a crash of the worker cannot leave the new call with the old time.
-    (answer,) = await Client.ask_all(client, [{"op": "txn", "operations": [change, store]}])
-    if isinstance(answer, RitornelloError):
-        raise answer
+    return (await _ask(core, calls.once(fields, None, _TIMEOUT_S))).created
+
+
+async def _correct(
+    core: Core, definition: Definition, schedule: Schedule, now_ms: int, *, is_first: bool
+) -> None:
+    """Give the planned run a new time, unless it fits the schedule."""
+    calls = Calls(core.options)
+    with suppress(SessionNotFound, TxnAborted):  # another worker was quicker
+        get = calls.get((definition.theme, KEY), stale=False, timeout=_TIMEOUT_S)
+        view = (await _ask(core, get)).session
+        if view is None or view.phase == "done":
+            return
+        call = Journal(view.chunks).call
+        if view.phase == "parked" and is_first:
+            _log.warning(
+                "the schedule of %s is parked: %s; to continue: ritornello sessions unpark %s/%s",
+                definition.name,
+                one_line(view.history[-1].reason),
+                definition.name,
+                KEY,
+            )
+        if view.phase != "stored" or len(view.chunks) > 1 or call.at is None:
+            return  # the run has begun, or was started by hand
+        now_ms = max(now_ms, view.updated_ms)  # a run may have ended meanwhile
+        if schedule.has(call.at, now_ms):
+            return
+        if is_first:
+            at_ms = schedule.first_ms(now_ms)
+        elif schedule.every_s:  # not now: a worker with other code may get each run
+            at_ms = max(schedule.after_ms(view.updated_ms), now_ms)
+        else:  # the right time may have passed since the wrong one was planned
+            at_ms = schedule.after_ms(max(view.updated_ms, now_ms - _CHECK_MS))
+        planned = msgspec.json.encode(replace(call, at=at_ms))
+        change = say.change("replace", view.id, planned, view.revision)
+        store = {"op": "store", "id": view.id, "repeat_after": max(at_ms - now_ms, 0) / 1000}
+        # In one transaction, so that a crash cannot leave the new call with the old time.
+        await _ask(core, calls.once({"op": "txn", "operations": [change, store]}, None, _TIMEOUT_S))
+
+
+async def _ask(core: Core, request: Request) -> Message:
+    answer: Future[Message | RitornelloError] = Future()
+    answer.set_running_or_notify_cancel()  # so that it cannot be cancelled
+    request.done = answer.set_result
+    core.ask(request)
+    found = await asyncio.wrap_future(answer)
+    if isinstance(found, RitornelloError):
+        raise found
+    return found

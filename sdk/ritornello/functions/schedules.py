@@ -3,14 +3,21 @@
 A schedule is one session with the key `schedule`. When the session is due, a worker runs the
 function. Then the session is stored until the next scheduled time. So there is only one run at a
 time, and only the cluster's clock counts.
+
+During a deployment, workers have different code. The newest declaration with a schedule and a live
+worker sets the times. A worker without the schedule hands a due run back to the others.
 """
 
 import re
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
-from typing import Literal, get_args
+from functools import partial
+from operator import add
+from typing import Any, Literal, get_args
 from zoneinfo import ZoneInfo, available_timezones
+
+import msgspec
 
 from ritornello.fields import Seconds
 from ritornello.times import duration_of
@@ -18,6 +25,7 @@ from ritornello.times import duration_of
 Missed = Literal["once", "skip"]
 
 KEY = "schedule"
+HAND_BACK_S = 600  # so long does a schedule outlast the last worker that has it
 
 _EVERY_MIN_S = 1.0
 _LATE_MS = 60_000  # a run that is later than this has missed its time
@@ -45,6 +53,16 @@ class MissingDataError(ValueError):
     """Workers need time zone data and cronsim for schedules with `cron`, but one is missing."""
 
 
+class Declared(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A schedule in the declaration of a function."""
+
+    every_ms: int | None = None
+    cron: str | None = None
+    zone: str | None = None
+    missed: Missed = "once"
+    give_way: bool = False
+
+
 class Schedule:
     """The schedule of a function. Times are in ms since 1970.
 
@@ -53,7 +71,13 @@ class Schedule:
     """
 
     def __init__(
-        self, every: Seconds | None, cron: str | None, zone: str | None, missed: Missed
+        self,
+        every: Seconds | None,
+        cron: str | None,
+        zone: str | None,
+        missed: Missed,
+        *,
+        give_way: bool = False,
     ) -> None:
         """Raises ValueError for invalid arguments."""
         if (every is None) == (cron is None):
@@ -61,6 +85,7 @@ class Schedule:
         if missed not in get_args(Missed):
             raise ValueError(f"missed is {missed!r}; it must be once or skip")
         self._missed = missed
+        every_ms = None
         self._is_cron = cron is not None
         self.every_s = 0.0
         if cron is not None:
@@ -72,7 +97,24 @@ class Schedule:
             if every_s < _EVERY_MIN_S:
                 raise ValueError(f"every is {every}; it must be a second or more")
             every_ms = round(every_s * 1000)
-            self._next = lambda after_ms: after_ms + every_ms
+            self._next = partial(add, every_ms)
+        self.declared = Declared(every_ms, cron, zone, missed, bool(give_way))
+
+    @classmethod
+    def of(cls, declared: dict[str, Any]) -> "Schedule | None":
+        """Read another worker's schedule. None if this release or machine cannot compute it."""
+        try:
+            found = msgspec.convert(declared, Declared)
+            every_s = None if found.every_ms is None else found.every_ms / 1000
+            made = cls(every_s, found.cron, found.zone, found.missed)
+            made.after_ms(0)
+        except ValueError:
+            return None
+        return made
+
+    def after_ms(self, time_ms: int) -> int:
+        """Return the scheduled time that follows a time."""
+        return self._next(time_ms)
 
     def first_ms(self, now_ms: int) -> int:
         """Return the time of the first run. With `every`, the first run is due now."""
@@ -93,6 +135,10 @@ class Schedule:
         if next_ms > now_ms:
             return next_ms
         return now_ms if self._missed == "once" else self._next(now_ms)
+
+
+# By function, the schedule that live workers declare. It is None if this worker cannot compute it.
+Plans = dict[str, Schedule | None]
 
 
 def _cron(said: str, zone: str) -> Callable[[int], int]:

@@ -14,6 +14,7 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.ends import Ends, results_of
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.execution.threads import ThreadActivation
+from ritornello.functions.schedules import Plans
 from ritornello.functions.values.final import Final
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerOptions
@@ -77,6 +78,8 @@ class App(AppBase):
         cancel_children: bool = False,
         deadline: Seconds | None = None,
         in_order: bool = False,
+        give_way: bool = False,
+        history: Literal["summary", "keep", "full"] = "keep",
     ) -> Callable[[Callable[P, R]], Function[P, R]]: ...
 
     def function(self, call: Callable[..., Any] | None = None, /, **how: Any) -> Any:
@@ -95,7 +98,11 @@ class App(AppBase):
         With `every` (`"10m"`) or `cron` (`"0 6 * * mon-fri"`), the function also runs on a
         schedule, one run at a time. `zone` is the time zone of `cron`, by default UTC. If runs were
         missed because there was no worker, `missed="once"` makes up for them with a single run, and
-        `"skip"` drops them.
+        `"skip"` drops them. With `give_way`, a failing run is retried only until the next time.
+
+        The cluster's history has a summary of each run that has ended. It keeps the arguments,
+        steps and result for `keep`. With `history="summary"` it keeps none of these, and with
+        `"full"` it keeps them as long as the summary.
 
         `final` names the types of errors that retries cannot fix. If a step raises such an error,
         the function can catch it and continue. If the function itself raises such an error, the run
@@ -172,14 +179,17 @@ class FunctionWorker(WorkerShell[App, Worker]):
         """
         worker = Worker(self._app.client(), concurrency=self._concurrency, options=self._options)
         for definition in self._app.definitions:
-            worker.handler(definition.name)(_handle(definition, worker))
-        run(self._begin(worker))
-        worker.run(handle_signals=handle_signals)
+            worker.handler(definition.name)(_handle(definition, worker, self._plans))
+        try:
+            run(self._begin(worker))
+            worker.run(handle_signals=handle_signals)
+        finally:
+            run(self._leave())
 
 
-def _handle(definition: Definition, worker: Worker) -> Handle:
+def _handle(definition: Definition, worker: Worker, plans: Plans) -> Handle:
     def handle(session: Session) -> Verdict | None:
         world = world_of(session, worker, definition.newest.rehearsal)
-        return run(Attempt(definition, world, ThreadActivation).work())
+        return run(Attempt(definition, world, ThreadActivation, plans).work())
 
     return handle

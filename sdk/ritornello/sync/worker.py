@@ -126,6 +126,11 @@ class Worker(WorkerBase[Handle, Middleware]):
         self.is_stopping = True
         self._ending.put(None)
 
+    @property
+    def load(self) -> tuple[int, int]:
+        """The number of sessions that are being handled, and their maximum. Not for users."""
+        return len(self._busy), self._options.concurrency
+
     def _work(self) -> None:
         core = self._client.core
         intake = self._intake = core.intake(self._queue_session, self._refused)

@@ -434,6 +434,8 @@ def _http_operation(request: web.BaseRequest) -> str:
     match request.method:
         case "GET" | "HEAD":
             return "get"
+        case _ if request.path.startswith("/v1/workers/"):
+            return "heartbeat"  # a worker's record is kept in the background
         case "DELETE":
             return "remove"
         case _:

@@ -38,6 +38,7 @@ _ADVANCE_MAX_S = 100 * 365 * 86_400.0
 _LOOK_S = 0.001
 _BUSY_MAX_S = 30.0  # a test that waits longer in real time seems to hang
 _WAKE_UPS_MAX = 1_000  # with fewer in that time, the runs are slow rather than endless
+_RENEW_MS = 30_000
 _GRACE_S = 3.0  # time for functions to end, at the end of a test
 
 # No `failures_max`: the worker does not stop, however often a test lets functions fail.
@@ -142,6 +143,8 @@ class RunningBase(Generic[A]):
         self._app = app
         self._server = server
         self._client: Any  # an asyncio client or a sync client
+        self._worker: Any = None  # of either front
+        self._renewed_ms = 0
         self._clock_driver = server.clock_driver
         self._sessions: WeakSet[HeldSession] = WeakSet()
         self._adding = threading.Lock()
@@ -222,11 +225,30 @@ class RunningBase(Generic[A]):
         await self.settle()
         if time is None:
             await self._wait(partial(self._clock_driver.go_on, None))
-            return
-        now_ms = self.now_ms
-        end_ms = now_ms + ahead_ms(time, "time", now_ms)
-        while await self._wait(partial(self._clock_driver.go_on, end_ms)):
-            pass
+        else:
+            now_ms = self.now_ms
+            end_ms = now_ms + ahead_ms(time, "time", now_ms)
+            while await self._wait(partial(self._clock_driver.go_on, end_ms)):
+                pass
+        if self.now_ms - self._renewed_ms >= _RENEW_MS:
+            await self._renew()
+
+    def renew(self) -> Future[bool] | None:
+        """Renew the record of this app's worker, if it runs. Not for users."""
+        return None if self._worker is None else self._worker.renew()
+
+    async def _renew(self) -> None:
+        """Renew the records of all workers. They have no timer, because the clock jumps."""
+        self._renewed_ms = self.now_ms
+        for app in [*self._clock_driver.apps]:
+            if (renewal := app.renew()) is not None:
+                await self._client.front.wait(renewal)
+
+    async def _meet_others(self) -> None:
+        """Let this worker and those of other blocks know which of them live."""
+        if self._clock_driver.apps != [self]:
+            await self._renew()  # those that have expired only come back
+            await self._renew()
 
     # Start and stop
 
@@ -234,6 +256,7 @@ class RunningBase(Generic[A]):
         self._client = client
         client._calls = _TestCalls(self._clock_driver.server)  # noqa: SLF001 - made for this block
         self._server.clock.freeze()
+        self._renewed_ms = self.now_ms
         self._rehearsal.enter_context(self._app.rehearsed(client, self))
         self._clock_driver.apps.append(self)
         self._clock_driver.themes |= {one.theme for one in self.definitions}
@@ -265,6 +288,7 @@ class RunningApp(RunningBase[App]):
 
     async def __aenter__(self) -> Self:
         self._begin(self._server.client())
+        await self._meet_others()
         begun = asyncio.get_running_loop().create_future()
         self._worker = self._app.worker(options=_OPTIONS)
         self._worker.prepare = lambda _: begun.set_result(None)
@@ -278,6 +302,7 @@ class RunningApp(RunningBase[App]):
                 await self._leave()  # raises the worker's error
         if not done:
             raise self._not_begun()
+        await self._meet_others()
         return self
 
     async def __aexit__(
@@ -294,6 +319,7 @@ class RunningApp(RunningBase[App]):
         self._worker.stop()
         try:
             await self._task
+            await self._meet_others()
         finally:
             await self._client.close()
             self._end()
@@ -312,6 +338,7 @@ class RunningSyncApp(RunningBase[ritornello.sync.App]):
 
     def __enter__(self) -> Self:
         self._begin(self._server.sync_client())
+        run(self._meet_others())
         begun = threading.Event()
         self._worker = self._app.worker(options=_OPTIONS)
         self._worker.prepare = lambda _: begun.set()
@@ -335,6 +362,7 @@ class RunningSyncApp(RunningBase[ritornello.sync.App]):
                 self._leave()  # raises the worker's error
         if not is_prepared:
             raise self._not_begun()
+        run(self._meet_others())
         return self
 
     def __exit__(
@@ -351,6 +379,7 @@ class RunningSyncApp(RunningBase[ritornello.sync.App]):
         self._worker.stop()
         try:
             self._task.result()
+            run(self._meet_others())
         finally:
             self._client.close()
             self._end()

@@ -16,6 +16,7 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello.testing import LocalServer
+from tests.sdk.functions.test_declarations import get
 from tests.sdk.functions.working import parked, stored, working
 
 Cell = Callable[[str], None]
@@ -119,6 +120,16 @@ def test_a_factory_cannot_make_two_functions_with_the_same_name(cell: Cell) -> N
     )
     with pytest.raises(ValueError, match="two functions have the name ship"):
         cell("make('fr')")
+
+
+async def test_a_function_that_is_defined_again_is_declared_again(
+    app: ritornello.App, ritornello_server: LocalServer, cell: Cell
+) -> None:
+    cell("@app.function(attempts=1)\nasync def ship(): ...")
+    async with ritornello_server.run(app) as running:
+        cell("@app.function(attempts=2)\nasync def ship(): ...")
+        await running.advance("1m")
+        assert get(ritornello_server, "functions/ship")["declaration"]["attempts"] == 2
 
 
 async def test_a_changed_schedule_applies_at_once(

@@ -57,9 +57,10 @@ class Ending(NamedTuple):
 
     next: Next
     verdict: Verdict | None = None  # for `VERDICT`
-    reason: str = ""  # for `NEXT_TIME`
+    reason: str = ""  # for `NEXT_TIME`: why the run has failed, or was skipped
     failure: Exception | None = None  # set if the attempt counts as failed
     is_final: bool = False  # whether retries cannot fix the failure
+    is_skipped: bool = False
 
 
 _FINISH = Ending(Next.FINISH)

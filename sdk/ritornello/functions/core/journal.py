@@ -157,6 +157,11 @@ class Journal:
                     self.trouble, self.failing = one.trouble, one.trouble.step
 
     @property
+    def has_begun(self) -> bool:
+        """Whether a scheduled run is more than its planned call."""
+        return bool(self.length) or self.call.restarted
+
+    @property
     def left(self) -> list[int]:
         """The received messages to list in the call that replaces this journal.
 

@@ -1,0 +1,100 @@
+"""Describes a function for the cluster, so that callers need no Python to start it.
+
+Equal code must give an equal declaration in each process: otherwise, a restarted worker would count
+as newer code. So there are no default values, which may be a time, a host or a secret.
+"""
+
+import inspect
+from contextlib import suppress
+from math import ceil
+from typing import Any
+
+import msgspec
+
+from ritornello.functions.definition import Definition
+from ritornello.functions.values.encoding import types_of
+from ritornello.lines import one_line
+
+_DOC_CHARS = 500
+_SCHEMA_BYTES = 32_000  # half of the cluster's limit for a declaration
+_ATTEMPTS_MAX = 2**31  # more count as no limit
+_KINDS = {
+    inspect.Parameter.POSITIONAL_ONLY: "positional",
+    inspect.Parameter.POSITIONAL_OR_KEYWORD: "either",
+    inspect.Parameter.KEYWORD_ONLY: "keyword",
+    inspect.Parameter.VAR_POSITIONAL: "args",
+    inspect.Parameter.VAR_KEYWORD: "kwargs",
+}
+_MANY = ("args", "kwargs")
+_BY_NAME = ("properties", "$defs")  # parts of a schema whose keys are the user's
+
+
+def declaration_of(definition: Definition) -> dict[str, Any]:
+    """Return the declaration of a function, as the route for workers takes it."""
+    parameters = [
+        {
+            "name": one.name,
+            "kind": _KINDS[one.kind],
+            "required": one.default is one.empty and _KINDS[one.kind] not in _MANY,
+        }
+        for one in definition.signature.parameters.values()
+    ]
+    doc = definition.call.__doc__ if inspect.isroutine(definition.call) else None
+    attempts, schedule = definition.attempts, definition.schedule
+    declaration = {
+        "parameters": parameters,
+        "doc": one_line(str(doc or "").strip().partition("\n")[0].rstrip())[:_DOC_CHARS],
+        "attempts": ceil(attempts) if attempts < _ATTEMPTS_MAX else None,
+        "undo": bool(definition.can_undo),
+        "keep_ms": round(definition.keep_s * 1000),
+        "history": definition.history,
+        "schedule": None if schedule is None else msgspec.to_builtins(schedule.declared),
+    }
+    with suppress(Exception):  # of any class: a function works without a schema
+        declaration["schema"] = _schema(types_of(definition.call), parameters)
+    return declaration
+
+
+def _schema(types: dict[str, Any], parameters: list[dict[str, Any]]) -> Any:  # noqa: ANN401 - JSON
+    """Return the JSON Schema of the arguments by name, or None if the annotations give none."""
+    models: dict[str, Any] = {}
+
+    def of_model(kind: Any) -> Any:  # noqa: ANN401 - Pydantic's
+        found = kind.model_json_schema()
+        models.update(found.pop("$defs", {}))
+        return found
+
+    named = [one for one in parameters if one["kind"] not in _MANY]
+    known: dict[str, Any] = {}
+    for name in (one["name"] for one in named):
+        with suppress(Exception):  # of any class: then the parameter takes any JSON
+            msgspec.json.schema(types[name], schema_hook=of_model)
+            known[name] = types[name]
+    if not known:
+        return None
+    schemas, classes = msgspec.json.schema_components(known.values(), schema_hook=of_model)
+    schema = {
+        "type": "object",
+        "properties": {one["name"]: {} for one in named} | dict(zip(known, schemas, strict=True)),
+        "required": [one["name"] for one in named if one["required"]],
+    }
+    if models or classes:
+        schema["$defs"] = models | classes
+    text = msgspec.json.encode(_without_defaults(schema))
+    plain = msgspec.json.decode(text)
+    msgspec.msgpack.encode(plain)  # raises for what a request cannot have, such as a huge number
+    return plain if len(text) <= _SCHEMA_BYTES else None
+
+
+def _without_defaults(part: Any) -> Any:  # noqa: ANN401 - JSON
+    if isinstance(part, list):
+        return [_without_defaults(one) for one in part]
+    if not isinstance(part, dict):
+        return part
+    return {
+        key: {name: _without_defaults(one) for name, one in value.items()}
+        if key in _BY_NAME
+        else _without_defaults(value)
+        for key, value in part.items()
+        if key != "default"
+    }

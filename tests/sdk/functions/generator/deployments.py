@@ -1,0 +1,254 @@
+"""Random rolling deployments, which must not lose a schedule, double it, or leave it at old times.
+
+    .venv/bin/python -m tests.sdk.functions.generator.deployments --seeds 200
+
+The server is a real one in memory. Its clock stands still, and the seed decides which worker gets
+each run. Workers of 0.6.0 are imitated; `tests/formats/test_releases.py` has real ones.
+"""
+
+import argparse
+import json
+import logging
+from contextlib import suppress
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any
+
+import ritornello
+from ritornello.errors import SessionNotFound
+from ritornello.functions.execution.attempt import Attempt
+from ritornello.functions.execution.threads import ThreadActivation
+from ritornello.functions.presence import Presence
+from ritornello.functions.schedules import Plans
+from ritornello.functions.world.rehearsal import world_of
+from ritornello.sync.front import run
+from ritornello.testing import LocalServer
+from tests.sdk.functions.generator.clock import Wrong
+
+_MINUTE_MS = 60_000
+_RENEW_MS, _EXPIRES_MS = 30_000, 90_000
+_PERIOD_MS = 3 * _MINUTE_MS
+_CHANGES = 9
+_WRONG_MAX = 2  # workers without the schedule that get a run in a row
+_SCHEDULE = "report", "schedule"
+
+
+@dataclass(frozen=True)
+class Code:
+    """A version of the function. It runs every three minutes, from its own minute on."""
+
+    version: int
+    minute: int | None
+    declares: bool  # False for 0.6.0
+
+    def after_ms(self, time_ms: int) -> int:
+        assert self.minute is not None
+        return time_ms + _PERIOD_MS - (time_ms - self.minute * _MINUTE_MS) % _PERIOD_MS
+
+
+@dataclass(eq=False)
+class Worker:
+    code: Code
+    definition: Any
+    renewed_ms: int
+    presence: Presence | None = None
+    plans: Plans = field(default_factory=dict)
+    name = "worker"
+    load = 0, 1
+    is_stopping = False
+
+
+class Deployment:
+    """One scenario. It is also the clock of its functions."""
+
+    def __init__(self, seed: int, server: LocalServer, client: ritornello.sync.Client) -> None:
+        self.random, self.server, self.client = Random(seed), server, client
+        self.story: list[str] = []
+        self.workers: list[Worker] = []
+        self.dead: list[Worker] = []  # killed, so their records are still there
+        self.codes: list[Code] = []  # in the order of their first appearance
+        self.runs: list[int] = []  # the scheduled time of each run that has begun
+        self.is_cancelled = False
+        self.wrong = 0  # see `_WRONG_MAX`
+        self.sleep_s = self.random.choice((0, 0, 20))
+
+    @property
+    def now_ms(self) -> int:
+        return self.server.clock.now_ms
+
+    def begun(self, _session: object) -> None: ...
+
+    def kills(self, _record: object) -> bool:
+        return False
+
+    def tell(self, text: str) -> None:
+        self.story.append(f"{self.now_ms // 1000 % 86_400:>6} {text}")
+
+    def play(self) -> None:
+        """Raises `Wrong`."""
+        self.server.clock.freeze()
+        self.server.clock.advance((_PERIOD_MS - self.now_ms % _PERIOD_MS + 500) / 1000)
+        for _ in range(_CHANGES):
+            self.change()
+            begun_ms = self.now_ms
+            self.go_on(begun_ms + 1000 * self.random.choice((1, 7, 45, 100, 200, 430)))
+            self.check_times(begun_ms)
+
+    # Changes
+
+    def change(self) -> None:
+        random = self.random
+        kind = random.choice(("new", "new", "new", "again", "stop", "kill", "restart", "cancel"))
+        if kind == "new" or not self.workers:
+            minute = random.choice((None, None, 0, 1, 2))
+            self.codes.append(Code(len(self.codes), minute, declares=random.random() < 0.7))
+            self.start(self.codes[-1])
+        elif kind == "again":
+            self.start(random.choice(self.codes))
+        elif kind == "cancel":
+            with suppress(SessionNotFound):
+                self.client.remove(_SCHEDULE)
+                self.is_cancelled = True
+                self.tell("cancel")
+        else:
+            worker = self.workers.pop(random.randrange(len(self.workers)))
+            self.tell(f"{kind} {worker.code}")
+            if kind == "kill":
+                self.dead.append(worker)
+            elif worker.presence is not None:
+                worker.presence.leave().result()
+            if kind == "restart":
+                self.start(worker.code)
+
+    def start(self, code: Code) -> None:
+        self.tell(f"start {code}")
+        app = ritornello.sync.App(self.server.url)
+        cron = None if code.minute is None else f"{code.minute}-59/3 * * * *"
+
+        @app.function(cron=cron, attempts=code.version + 1)
+        def report() -> None:
+            app.step(self.note)
+            app.sleep(self.sleep_s)
+
+        (definition,) = app.definitions
+        definition.rehearsal = self
+        worker = Worker(code, definition, self.now_ms)
+        self.workers.append(worker)
+        self.is_cancelled &= code.minute is None
+        if code.declares:
+            worker.presence = Presence(self.client.core, worker, [definition], worker.plans)
+            self.renew(worker)
+        elif code.minute is not None:
+            self.plan_as_before(code)
+
+    def note(self) -> None:
+        at_ms = round(ritornello.current_run().scheduled.timestamp() * 1000)
+        self.tell(f"run for {at_ms // 1000 % 86_400}")
+        self.runs.append(at_ms)
+
+    def plan_as_before(self, code: Code) -> None:
+        at_ms = code.after_ms(self.now_ms)
+        call, after = json.dumps({"function": "report", "at": at_ms}), (at_ms - self.now_ms) / 1000
+        view = self.view()
+        if view is None:
+            self.client.new("report", call, key="schedule", after=after)
+        elif len(view.chunks) == 1 and view.json()[0]["at"] > self.now_ms:
+            change = {"op": "replace", "id": view.id, "data": call.encode()}
+            run(self.client.ask_all([change]))
+            self.client.store(view.id, after)
+
+    # Time
+
+    def view(self) -> ritornello.SessionView | None:
+        with suppress(SessionNotFound):
+            return self.client.get(_SCHEDULE)
+        return None
+
+    def go_on(self, until_ms: int) -> None:
+        while True:
+            view = self.view() if self.workers else None
+            renewing = [one for one in self.workers if one.presence]
+            first = min(renewing, key=lambda one: one.renewed_ms, default=None)
+            due_ms = until_ms + 1 if view is None else view.due_ms or 0
+            renew_ms = until_ms + 1 if first is None else first.renewed_ms + _RENEW_MS
+            if (ahead_ms := min(due_ms, renew_ms, until_ms) - self.now_ms) > 0:
+                self.server.clock.advance(ahead_ms / 1000)
+            if due_ms <= self.now_ms:
+                self.work()
+            elif first is not None and renew_ms <= self.now_ms:
+                self.renew(first)
+            else:
+                return
+
+    def work(self) -> None:
+        able = [one for one in self.workers if one.code.minute is not None]
+        worker = self.random.choice(able if able and self.wrong >= _WRONG_MAX else self.workers)
+        self.wrong = 0 if worker in able else self.wrong + 1
+        with self.client.acquire("report", wait=30) as session:
+            if not worker.code.declares and worker.code.minute is None:
+                self.tell("0.6.0 removes the schedule")
+                session.remove()
+                return
+            world = world_of(session, worker, self)  # type: ignore[arg-type]
+            attempt = Attempt(worker.definition, world, ThreadActivation, worker.plans)
+            verdict = run(attempt.work())
+            if isinstance(verdict, ritornello.Remove) and self.deciding():
+                raise Wrong("a worker has ended a schedule that a live worker declares")
+            run(session.give(verdict))
+        if len(set(self.runs)) < len(self.runs):
+            raise Wrong("a scheduled time has had two runs")
+
+    # Checks
+
+    def deciding(self) -> Code | None:
+        live = self.workers + [o for o in self.dead if o.renewed_ms + _EXPIRES_MS > self.now_ms]
+        codes = [one.code for one in live if one.code.declares and one.code.minute is not None]
+        return max(codes, key=lambda one: one.version, default=None)
+
+    def renew(self, worker: Worker) -> None:
+        """After a renewal, the schedule exists and has the right time, unless it was cancelled."""
+        assert worker.presence is not None
+        assert worker.presence.renew().result()
+        worker.renewed_ms = self.now_ms
+        code = self.deciding()
+        if worker.code.minute is None or code is None:
+            return
+        view = self.view()
+        if (view is None) != self.is_cancelled:
+            raise Wrong("the schedule is lost" if view is None else "a cancelled schedule is back")
+        if view is not None and view.json()[0]["at"] > code.after_ms(self.now_ms):
+            raise Wrong("the schedule misses its next time")
+        if view is not None and self.now_ms < view.json()[0]["at"] < code.after_ms(self.now_ms):
+            raise Wrong("the schedule has an old time")
+
+    def check_times(self, begun_ms: int) -> None:
+        """Soon after a change, runs are at the right times, and only then."""
+        code = self.deciding()
+        if code is None or self.is_cancelled or code not in [one.code for one in self.workers]:
+            return
+        first_ms, last_ms = begun_ms + _EXPIRES_MS + _RENEW_MS, self.now_ms - 2 * _RENEW_MS
+        wanted = [*range(code.after_ms(first_ms), last_ms, _PERIOD_MS)]
+        found = [one for one in self.runs if first_ms < one < last_ms]
+        if found != wanted:
+            raise Wrong(f"runs were for {found}, not for {wanted}")
+
+
+def play(seed: int) -> Deployment:
+    """Play the scenario of a seed. Raises `Wrong` with its story."""
+    with LocalServer() as server, server.sync_client() as client:
+        deployment = Deployment(seed, server, client)
+        try:
+            deployment.play()
+        except Wrong as wrong:
+            raise Wrong("\n".join([f"seed {seed}: {wrong}", *deployment.story])) from None
+    return deployment
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--seeds", type=int, default=100)
+    parser.add_argument("--first", type=int, default=0)
+    arguments = parser.parse_args()
+    logging.disable(logging.WARNING)
+    seeds = range(arguments.first, arguments.first + arguments.seeds)
+    print(f"{sum(len(play(one).runs) for one in seeds)} runs, nothing wrong")  # noqa: T201 - a command

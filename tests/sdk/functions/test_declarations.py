@@ -1,0 +1,148 @@
+"""Workers declare their functions."""
+
+import asyncio
+import json
+import socket
+import time
+from dataclasses import dataclass, make_dataclass, replace
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Literal
+from urllib.request import urlopen
+from uuid import uuid4
+
+import pydantic
+import pytest
+
+import ritornello
+from ritornello.testing import LocalServer
+from ritornello_state.members import LINKS_LEVEL
+from tests.api.servers import REPLICA, server
+from tests.sdk.functions.working import working
+
+
+def get(server: LocalServer, path: str) -> Any:
+    with urlopen(f"{server.url}/v1/{path}") as answer:  # noqa: S310 - our own server
+        return json.load(answer)
+
+
+@dataclass
+class Order:
+    default: str = uuid4().hex
+
+
+class Street(pydantic.BaseModel):
+    name: str
+
+
+class Address(pydantic.BaseModel):
+    street: Street
+    seen: datetime = datetime.now()  # noqa: DTZ005 - differs between processes
+
+
+async def test_a_worker_declares_its_functions_while_it_runs(
+    ritornello_server: LocalServer,
+) -> None:
+    app = ritornello.App()
+
+    @app.function(attempts=3, keep="2h", undo=True, history="full", cron="@daily")
+    async def ship(id: int = 1, /, note="", *more: int, fast: bool = False, **rest: int) -> None:
+        """
+        Ship an order.
+
+        With care.
+        """
+
+    async with ritornello_server.run(app) as running:
+        await running.advance("1h")
+        found = get(ritornello_server, "functions/ship")
+    (worker,) = found["workers"]
+    assert (worker["host"], worker["slots"], worker["active"]) == (socket.gethostname(), 10, 0)
+    assert worker["release"][0].isdigit()
+    declaration = found["declaration"]
+    assert [tuple(one.values()) for one in declaration.pop("parameters")] == [
+        ("id", "positional", False),
+        ("note", "either", False),
+        ("more", "args", False),
+        ("fast", "keyword", False),
+        ("rest", "kwargs", False),
+    ]
+    assert declaration.pop("schedule")["cron"] == "@daily"
+    assert declaration.pop("schema")["properties"] == {
+        "id": {"type": "integer"},
+        "note": {},
+        "fast": {"type": "boolean"},
+    }
+    assert declaration == {
+        "doc": "Ship an order.",
+        "attempts": 3,
+        "undo": True,
+        "keep_ms": 7_200_000,
+        "history": "full",
+    }
+    assert get(ritornello_server, "workers")["workers"] == []
+
+
+def test_a_schema_has_classes_but_no_default_values(ritornello_server: LocalServer) -> None:
+    app = ritornello.sync.App()
+
+    @app.function
+    def ship(order: Order, to: Address, secret: str = "hunter2") -> None: ...  # noqa: S107 - an example
+
+    with ritornello_server.run(app):
+        schema = get(ritornello_server, "functions/ship")["declaration"]["schema"]
+    assert schema["required"] == ["order", "to"]
+    assert schema["$defs"]["Order"]["properties"] == {"default": {"type": "string"}}
+    assert schema["properties"]["to"]["properties"]["street"] == {"$ref": "#/$defs/Street"}
+    assert schema["$defs"]["Street"]["required"] == ["name"]
+    assert json.dumps(schema).count('"default"') == 1
+
+
+def test_an_annotation_without_a_schema_stops_no_worker(ritornello_server: LocalServer) -> None:
+    deep: Any = int
+    for _ in range(70):
+        deep = list[deep]
+    wide = make_dataclass("Wide", [(f"field_{one}_{'x' * 300}", int) for one in range(120)])
+    kinds = [socket.socket, Order | Address, "Undefined", 7, Literal[2**70], deep, wide]
+    app = ritornello.sync.App()
+    for number, kind in enumerate(kinds):
+
+        def odd(value=None) -> None: ...
+
+        odd.__annotations__, odd.__doc__ = {"value": kind}, "\ud800" * 600
+        app.function(name=f"odd{number}", attempts=float("inf"))(odd)
+    with ritornello_server.run(app):
+        (worker,) = get(ritornello_server, "workers")["workers"]
+    assert len(worker["functions"]) == len(kinds)
+
+
+async def test_a_worker_renews_its_record_while_its_event_loop_is_blocked(
+    ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ritornello_api.http.workers.WORKER_RENEWS_MS", 20)
+    app = ritornello.App(ritornello_server.url)
+
+    @app.function(attempts=1)
+    async def block() -> None:
+        for _ in range(2):
+            while [one["active"] for one in get(ritornello_server, "workers")["workers"]] != [1]:
+                time.sleep(0.01)  # noqa: ASYNC251 - on purpose
+            ritornello_server.clock.advance(91)  # the record expires
+
+    async with working(app):
+        await (await block.start()).result(timeout=60)
+
+
+async def test_below_level_7_a_worker_runs_its_schedule_without_declaring(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with server(tmp_path, replica=replace(REPLICA, level=LINKS_LEVEL)) as node:
+        app, done = ritornello.App(node.url), asyncio.Event()
+
+        @app.function(every="1h")
+        async def report() -> None:
+            done.set()
+
+        async with await app.opened(), working(app), asyncio.timeout(60):
+            await done.wait()
+    assert not [one for one in caplog.records if one.name == "ritornello.functions"]

@@ -1,0 +1,132 @@
+"""Schedules while workers have different code."""
+
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+
+import ritornello
+from ritornello.errors import SessionNotFound
+from ritornello.testing import LocalServer
+from tests.sdk.functions.generator.deployments import play
+from tests.sdk.functions.test_rounds import call_of
+
+HANDED_BACK = "it waits for a worker that has its schedule"
+
+
+def release(name: str, done: list[str], sleep: Any = 0, **how: Any) -> ritornello.sync.App:
+    app = ritornello.sync.App()
+
+    class Log:  # so that steps have the same arguments in all releases
+        def write(self, what: str) -> None:
+            done.append(f"{what} by {name}")
+
+    @app.function(**how)
+    def report() -> None:
+        app.step(Log().write, "begun")
+        if sleep:
+            app.sleep(sleep)
+            app.step(Log().write, "ended")
+
+    return app
+
+
+def view_of(server: LocalServer) -> ritornello.SessionView:
+    with server.sync_client() as client:
+        return client.get(("report", "schedule"))
+
+
+def test_a_worker_without_the_schedule_hands_a_run_back_but_finishes_one_that_has_begun(
+    ritornello_server: LocalServer,
+) -> None:
+    done: list[str] = []
+    old, new = release("old", done, "1m"), release("new", done, "1m", every="1h", attempts=1)
+    with ritornello_server.run(new) as running:
+        running.advance(0)
+    with ritornello_server.run(old) as running:
+        running.advance(65)
+    assert done == ["begun by new", "ended by old"]
+    with ritornello_server.run(new) as running:
+        running.advance(1)
+    assert call_of(ritornello_server, "report")["last"]["outcome"] == "returned"
+
+    ritornello_server.clock.advance("1h")
+    with ritornello_server.run(old) as running:
+        running.advance(4)
+    last = view_of(ritornello_server).history[-1]
+    assert (last.cause, last.reason, last.times) == ("requested", HANDED_BACK, 5)
+    with ritornello_server.run(new) as running:
+        running.advance(1)
+    assert done[2:] == ["begun by new"]
+
+
+@pytest.mark.slow
+def test_a_schedule_ends_after_ten_minutes_of_handing_back(
+    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    with ritornello_server.run(release("old", [], every="1h")) as running:
+        running.advance(0)
+    for time in ("61m", 530):
+        with ritornello_server.run(release("new", [])) as running:
+            running.advance(time)
+        assert view_of(ritornello_server).history[-1].reason == HANDED_BACK
+        ritornello_server.clock.advance("1d")  # does not count
+    with ritornello_server.run(release("new", [])) as running:
+        running.advance(10)
+    with pytest.raises(SessionNotFound):
+        view_of(ritornello_server)
+    assert "ended the schedule of report, because no worker has had it for 10m" in caplog.text
+
+    with ritornello_server.run(release("newer", [], cron="@yearly")):
+        assert view_of(ritornello_server).phase == "stored"  # the last run does not come back
+
+
+def hour_of(server: LocalServer) -> int:
+    return datetime.fromtimestamp(call_of(server, "report")["at"] / 1000, UTC).hour
+
+
+def test_the_newest_schedule_with_a_live_worker_sets_the_times(
+    ritornello_server: LocalServer,
+) -> None:
+    done: list[str] = []
+    with ritornello_server.run(release("old", done, cron="0 6 * * *")) as running:
+        running.advance("1h")
+        with ritornello_server.run(release("canary", done, cron="0 7 * * *")):
+            with ritornello_server.run(release("old", done, cron="0 6 * * *")):
+                assert hour_of(ritornello_server) == 7
+            done.clear()
+            running.advance("2d")
+            assert (hour_of(ritornello_server), len(done)) == (7, 2)
+        assert hour_of(ritornello_server) == 6
+
+
+def test_a_new_schedule_runs_beside_a_worker_without_it(ritornello_server: LocalServer) -> None:
+    done: list[str] = []
+    with (
+        ritornello_server.run(release("old", done)),
+        ritornello_server.run(release("new", done, every="1h")) as running,
+    ):
+        running.advance("210m")
+    assert done == ["begun by new"] * 4
+
+
+@pytest.mark.parametrize("undo", [False, True])
+def test_a_cancelled_schedule_stays_off_until_a_worker_starts(
+    ritornello_server: LocalServer, undo: bool
+) -> None:
+    app = ritornello.sync.App()
+    report = app.function(name="report", every="1h", undo=undo)(lambda: None)
+    for _ in range(2):
+        with ritornello_server.run(app) as running:
+            running.advance(1)
+            report.get("schedule").cancel()
+            running.advance(30)
+            running.advance(30)
+            with pytest.raises(SessionNotFound):
+                view_of(ritornello_server)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(8))
+def test_no_deployment_loses_a_schedule_or_leaves_it_at_old_times(seed: int) -> None:
+    play(seed)
