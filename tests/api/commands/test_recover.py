@@ -489,6 +489,24 @@ def test_links_values_and_times_of_a_changed_checkpoint_are_salvaged(tmp_path: P
     assert machine.theme(10).policy.in_order
 
 
+@pytest.mark.parametrize("damaged", ["3", "5"])
+def test_declarations_of_a_changed_checkpoint_are_salvaged(tmp_path: Path, damaged: str) -> None:
+    disk = tmp_path / "disk"
+    with tarfile.open(FORMATS / "76d2d73" / "data.tar.xz") as archive:
+        archive.extractall(disk, filter="data")
+    missing_journal(disk)
+    with closing(sqlite3.connect(disk / "state.db")) as connection, connection:
+        sql = "UPDATE declarations SET body = x'00' WHERE instr(CAST(body AS TEXT), ?)"
+        connection.execute(sql, (damaged,))
+    machine, _, status = salvage(disk)
+    assert status == ExitStatus.DISK
+    assert (machine.knows_declarations, machine.theme(7).history) == (True, 1)
+    assert not machine.workers
+    # The declaration with 5 attempts decides. Without it, the function is not declared.
+    counts = [len(one.declarations) for one in machine.functions.values()]
+    assert counts == ([1] if damaged == "3" else [])
+
+
 def leaves(path: Path, text: bytes) -> list[int]:
     """The offsets of the leaf pages that have this text, after removing unused pages."""
     with closing(sqlite3.connect(path)) as connection:
