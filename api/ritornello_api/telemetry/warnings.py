@@ -24,6 +24,7 @@ Code = Literal[
     "files_not_in_use",
     "history_incomplete",
     "history_not_written",
+    "history_short",
     "leases_lost",
     "member_unreachable",
     "no_workers",
@@ -154,6 +155,14 @@ def of_history(node: str, history: HistoryStatus, now_ms: int) -> Found:
             "info",
             f"The history of {node} may lack runs that ended {_duration(age_ms)} ago or earlier",
             "The node copies them if a peer has them. Until then, its answers name these times.",
+            node,
+        )
+    if history.short_ms is not None:
+        yield ClusterWarning(
+            "history_short",
+            "info",
+            f"The history of {node} has room for only {_duration(history.short_ms)}",
+            "To keep more, enlarge the disk, or raise `history.size_bytes`.",
             node,
         )
 

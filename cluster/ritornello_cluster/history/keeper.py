@@ -25,7 +25,7 @@ from ritornello_cluster.history.writer import Call, Outcome, Part, Run, Work, Wr
 from ritornello_cluster.storage.errors import StorageError
 from ritornello_state import Applied, Ended, StateMachine
 from ritornello_state.deletions import Deleted
-from ritornello_state.limits import DAY_MS, GIB, HOUR_MS, MIB, bounded
+from ritornello_state.limits import DAY_MS, GIB, HOUR_MS, MIB, MINUTE_MS, bounded
 
 _log = logging.getLogger(__name__)
 
@@ -89,7 +89,7 @@ class HistoryStatus(NamedTuple):
     rows: int
     queued_bytes: int
     gaps: tuple[Gap, ...]
-    since_ms: int  # older runs were dropped; 0: none
+    short_ms: int | None  # how far it reaches back, if there was no room for `keep_ms`
 
 
 class _Job(NamedTuple):
@@ -127,6 +127,7 @@ class Keeper:
         self._is_dropping = False
         self._is_tidying = False
         self._tidied_s = host.time()
+        self._tidied_ms = 0
         self._is_stopped = False
         self._follow(machine)
 
@@ -137,9 +138,6 @@ class Keeper:
         # Below its level, a cluster has no history, so nothing is missing.
         self._start = self._now if machine.knows_declarations else (0, 0)
         self._unapplied: Iterator[Deleted] | None = machine.deletions()
-        # The record of a deletion expires with its rows, so these must go before the next read.
-        self._is_tidying = True
-        self._jobs.appendleft(self._tidy_job(None))
 
     @property
     def now_ms(self) -> int:
@@ -231,6 +229,10 @@ class Keeper:
             self._deletions += page
             if len(page) < _DELETIONS_PAGE:
                 self._unapplied = None
+        if self.now_ms > self._tidied_ms + MINUTE_MS:
+            # The record of a deletion expires with its rows, so a read must not find these.
+            self._tidied_ms, self._is_tidying = self.now_ms, True
+            self._jobs.appendleft(self._tidy_job(None))
         is_complete = self._unapplied is None
         job = self._jobs[0] if self._jobs else None
         if job is not None and (is_complete or self._problem or job.deadline_s is None):
@@ -358,9 +360,14 @@ class Keeper:
 
     def fill(self, copy: Copy, then: Callable[[Exception | None], None]) -> None:
         """Add rows of a peer, which may not know all deletions yet."""
-        ids = {one.summary.id for one in copy.rows}
-        deletions = _deletions(one for each in ids for one in self._machine.deletions_of(each))
-        self.ask(lambda file: file.write(copy.rows, copy.span, deletions), then)
+
+        def written(error: Exception | None) -> None:
+            # Only now, because a deletion that came while this job waited has run before it.
+            for session_id in {one.summary.id for one in copy.rows}:
+                self._deletions += _deletions(self._machine.deletions_of(session_id))
+            then(error)
+
+        self.ask(lambda file: file.write(copy.rows, copy.span), written)
 
     def status(self) -> HistoryStatus:
         file, problem = self._writer.file, self._problem
@@ -370,7 +377,9 @@ class Keeper:
             (0, 0, 0) if file is None else (file.size_bytes, file.rows, file.since_ms)
         )
         queued_bytes = self._queued_bytes + self._work_bytes
-        return HistoryStatus(problem, size_bytes, rows, queued_bytes, _times(self.gaps()), since_ms)
+        kept_ms = self.now_ms - since_ms
+        short_ms = kept_ms if since_ms and kept_ms < self.keep_ms else None
+        return HistoryStatus(problem, size_bytes, rows, queued_bytes, _times(self.gaps()), short_ms)
 
 
 def _is_late(job: _Job, now_s: float) -> bool:

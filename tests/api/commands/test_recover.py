@@ -288,7 +288,7 @@ def test_a_checkpoint_that_was_interrupted(disk: Path) -> None:
     assert (found, status) == ([], ExitStatus.STOPPED)
     assert "while it wrote a checkpoint" in run("recover", "--data-directory", disk).stdout
     assert read_checkpoint(path).machine.digest() == whole
-    assert names(disk) == ["journal", "state.db", "state.db-journal"]
+    assert names(disk) == ["history.db", "journal", "state.db", "state.db-journal"]
 
 
 def test_the_disk_of_another_node(disk: Path) -> None:

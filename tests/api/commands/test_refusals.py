@@ -121,7 +121,7 @@ def test_the_files_of_a_stopped_node_are_not_overwritten(
     asyncio.run(grow(other))
     result = run(*COMMANDS[command](other, whole))
     assert result.exit_code == ExitStatus.SETTINGS
-    assert "is not empty (it has journal, state.db" in result.stderr
+    assert "is not empty (it has history.db, journal, state.db" in result.stderr
     assert read_checkpoint(other / "state.db").machine.session_count == 12
 
 

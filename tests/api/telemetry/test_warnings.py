@@ -161,6 +161,21 @@ async def test_a_slow_disk_is_listed_and_counted(
         await eventually(lambda: lasting(caller), ["disk_slow"])
 
 
+@pytest.mark.slow
+async def test_a_history_that_fails_or_has_a_gap_is_listed(tmp_path: Path) -> None:
+    codes = "history_not_written", "history_incomplete"
+    async with server(tmp_path) as node, client(node) as caller:
+        await caller.stored()
+    (path,) = tmp_path.rglob("history.db")  # noqa: ASYNC240 - a few files
+    path.unlink()
+    path.mkdir()
+    async with server(tmp_path) as node, client(node) as caller:
+        await eventually(lambda: listed(caller, *codes), [(codes[0], "node-1")])
+        path.rmdir()
+        await eventually(lambda: listed(caller, *codes), [(codes[1], "node-1")])
+        assert "ritornello_history_gaps 1.0" in (await caller.get("/metrics")).body.decode()
+
+
 async def test_a_token_for_some_themes_shows_only_their_warnings(tmp_path: Path) -> None:
     tokens = entry(LIMITED, "limited", '["read"]', "themes = [7]") + entry(ADMIN, "a", '["admin"]')
     codes = "sessions_parked", "theme_paused"

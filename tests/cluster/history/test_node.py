@@ -8,11 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from ritornello_api.memory.gateway import MemoryGateway
 from ritornello_cluster import Node, NodeSettings, OperationError
 from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.keeper import HistorySettings, HistoryUnavailableError
 from ritornello_cluster.history.rows import Details, Outcome, Query
 from ritornello_cluster.storage.errors import DiskError
+from ritornello_state import encode
 from ritornello_state.limits import DAY_MS, MIB
 from ritornello_state.operations import (
     Append,
@@ -114,6 +116,34 @@ async def test_an_old_copy_of_the_file_has_a_gap_but_no_deleted_run(tmp_path: Pa
         assert 0 < gap.from_ms <= ended_ms <= gap.to_ms
 
 
+async def test_a_run_that_is_deleted_while_it_is_copied_stays_deleted(tmp_path: Path) -> None:
+    async with Node(single_node(tmp_path)) as node:
+        await ask_for_history(node)
+        kept, deleted = await end(node), await end(node)
+        copy = (await node.history.read(lambda file: file.copy(file.covered[0]))).value
+    (tmp_path / "history.db").unlink()
+    async with Node(single_node(tmp_path)) as node:
+        await ended(node)
+        wakes = threading.Event()
+        node.history.ask(lambda _: wakes.wait(120), lambda _: None)
+        node.history.fill(copy, lambda _: None)
+        await node.submit(DeleteHistory(deleted, DAY_MS))
+        wakes.set()
+        assert (await ended(node))[0] == [kept]
+
+
+async def test_a_node_works_if_it_cannot_open_the_file(tmp_path: Path) -> None:
+    (tmp_path / "history.db").mkdir()
+    async with Node(single_node(tmp_path)) as node:
+        await ask_for_history(node)
+        first = await end(node)
+        with pytest.raises(HistoryUnavailableError):
+            await ended(node)
+        (tmp_path / "history.db").rmdir()
+        await until(lambda: not node.history.status().problem)
+        assert await ended(node) == ([first], False)
+
+
 async def test_a_damaged_file_is_replaced(tmp_path: Path) -> None:
     async with Node(single_node(tmp_path)) as node:
         await ask_for_history(node)
@@ -195,6 +225,31 @@ async def test_the_oldest_details_give_way(tmp_path: Path) -> None:
         assert await ended(node) == (ids, False)
         assert await details(node, ids[0]) is None
         assert await details(node, ids[-1]) is not None
+
+
+@pytest.mark.slow
+async def test_a_node_says_that_it_has_no_room_for_old_summaries(tmp_path: Path) -> None:
+    settings = replace(single_node(tmp_path), history=HistorySettings(size_bytes=1))
+    async with Node(settings) as node:
+        await ask_for_history(node)
+        assert node.history.status().short_ms is None
+        await end(node)
+        await until(lambda: node.history.status().short_ms is not None)
+        assert await ended(node) == ([], False)
+
+
+async def test_a_read_never_finds_an_expired_run() -> None:
+    gateway = MemoryGateway()
+    await gateway.start()
+    gateway.submit(encode(SetPolicy(THEME, (("history", History.FULL + 1),))), lambda _: None)
+    run = New(THEME, b"key", repeat_after_ms=0), Remove((THEME, b"key"), None)
+    gateway.submit(encode(Txn(run)), lambda _: None)
+    for days, count in ((29, 1), (2, 0)):
+        await gateway.memory.advance(days * DAY_MS, None)
+        found = await gateway.history.read(lambda file: file.search(Query(), 60))
+        assert (len(found.value.runs), found.gaps) == (count, ())
+    assert gateway.history.status().short_ms is None
+    await gateway.stop()
 
 
 def with_a_short_log(settings: NodeSettings) -> NodeSettings:
