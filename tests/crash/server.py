@@ -246,6 +246,10 @@ class Server:
             case "dump":
                 await node.read(timeout_ms=request["timeout_ms"])
                 return self._dump()
+            case "ended":
+                await node.read(timeout_ms=request["timeout_ms"])
+                found = await node.history.read(_ended_ids)
+                return {"ids": found.value, "gaps": found.gaps}
             case "transfer":
                 return {"went": await node.transfer(request["to"])}
             case "members":
@@ -292,6 +296,15 @@ def _told(result: Result) -> dict[str, Any]:
     if isinstance(result, Failure):
         return {"code": result.code, "outcome": result.outcome, "text": str(result)}
     return {"result": pack_result(result)}
+
+
+def _ended_ids(file: Any) -> list[int]:
+    from ritornello_cluster.history.rows import Query  # noqa: PLC0415 - earlier releases lack it
+
+    pages = [file.search(Query(limit=1000))]
+    while pages[-1].cursor is not None:
+        pages.append(file.search(Query(limit=1000, before=pages[-1].cursor)))
+    return [one.id for page in pages for one in page.runs]
 
 
 def _explain(text: str) -> None:

@@ -16,13 +16,17 @@ from ritornello_cluster.queues import QueueSettings
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.records import Record
 from ritornello_state import Applied, Result, encode
+from ritornello_state.limits import DAY_MS
 from ritornello_state.members import FUNCTIONS_LEVEL, LEVEL
+from ritornello_state.operations import DeleteHistory, SetPolicy
+from ritornello_state.policy import History
 from tests.simulation.checks import Checks, ViolationError
-from tests.simulation.clients import Worker, Writer, active_sessions, policies
+from tests.simulation.clients import WORK, Worker, Writer, active_sessions, policies
 from tests.simulation.functions import Program
+from tests.simulation.histories import Histories, have_settled
 from tests.simulation.network import Conditions, VirtualNetwork
 from tests.simulation.node import DiskSpeed, SimNode
-from tests.simulation.runs import Runs
+from tests.simulation.runs import THEME, Runs
 from tests.simulation.world import World
 
 NODES_MAX = 7
@@ -32,6 +36,8 @@ STEPS_MAX = 3_000_000
 WATCH_S = 0.25
 LONELY_S = 4.5  # the timeout of silent connections, plus the quorum timeout
 DISTURBED_S = 5.0  # time after a node's pause until its workers' leases are safe again
+
+FULL_HISTORY = (("history", History.FULL + 1),)
 
 LAN = Conditions()
 WAN = Conditions(delay_min_s=0.02, delay_max_s=0.08, slow_part=0.005)
@@ -78,6 +84,7 @@ class Plan:
     is_listed: bool = True  # False: begins like an earlier release, without a list of members
     programs: int = 0  # number of clients with a durable function
     first_level: int = LEVEL  # level of nodes until their first restart
+    has_history: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +102,7 @@ class Outcome:
     reads: int
     acquired: int
     runs: int
+    ends: int  # in the history
     starts: int
     checkpoints: int
     installs: int
@@ -138,8 +146,8 @@ SPECIAL = {
 }
 
 
-# Seeds with these last hexadecimal digits also run durable functions. The seeds in `QUICK` and
-# `SLOW` of `test_simulation` must have other last digits.
+# Seeds with these last hexadecimal digits also run durable functions, with a history. The seeds in
+# `QUICK` and `SLOW` of `test_simulation` must have other last digits.
 WITH_FUNCTIONS = (1, 4, 8, 14)
 # With these, nodes also get new addresses. The cluster must recover although its nodes never learn
 # them.
@@ -154,6 +162,7 @@ def plan_of(seed: int) -> Plan:
     if seed % 16 not in WITH_FUNCTIONS:
         return plan
     plan = replace(plan, settings=replace(plan.settings, agreement_ms=300), programs=2)
+    plan = replace(plan, has_history=True)
     if seed // 16 % 2:
         return plan
     # The cluster supports functions only after all nodes have connected, so run for longer.
@@ -226,6 +235,7 @@ class Cluster:
         self.created: set[int] = set()
         self.removals: set[int] = set()
         self.runs = Runs()
+        self.histories = Histories()
         self.asked = 0
         self.acknowledged = 0
         self.reads = 0
@@ -258,6 +268,7 @@ class Cluster:
             skew_ms=self.world.random.choice((0, 0, -3_000, 3_000)),
             is_listed=self.plan.is_listed or name not in self.names,
             first_level=self.plan.first_level if name in self.names else LEVEL,
+            has_history=self.plan.has_history,
         )
         self.network.add(node)
         return node
@@ -272,6 +283,7 @@ class Cluster:
 
     def on_applied(self, node: SimNode, applied: Applied) -> None:
         self.checks.applied(node, applied)
+        self.histories.applied(applied)
         if self.programs and node.replica is not None:
             self.runs.applied(node.replica.machine, applied)
 
@@ -364,6 +376,34 @@ class Cluster:
         self.world.at(
             self.world.random.expovariate(1 / self.plan.fault_every_s), self.inject_faults
         )
+
+    def use_histories(self, *, has_faults: bool = True) -> Iterator[float]:
+        """Ask for a history, delete from it, read it, and let its files fail."""
+        random, client = self.world.random, self.writers[0]
+        while self.is_faulty:
+            yield random.expovariate(5)
+            node, choice = self.any_up(), random.random()
+            if node is None or node.replica is None:
+                continue
+            for theme in (WORK, THEME):
+                found = node.replica.machine.theme(theme)
+                if found is not None and not found.history:  # refused at earlier levels
+                    client.ask(node, SetPolicy(theme, FULL_HISTORY), lambda _: None)
+            disk = node.history_disk
+            if choice < 0.2 and self.histories.ends:
+                session_id = random.choice(list(self.histories.ends.values()))
+                client.ask(node, DeleteHistory(session_id, 30 * DAY_MS), lambda _: None)
+            elif choice < 0.85 or not has_faults:
+                self.histories.check(node, self.violated)
+            elif choice < 0.9:
+                disk.is_damaged = True
+            elif choice < 0.95:
+                disk.full_until_s = self.world.now_s + random.uniform(0.1, 6)
+            else:
+                disk.hangs_until_s = self.world.now_s + random.uniform(0.1, 8)
+
+    def violated(self, error: Exception) -> None:
+        self.violation = self.violation or error
 
     def inject(self, fault: str) -> None:
         """Inject a fault by its name."""
@@ -575,7 +615,7 @@ class Cluster:
         leader = self.leader()
         if leader is None or leader.replica is None or not leader.replica.is_leader:
             return False
-        if not self.is_complete() or not self.runs.is_over:
+        if not self.is_complete() or not self.runs.is_over or not have_settled(self.up()):
             return False
         index = leader.replica.member.log.last_index
         for node, replica in zip(self.nodes.values(), replicas, strict=True):
@@ -621,6 +661,10 @@ class Cluster:
         forgotten = self.created - there - self.removals
         if forgotten:
             raise ViolationError(f"forgotten: {sorted(forgotten)}")
+        if self.plan.has_history:
+            for one in self.up():
+                self.histories.check(one, self.violated)
+            self.run(0.2)
 
     def outcome(self) -> Outcome:
         for node in self.nodes.values():
@@ -637,6 +681,7 @@ class Cluster:
             self.reads,
             len(self.epochs),
             len(self.runs.ended),
+            len(self.histories.ends),
             sum(node.starts for node in self.nodes.values()),
             self.checkpoints,
             self.installs,
@@ -669,6 +714,8 @@ def _random_script(cluster: Cluster) -> None:
     cluster.world.at(0.5, cluster.inject_faults)
     if cluster.plan.first_level < LEVEL:
         cluster.play(cluster.upgrade())
+    if cluster.plan.has_history:
+        cluster.play(cluster.use_histories())
 
     def read() -> None:
         if cluster.is_faulty:

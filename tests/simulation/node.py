@@ -10,7 +10,8 @@ from crc32c import crc32c
 
 from ritornello_cluster.consensus.guards import Guards
 from ritornello_cluster.consensus.log import Log, Recovered
-from ritornello_cluster.consensus.messages import MalformedMessageError
+from ritornello_cluster.consensus.messages import Code, MalformedMessageError
+from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.introduction import NOBODY, Introduction
 from ritornello_cluster.recovery import align
 from ritornello_cluster.replica import Replica, ReplicaSettings
@@ -18,8 +19,9 @@ from ritornello_cluster.storage.errors import StorageError
 from ritornello_cluster.storage.journal import JournalFiles, JournalSettings
 from ritornello_cluster.storage.records import Identity, Incarnation, Record
 from ritornello_state import Applied, StateMachine
-from ritornello_state.members import LEVEL
+from ritornello_state.members import DECLARATIONS_LEVEL, LEVEL
 from tests.simulation.disk import VirtualDirectory
+from tests.simulation.histories import HistoryDisk
 from tests.simulation.network import VirtualNetwork
 from tests.simulation.store import CheckpointDisk, VirtualStore
 from tests.simulation.world import VirtualHost, World
@@ -73,6 +75,7 @@ class SimNode:
         skew_ms: int,
         is_listed: bool = True,
         first_level: int = LEVEL,
+        has_history: bool = False,
     ) -> None:
         self.name = name
         self.others = tuple(others)
@@ -81,6 +84,8 @@ class SimNode:
         self.watcher = watcher
         self.settings = settings
         self.first_level = first_level  # level until the first restart, as with an earlier release
+        self.has_history = has_history
+        self.history: Keeper | None = None
         self.address = ""
         self.guards = guards
         self.speed = speed
@@ -91,6 +96,7 @@ class SimNode:
         if not is_listed:
             self.disk, self.is_new = old_disk(name), False
         self.starts = 0
+        self._knows_history = True
         self.incarnation = 0
         self.replica: Replica | None = None
         self.host: VirtualHost | None = None
@@ -131,6 +137,9 @@ class SimNode:
         level = LEVEL if self.starts else self.first_level
         self.starts += 1
         self.is_up, self.is_refusing = True, False
+        self._knows_history = level >= DECLARATIONS_LEVEL
+        if self.has_history and self._knows_history:
+            self.history = self.history_disk.keeper(machine, host)
         self.replica = Replica(
             self.name,
             self.others,
@@ -149,6 +158,7 @@ class SimNode:
             disk=self.disk,
             is_new=self.is_new,
             address=self.address,
+            history=self.history,
         )
         self.replica.on_applied = partial(self.watcher.on_applied, self)
         self.watcher.on_started(self)
@@ -164,6 +174,7 @@ class SimNode:
         """Cut the power of the machine. Data that was not synced may be lost."""
         self._die()
         self.directory.power_loss(self.world.random)
+        self.history_disk.lose_power()
 
     def lose_disk(self) -> None:
         """End the process, and replace the disk with an empty one."""
@@ -171,6 +182,7 @@ class SimNode:
             self._die()
         self.directory = VirtualDirectory()
         self.checkpoint_disk = CheckpointDisk()
+        self.history_disk = HistoryDisk(self.world)
         self.disk, self.is_new = self.world.random.getrandbits(32), True
 
     @property
@@ -266,6 +278,7 @@ class SimNode:
         self._run(lambda replica: self._receive(replica, peer, payload))
 
     def _receive(self, replica: Replica, peer: str, payload: bytes) -> None:
+        assert self._knows_history or payload[1] < Code.HISTORY_WANTED, "an unknown message"
         try:
             replica.receive(peer, payload)
         except MalformedMessageError as error:
