@@ -894,6 +894,26 @@ class Conversation:
 
     # Pushes
 
+    def fetch(self, request: Request) -> None:
+        """Send a `take`, and treat its session like a pushed one. Errors are ignored."""
+        request.done = partial(self._fetched, request)
+        self.ask(request)
+
+    def _fetched(self, request: Request, _: Message | RitornelloError) -> None:
+        given, request.given = request.given, []
+        for held, view in given:
+            if view is not None:
+                self._credit.occupy()
+                self._pass_on(held, view)
+
+    def _pass_on(self, held: Held, view: SessionView) -> None:
+        held.slot = Slot.AT_END
+        if self.on_session is None:
+            self.give_back(held)
+            self.free_slot(held)
+        else:
+            self.on_session(held, view)
+
     def _pushed(self, message: Message) -> None:
         match message.push:
             case "hello":
@@ -908,13 +928,7 @@ class Conversation:
                     self.on_connected(message.consumer)
             case "session" if message.session is not None:
                 self._credit.used()
-                held = self._hold_view(message.session)
-                held.slot = Slot.AT_END
-                if self.on_session is None:
-                    self.give_back(held)
-                    self.free_slot(held)
-                else:
-                    self.on_session(held, message.session)
+                self._pass_on(self._hold_view(message.session), message.session)
             case "message" if message.id in self.held:
                 self.held[message.id].note_mail()
             case "lease_lost":

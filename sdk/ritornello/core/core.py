@@ -120,6 +120,10 @@ class Intake:
             themes, slots, messages = wanted
             self._link.conversation.subscribe(themes, slots, messages=messages)
 
+    def fetch(self, request: Request) -> None:
+        """Send a `take`. Its session arrives like a pushed one."""
+        self._core.post(self._link.conversation.fetch, request)
+
     def end(self) -> "Future[None]":
         """Accept no more sessions.
 

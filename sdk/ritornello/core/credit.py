@@ -102,6 +102,10 @@ class Credit:
         if not self._beginnings:
             self._given -= 1
 
+    def occupy(self) -> None:
+        """Use a slot for a session that came without credit."""
+        self._busy += 1
+
     def _settled(self, _: Message | RitornelloError) -> None:
         self.is_settled = True
 

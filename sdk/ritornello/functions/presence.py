@@ -17,7 +17,7 @@ from typing import Any, Protocol
 from msgspec import Struct
 
 from ritornello import rest
-from ritornello.core.core import Core
+from ritornello.core.core import Core, Intake
 from ritornello.errors import ClientClosed, DeadlineExceeded, NotConnected, RitornelloError
 from ritornello.functions.declaration import declaration_of
 from ritornello.functions.definition import Definition
@@ -41,6 +41,9 @@ class Working(Protocol):
 
     @property
     def load(self) -> tuple[int, int]: ...
+
+    @property
+    def intake(self) -> Intake | None: ...
 
 
 class _Answer(Struct):
@@ -216,7 +219,9 @@ class Presence:
                     schedule = plan or definition.schedule
                     await plan_first(self._core, definition, schedule, found, now_ms)
                 elif found is not None and plan is not None:
-                    await check_plan(self._core, definition, plan, found, now_ms)
+                    active, slots = self._worker.load
+                    intake = self._worker.intake if active < slots else None
+                    await check_plan(self._core, definition, plan, found, now_ms, intake)
             except (RitornelloError, ValueError) as error:
                 if isinstance(error, RitornelloError) and _is_passing(error):
                     self._unplanned.update([name] * is_new)

@@ -1,6 +1,7 @@
 """Schedules while workers have different code."""
 
-from datetime import UTC, datetime
+import time
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -66,9 +67,9 @@ def test_a_schedule_ends_after_ten_minutes_of_handing_back(
 ) -> None:
     with ritornello_server.run(release("old", [], every="1h")) as running:
         running.advance(0)
-    for time in ("61m", 530):
+    for duration in ("61m", 530):
         with ritornello_server.run(release("new", [])) as running:
-            running.advance(time)
+            running.advance(duration)
         assert view_of(ritornello_server).history[-1].reason == HANDED_BACK
         ritornello_server.clock.advance("1d")  # does not count
     with ritornello_server.run(release("new", [])) as running:
@@ -108,6 +109,32 @@ def test_a_new_schedule_runs_beside_a_worker_without_it(ritornello_server: Local
     ):
         running.advance("210m")
     assert done == ["begun by new"] * 4
+
+
+@pytest.mark.parametrize("way", ["hands back", "removes"])
+def test_a_worker_fetches_a_run_that_always_goes_to_workers_without_the_schedule(
+    ritornello_server: LocalServer, way: str
+) -> None:
+    app, clock = ritornello.sync.App(), ritornello_server.clock
+    runs: list[datetime | None] = []
+    app.function(name="report", every="1m")(lambda: runs.append(ritornello.current_run().scheduled))
+    with ritornello_server.run(app) as running, ritornello_server.sync_client() as client:
+        running.advance(0)
+        client.pause_theme("report")
+        clock.advance(60)
+        running.renew().result()
+        with client.take(("report", "schedule")) as session:
+            if way == "removes":
+                session.remove()
+            else:
+                session.store(1, reason=HANDED_BACK)
+                running.renew().result()
+                assert view_of(ritornello_server).epoch == session.epoch  # it is paused
+        client.resume_theme("report")
+        running.renew().result()
+        while len(runs) < 2:  # the clock stands still, so the run does not become due
+            time.sleep(0.005)
+    assert runs == [runs[0], runs[0] + timedelta(minutes=1)]
 
 
 @pytest.mark.parametrize("undo", [False, True])

@@ -31,7 +31,7 @@ from ritornello.functions.core.records import CANCEL, ENDED, NO_VALUE, Call, Rec
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution import asking
 from ritornello.functions.execution.activation import Activation
-from ritornello.functions.schedules import HAND_BACK_S, Plans, Schedule
+from ritornello.functions.schedules import HAND_BACK_S, HANDED_BACK, Plans, Schedule
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.views.kept import keep_steps
@@ -46,7 +46,6 @@ _UPGRADE_S = 10.0  # retry delay for storing a result while the cluster is being
 _RESULT_BYTES = 1 << 20  # default, if the cluster does not report its limit
 _TRACE_CHARS = 8_000
 _ROUND_RESULT_BYTES = 4_096
-_HAND_BACK = Store(1, "it waits for a worker that has its schedule")
 
 _CANNOT_UNDO = (
     "the run was asked to undo its steps, but this worker's function has no undo=True: deploy "
@@ -373,14 +372,14 @@ class Attempt:
     @property
     def _times_handed_back(self) -> int:
         history = self._world.view.history
-        return history[-1].times if history and history[-1].reason == _HAND_BACK.reason else 0
+        return history[-1].times if history and history[-1].reason == HANDED_BACK else 0
 
     def _hand_back(self) -> Verdict:
         """Leave a run to workers that have its schedule, or end the schedule if there are none."""
         name = self._definition.name
         # Counts the seconds, so that the time without any worker is left out.
         if self._times_handed_back < HAND_BACK_S or name in self._plans:
-            return _HAND_BACK
+            return Store(1, HANDED_BACK)
         _log.warning(
             "ended the schedule of %s, because no worker has had it for %s",
             name,

@@ -55,6 +55,7 @@ class Worker:
     plans: Plans = field(default_factory=dict)
     name = "worker"
     load = 0, 1
+    intake = None
     is_stopping = False
 
 

@@ -1,0 +1,40 @@
+"""Calls as format 7 has written them, which later commits must continue."""
+
+import json
+
+import ritornello
+from ritornello.testing import LocalServer
+
+CHILD = '{"function":"count","args":[1],"parent":"4f","last":{"outcome":"restarted"}}'
+FAILING = (
+    '{"function":"report","at":1790000000000,"last":{"outcome":"failed","error":"no rows",'
+    '"failures":2},"failing":"no rows","by_hand":true}'
+)
+
+
+def test_calls_of_format_7_continue(ritornello_server: LocalServer) -> None:
+    app = ritornello.sync.App()
+
+    @app.function
+    def count(number: int) -> None:
+        if number:
+            app.restart(number - 1)
+        app.receive("never")
+
+    @app.function(every="1h", missed="skip")  # a run by hand is never too late
+    def report(page: int = 0) -> None:
+        if not page:
+            app.restart(1)
+        app.receive("never")
+
+    with ritornello_server.sync_client() as client:
+        client.new("count", CHILD, key="a", after=0)
+        client.new("report", FAILING, key="schedule", after=0)
+        with ritornello_server.run(app) as running:
+            running.advance(0)
+        child, scheduled = (
+            json.loads(client.get(one).chunks[0])
+            for one in (("count", "a"), ("report", "schedule"))
+        )
+    assert (child["args"], child["parent"]) == ([0], "4f")
+    assert (scheduled["args"], scheduled["failing"]) == ([1], "no rows")
