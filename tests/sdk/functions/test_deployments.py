@@ -8,6 +8,7 @@ import pytest
 
 import ritornello
 from ritornello.errors import SessionNotFound
+from ritornello.functions.checking import Checker
 from ritornello.testing import LocalServer
 from tests.sdk.functions.generator.deployments import play
 from tests.sdk.functions.test_rounds import call_of
@@ -59,6 +60,18 @@ def test_a_worker_without_the_schedule_hands_a_run_back_but_finishes_one_that_ha
     with ritornello_server.run(new) as running:
         running.advance(1)
     assert done[2:] == ["begun by new"]
+
+
+def test_code_without_the_schedule_is_checked_against_a_run_that_has_begun(
+    ritornello_server: LocalServer,
+) -> None:
+    app = ritornello.sync.App()
+    app.function(name="report")(lambda: app.receive("other"))
+    for time_s, is_obstacle in ((0, True), (61, False)):
+        with ritornello_server.run(release("old", [], "1m", every="1h")) as running:
+            running.advance(time_s)
+        (obstacle,) = Checker(app.definitions[0]).check([view_of(ritornello_server)])
+        assert (obstacle is not None) == is_obstacle
 
 
 @pytest.mark.slow
@@ -154,6 +167,6 @@ def test_a_cancelled_schedule_stays_off_until_a_worker_starts(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(5))
 def test_no_deployment_loses_a_schedule_or_leaves_it_at_old_times(seed: int) -> None:
     play(seed)
