@@ -17,6 +17,11 @@ The command `run` uses these:
     probes     answers /livez and /readyz
     reloading  restarts the command when a source file changes
 
+The commands `functions` and `runs` use these:
+
+    run_routes  the server's HTTP routes for functions and runs
+    values      arguments and messages as people type them
+
 The other modules are commands.
 """
 

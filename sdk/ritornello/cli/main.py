@@ -40,6 +40,7 @@ COMMANDS: Mapping[str, str] = {
     "transfer": "cluster:transfer",
     "members": "members:members",
     "sessions": "sessions:sessions",
+    "functions": "functions:functions",
     "runs": "repairs:runs",
     "new": "sessions:new",
     "run": "run:run",
@@ -155,6 +156,7 @@ def ritornello(
       ritornello sessions list ship --phase parked
       ritornello --json tail --theme ship
       ritornello run shop:app
+      ritornello runs list --failed --since 1d
       ritornello runs show ship/order-1
       ritornello check shop:app
       ritornello work ship -- ./deliver.sh
@@ -164,10 +166,10 @@ def ritornello(
     \b
     Exit status:
       0    success
-      1    refused by the cluster, an internal error, or `check` found a run
-           that cannot continue
+      1    refused by the cluster, an internal error, a run has ended without
+           a result, or `check` found a run that cannot continue
       2    invalid arguments, or an invalid contexts file
-      3    no such session
+      3    no such session, run or function
       4    not possible now: key in use, other phase or revision, lease lost,
            or a refused change of members
       5    no node answered in time, or `status` found no leader

@@ -10,9 +10,11 @@ import click
 import msgspec
 from msgspec.structs import replace
 
-from ritornello.cli import output
+from ritornello.cli import output, run_routes
 from ritornello.cli.calling import confirm, say_done, utf8, with_client
 from ritornello.cli.parked import Parked, Wanted, chosen, of_theme
+from ritornello.cli.run_calls import cancel, end_option, result, send, start
+from ritornello.cli.run_lists import list_runs
 from ritornello.cli.sessions import about, target_of
 from ritornello.errors import SessionNotFound
 from ritornello.functions.views.kept import read_steps
@@ -24,7 +26,7 @@ from ritornello.functions.views.repairs import (
     repair_all,
     rewinding,
 )
-from ritornello.functions.views.timeline import StepView, status_of
+from ritornello.functions.views.timeline import RunView, StepView, status_of
 from ritornello.models import Ended, Missed, SessionView
 from ritornello.sync import Client
 from ritornello.sync.front import run
@@ -37,13 +39,19 @@ _PAGE = 100  # runs that are repaired at a time
 
 @click.group()
 def runs() -> None:
-    """Show and repair runs of durable functions. A run is an ID, or FUNCTION/KEY.
+    """Start, list, show and repair runs of durable functions. A run is an ID, or FUNCTION/KEY.
 
     \b
     Examples:
+      ritornello runs start ship 'Main Street 1' --key order-1
+      ritornello runs list --failed --since 1d
       ritornello runs show ship/order-1
       ritornello runs rewind ship/order-1 --to 3
     """
+
+
+for _command in (list_runs, start, result, send, cancel):
+    runs.add_command(_command)
 
 
 @contextmanager
@@ -62,19 +70,21 @@ def _about(name: str) -> Iterator[None]:
 
 @runs.command()
 @click.argument("name", metavar="RUN", callback=utf8)
+@end_option
 @with_client
-def show(client: Client, *, name: str, is_json: bool) -> None:
+def show(client: Client, *, name: str, end: str | None, is_json: bool) -> None:
     """Show what a run waits for, its timeline, and the traceback of its last failure.
+
+    A run that has ended comes from the history, with its arguments and its result.
 
     \b
     Example:
       ritornello runs show ship/order-1
     """
     with _about(name):
-        view = client.get(target_of(name))
-        status, steps = status_of(view), run(read_steps(client, view))
+        status, steps, more = _read(client, name, end)
     if is_json:
-        output.say_json({**msgspec.structs.asdict(status), "steps": steps})
+        output.say_json({**msgspec.structs.asdict(status), "steps": steps, **more})
         return
     output.table(
         ("id", "key", "phase", "failures", "goes on", "worker", "status"),
@@ -96,8 +106,31 @@ def show(client: Client, *, name: str, is_json: bool) -> None:
     if status.messages:
         rows = [(one.number, one.name, _short(one.data)) for one in status.messages]
         output.table(("message", "name", "not received yet"), rows)
+    if more:
+        output.table(("field", "value"), ((field, _short(bytes(more[field]))) for field in more))
     for line in status.trace.splitlines():
         output.say(output.plain(line))
+
+
+def _read(
+    client: Client, name: str, end: str | None
+) -> tuple[RunView, list[StepView], dict[str, msgspec.Raw]]:
+    """The state of a run, its steps, and what only the history knows."""
+    if end is not None:
+        return run_routes.remembered(client, run_routes.find(client, name), end)
+    try:
+        view = client.get(target_of(name))
+    except SessionNotFound:
+        with suppress(run_routes.OldServerError):
+            return run_routes.remembered(client, run_routes.find(client, name))
+        raise
+    status, steps = status_of(view), run(read_steps(client, view))
+    if view.phase == "done":
+        with suppress(run_routes.OldServerError, SessionNotFound):
+            ended, its_steps, more = run_routes.remembered(client, view.id)
+            if "end" in more:
+                return ended, steps or its_steps, more
+    return status, steps, {}
 
 
 @runs.command()
@@ -146,7 +179,7 @@ def _row(one: StepView) -> tuple[object, ...]:
         result = f"until {output.moment(one.until_ms)}" if one.until_ms else "no result yet"
     elif one.kind == "message":
         result = "no message in time"
-    elif one.kind == "step":
+    elif one.kind not in {"sleep", "patch"}:
         result = _short(msgspec.json.encode(one.value))
     else:
         result = ""

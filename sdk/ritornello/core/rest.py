@@ -34,7 +34,7 @@ from ritornello.models import Event
 
 T = TypeVar("T")
 
-_MSGPACK = "application/msgpack"
+_JSON, _MSGPACK = "application/json", "application/msgpack"
 _ERROR, _TOO_MANY, _BROKEN = 400, 429, 500
 _PAGE_EVENTS = 1000
 _SILENCE_S = 60.0  # an event stream without data for this time counts as broken
@@ -51,6 +51,9 @@ class Ask:
     is_once: bool = False  # do not repeat the request if its answer was lost
     old_path: str = ""  # used for older servers, which do not know `path`
     final: tuple[str, ...] = ()  # codes of refusals that are not worth a retry
+    body: bytes | None = None  # sent as it is, instead of `fields`
+    idempotency_key: str = ""
+    is_json: bool = False  # ask for an answer in JSON
 
 
 class Rest:
@@ -143,8 +146,10 @@ class Rest:
         return headers
 
     async def _once(self, url: str, ask: Ask) -> bytes:
-        headers = await self._headers(_MSGPACK)
-        body: bytes | None = None
+        headers = await self._headers(_JSON if ask.is_json else _MSGPACK)
+        if ask.idempotency_key:
+            headers["Idempotency-Key"] = ask.idempotency_key
+        body = ask.body
         if ask.fields is not None:
             try:
                 body = msgspec.msgpack.encode(ask.fields)
@@ -376,6 +381,8 @@ class EventStream:
 
 def _decoded(found: bytes, kind: type[T], ask: Ask) -> T:
     try:
+        if ask.is_json:
+            return msgspec.json.decode(found, type=kind)
         return msgspec.msgpack.decode(found, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         outcome = Outcome.NOT_APPLIED if ask.method == "GET" else Outcome.UNKNOWN

@@ -1,0 +1,74 @@
+"""Arguments and messages as people type them: JSON, or else text."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import click
+import msgspec
+from msgspec import Raw
+
+from ritornello.cli import output
+
+# The type in a JSON Schema, by the first character of a value. All others begin numbers.
+_TYPES = {"{": "object", "[": "array", "t": "boolean", "f": "boolean", "n": "null"}
+_PYTHON = frozenset(("True", "False", "None"))
+_SHOWN_CHARS = 60
+
+
+def value_of(text: str, schema: object = None) -> Raw:
+    """Convert a word of the command line to JSON. Raises `click.UsageError`.
+
+    If the schema asks for a string, a word such as 12345 stays text.
+    """
+    types, bare = _types(schema), text.strip()
+    try:
+        as_text = Raw(msgspec.json.encode(text))
+    except UnicodeEncodeError as error:
+        raise click.UsageError(f"{text[:_SHOWN_CHARS]!a} is not UTF-8") from error
+    try:
+        found = msgspec.json.decode(text, type=Raw)
+    except (msgspec.DecodeError, RecursionError):
+        if "string" not in types and (bare in _PYTHON or bare.startswith(("{", "["))):
+            raise click.UsageError(
+                f"{output.plain(bare[:_SHOWN_CHARS])} is not JSON, such as true, null or "
+                """'{"a": 1}'. If it is text, put it in double quotes: '"[text]"'"""
+            ) from None
+        return as_text
+    is_meant = (
+        bare.startswith('"') or "string" not in types or _TYPES.get(bare[0], "number") in types
+    )
+    return found if is_meant else as_text
+
+
+def _types(schema: object) -> set[str]:
+    if not isinstance(schema, dict):
+        return set()
+    named = schema.get("type", [])
+    found = {named} if isinstance(named, str) else set(named)
+    if any(isinstance(one, str) for one in schema.get("enum", ())):
+        found.add("string")
+    for one in schema.get("anyOf", ()):
+        found |= _types(one)
+    return {"number" if one == "integer" else one for one in found}
+
+
+def arguments_of(
+    words: Sequence[str], keywords: Sequence[str], declaration: Mapping[str, Any]
+) -> dict[str, object]:
+    """Make `args` and `kwargs` from VALUE and NAME=VALUE. The declaration may be empty."""
+    schemas = (declaration.get("schema") or {}).get("properties", {})
+    by_place = [
+        schemas.get(one["name"])
+        for one in declaration.get("parameters", ())
+        if one["kind"] in {"positional", "either"}
+    ]
+    args = [value_of(word, dict(enumerate(by_place)).get(at)) for at, word in enumerate(words)]
+    kwargs: dict[str, Raw] = {}
+    for one in keywords:
+        name, equals, word = one.partition("=")
+        if not equals or not name.isidentifier():
+            raise click.UsageError(f"--arg is {one[:_SHOWN_CHARS]!r}; write NAME=VALUE")
+        if name in kwargs:
+            raise click.UsageError(f"--arg has {name} twice")
+        kwargs[name] = value_of(word, schemas.get(name))
+    return {"args": args, "kwargs": kwargs}

@@ -1,0 +1,181 @@
+"""`ritornello functions`, and the commands that start, list, read and cancel runs."""
+
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ritornello.sync import App
+from ritornello_api.http import app as http
+from ritornello_api.http.routes import ROUTES
+from tests.api.servers import in_a_thread, server
+from tests.sdk.cli.commands import LONG_S, Shell
+
+
+def invert(number: int) -> float:
+    return 1 / number
+
+
+@pytest.fixture(scope="module")
+def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
+    """The command line for a node with a worker."""
+    folder = tmp_path_factory.mktemp("calls")
+    with pytest.MonkeyPatch.context() as patch, in_a_thread(server(folder / "data")) as node:
+        patch.delenv("RITORNELLO_TOKEN", raising=False)
+        patch.setenv("RITORNELLO_CONTEXTS", str(folder / "contexts.toml"))
+        app = App(node.url)
+
+        @app.function
+        def echo(code: str, value: Any = None, *, note: str | None = None) -> list[Any]:
+            """Return [b]all[/b] arguments."""
+            return [code, value, note]
+
+        @app.function(attempts=1)
+        def divide(number: int) -> float:
+            return app.step(invert, number)
+
+        @app.function
+        def relay() -> Any:
+            return app.receive("word")
+
+        @app.function
+        def count(number: int) -> int:
+            app.step(invert, 2)
+            return app.restart(number + 1) if number < 1 else number
+
+        @app.function(cron="0 6 1 1 *", undo=True)
+        def yearly() -> None:
+            pass
+
+        worker = app.worker()
+        thread = threading.Thread(target=worker.run)
+        thread.start()
+        try:
+            found, end_s = Shell(node.url), time.monotonic() + LONG_S
+            while "-01-01" not in found.good("functions").out:
+                assert time.monotonic() < end_s
+                time.sleep(0.02)
+            yield found
+        finally:
+            worker.stop()
+            thread.join()
+
+
+def test_functions_are_shown(shell: Shell) -> None:
+    rows = {row[0]: row for row in shell.good("functions").rows}
+    assert list(rows) == ["count", "divide", "echo", "relay", "yearly"]
+    assert (rows["yearly"][1], rows["yearly"][6]) == ("1", "0 6 1 1 * UTC")
+    shown = shell.good("functions", "echo").rows
+    assert ["call", "echo(code, value=..., note=...)"] in shown
+    assert ["doc", "Return [b]all[/b] arguments."] in shown
+    assert shown[-1][-1] == "current"
+    assert shell.good("--json", "functions", "divide").json["declaration"]["attempts"] == 1
+    assert (shell("functions", "nothing").status, shell("functions", "a/b").status) == (3, 2)
+
+
+@pytest.mark.parametrize(
+    ("words", "result"),
+    [
+        (["12345", "12345", "-a", "note=true"], '["12345",12345,"true"]'),
+        (["[x] a=b", '{"a":\n 1}', "--arg", "note=null"], '["[x] a=b",{"a":1},null]'),
+        (["--", "-ü", str(-(10**30))], f'["-ü",{-(10**30)},null]'),
+        (["", "007"], '["","007",null]'),
+    ],
+)
+def test_arguments_arrive_as_they_were_meant(shell: Shell, words: list[str], result: str) -> None:
+    assert shell.good("runs", "start", "echo", "--wait", "1m", *words).out == f"{result}\n"
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        ([], "code"),
+        (["a", "{'a': 1}"], "is not JSON"),
+        (["a", "False"], "is not JSON"),
+        (["a", "-a", "note"], "write NAME=VALUE"),
+        (["a", "-a", "note=1", "-a", "note=2"], "note twice"),
+        (["\udcff"], "is not UTF-8"),
+    ],
+)
+def test_wrong_arguments_start_nothing(shell: Shell, words: list[str], said: str) -> None:
+    found = shell("runs", "start", "echo", "--key", "wrong", *words)
+    assert (found.status, said in found.errors) == (2, True), found
+    assert shell.good("runs", "list", "--key", "wrong").out == ""
+
+
+def test_a_run_gets_a_message_and_returns(shell: Shell) -> None:
+    key = "../steps?\x1b[2J"
+    name = f"relay/{key}"
+    (id,) = shell.good("runs", "start", "relay", "--key", key, "--group", "g").rows[0]
+    assert shell.good("runs", "start", "relay", "--key", key).rows == [[id, "already exists"]]
+    early = shell("runs", "result", name, "--wait", "0")
+    assert (early.status, early.out) == (4, "")
+    listed = shell.good("runs", "list", "relay", "--open", "--group", "g")
+    assert (listed.rows[0][0], "\x1b" in listed.out) == (id, False)
+    assert shell("runs", "send", name, "ritornello.cancel").status == 2
+    shell.good("runs", "send", name, "word", "--file", "-", stdin=b'"two\\nlines\\u001b"')
+    assert shell.good("runs", "result", name).out == "two\nlines\N{REPLACEMENT CHARACTER}\n"
+    assert shell.good("--json", "runs", "result", id).json["result"] == "two\nlines\x1b"
+    assert shell("runs", "send", name, "word", "late").status == 4
+    assert shell("runs", "result", "relay/none").status == 3
+
+
+def test_a_run_that_only_the_history_has_is_shown(shell: Shell) -> None:
+    parked = shell("runs", "start", "divide", "0", "--key", "zero", "--wait", "1m")
+    assert (parked.status, "ZeroDivisionError" in parked.errors) == (4, True)
+    assert shell.good("runs", "cancel", "divide/zero").rows == [["divide/zero", "cancelled"]]
+    assert shell("sessions", "show", "divide/zero").status == 3
+    (row,) = shell.good("runs", "list", "--failed", "--since", "1h").rows
+    assert row[1:5] == ["divide", "zero", "cancelled", "1"]
+    assert "ZeroDivisionError" in row[-1]
+    for name in (row[0], "divide/zero"):
+        shown = shell.good("runs", "show", name).rows
+        assert (shown[0][2], ["args", "[0]"] in shown) == ("cancelled", True)
+        assert shown[-1][0].startswith("ZeroDivisionError")
+    assert shell("runs", "result", "divide/zero").status == 1
+
+
+@pytest.mark.slow
+def test_a_terminal_is_asked_before_a_run_is_cancelled(shell: Shell) -> None:
+    shell.good("runs", "start", "relay", "--key", "kept")
+    asked = shell.at_terminal("runs", "cancel", "relay/kept", typed=b"n\n")
+    assert (asked.status, "of relay, key kept" in asked.out) == (130, True)
+    shell.good("runs", "send", "relay/kept", "word")
+    assert shell.good("runs", "result", "relay/kept").out == "true\n"
+
+
+def test_an_earlier_round_is_shown(shell: Shell) -> None:
+    assert shell.good("runs", "start", "count", "0", "--wait", "1m").out == "1\n"
+    last, first = shell.good("--json", "runs", "list", "count").jsons
+    assert (last["phase"], first["phase"]) == ("returned", "restarted")
+    shown = shell.good("--json", "runs", "show", first["id"], "--end", first["end"]).json
+    assert (shown["phase"], shown["args"], shown["steps"][0]["value"]) == ("restarted", [0], 0.5)
+    short = shell.good("runs", "list", "count", "--limit", "1")
+    assert (len(short.rows), "more than 1 ended" in short.errors) == (1, True)
+
+
+def test_a_function_without_a_declaration_needs_a_choice_to_cancel(shell: Shell) -> None:
+    started = shell.good("runs", "start", "nobody", "--key", "a", "--after", "1h")
+    assert "declared" in started.errors
+    refused = shell("runs", "cancel", "nobody/a")
+    assert (refused.status, "--force" in refused.errors) == (2, True)
+    shell.good("runs", "cancel", "nobody/a", "--force")
+    assert shell("runs", "show", "nobody/a").status == 3
+
+
+def test_an_old_server_is_named(
+    shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old = [one for one in ROUTES if not one.path.startswith(("/v1/runs", "/v1/functions"))]
+    monkeypatch.setitem(http.Http.__init__.__kwdefaults__, "routes", old)
+    with in_a_thread(server(tmp_path)) as node:
+        shell("new", "ship", "--key", "a", "--data", '{"function": "ship"}', url=node.url)
+        for words in ("list", "start ship", "result ship/a", "send 1 paid", "cancel ship/a"):
+            found = shell("runs", *words.split(), url=node.url)
+            assert (found.status, "the server is too old" in found.errors) == (1, True), words
+        assert "too old" in shell("functions", url=node.url).errors
+        assert shell("runs", "show", "ship/a", url=node.url).status == 0
+        assert shell("runs", "show", "ship/b", url=node.url).status == 3
