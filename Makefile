@@ -140,7 +140,7 @@ test-browser: $(VENV)/.browser ## Test the console in a browser (needs Chromium:
 	$(BIN)/python -m pytest -m browser tests/browser
 
 .PHONY: test-clients
-test-clients: $(VENV)/.clients tests/clients/node_modules/.installed ## Test clients in Java, TypeScript and JavaScript (needs a JDK and npm)
+test-clients: $(VENV)/.clients tests/clients/node_modules/.installed sdk/typescript/node_modules/.installed ## Test clients in Java, TypeScript and JavaScript (needs a JDK and npm)
 	$(BIN)/python -m pytest -m clients --timeout=600 tests/clients
 
 .PHONY: test-s3
@@ -220,5 +220,6 @@ $(VENV)-bench/.installed: pyproject.toml sdk/pyproject.toml benchmarks/function_
 clean: ## Remove build output, caches and the virtual environments
 	rm -rf build dist .hypothesis .import_linter_cache .mypy_cache .pytest_cache .ruff_cache
 	rm -rf api/answers.d.ts api/node_modules tests/clients/node_modules
+	rm -rf $(addprefix sdk/typescript/,dist node_modules src/openapi.ts)
 	for one in $(VENV) $(VENV)-bench $(VENV)-compiled $(VENV)-lowest $(VENV)-3.*; do if [ -f $$one/pyvenv.cfg ]; then rm -rf $$one; fi; done
 	find . -name .git -prune -o -name __pycache__ -type d -prune -exec rm -rf {} +

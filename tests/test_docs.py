@@ -14,6 +14,7 @@ PAGES = [
     *DOCS.rglob("*.md"),
     ROOT / "llms.txt",
     ROOT / "sdk" / "README.md",
+    ROOT / "sdk" / "typescript" / "README.md",
     ROOT / "examples" / "webhooks" / "README.md",
     ROOT / "helm" / "ritornello" / "README.md",
     ROOT / "tests" / "kubernetes" / "README.md",

@@ -9,6 +9,7 @@ ROOT = Path(__file__).parents[1]
 PLACES = {
     "pyproject.toml": r'^version = "(.*)"$',
     "sdk/pyproject.toml": r'^version = "(.*)"$',
+    "sdk/typescript/package.json": r'^  "version": "(.*)",$',
     "helm/ritornello/Chart.yaml": r"^(?:version|appVersion): (.*)$",
     "helm/ritornello/README.md": r"/ritornello:(\S+)",
     "tests/kubernetes/README.md": r"/ritornello:(\S+)",

@@ -6,6 +6,7 @@ from pathlib import Path
 FOLDER = Path(__file__).parent
 
 
-def run(*command: str | Path) -> None:
-    done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603
+def run(*command: str | Path, cwd: Path | None = None) -> str:
+    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=cwd)  # noqa: S603
     assert done.returncode == 0, f"{command[:3]} failed:\n{done.stdout[-5000:]}\n{done.stderr}"
+    return done.stdout

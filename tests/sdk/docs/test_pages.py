@@ -60,6 +60,7 @@ FOLLOWED = (
     PAGES / "tutorial.md",
     PAGES / "clusters.md",
     ROOT / "docs" / "http.md",
+    ROOT / "docs" / "runs.md",
 )
 
 

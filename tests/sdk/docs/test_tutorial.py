@@ -34,8 +34,9 @@ def blocks_of(page: Path) -> list[Block]:
         (README, PAGES / "functions.md", PAGES / "replay.md", PAGES / "coming-from.md"),
         (PAGES / "tutorial.md", ROOT / "docs" / "http.md"),
         (PAGES / "people.md", PAGES / "large-values.md", PAGES / "agents.md"),
+        (ROOT / "docs" / "runs.md",),
     ],
-    ids=["functions", "sessions", "people"],
+    ids=["functions", "sessions", "people", "runs"],
 )
 def test_pages_can_be_followed_with_one_server(
     pages: tuple[Path, ...], tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch

@@ -1,0 +1,40 @@
+import type { RunStatus } from "./types.js";
+
+/** The fields that all of the server's problem documents have. */
+export interface Problem {
+  code: string;
+  detail: string;
+  outcome: "not_applied" | "unknown";
+  retryable: boolean;
+  retry_after_ms?: number;
+  [field: string]: unknown;
+}
+
+/** The server has refused a request, or no node has answered in time. */
+export class RitornelloError extends Error {
+  override name = "RitornelloError";
+  /** One of the server's codes, or `deadline_exceeded`, `server_too_old` or `bad_answer`. */
+  readonly code: string;
+  /** With `unknown`, the request may have been done. */
+  readonly outcome: Problem["outcome"];
+
+  constructor(readonly problem: Problem) {
+    super(`${problem.code}: ${problem.detail}`);
+    this.code = problem.code;
+    this.outcome = problem.outcome;
+  }
+}
+
+/** A run has no result to return. For example, it is parked or cancelled: see `status.phase`. */
+export class NoResultError extends Error {
+  override name = "NoResultError";
+
+  constructor(readonly status: RunStatus) {
+    super(`run ${status.id} of ${status.function}: ${whyNoResult(status)}`);
+  }
+}
+
+function whyNoResult(status: RunStatus): string {
+  if (status.result_reference) return "its result is a large value: see status.result_reference";
+  return status.phase === "returned" ? "its result is no longer kept" : status.summary;
+}

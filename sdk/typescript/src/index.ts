@@ -1,0 +1,169 @@
+// Calls durable functions. The functions themselves run on Python workers.
+
+import { NoResultError } from "./errors.js";
+import type { Ask, CallOptions, ChangeOptions, ClientOptions } from "./nodes.js";
+import { Nodes } from "./nodes.js";
+import type * as types from "./types.js";
+import type { Answer } from "./types.js";
+
+export { NoResultError, type Problem, RitornelloError } from "./errors.js";
+export type * from "./types.js";
+export type { CallOptions, ChangeOptions, ClientOptions };
+
+const POLL_MS = 10_000;
+
+export interface ListOptions extends CallOptions {
+  /** Gets the times for which the node lacks ended runs. By default, a warning is logged. */
+  onGaps?: (gaps: types.Gap[]) => void;
+}
+
+export class Client {
+  readonly #nodes: Nodes;
+
+  constructor(options: ClientOptions) {
+    this.#nodes = new Nodes(options);
+  }
+
+  /** Start a run. If a run of the function has the `key`, return that run instead. */
+  async start<Result = unknown>(
+    name: string,
+    fields: types.StartFields = {},
+    options: ChangeOptions = {},
+  ): Promise<Run<Result> & { created: boolean; declared: boolean }> {
+    const path = `/v1/functions/${segment(name)}/runs`;
+    // The server refuses a date with an idempotency key. Seconds stay the same in our retries, but
+    // not in the caller's own.
+    const after = options.idempotencyKey === undefined ? fromNow(fields.after) : fields.after;
+    const ask = { ...options, body: { ...fields, after } };
+    const found = await this.#nodes.call<Answer<"runs_start">>(path, ask);
+    const { id, created, declared } = found;
+    return Object.assign(this.run<Result>(id), { created, declared });
+  }
+
+  /** The run with this id. Sends no request. */
+  run<Result = unknown>(id: string): Run<Result> {
+    return new Run(this.#nodes, id);
+  }
+
+  /** The newest run of a function with this key. */
+  async find<Result = unknown>(name: string, key: string, options: CallOptions = {}) {
+    const path = `/v1/functions/${segment(name)}/keys/${segment(key)}`;
+    return this.run<Result>((await this.#nodes.call<types.RunStatus>(path, options)).id);
+  }
+
+  /** Open runs, or with `ended: true` ended ones, the newest first. `limit` is for each page. */
+  async *runs(filter: types.RunFilter = {}, { onGaps = warn, signal }: ListOptions = {}) {
+    let told = "[]";
+    const ask = { query: filter, signal };
+    for await (const page of pages<Answer<"runs_show_all">>(this.#nodes, "/v1/runs", ask)) {
+      const gaps = page.gaps ?? [];
+      if (gaps.length && JSON.stringify(gaps) !== told) onGaps(gaps);
+      told = JSON.stringify(gaps);
+      yield* page.runs;
+    }
+  }
+
+  /** The functions that workers have declared. */
+  async *functions(options: CallOptions = {}): AsyncGenerator<types.FunctionStatus> {
+    const found = pages<Answer<"functions_show_all">>(this.#nodes, "/v1/functions", options);
+    for await (const page of found) yield* page.functions;
+  }
+
+  /** Answer a question of a run. Only the first answer counts. */
+  async answer(question: string, choice: string, options: CallOptions = {}): Promise<void> {
+    const path = `/v1/questions/${segment(question)}/answer`;
+    await this.#nodes.call(path, { ...options, body: { choice } });
+  }
+}
+
+/** A run of a function. `Result` is what you expect; it is not checked. */
+class Run<Result = unknown> {
+  readonly #nodes: Nodes;
+  readonly #path: string;
+
+  constructor(
+    nodes: Nodes,
+    readonly id: string,
+  ) {
+    this.#nodes = nodes;
+    this.#path = `/v1/runs/${segment(id)}`;
+  }
+
+  /** What the run does now, or how it has ended. */
+  status(options: CallOptions = {}): Promise<types.RunStatus> {
+    return this.#nodes.call(this.#path, options);
+  }
+
+  /** Wait until the run returns. Throws `NoResultError` if it is parked or cancelled instead. */
+  async result(options: CallOptions = {}): Promise<Result> {
+    const ask = { ...options, query: { wait: POLL_MS / 1000 }, waitMs: POLL_MS };
+    for (;;) {
+      const status = await this.#nodes.call<types.RunStatus>(this.#path, ask);
+      if (status.result !== undefined) return status.result as Result;
+      if (status.ended_ms !== undefined || status.phase === "parked") {
+        throw new NoResultError(status);
+      }
+    }
+  }
+
+  /** Send a message, for `app.receive(name)`. */
+  async send(name: string, value: unknown = true, options: ChangeOptions = {}): Promise<void> {
+    await this.#nodes.call(`${this.#path}/messages/${segment(name)}`, { ...options, body: value });
+  }
+
+  /** Cancel the run. `undoes` says whether it first undoes its steps. */
+  cancel(fields: types.CancelFields = {}, options: ChangeOptions = {}) {
+    const ask = { ...options, body: fields };
+    return this.#nodes.call<Answer<"runs_cancel">>(`${this.#path}/cancel`, ask);
+  }
+
+  /** The steps, sleeps and messages so far. */
+  async *steps(options: CallOptions = {}): AsyncGenerator<types.Step> {
+    const found = pages<Answer<"runs_steps">>(this.#nodes, `${this.#path}/steps`, options);
+    for await (const page of found) yield* page.steps;
+  }
+
+  /** The questions that wait for an answer. */
+  async *questions(options: CallOptions = {}): AsyncGenerator<types.Question> {
+    const ask = { ...options, query: { session: this.id } };
+    const found = pages<Answer<"questions_show_all">>(this.#nodes, "/v1/questions", ask);
+    for await (const page of found) yield* page.questions;
+  }
+
+  /** A ticket with which a web page can read this run's live output and questions, for an hour. */
+  async ticket(options: CallOptions = {}): Promise<string> {
+    const ask = { ...options, body: { run: this.id } };
+    return (await this.#nodes.call<{ ticket: string }>("/v1/ticket", ask)).ticket;
+  }
+}
+
+export type { Run };
+
+type Paged = { cursor?: string | null };
+
+async function* pages<Page extends Paged>(nodes: Nodes, path: string, ask: Ask) {
+  let cursor: Page["cursor"];
+  do {
+    const page: Page = await nodes.call(path, { ...ask, query: { ...ask.query, cursor } });
+    yield page;
+    cursor = page.cursor;
+  } while (cursor);
+}
+
+/** Convert a date to seconds from now. Text without a time zone is left for the server to refuse. */
+function fromNow(after: types.StartFields["after"]) {
+  const isDate = after instanceof Date || /^\d{4}-.*:.*(Z|[+-][\d:]+)$/.test(String(after));
+  return isDate ? Math.max(new Date(after ?? 0).getTime() - Date.now(), 0) / 1000 : after;
+}
+
+function segment(text: string): string {
+  // A URL cannot have "." or ".." as a segment, even if it is encoded.
+  if (typeof text !== "string" || /^\.{0,2}$/.test(text)) {
+    throw new TypeError(`${JSON.stringify(text)} cannot be an id, a name or a key in a URL`);
+  }
+  return encodeURIComponent(text);
+}
+
+function warn(gaps: types.Gap[]): void {
+  console.warn("ritornello: the node's history lacks runs that ended at these times:", gaps);
+}

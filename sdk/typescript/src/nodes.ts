@@ -1,0 +1,178 @@
+// Sends a request to one node after another, until one answers.
+
+import { type Problem, RitornelloError } from "./errors.js";
+
+const TIMEOUT_MS = 30_000;
+const SILENCE_MS = 8_000; // then a node counts as dead, and the next one is asked
+const PAUSE_MS = 25; // after the first failure; it doubles with each further one
+const PAUSE_MAX_MS = 1_000;
+
+export interface ClientOptions {
+  /** The addresses of the nodes: a list, or a text with commas between them. */
+  urls: string | readonly string[];
+  /** A function is called for each request, so that the token can change. */
+  token?: string | (() => string | Promise<string>);
+  /** The time limit of each request, with its retries. 30 seconds by default. */
+  timeoutMs?: number;
+}
+
+export interface CallOptions {
+  /** Stops the call, which then throws the signal's reason. A change may still be done. */
+  signal?: AbortSignal;
+}
+
+export interface ChangeOptions extends CallOptions {
+  /** Calls with the same key are done only once. By default, each call has a random key. */
+  idempotencyKey?: string;
+}
+
+export interface Ask extends ChangeOptions {
+  query?: Record<string, unknown>;
+  /** With a body, the request is a POST. */
+  body?: unknown;
+  /** How long the server may hold the request. */
+  waitMs?: number;
+}
+
+export class Nodes {
+  readonly #urls: string[];
+  readonly #token: ClientOptions["token"];
+  readonly #timeoutMs: number;
+  #current: number;
+
+  constructor({ urls, token, timeoutMs = TIMEOUT_MS }: ClientOptions) {
+    const given = typeof urls === "string" ? urls.split(",") : (urls ?? []);
+    this.#urls = given.filter((one) => one.trim()).map(nodeUrl);
+    if (!this.#urls.length) throw new TypeError("urls needs a node, such as http://127.0.0.1:7601");
+    if (!(timeoutMs > 0)) throw new RangeError(`timeoutMs is ${timeoutMs}; it must be above 0`);
+    this.#token = token;
+    this.#timeoutMs = timeoutMs;
+    this.#current = Math.floor(Math.random() * this.#urls.length);
+  }
+
+  async call<Result>(path: string, ask: Ask = {}): Promise<Result> {
+    const { signal, waitMs = 0 } = ask;
+    const request = await this.#request(ask);
+    const target = path + queryOf(ask.query ?? {});
+    const endMs = performance.now() + this.#timeoutMs + waitMs;
+    const tooOld = new Set<number>();
+    let outcome: Problem["outcome"] = "not_applied";
+    for (let failures = 0; ; failures++) {
+      const node = this.#current;
+      const limitMs = Math.min(SILENCE_MS + waitMs, endMs - performance.now());
+      const found = await attempt(this.#urls[node] + target, request, limitMs, signal);
+      if ("answer" in found) return found.answer as Result;
+      const { problem } = found;
+      if (request.method === "POST" && problem.outcome === "unknown") outcome = "unknown";
+      if (problem.code === "not_found") {
+        // The node lacks the route. During an upgrade, another node may have it.
+        if (tooOld.add(node).size === this.#urls.length) {
+          const detail = `the server needs a release after 0.6.0: ${problem.detail}`;
+          throw new RitornelloError({ ...problem, code: "server_too_old", detail, outcome });
+        }
+      } else if (!problem.retryable) {
+        throw new RitornelloError({ ...problem, outcome });
+      }
+      this.#current = (node + 1) % this.#urls.length;
+      const backoffMs = Math.min(PAUSE_MS * 2 ** failures, PAUSE_MAX_MS) * Math.random();
+      const pauseMs = backoffMs + (problem.retry_after_ms ?? 0);
+      if (performance.now() + pauseMs >= endMs) {
+        const detail = `no answer in time; the last error was ${problem.code}: ${problem.detail}`;
+        throw new RitornelloError({ code: "deadline_exceeded", detail, outcome, retryable: true });
+      }
+      await pause(pauseMs, signal);
+    }
+  }
+
+  async #request({ body, idempotencyKey }: Ask): Promise<RequestInit> {
+    const headers = new Headers({ Accept: "application/json" });
+    const token = (typeof this.#token === "function" ? await this.#token() : this.#token)?.trim();
+    // The error of `Headers` would show the token.
+    if (token && !/^[!-~]+$/.test(token)) throw new TypeError("the token has invalid characters");
+    if (token) headers.set("Authorization", `Bearer ${token}`);
+    if (body === undefined) return { method: "GET", headers };
+    headers.set("Content-Type", "application/json");
+    headers.set("Idempotency-Key", encodeURIComponent(idempotencyKey ?? randomKey()));
+    return { method: "POST", headers, body: JSON.stringify(body, refuseLosses) };
+  }
+}
+
+async function attempt(
+  url: string,
+  request: RequestInit,
+  limitMs: number,
+  signal?: AbortSignal,
+): Promise<{ answer: unknown } | { problem: Problem }> {
+  signal?.throwIfAborted();
+  const controller = new AbortController();
+  const abort = () => controller.abort(new Error("it does not answer"));
+  const timer = setTimeout(abort, limitMs);
+  signal?.addEventListener("abort", abort);
+  const { origin } = new URL(url);
+  let response: Response;
+  let text: string;
+  try {
+    response = await fetch(url, { ...request, signal: controller.signal });
+    text = await response.text();
+  } catch (error) {
+    signal?.throwIfAborted();
+    const { cause, message } = error as { cause?: Record<string, string>; message: string };
+    const detail = `${origin}: ${cause?.message || cause?.code || message}`;
+    const outcome = cause?.code === "ECONNREFUSED" ? "not_applied" : "unknown";
+    return { problem: { code: "not_connected", detail, outcome, retryable: true } };
+  } finally {
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", abort);
+  }
+  try {
+    const answer = JSON.parse(text);
+    if (response.ok) return { answer };
+    if (answer.code && answer.outcome) return { problem: answer };
+  } catch {
+    // not from a node, but from a proxy, for example
+  }
+  const detail = `${origin} answered with status ${response.status}, but not as a node does`;
+  const retryable = response.status === 429 || response.status >= 500;
+  return { problem: { code: "bad_answer", detail, outcome: "unknown", retryable } };
+}
+
+function pause(ms: number, signal?: AbortSignal): Promise<void> {
+  return new Promise((resolve) => {
+    const end = () => {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", end);
+      resolve();
+    };
+    const timer = setTimeout(end, ms);
+    signal?.addEventListener("abort", end);
+  });
+}
+
+function nodeUrl(text: string): string {
+  const url = new URL(text.includes("://") ? text.trim() : `http://${text.trim()}`);
+  if (!/^https?:$/.test(url.protocol) || url.username || url.search || url.hash) {
+    throw new TypeError("write the address of a node like http://127.0.0.1:7601");
+  }
+  return url.href.replace(/\/+$/, "");
+}
+
+function queryOf(fields: Record<string, unknown>): string {
+  const given = Object.entries(fields).filter(([, value]) => value !== undefined && value !== null);
+  const query = new URLSearchParams(given.map(([name, value]) => [name, String(value)])).toString();
+  return query && `?${query}`;
+}
+
+/** Unlike `crypto.randomUUID`, this also works on pages without TLS. */
+function randomKey(): string {
+  return crypto.getRandomValues(new Uint32Array(4)).join("-");
+}
+
+/** `JSON.stringify` would silently turn these values into `null` or `{}`. */
+function refuseLosses(name: string, value: unknown): unknown {
+  const isLost =
+    typeof value === "number"
+      ? !Number.isFinite(value)
+      : typeof value === "function" || [Map, Set, Promise].some((kind) => value instanceof kind);
+  if (isLost) throw new TypeError(`JSON cannot hold ${String(value).slice(0, 40)} (at "${name}")`);
+  return value;
+}

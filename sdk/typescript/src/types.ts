@@ -1,0 +1,29 @@
+// Names for the types of the OpenAPI document. `npm run build` writes openapi.ts.
+
+import type { operations } from "./openapi.js";
+
+type Json<Message> = Message extends { content: { "application/json": infer Body } } ? Body : never;
+type Body<Id extends keyof operations> = NonNullable<Json<operations[Id]["requestBody"]>>;
+
+/** The answer of a route, by its `operationId`. */
+export type Answer<Id extends keyof operations> = operations[Id]["responses"] extends {
+  200: infer Response;
+}
+  ? Json<Response>
+  : never;
+
+export type StartFields = Omit<Body<"runs_start">, "wait" | "after"> & {
+  /** When the run begins: seconds, a duration such as "5m", or a date. */
+  after?: number | string | Date;
+};
+export type CancelFields = Body<"runs_cancel">;
+export type RunFilter = Omit<
+  NonNullable<operations["runs_show_all"]["parameters"]["query"]>,
+  "cursor"
+>;
+
+export type RunStatus = Answer<"runs_show">;
+export type Step = Answer<"runs_steps">["steps"][number];
+export type Gap = NonNullable<Answer<"runs_show_all">["gaps"]>[number];
+export type FunctionStatus = Answer<"functions_show_all">["functions"][number];
+export type Question = Answer<"questions_show_all">["questions"][number];

@@ -1,0 +1,124 @@
+// Uses the installed package against one node. Each `@ts-expect-error` is a mistake that the types
+// must catch.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer, type RequestListener, request } from "node:http";
+import type { AddressInfo } from "node:net";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Client, NoResultError } from "ritornello";
+
+const urls = process.argv[2];
+const client = new Client({ urls });
+
+async function all<Item>(items: AsyncIterable<Item>): Promise<Item[]> {
+  const found: Item[] = [];
+  for await (const one of items) found.push(one);
+  return found;
+}
+
+async function first<Item>(items: () => AsyncIterable<Item>): Promise<Item> {
+  for (;;) {
+    for await (const one of items()) return one;
+    await sleep(20);
+  }
+}
+
+/** Start a server of this test, and return its address. */
+async function serve(listener: RequestListener): Promise<string> {
+  const server = createServer(listener).listen(0, "127.0.0.1").unref();
+  server.on("connection", (socket) => socket.unref());
+  await once(server, "listening");
+  return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+}
+
+await first(() => client.functions());
+
+test("a run is found by any key, and keeps its steps", async () => {
+  const key = "a/steps ü?#%2F";
+  const run = await client.start("parcel", { kwargs: { address: "<1>" }, key });
+  const again = await client.start("parcel", { args: ["other"], key });
+  assert.deepEqual([run.created, run.declared, again.created, again.id], [true, true, false, run.id]);
+  await (await client.find("parcel", key)).send("paid");
+  assert.deepEqual(await run.result(), { label: "label for <1>" });
+  assert.deepEqual((await all(run.steps())).map((one) => one.value), [true, "label for <1>"]);
+  const ended = await all(client.runs({ ended: true, function: "parcel", key }));
+  assert.deepEqual(ended.map((one) => one.id), [run.id]);
+  await assert.rejects(run.send("paid"), { code: "run_ended", outcome: "not_applied" });
+});
+
+test("null is a result, and a parked or cancelled run has none", async () => {
+  assert.equal(await (await client.start("divide", { args: [1] })).result(), null);
+  const run = await client.start("divide", { args: [0] });
+  const isIn = (phase: string) => (error: unknown) =>
+    error instanceof NoResultError && error.status.phase === phase;
+  await assert.rejects(run.result(), isIn("parked"));
+  assert.equal((await run.cancel()).undoes, false);
+  await assert.rejects(run.result(), isIn("cancelled"));
+});
+
+test("questions are answered, and a page gets a ticket for them", async () => {
+  const run = await client.start("book", { args: ["12"] });
+  const question = await first(() => run.questions());
+  const page = await fetch(`${urls}/v1/questions?session=${run.id}&ticket=${await run.ticket()}`);
+  assert.match(await page.text(), /Book 12\?/);
+  await client.answer(question.id, "yes");
+  assert.equal(await run.result(), "yes");
+});
+
+test("mistakes are refused", async () => {
+  // @ts-expect-error
+  await assert.rejects(client.start("parcel", { kwarg: {} }), { code: "bad_request" });
+  // @ts-expect-error
+  await assert.rejects(all(client.runs({ phase: "finished" })), { code: "bad_request" });
+  await assert.rejects(client.start("parcel"), { code: "arguments_mismatch" });
+  await assert.rejects(client.run("fffff").result(), { code: "run_not_found" });
+  await assert.rejects(client.find("parcel", ".."), TypeError);
+  for (const value of [NaN, new Set([1]), Promise.resolve(1)]) {
+    await assert.rejects(client.start("parcel", { args: [value] }), TypeError);
+  }
+  assert.throws(() => new Client({ urls: "" }), TypeError);
+});
+
+test("a change whose answer is lost is done once", async () => {
+  let count = 0;
+  const lossy = await serve((asked, answer) => {
+    const isLost = asked.method === "POST" && count++ % 2 === 0;
+    const { method, headers } = asked;
+    const passed = request(urls + asked.url, { method, headers }, (found) => {
+      if (!isLost) return found.pipe(answer.writeHead(found.statusCode ?? 502, found.headers));
+      found.resume();
+      return count % 4 === 1 ? asked.socket.destroy() : answer.writeHead(502).end("Bad Gateway");
+    });
+    asked.pipe(passed);
+  });
+  const unlucky = new Client({ urls: lossy });
+  const run = await unlucky.start("collect", { args: [1] });
+  for (const part of ["a", "last"]) await run.send("part", part);
+  assert.deepEqual(await run.result(), [1, "a"]);
+  const date = new Date(Date.now() + 3_600_000);
+  for (const after of [date, date.toISOString()]) await unlucky.start("later", { after });
+  const later = await all(client.runs({ function: "later", limit: 1 }));
+  assert.equal(later.map((one) => one.phase).join(), "planned,planned");
+  await unlucky.run(later[0].id).cancel({ force: true });
+  await unlucky.run(later[1].id).cancel({ undo: true });
+  assert.equal(count, 14);
+});
+
+test("a silent or old node is passed over, or named", async () => {
+  const silent = await serve(() => {});
+  const old = await serve((_, answer) => {
+    const problem = { code: "not_found", outcome: "not_applied", retryable: false, detail: "" };
+    answer.writeHead(404).end(JSON.stringify(problem));
+  });
+  const mixed = Array.from({ length: 20 }, () => new Client({ urls: [silent, old, urls] }));
+  await Promise.all(mixed.map((one) => first(() => one.functions())));
+  await assert.rejects(new Client({ urls: old }).start("parcel"), { code: "server_too_old" });
+  const late = { code: "deadline_exceeded", outcome: "unknown" };
+  await assert.rejects(new Client({ urls: silent, timeoutMs: 50 }).start("parcel"), late);
+  const signal = AbortSignal.timeout(50);
+  await assert.rejects(new Client({ urls: silent }).run("1").result({ signal }), {
+    name: "TimeoutError",
+  });
+});
