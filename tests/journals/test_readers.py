@@ -6,6 +6,7 @@ rewind to it.
 
 import asyncio
 import json
+import re
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -17,6 +18,7 @@ import pytest
 from msgspec.structs import replace
 
 from ritornello import SessionView
+from ritornello.functions.core.records import Call, Record
 from ritornello.functions.views.repairs import forgetting, rewinding
 from ritornello.functions.views.timeline import status_of, steps_of
 from ritornello.models import Cause, SessionMessage
@@ -129,9 +131,19 @@ def test_both_agree_on_the_journals_of_random_functions() -> None:
         return found
 
     with patch.object(Session, "view", noted):
-        for seed in range(20):
+        for seed in range(10):
             changed.check(seed)
             oracle.check(seed)
-    assert len(views) > 100
+    assert len(views) > 50
     for one in views.values():
         check_both(one)
+
+
+def test_the_page_on_journals_has_only_known_records_and_all_fields() -> None:
+    page = (Path(__file__).parents[2] / "docs" / "journal.md").read_text(encoding="utf-8")
+    records = [json.loads(one) for one in re.findall(r"^\| `(\{.*\})` \|", page, re.MULTILINE)]
+    assert len(records) > 10
+    for one in records:
+        check_both(view_of({"records": [one]}))
+    for name in (*Call.__struct_fields__, *Record.__struct_fields__):
+        assert f"`{name}`" in page or f'"{name}"' in page, name

@@ -136,6 +136,7 @@ class RunsAnswer(Struct, kw_only=True):
     cursor: str | None
     gaps: list[Gap]
     kept_since_ms: Number = UNSET
+    note: Text = UNSET
 
 
 class StepsAnswer(Struct, kw_only=True):
@@ -185,3 +186,4 @@ class StatsAnswer(Struct, kw_only=True):
     bucket_ms: int
     buckets: list[StatsBucket]
     gaps: list[Gap]
+    note: Text = UNSET

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from ritornello_api.http.calls import Call
@@ -24,6 +25,13 @@ def require_history(call: Call) -> None:
     if not call.front.gateway.knows_declarations:
         detail = "the cluster keeps no history until all its nodes are upgraded"
         raise refusal(409, "no_history", detail)
+
+
+def note_on(call: Call, theme: int | None) -> str | UnsetType:
+    """A hint if a function has no history, since an empty answer would look like good news."""
+    if theme is None or call.front.gateway.history_of(theme):
+        return UNSET
+    return "this function has no history: no worker has declared it, or its policy turns it off"
 
 
 async def read(call: Call, work: Callable[[HistoryFile], T]) -> Found[T]:

@@ -123,6 +123,7 @@ async def _ended(call: Call, filters: _Filters, before: int) -> RunsAnswer:
         cursor=cursor_text(cursor, 0) if cursor else None,
         gaps=history.gaps_of(found.gaps, filters.since_ms, filters.until_ms),
         kept_since_ms=found.value.since_ms or UNSET,
+        note=history.note_on(call, filters.theme),
     )
 
 

@@ -46,6 +46,7 @@ async def stats(call: Call) -> web.Response:
             bucket_ms=step_ms,
             buckets=[_bucket(counts.get(one) or Count(one)) for one in starts],
             gaps=history.gaps_of(found.gaps, starts.start, stop_ms),
+            note=history.note_on(call, theme),
         )
     )
 

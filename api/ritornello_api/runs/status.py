@@ -19,6 +19,7 @@ from ritornello_state.records import NOTICE
 _PAUSES = frozenset(("requested", "parked"))  # causes that end a series of failures
 _LOST = frozenset(("stale", "disconnected"))
 FAILURES = _LOST | {"failed"}
+_RESTARTS = ("requested", "it restarts")  # how a worker stores a run after `app.restart`
 _FOR_EVER_MS = 2 * 365 * DAY_MS  # a sleep takes a year at most
 _WAITS_MAX, _MESSAGES_MAX = 20, 100
 
@@ -69,9 +70,14 @@ class OpenRun:
 
     @property
     def _causes(self) -> list[CauseView]:
-        """The history of the session, without a schedule's earlier rounds."""
-        at_ms = self.timeline.call.at
-        return [one for one in self.session.history if at_ms is None or one.last_ms >= at_ms]
+        """The history of the session, without earlier rounds."""
+        at_ms, causes = self.timeline.call.at, list[CauseView]()
+        for one in self.session.history:
+            if (one.cause, one.reason) == _RESTARTS:
+                causes.clear()
+            elif at_ms is None or one.last_ms >= at_ms:
+                causes.append(one)
+        return causes
 
     @property
     def has_failed(self) -> bool:

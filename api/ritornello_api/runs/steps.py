@@ -19,6 +19,7 @@ from ritornello_api.words.reserved import question_of
 _ASK = "app.ask"
 _STARTS = (".start", ".start_many")
 _CHILDREN_MAX = 100
+_ITEMS_MAX = 2000  # ids and ranges to parse, which takes a few ms
 
 
 class _Posted(msgspec.Struct):
@@ -144,13 +145,16 @@ def _children(record: Record) -> dict[str, Any]:
     if record.cluster or not (record.step or "").endswith(_STARTS):
         return {}
     value = decoded(_ids, bytes(record.value)) or []
+    items = [value] if isinstance(value, str) else value
     ranges: list[range] = []
-    for one in [value] if isinstance(value, str) else value:
+    for one in items[:_ITEMS_MAX]:
         first, _, last = one.partition("-")
         start, end = session_number(first), session_number(last or first)
         if start is None or end is None or end < start:
             return {}  # a method of the user's with such a name
         ranges.append(range(start, end + 1))
     ids = [session_text(one) for one in islice(chain(*ranges), _CHILDREN_MAX)]
-    count = sum(one.stop - one.start for one in ranges)
-    return {"children": ids, "child_count": count} if ids else {}
+    rest = items[_ITEMS_MAX:]
+    count = sum(one.stop - one.start for one in ranges) + len(rest)
+    is_counted = bool(ids) and "-" not in "".join(rest)
+    return {"children": ids or None, "child_count": count if is_counted else None}

@@ -1,6 +1,9 @@
 """Cancel and repair runs over HTTP."""
 
 import asyncio
+import logging
+
+import pytest
 
 import ritornello
 from ritornello.testing import LocalServer
@@ -9,6 +12,7 @@ from tests.api.http.client import Client
 START = "/v1/functions/ship/runs"
 
 
+@pytest.mark.slow
 async def test_a_cancelled_run_undoes_its_steps_even_if_it_is_parked(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -44,6 +48,7 @@ async def test_without_a_declaration_the_caller_says_how_to_cancel(http: Client)
     assert (await http.get("/v1/sessions/1")).status == 404
 
 
+@pytest.mark.slow
 async def test_a_parked_run_shows_its_failure_and_is_repaired(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -107,6 +112,7 @@ async def test_bringing_forward_ends_one_sleep_and_no_wait_for_a_message(
     assert (await http.get("/v1/runs/1/steps")).json["steps"][0]["took_ms"] < 3_600_000
 
 
+@pytest.mark.slow
 async def test_a_schedule_runs_now_unless_its_run_has_begun(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -143,3 +149,39 @@ async def test_unknown_records_are_shown_and_stop_repairs(http: Client) -> None:
     assert steps[1]["value"] == {"n": 1, "fly": 2}
     answer = await http.post("/v1/runs/1/rewind", json={"to": 0})
     assert answer.problem == (409, "unknown_records")
+
+
+async def test_a_rewind_takes_a_run_from_its_worker_and_is_in_the_audit_log(
+    http: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "ritornello_api.audit")
+    await http.post(START)
+    epoch = (await http.post("/v1/sessions/1/acquire")).json["epoch"]
+    for record in (b'{"n":1,"step":"label"}', b'{"n":2,"step":"charge"}'):
+        await http.post("/v1/sessions/1/append", record, epoch=epoch)
+    run = (await http.post("/v1/runs/1/rewind", json={"step": "charge"})).json
+    assert (run["phase"], run["steps"]) == ("ready", 1)
+    assert (await http.post("/v1/sessions/1/finish", b"1", epoch=epoch)).status == 409
+    assert "runs_rewind" in caplog.messages
+
+
+async def test_a_cancel_never_deletes_the_result_of_a_run_that_has_just_returned(
+    http: Client,
+) -> None:
+    for _ in range(6):
+        run = (await http.post(START)).json["id"]
+        epoch = (await http.post(f"/v1/sessions/{run}/acquire")).json["epoch"]
+        cancel, finish = await asyncio.gather(
+            http.post(f"/v1/runs/{run}/cancel", json={"force": True}),
+            http.post(f"/v1/sessions/{run}/finish?keep=1h", b"1", epoch=epoch),
+        )
+        assert (cancel.status, finish.status) in {(200, 404), (409, 200)}
+        assert (await http.get(f"/v1/sessions/{run}")).status == finish.status
+
+
+async def test_a_full_run_can_be_rewound_to_0(http: Client) -> None:
+    await http.patch("/v1/cluster/limits", json={"session_chunks": 2})
+    await http.post(START)
+    await http.post("/v1/sessions/1/append", b'{"n":1,"step":"label"}')
+    assert "rewind it to 0" in (await http.post("/v1/runs/1/rewind", json={"to": 1})).json["detail"]
+    assert (await http.post("/v1/runs/1/rewind", json={"to": 0})).json["steps"] == 0

@@ -1,5 +1,6 @@
 """Ended runs, from the history."""
 
+import asyncio
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -8,12 +9,13 @@ import pytest
 
 import ritornello
 from ritornello.testing import LocalServer
+from ritornello_api.gateway import Gateway
 from ritornello_cluster.history.keeper import Found, Gap, HistoryUnavailableError, Keeper
 from tests.api.http.client import Client, client
 from tests.api.runs.test_declared import START, declaration, declare
 from tests.api.runs.test_lists import listed
 from tests.api.security.files import entry
-from tests.api.servers import server, until
+from tests.api.servers import cluster_of_three, server, until
 
 
 async def finished(http: Client, result: bytes = b"7", keep: str = "1h", **fields: Any) -> str:
@@ -36,7 +38,6 @@ async def test_what_failed_yesterday_is_found_with_its_step_until_keep_ends(
     async def ship(address: str) -> list[Any]:
         return [address, await app.step(charge), await app.receive("paid")]
 
-    await declare(http, "w", declaration("address", keep_ms=2 * 86_400_000))
     async with ritornello_server.run(app) as running:
         for key in "ab":
             await ship.start("1 Main", key=key)
@@ -81,6 +82,7 @@ async def test_what_failed_yesterday_is_found_with_its_step_until_keep_ends(
     assert not (await http.get("/v1/runs/1/steps")).json["has_details"]
 
 
+@pytest.mark.slow
 async def test_an_end_selects_a_round_and_deleting_takes_all_rounds(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -91,7 +93,6 @@ async def test_an_end_selects_a_round_and_deleting_takes_all_rounds(
         await app.receive("next")
         app.restart(number + 1)
 
-    await declare(http, "w", declaration("number", keep_ms=86_400_000))
     async with ritornello_server.run(app) as running:
         await ship.start(1, key="k")
         assert (await http.delete("/v1/runs/1/history")).problem == (409, "wrong_phase")
@@ -99,7 +100,7 @@ async def test_an_end_selects_a_round_and_deleting_takes_all_rounds(
             await ship.send("k", "next")
             await running.advance(0)
     rounds = (await http.get("/v1/runs?ended=true")).json["runs"]
-    assert len(rounds) == 2
+    assert [one["phase"] for one in rounds] == ["restarted"] * 2
     for run in ("/v1/runs/1", "/v1/functions/ship/keys/k"):
         queries = ["", *(f"?end={one['end']}" for one in rounds)]
         assert [(await http.get(run + one)).json["args"] for one in queries] == [[3], [2], [1]]
@@ -177,3 +178,57 @@ async def test_a_token_sees_and_deletes_only_its_own_history(tmp_path: Path, the
                 assert (answer.status, answer.json["detail"]) == (404, "there is no such run")
         assert (await stranger.get("/v1/functions/ship/stats")).status == 403
         assert await listed(owner, "ended=true") == "2 1"
+
+
+@pytest.mark.slow
+async def test_each_node_knows_at_once_what_another_has_done(tmp_path: Path) -> None:
+    async with (
+        cluster_of_three(tmp_path) as nodes,
+        client(nodes[0]) as first,
+        client(nodes[1]) as second,
+        client(nodes[2]) as third,
+    ):
+        await until(lambda: all(one.front.gateway.knows_declarations for one in nodes))
+        await declare(first, "w", declaration("address", history="full"))
+        assert (await second.post(START)).problem == (422, "arguments_mismatch")
+        await second.post(START, json={"key": "k", "args": ["1 Main"]})
+        for one in (third, first):
+            sent = await one.post("/v1/runs/1/messages/paid", headers={"Idempotency-Key": "a"})
+            assert sent.json["number"] == 0
+        waiting = asyncio.ensure_future(third.get("/v1/functions/ship/keys/k?wait=60"))
+        await first.post("/v1/runs/1/cancel")
+        ends = [(await waiting).json["end"], (await second.get("/v1/runs/1")).json["end"]]
+        assert ends[0] == ends[1]
+        await first.delete("/v1/runs/1/history")
+        assert [(await one.get("/v1/runs/1")).status for one in (second, third)] == [404, 404]
+
+
+async def test_below_its_level_only_the_history_is_refused(
+    http: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Gateway, "knows_declarations", False)
+    assert (await http.get(f"/v1/runs/{await finished(http)}")).json["result"] == 7
+    for answer in (
+        await http.get("/v1/runs?ended=true"),
+        await http.get("/v1/functions/ship/stats"),
+        await http.delete("/v1/runs/1/history"),
+    ):
+        assert answer.problem == (409, "no_history")
+
+
+async def test_an_empty_answer_says_if_the_function_has_no_history(http: Client) -> None:
+    await declare(http, "w", declaration())
+    for path in ("/v1/runs?ended=true&function={}", "/v1/functions/{}/stats"):
+        assert "note" not in (await http.get(path.format("ship"))).json
+        assert "no history" in (await http.get(path.format("shpi"))).json["note"]
+
+
+async def test_statistics_take_any_times(http: Client) -> None:
+    for query in (
+        "since=2999-01-01",
+        "until=0001-01-01",
+        "until=9999-12-31&since=999999w",
+        "since=0",
+    ):
+        answer = await http.get(f"/v1/functions/ship/stats?buckets=1&{query}")
+        assert len(answer.json["buckets"]) <= 2, query

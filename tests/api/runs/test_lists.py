@@ -28,6 +28,7 @@ async def listed(http: Client, query: str) -> str:
         cursor = f"&cursor={page['cursor']}"
 
 
+@pytest.mark.slow
 async def test_open_runs_are_filtered(ritornello_server: LocalServer, http: Client) -> None:
     app = ritornello.App()
     numbers = iter(["x", "1"])
@@ -126,6 +127,7 @@ async def test_a_token_sees_only_its_functions(tmp_path: Path) -> None:
     ],
     ids=["many", "large"],
 )
+@pytest.mark.slow
 async def test_a_long_journal_is_read_in_pieces(records: list[bytes]) -> None:
     reading = asyncio.ensure_future(read([b'{"function":"ship"}', *records], Turns()))
     turns = 0
