@@ -86,6 +86,7 @@ async def test_a_parked_run_shows_its_failure_and_is_repaired(
         assert (await http.post("/v1/runs/1/cancel")).problem == (409, "run_ended")
 
 
+@pytest.mark.slow
 async def test_bringing_forward_ends_one_sleep_and_no_wait_for_a_message(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -165,6 +166,7 @@ async def test_a_rewind_takes_a_run_from_its_worker_and_is_in_the_audit_log(
     assert "runs_rewind" in caplog.messages
 
 
+@pytest.mark.slow
 async def test_a_cancel_never_deletes_the_result_of_a_run_that_has_just_returned(
     http: Client,
 ) -> None:

@@ -25,6 +25,7 @@ async def finished(http: Client, result: bytes = b"7", keep: str = "1h", **field
     return run
 
 
+@pytest.mark.slow
 async def test_what_failed_yesterday_is_found_with_its_step_until_keep_ends(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -110,6 +111,7 @@ async def test_an_end_selects_a_round_and_deleting_takes_all_rounds(
     assert (await http.delete("/v1/runs/2/history")).status == 404
 
 
+@pytest.mark.slow
 async def test_a_search_for_an_id_is_paged_with_the_keys_that_look_like_it(http: Client) -> None:
     await declare(http, "w", declaration())
     for key in ("2", "other", "2", "no", "2", "2"):
@@ -155,7 +157,9 @@ async def test_answers_name_gaps_and_a_result_needs_no_history(
     assert (await http.get("/v1/runs/1/steps")).json["gaps"]
 
 
-@pytest.mark.parametrize("themes", ['["bill"]', '["bill", "1-100000"]'])
+@pytest.mark.parametrize(
+    "themes", ['["bill"]', pytest.param('["bill", "1-100000"]', marks=pytest.mark.slow)]
+)
 async def test_a_token_sees_and_deletes_only_its_own_history(tmp_path: Path, themes: str) -> None:
     own, other = "rit_" + "a" * 43, "rit_" + "b" * 43
     tokens = entry(own, "own") + entry(other, "other", '["admin"]', f"themes = {themes}")
