@@ -118,7 +118,7 @@ class Run(Struct, kw_only=True):
 class StartedRun(Run, kw_only=True):
     """The run that a start has created, or that had the key already.
 
-    If no worker has `declared` the function, nothing has checked its name or the arguments.
+    If no worker has `declared` the function, its name and the arguments were not checked.
     """
 
     created: bool

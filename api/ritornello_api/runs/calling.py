@@ -62,7 +62,7 @@ async def start(call: Call) -> web.Response:
             function=function,
             key=fields.key or UNSET,
             phase="unknown",
-            summary="it has ended, and nothing of it is kept",
+            summary="it has ended, and its result is not kept",
             created_ms=gateway.now_ms,
             updated_ms=gateway.now_ms,
             ended_ms=gateway.now_ms,
@@ -120,7 +120,7 @@ def _check(call: Call, function: str, theme: int, fields: StartFields) -> None:
 
 
 async def _started(call: Call, session_id: int, wait_ms: int) -> Run | None:
-    """Read a run that was started. Nothing may fail now, or the caller would start another."""
+    """Read a run that was started. This must not fail, or the caller would start another run."""
     with suppress(Refusal):  # the node stops, or has too many waiting requests
         await session_of(call, session_id, wait_ms)
     with suppress(Refusal):
@@ -159,7 +159,7 @@ async def send(call: Call) -> web.Response:
         sent: Sent = await call.submit(asked.encoded_on(target, None))
     except Refusal as error:
         if error.problem.code in {"session_not_found", "wrong_phase"}:
-            raise has_ended("it takes no more messages") from error
+            raise has_ended("it cannot get messages") from error
         raise
     return call.answer(RunSentAnswer(id=session_text(sent.session_id), number=sent.number))
 

@@ -1,6 +1,6 @@
 """Finds the run that a request names, among the sessions and in the history.
 
-A run of a function that the token may not use is not found, like one that does not exist.
+If the token may not use its function, a run is treated as missing.
 """
 
 from collections.abc import Sequence
@@ -95,7 +95,7 @@ async def find(call: Call, target: Target, wait_ms: int = 0) -> OpenRun | EndedR
         return await find_ended(call, target)
     if found is None:
         raise not_found(_NO_RUN)
-    if isinstance(found, OpenRun) or wait_ms:  # whoever waits for a result needs no details
+    if isinstance(found, OpenRun) or wait_ms:  # a wait is answered without details
         return found
     return await _with_details(call, found, session)
 

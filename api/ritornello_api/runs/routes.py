@@ -91,7 +91,7 @@ def _of_a_run(path: str) -> tuple[Route, ...]:
             remembered.delete_history,
             Scope.ADMIN,
             "runs",
-            replies=(Reply(200, answers.RunDeletedAnswer, "No node shows the run any more."),),
+            replies=(Reply(200, answers.RunDeletedAnswer, "The history of the run is deleted."),),
             problems=_WRITING,
             gives=(JSON,),
         ),
