@@ -57,6 +57,7 @@ _PAGE_BYTES = 4096
 _LOG_BYTES = 4 << 20  # SQLite moves its log into the file at this size
 _STEP_ROWS = 2048  # the most that `tidy` deletes or `copy` reads at a time
 _STEP_BYTES = 2 << 20
+_PURGE_MS = 60_000  # something expires all the time, and emptying the log needs two syncs
 
 _SETTINGS = (
     f"page_size = {_PAGE_BYTES}",
@@ -106,7 +107,7 @@ class HistoryFile:
         self._blocks: list[Block] = []
         self._classes: set[int] = set()  # of all rows, and of some deleted ones
         self._is_loaded = False  # whether the last two agree with the file
-        self._has_remains = True  # SQLite's log may have deleted data
+        self._purge_ms = 0  # when `tidy` must empty SQLite's log, which has deleted data
         self._open()
         if self._contents.owner != owner:
             self._contents = Contents(owner)
@@ -193,21 +194,24 @@ class HistoryFile:
             has_dropped = _drop_runs(change) or _drop_details(
                 connection, f"WHERE until_ms <= {now_ms:d} ORDER BY until_ms"
             )
-            if not has_dropped and self._size_bytes > budget_bytes:
+            if has_dropped:
+                self._purge_ms = min(self._purge_ms, now_ms + _PURGE_MS)
+            elif self._size_bytes > budget_bytes:
+                self._purge_ms = 0
                 has_dropped = _drop_details(connection, "ORDER BY ending")
                 if not has_dropped:
                     oldest = f"SELECT ending FROM runs ORDER BY ending LIMIT {_STEP_ROWS}"
                     self._hide_runs(change, f"ending IN ({oldest})")
                     has_dropped = _drop_runs(change)
-        with self._using("write") as connection:
-            if self._has_remains and not has_dropped:
+        if not has_dropped and self._purge_ms <= now_ms:
+            with self._using("write") as connection:
                 connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-            self._has_remains = has_dropped
+                self._purge_ms = END_MAX
         return has_dropped
 
     # Reading
 
-    def search(self, query: Query, limit_s: float = 0.08) -> Page:
+    def search(self, query: Query, limit_s: float = 0.25) -> Page:
         with self._using("read") as connection:
             search = Search(connection, self._blocks, self._classes, query)
             runs, cursor = search.page(self._contents.dropped.stop, limit_s)
@@ -386,7 +390,8 @@ class HistoryFile:
         execute_many(connection, _deletion, ("runs",), whole)
         count = connection.total_changes - between
         change.rows -= count
-        self._has_remains |= connection.total_changes > before
+        if connection.total_changes > before:
+            self._purge_ms = 0
         return count
 
     def _expire(self, change: "_Change", old_ms: int) -> None:

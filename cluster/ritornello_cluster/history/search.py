@@ -20,8 +20,8 @@ from ritornello_cluster.storage.state_schema import signed
 
 _FIRST_BLOCKS = 4  # are searched whatever the time limit is, so that each page makes progress
 _GROWTH = 4  # of the number of blocks, from one statement to the next
+_BLOCKS_MAX = 512  # the time limit discards the work of a statement
 _RANGES_MAX = 24  # of classes; each costs a seek in each block
-_SAMPLE = 1000  # rows that are counted to find the rarest condition
 _STEPS = 100_000  # of SQLite between two looks at the clock: a few milliseconds
 
 _Term = tuple[str, int]  # a column and its value
@@ -57,23 +57,20 @@ class Search:
         top = END_MAX if query.before is None else min(max(query.before, 0), END_MAX)
         if query.until_ms is not None:
             top = min(top, first_end_at(self._connection, self._blocks, query.until_ms))
-        rarest = self._conditions[0] if self._conditions else None
-        is_cheap = len(self._conditions) < 2 and (rarest is None or query.id is not None)  # noqa: PLR2004
+        is_cheap = all(one[0][0] == "id" for one in self._conditions)  # a seek for each class
         count = len(self._blocks) if is_cheap else _FIRST_BLOCKS
         try:
             while top > bottom and len(found) < query.limit:
                 place = bisect_left(self._blocks, top, key=lambda block: block.start) - count
                 low = max(self._blocks[place].start, bottom) if place > 0 else bottom
                 wanted = query.limit - len(found)
-                some = self._summaries(rarest, low, top, wanted)
+                some = self._summaries(low, top, wanted)
                 found += [one for one in some if _is_exact(one, query)]
                 top = some[-1].end if len(some) == wanted else low
                 if time.monotonic() > deadline_s:
                     break
                 self._connection.set_progress_handler(lambda: time.monotonic() > deadline_s, _STEPS)
-                if count == _FIRST_BLOCKS and len(self._conditions) > 1 and top == low > bottom:
-                    rarest = min(self._conditions, key=lambda one: self._sample(one, bottom, low))
-                count = min(count * _GROWTH, len(self._blocks))
+                count = min(count * _GROWTH, _BLOCKS_MAX)
         except sqlite3.OperationalError as error:
             if error.sqlite_errorcode != sqlite3.SQLITE_INTERRUPT:
                 raise
@@ -81,57 +78,59 @@ class Search:
             self._connection.set_progress_handler(None, 0)
         return found, top if top > bottom else None
 
-    def _summaries(self, first: _Condition | None, low: int, top: int, limit: int) -> list[Summary]:
-        """The newest rows between two ends. Only the condition `first` uses its index."""
-        others = "".join(
+    def _summaries(self, low: int, top: int, limit: int) -> list[Summary]:
+        """The newest rows between two ends."""
+        rest = f"ending >= {low} AND ending < {top}" + "".join(
             " AND (" + " OR ".join(f"+runs.{column} = {value}" for column, value in one) + ")"
-            for one in self._conditions
-            if one is not first
+            for one in self._conditions[1:]
         )
-        ends = " UNION ".join(
-            f"SELECT * FROM ({self._ends(term, low, top, others)} LIMIT {limit})"
-            for term in first or [None]
-        )
+        classes = f"class IN ({listed(self._classes)}) AND {rest} ORDER BY ending DESC"
+        if not self._conditions:
+            statements = [f"SELECT ending FROM runs INDEXED BY by_class WHERE {classes}"]
+        elif self._query.id is not None:
+            id = signed(self._query.id)
+            statements = [f"SELECT ending FROM runs INDEXED BY by_id WHERE id = {id} AND {classes}"]
+        else:
+            first = max(bisect_left(self._blocks, low + 1, key=lambda block: block.start) - 1, 0)
+            blocks = f"start >= {self._blocks[first].start} AND start < {top}"
+            statements = [self._in_blocks(term, blocks, rest) for term in self._conditions[0]]
+        ends = " UNION ".join(f"SELECT * FROM ({one} LIMIT {limit})" for one in statements)
         source = f"runs WHERE ending IN ({ends} ORDER BY 1 DESC LIMIT {limit})"
         found = [summary_of(one) for (one,) in select(self._connection, ["hex(summary)"], source)]
         return sorted(found, key=lambda one: -one.end)
 
-    def _sample(self, condition: _Condition, low: int, top: int) -> int:
-        """The end of the last of a few rows with this condition. The rarer, the lower."""
-        sql = "SELECT coalesce(({} LIMIT 1 OFFSET {}), 0)"
-        return max(
-            int(self._connection.execute(sql.format(ends, _SAMPLE)).fetchone()[0])
-            for ends in (self._ends(term, low, top, "") for term in condition)
-        )
-
-    def _ends(self, term: _Term | None, low: int, top: int, others: str) -> str:
+    def _in_blocks(self, term: _Term, blocks: str, rest: str) -> str:
         """A statement for the ends of the rows with a term, newest first."""
-        classes = listed(self._classes)
-        rest = f"ending >= {low} AND ending < {top}{others}"
-        if term is None or term[0] == "id":
-            index = "by_class WHERE" if term is None else f"by_id WHERE id = {term[1]} AND"
-            return (
-                f"SELECT ending FROM runs INDEXED BY {index} class IN ({classes}) AND {rest} "
-                "ORDER BY ending DESC"
-            )
-        column, value = term
-        has_term = f"runs INDEXED BY by_{column} WHERE block = start AND {column} = {value}"
-        first = max(bisect_left(self._blocks, low + 1, key=lambda block: block.start) - 1, 0)
-        blocks = f"start >= {self._blocks[first].start} AND start < {top}"
-        if len(self._ranges) <= _RANGES_MAX:  # seek each wanted range of classes
+        rows, others = _rows_with(term), self._conditions[1:]
+        if len(self._ranges) <= _RANGES_MAX and not others:  # seek each range of wanted classes
             return f"""SELECT ending
-                FROM blocks CROSS JOIN (VALUES {", ".join(self._ranges)}) CROSS JOIN {has_term}
-                AND {blocks} AND EXISTS (SELECT 1 FROM {has_term})
-                AND class BETWEEN column1 AND column2 AND {rest}
+                FROM blocks CROSS JOIN (VALUES {", ".join(self._ranges)}) CROSS JOIN {rows}
+                AND {blocks} AND EXISTS (SELECT 1 FROM {rows})
+                AND class >= +column1 AND class <= +column2 AND {rest}
                 ORDER BY start DESC, ending DESC"""
-        # Seek each class that the term has in the block.
+        # Seek each class that the term has in a block. Skip it unless the other terms have it too.
+        shared = "".join(
+            " AND ("
+            + " OR ".join(
+                f"EXISTS (SELECT 1 FROM {_rows_with(one)} AND class = one)" for one in each
+            )
+            + ")"
+            for each in others
+        )
         return f"""WITH RECURSIVE present (start, one) AS (
                 SELECT start, {self._classes[0] - 1} FROM blocks WHERE {blocks}
-                UNION ALL SELECT start, (SELECT min(class) FROM {has_term} AND class > one)
+                UNION ALL SELECT start, (SELECT min(class) FROM {rows} AND class > one)
                 FROM present WHERE one < {self._classes[-1]}
             )
-            SELECT ending FROM present CROSS JOIN {has_term}
-            AND +one IN ({classes}) AND class = one AND {rest} ORDER BY ending DESC"""
+            SELECT ending FROM present CROSS JOIN {rows}
+            AND +one IN ({listed(self._classes)}){shared} AND class = +one AND {rest}
+            ORDER BY ending DESC"""
+
+
+def _rows_with(term: _Term) -> str:
+    """The rows with a term in the block `start`."""
+    column, value = term
+    return f"runs INDEXED BY by_{column} WHERE block = start AND {column} = {value}"
 
 
 def first_end_at(connection: sqlite3.Connection, blocks: Sequence[Block], at_ms: int) -> int:

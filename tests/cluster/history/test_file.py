@@ -233,7 +233,7 @@ def test_a_deletion_leaves_later_rounds_and_no_bytes_and_a_replay_does_not_undo_
     secret = b"secret" * 2000
     rows = [row(1, secret, id=5, key=b"private"), row(2, b"secret"), row(3, id=5)]
     file.write(rows, span(0, 3))
-    file.sync()
+    tidy(file)
     assert file.delete([Deletion(5, last=end_of(2)), Deletion(2, only_details=True)]) == 1
     file.write(rows, span(0, 3))
     assert [one.end for one in everything(file)] == [end_of(3), end_of(2)]
@@ -245,7 +245,8 @@ def test_a_deletion_leaves_later_rounds_and_no_bytes_and_a_replay_does_not_undo_
 def test_details_expire_before_their_summaries(file, path):
     fill(file, 0, 40, data=b"secret", until_ms=50)
     assert file.copy(span(0, 40), now_ms=50).rows[0].details is None
-    tidy(file, now_ms=50)
+    for now_ms in (49, 50, 60_050):
+        tidy(file, now_ms)
     assert len(ids(file)) == 40
     assert b"secret" not in on_disk(path)
 
