@@ -7,6 +7,7 @@ workers of another one.
 import asyncio
 import re
 from collections.abc import Iterator
+from functools import partial
 from hashlib import sha256
 from typing import Annotated
 
@@ -152,12 +153,13 @@ async def declare(call: Call) -> web.Response:
     hashes = [(theme, hash_of(body)) for theme, *_, body in new]
     known = {one[0]: one for one in hashes if call.front.gateway.has_declaration(*one)}
     others = tuple(one for one in new if one[0] not in known)
+    submit = partial(call.submit, weight=1 + len(new))  # so that a deployment fills many batches
     try:
-        await call.submit(encode(Declare(*about, tuple(known.values()), others)))
+        await submit(encode(Declare(*about, tuple(known.values()), others)))
     except Refusal as refused:
         if not known or refused.problem.code != "malformed":
             raise
-        await call.submit(encode(Declare(*about, (), tuple(new))))  # one was forgotten meanwhile
+        await submit(encode(Declare(*about, (), tuple(new))))  # one was forgotten meanwhile
     return _renewed(call, worker_id)
 
 
@@ -209,7 +211,9 @@ async def leave(call: Call) -> web.Response:
     worker_id = _worker_id(call)
     await call.no_body()
     await _require_level(call)
-    await call.submit(encode(Leave(worker_id)), is_ending=True)
+    worker = call.front.gateway.workers.get(worker_id)
+    weight = 1 if worker is None else 1 + len(worker.declared)
+    await call.submit(encode(Leave(worker_id)), weight=weight, is_ending=True)
     return call.answer(LeftAnswer())
 
 
