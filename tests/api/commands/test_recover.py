@@ -25,7 +25,7 @@ from ritornello_cluster.storage.disk import OsDirectory
 from ritornello_cluster.storage.journal_files import JournalFiles, JournalSettings
 from ritornello_cluster.storage.records import Base, Commit, Entry, Identity, Truncate, Vote
 from ritornello_cluster.storage.segments import SECTOR_BYTES, SegmentReader
-from ritornello_cluster.storage.state_schema import PAGE_BYTES
+from ritornello_cluster.storage.state_schema import FORMAT_VERSION, PAGE_BYTES
 from ritornello_state import Created, Loader, Phase, StateMachine, encode, encode_batch
 from ritornello_state.operations import Acquire, New, SetPolicy, Tick
 from ritornello_state.policy import Policy
@@ -210,8 +210,8 @@ def missing_journal(disk: Path) -> None:
 
 def newer_checkpoint(disk: Path) -> None:
     with closing(sqlite3.connect(disk / "state.db")) as connection, connection:
-        connection.execute("UPDATE cluster SET format_version = 9")
-        connection.execute("PRAGMA user_version = 9")
+        connection.execute("UPDATE cluster SET format_version = ?", (FORMAT_VERSION + 1,))
+        connection.execute(f"PRAGMA user_version = {FORMAT_VERSION + 1}")
 
 
 def other_cluster(disk: Path) -> None:
