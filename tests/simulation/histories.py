@@ -92,8 +92,7 @@ class Histories:
     def __init__(self) -> None:
         self.ends: dict[int, int] = {}  # the ids of sessions
         self.rounds: set[int] = set()  # ends that need not have a row
-        self.deleted: dict[int, int] = {}  # by id: the end before which its rows are deleted
-        self.checked = 0
+        self.deleted: dict[int, set[int]] = {}  # by id: ends before which its rows are deleted
 
     def applied(self, applied: Applied) -> None:
         for position, one in enumerate(applied.ended):
@@ -103,7 +102,7 @@ class Histories:
                 self.rounds.add(end)
         for one in applied.deleted:
             if not one.only_details:
-                self.deleted.setdefault(one.session_id, end_of(one.log_index + 1))
+                self.deleted.setdefault(one.session_id, set()).add(end_of(one.log_index + 1))
 
     def check(self, node: "SimNode", on_error: Callable[[Exception], object]) -> None:
         """Read the whole history of a node. The node calls back later."""
@@ -120,7 +119,6 @@ class Histories:
             node.host.run(read)
 
     def _compare(self, name: str, stop: int, file: HistoryFile) -> Exception | None:
-        self.checked += 1
         page = file.search(Query(limit=1000), 60)
         rows = page.runs
         assert page.cursor is None
@@ -129,10 +127,10 @@ class Histories:
         if len(found) < len(rows) or not found.items() <= self.ends.items():
             return AssertionError(f"the history of {name} has a wrong row, or one twice")
         for end, session_id in self.ends.items():
-            deleted = self.deleted.get(session_id, 0)
-            if end in found and end < deleted <= stop:
+            deleted = [one for one in self.deleted.get(session_id, ()) if end < one]
+            if end in found and deleted and min(deleted) <= stop:
                 return AssertionError(f"the history of {name} has the deleted {session_id}")
-            is_needed = deleted <= end < stop and end not in self.rounds
+            is_needed = end < stop and not deleted and end not in self.rounds
             if is_needed and end not in found and not any(g.start <= end < g.stop for g in gaps):
                 return AssertionError(f"the history of {name} lacks {session_id}, without a gap")
         return None
