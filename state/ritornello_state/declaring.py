@@ -2,7 +2,7 @@
 
 A declaration is *live* while a worker has it. A function keeps its live declarations and a few
 others, in the order of their first appearance. The newest live one *decides*. Without workers, the
-last one that did stays. So an old worker that restarts changes nothing.
+last deciding declaration stays. So an old worker that restarts changes nothing.
 
 A renewal changes only the worker's `Pulse`, so checkpoints write each declaration once. The state
 never reads the body of a declaration.
@@ -110,7 +110,7 @@ class Declaring:
     def _new(
         self, theme_id: int, name: str, history: int, keep_ms: int, body: bytes
     ) -> Declaration:
-        """The stored declaration with this body, or else one that is not stored yet."""
+        """The stored declaration with this body, or else a new declaration."""
         tables = self._tables
         if not (
             0 <= theme_id <= THEME_MAX

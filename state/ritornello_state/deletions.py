@@ -1,4 +1,4 @@
-"""Records of what was deleted from the history.
+"""Records of deletions from the history.
 
 Each node has its own history, outside the state. A node that was away, or that copies rows from a
 peer, would keep deleted runs. So a deletion stays in the state for as long as its rows can exist.

@@ -597,11 +597,11 @@ class StateMachine:
         return self._tables.history_of(theme_id)
 
     def deletions(self) -> Iterator[Deleted]:
-        """What was deleted from the history. Batches may be applied between two items."""
+        """The deletions from the history. Batches may be applied between two items."""
         return self._tables.deletions.all()
 
     def deletions_of(self, session_id: int) -> list[Deleted]:
-        """What was deleted from the history of one session."""
+        """The deletions from the history of one session."""
         return self._tables.deletions.of(session_id)
 
     def answered(self, proposer: str, incarnation: int, sequence: int) -> Applied | None:

@@ -525,8 +525,8 @@ class DeleteHistory(Operation):
 class Abandon(Operation):
     """A Remove that comes from the connection that holds the session.
 
-    The epoch does not prove that, because a client that cancels a run reads it. So a schedule that
-    is removed counts as cancelled, and one that is abandoned can be restored.
+    The epoch does not prove that, because a client that cancels a run reads it. So a removed
+    schedule counts as cancelled, and an abandoned schedule can be restored.
     """
 
     code: ClassVar[int] = 38

@@ -693,7 +693,7 @@ class Function(Record):
 
     @property
     def deciding(self) -> Declaration:
-        """The newest live declaration; without workers, the last one that was."""
+        """The newest live declaration. It stays when the last worker goes."""
         found = self.find(self.deciding_hash)
         if found is None:
             raise LookupError(f"function {self.theme_id} lacks its deciding declaration")

@@ -55,7 +55,7 @@ class RenewFields(Struct, kw_only=True):
 class PlanView(Struct, kw_only=True):
     """The schedule of the newest live declaration that has one, and the state of its session.
 
-    `at_ms` and `begun` are about the planned run, or about the one that was removed. A schedule
+    `at_ms` and `begun` are about the planned run, or about the removed run. A schedule
     that a `worker` has removed should be restored. After a `cancel` it stays off.
     """
 
@@ -228,7 +228,7 @@ async def show_all(call: Call) -> web.Response:
 
 
 async def workers_of(call: Call, theme: int | None, after: str, limit: int) -> WorkersAnswer:
-    """A page of the workers that the caller may see; with a theme, only those that have it."""
+    """A page of the workers that the caller may see; with a theme, only its workers."""
     gateway, start = call.front.gateway, after.encode()
     found: list[WorkerView] = []
     last, work = b"", 0

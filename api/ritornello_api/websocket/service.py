@@ -484,7 +484,7 @@ class Service:
             self._cancelled[session_id] = self._consumer.held[session_id]
 
     def _abandons(self, held: Held, request: ask.Remove) -> bool:
-        """Whether a worker removes a schedule that it holds, and nobody has asked for that."""
+        """Whether a worker removes a schedule that it holds, and has not tried to cancel."""
         session_id, epoch = held
         return (
             self._gateway.is_schedule(session_id)
