@@ -109,22 +109,28 @@ class Search:
                 AND class >= +column1 AND class <= +column2 AND {rest}
                 ORDER BY start DESC, ending DESC"""
         # Seek each class that the term has in a block. Skip it unless the other terms have it too.
-        shared = "".join(
-            " AND ("
-            + " OR ".join(
-                f"EXISTS (SELECT 1 FROM {_rows_with(one)} AND class = one)" for one in each
-            )
-            + ")"
-            for each in others
-        )
+        is_wanted = f"+one IN ({listed(self._classes)})"
+        if len(self._ranges) == 1:
+            is_wanted = f"one BETWEEN {self._classes[0]} AND {self._classes[-1]}"
         return f"""WITH RECURSIVE present (start, one) AS (
-                SELECT start, {self._classes[0] - 1} FROM blocks WHERE {blocks}
+                SELECT start, (SELECT min(class) FROM {rows} AND class >= {self._classes[0]})
+                FROM blocks WHERE {blocks}{_exist(others, "")}
                 UNION ALL SELECT start, (SELECT min(class) FROM {rows} AND class > one)
                 FROM present WHERE one < {self._classes[-1]}
             )
             SELECT ending FROM present CROSS JOIN {rows}
-            AND +one IN ({listed(self._classes)}){shared} AND class = +one AND {rest}
+            AND {is_wanted}{_exist(others, " AND class = one")} AND class = +one AND {rest}
             ORDER BY ending DESC"""
+
+
+def _exist(conditions: Sequence[_Condition], more: str) -> str:
+    """Clauses that hold if the block `start` has a row for each condition."""
+    return "".join(
+        " AND ("
+        + " OR ".join(f"EXISTS (SELECT 1 FROM {_rows_with(one)}{more})" for one in terms)
+        + ")"
+        for terms in conditions
+    )
 
 
 def _rows_with(term: _Term) -> str:
