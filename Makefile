@@ -194,11 +194,11 @@ docs: $(STAMP) ## Generate the pages of docs/ and the chart's files
 	$(BIN)/python -m docs.generate
 
 # The benchmarks for docs/performance.md. Others: cluster, growth, sizing, state_machine.
-BENCHMARKS ?= peers failovers front_end client functions activations operators stored
+BENCHMARKS ?= peers failovers front_end client functions activations operators stored history_search history_cost
 # COMPILED=0 measures pure Python instead of the server of `make wheel` and the Docker image.
 COMPILED ?= 1
 .PHONY: bench
-bench: $(VENV)-bench/.installed ## Measure the figures of docs/performance.md (30 minutes)
+bench: $(VENV)-bench/.installed ## Measure the figures of docs/performance.md (50 minutes)
 	$(if $(filter 1 yes true,$(COMPILED)),HATCH_BUILD_HOOKS_ENABLE=1) \
 		$(VENV)-bench/bin/python -m pip install --no-deps --force-reinstall .
 	@status=0; \
