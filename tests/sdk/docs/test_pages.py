@@ -61,6 +61,7 @@ FOLLOWED = (
     PAGES / "clusters.md",
     ROOT / "docs" / "http.md",
     ROOT / "docs" / "runs.md",
+    ROOT / "docs" / "history.md",
 )
 
 
