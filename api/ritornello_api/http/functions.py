@@ -175,7 +175,7 @@ async def show(call: Call) -> web.Response:
 
 
 async def forget(call: Call) -> web.Response:
-    """Forget the declarations of a function without workers, for example after a change of its name.
+    """Forget the declarations of a function without workers, such as a renamed function.
 
     Its runs and their history stay.
     """
