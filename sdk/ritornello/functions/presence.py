@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from ritornello import rest
 from ritornello.core.core import Core, Intake
+from ritornello.core.rest import Ask
 from ritornello.errors import ClientClosed, DeadlineExceeded, NotConnected, RitornelloError
 from ritornello.functions.declaration import declaration_of
 from ritornello.functions.definition import Definition
@@ -182,7 +183,7 @@ class Presence:
         # After an outage, workers with newer code may have expired too, and need time to return.
         return None if has_expired else self._adopt(answer)
 
-    async def _ask(self, ask: rest.Ask) -> _Answer:
+    async def _ask(self, ask: Ask) -> _Answer:
         return await asyncio.wrap_future(self._core.rest(ask, _Answer, _TIMEOUT_S))
 
     def _adopt(self, answer: _Answer) -> _Answer:

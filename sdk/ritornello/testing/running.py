@@ -247,7 +247,7 @@ class RunningBase(Generic[A]):
     async def _meet_others(self) -> None:
         """Let this worker and those of other blocks know which of them live."""
         if self._clock_driver.apps != [self]:
-            await self._renew()  # those that have expired only come back
+            await self._renew()  # an expired worker plans only at its second renewal
             await self._renew()
 
     # Start and stop
