@@ -167,6 +167,6 @@ def test_a_cancelled_schedule_stays_off_until_a_worker_starts(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(4, 9))
 def test_no_deployment_loses_a_schedule_or_leaves_it_at_old_times(seed: int) -> None:
     play(seed)
