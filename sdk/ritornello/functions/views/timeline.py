@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ritornello.errors import RunParked
 from ritornello.functions.core.failures import PAUSES, failures_in_a_row
@@ -240,7 +241,8 @@ class Timeline:
                     places[one.task, one.n] = found
                     self.entries.append(found)
                 elif kind is Kind.SLEEP and not one.cancelled:  # the end of the sleep
-                    entry.is_over = True
+                    until_ms = min(entry.last.sleep or 0, one.sleep or 0)  # if brought forward
+                    entry.last, entry.is_over = replace(entry.last, sleep=until_ms), True
                 else:  # the end of the wait for a message, or a cancellation
                     entry.last, entry.end, entry.is_over = one, found.end, True
 
