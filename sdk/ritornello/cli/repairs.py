@@ -107,7 +107,8 @@ def show(client: Client, *, name: str, end: str | None, is_json: bool) -> None:
         rows = [(one.number, one.name, _short(one.data)) for one in status.messages]
         output.table(("message", "name", "not received yet"), rows)
     if more:
-        output.table(("field", "value"), ((field, _short(bytes(more[field]))) for field in more))
+        values = ((field, _short(bytes(more[field]))) for field in more if field != "end")
+        output.table(("field", "value"), values)
     for line in status.trace.splitlines():
         output.say(output.plain(line))
 

@@ -2,7 +2,8 @@
 
 import sys
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from math import inf
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,6 @@ from ritornello.cli import output
 from ritornello.cli.calling import Seconds, confirm, say_done, utf8, with_client
 from ritornello.cli.functions import function_name
 from ritornello.cli.run_routes import Run, call, find, in_one_line, parsed, segment
-from ritornello.cli.sessions import about
 from ritornello.cli.values import arguments_of, value_of
 from ritornello.sync import Client
 
@@ -28,6 +28,17 @@ end_option = click.option(
     callback=utf8,
     help="An earlier round of a schedule or a restarted run: its `end` in `runs list`.",
 )
+
+
+@contextmanager
+def _about(name: str) -> Iterator[None]:
+    """Add the name of the run to errors."""
+    try:
+        yield
+    except errors.RequestError as error:
+        is_missing = error.code == "session_not_found"
+        error.detail = f"{output.plain(name)}: {'no such run' if is_missing else error.detail}"
+        raise
 
 
 @click.command()
@@ -115,13 +126,13 @@ def result(
       ritornello runs result ship/order-1
       ritornello runs result ship/order-1 --wait 20
     """
-    with about(name):
+    with _about(name):
         id = find(client, name)
         _say_result(client, id, end, inf if wait_s is None else wait_s, is_json=is_json)
 
 
 def _say_result(client: Client, id: str, end: str | None, wait_s: float, *, is_json: bool) -> None:
-    end_s = time.monotonic() + wait_s
+    end_s, told = time.monotonic() + wait_s, ""
     while True:
         poll_s = min(max(end_s - time.monotonic(), 0), _POLL_S)
         query = {"wait": f"{poll_s:.3f}"} if end is None else {"end": end}
@@ -129,6 +140,9 @@ def _say_result(client: Client, id: str, end: str | None, wait_s: float, *, is_j
         found = parsed(answer, Run)
         if found.ended_ms is not None or found.phase == "parked" or time.monotonic() >= end_s:
             break
+        if found.phase == "failing" and found.error != told:  # its retries can take hours
+            told = found.error
+            output.note(f"ritornello: still waiting: {output.plain(found.summary)}")
     if is_json:
         output.say_json(in_one_line(answer))
     elif bytes(found.result).startswith(b'"'):
@@ -177,7 +191,7 @@ def send(
         body = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
     else:
         raise click.UsageError("give a VALUE or --file, not both")
-    with about(name):
+    with _about(name):
         path = f"/v1/runs/{segment(find(client, name))}/messages/{segment(message)}"
         answer = call(client, path, dict[str, Any], body=body)
     if is_json:
@@ -188,7 +202,7 @@ def send(
 
 @click.command()
 @click.argument("name", metavar="RUN", callback=utf8)
-@click.option("--undo", is_flag=True, help="Let the run undo its steps, even if none is declared.")
+@click.option("--undo", is_flag=True, help="Ask the run to undo its steps.")
 @click.option("--force", is_flag=True, help="Remove the run at once, without its undo steps.")
 @click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
 @with_client
@@ -207,7 +221,7 @@ def cancel(
     if undo and force:
         raise click.UsageError("give --undo or --force, not both")
     fields = {"undo": True} if undo else {"force": True} if force else {}
-    with about(name):
+    with _about(name):
         path = f"/v1/runs/{segment(find(client, name))}"
         if not is_sure and sys.stdin.isatty():
             found = call(client, path, Run)

@@ -1,6 +1,6 @@
 """Arguments and messages as people type them: JSON, or else text."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 import click
@@ -15,12 +15,12 @@ _PYTHON = frozenset(("True", "False", "None"))
 _SHOWN_CHARS = 60
 
 
-def value_of(text: str, schema: object = None) -> Raw:
+def value_of(text: str, types: Collection[str] = ()) -> Raw:
     """Convert a word of the command line to JSON. Raises `click.UsageError`.
 
-    If the schema asks for a string, a word such as 12345 stays text.
+    If the declared `types` have string but no number, a word such as 12345 stays text.
     """
-    types, bare = _types(schema), text.strip()
+    bare = text.strip()
     try:
         as_text = Raw(msgspec.json.encode(text))
     except UnicodeEncodeError as error:
@@ -40,15 +40,18 @@ def value_of(text: str, schema: object = None) -> Raw:
     return found if is_meant else as_text
 
 
-def _types(schema: object) -> set[str]:
+def _types(schema: object, definitions: Mapping[str, Any]) -> set[str]:
+    """The types that a JSON Schema allows. Enums and classes are references to `definitions`."""
     if not isinstance(schema, dict):
         return set()
+    if "$ref" in schema:
+        return _types(definitions.get(schema["$ref"].rpartition("/")[2]), {})
     named = schema.get("type", [])
     found = {named} if isinstance(named, str) else set(named)
     if any(isinstance(one, str) for one in schema.get("enum", ())):
         found.add("string")
     for one in schema.get("anyOf", ()):
-        found |= _types(one)
+        found |= _types(one, definitions)
     return {"number" if one == "integer" else one for one in found}
 
 
@@ -56,13 +59,15 @@ def arguments_of(
     words: Sequence[str], keywords: Sequence[str], declaration: Mapping[str, Any]
 ) -> dict[str, object]:
     """Make `args` and `kwargs` from VALUE and NAME=VALUE. The declaration may be empty."""
-    schemas = (declaration.get("schema") or {}).get("properties", {})
-    by_place = [
-        schemas.get(one["name"])
+    schema = declaration.get("schema") or {}
+    definitions = schema.get("$defs", {})
+    types = {name: _types(one, definitions) for name, one in schema.get("properties", {}).items()}
+    by_place = (
+        types.get(one["name"], ())
         for one in declaration.get("parameters", ())
         if one["kind"] in {"positional", "either"}
-    ]
-    args = [value_of(word, dict(enumerate(by_place)).get(at)) for at, word in enumerate(words)]
+    )
+    args = [value_of(word, next(by_place, ())) for word in words]
     kwargs: dict[str, Raw] = {}
     for one in keywords:
         name, equals, word = one.partition("=")
@@ -70,5 +75,5 @@ def arguments_of(
             raise click.UsageError(f"--arg is {one[:_SHOWN_CHARS]!r}; write NAME=VALUE")
         if name in kwargs:
             raise click.UsageError(f"--arg has {name} twice")
-        kwargs[name] = value_of(word, schemas.get(name))
+        kwargs[name] = value_of(word, types.get(name, ()))
     return {"args": args, "kwargs": kwargs}

@@ -3,6 +3,7 @@
 import threading
 import time
 from collections.abc import Iterator
+from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,10 @@ from ritornello_api.http import app as http
 from ritornello_api.http.routes import ROUTES
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import LONG_S, Shell
+
+
+class Size(StrEnum):
+    SMALL = "1"
 
 
 def invert(number: int) -> float:
@@ -32,6 +37,10 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
         def echo(code: str, value: Any = None, *, note: str | None = None) -> list[Any]:
             """Return [b]all[/b] arguments."""
             return [code, value, note]
+
+        @app.function
+        def pack(size: Size | None) -> str:
+            return repr(size)
 
         @app.function(attempts=1)
         def divide(number: int) -> float:
@@ -66,7 +75,7 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
 
 def test_functions_are_shown(shell: Shell) -> None:
     rows = {row[0]: row for row in shell.good("functions").rows}
-    assert list(rows) == ["count", "divide", "echo", "relay", "yearly"]
+    assert list(rows) == ["count", "divide", "echo", "pack", "relay", "yearly"]
     assert (rows["yearly"][1], rows["yearly"][6]) == ("1", "0 6 1 1 * UTC")
     shown = shell.good("functions", "echo").rows
     assert ["call", "echo(code, value=..., note=...)"] in shown
@@ -87,6 +96,10 @@ def test_functions_are_shown(shell: Shell) -> None:
 )
 def test_arguments_arrive_as_they_were_meant(shell: Shell, words: list[str], result: str) -> None:
     assert shell.good("runs", "start", "echo", "--wait", "1m", *words).out == f"{result}\n"
+
+
+def test_a_member_of_an_enum_stays_text(shell: Shell) -> None:
+    assert shell.good("runs", "start", "pack", "1", "--wait", "1m").out == "<Size.SMALL: '1'>\n"
 
 
 @pytest.mark.parametrize(
@@ -166,6 +179,7 @@ def test_a_function_without_a_declaration_needs_a_choice_to_cancel(shell: Shell)
     assert shell("runs", "show", "nobody/a").status == 3
 
 
+@pytest.mark.slow
 def test_an_old_server_is_named(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
