@@ -39,7 +39,8 @@ test("a run is found by any key, and keeps its steps", async () => {
   const key = "a/steps ü?#%2F";
   const run = await client.start("parcel", { kwargs: { address: "<1>" }, key });
   const again = await client.start("parcel", { args: ["other"], key });
-  assert.deepEqual([run.created, run.declared, again.created, again.id], [true, true, false, run.id]);
+  assert.deepEqual([run.created, run.declared], [true, true]);
+  assert.deepEqual([again.created, again.id], [false, run.id]);
   await (await client.find("parcel", key)).send("paid");
   assert.deepEqual(await run.result(), { label: "label for <1>" });
   assert.deepEqual((await all(run.steps())).map((one) => one.value), [true, "label for <1>"]);

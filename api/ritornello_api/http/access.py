@@ -76,7 +76,7 @@ async def ticket(call: Call) -> web.Response:
 
 
 async def _run_in(call: Call, fields: TicketFields) -> str:
-    """The run to which a new ticket is limited. Empty if there is none. Raises `Refusal`."""
+    """The run to which a new ticket is limited, or an empty text. Raises `Refusal`."""
     if fields.run is UNSET:
         return ""
     if fields.cookie:

@@ -150,7 +150,7 @@ async function* pages<Page extends Paged>(nodes: Nodes, path: string, ask: Ask) 
   } while (cursor);
 }
 
-/** Convert a date to seconds from now. Text without a time zone is left for the server to refuse. */
+/** Convert a date to seconds from now. The server refuses a date without a time zone. */
 function fromNow(after: types.StartFields["after"]) {
   const isDate = after instanceof Date || /^\d{4}-.*:.*(Z|[+-][\d:]+)$/.test(String(after));
   return isDate ? Math.max(new Date(after ?? 0).getTime() - Date.now(), 0) / 1000 : after;

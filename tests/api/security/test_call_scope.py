@@ -1,4 +1,4 @@
-"""The scope `call` only starts, sends and reads. A ticket for one run opens nothing else."""
+"""The scope `call` only starts, sends and reads. A ticket can be limited to one run."""
 
 import re
 from collections.abc import AsyncIterator
