@@ -18,20 +18,27 @@ WITH_A_LOOP = """
 import asyncio, os, ritornello
 app = ritornello.App()
 
+async def begin(call, *args):
+    print(f"begun {{os.getpid()}}\\n", end="", flush=True)  # in one piece, even without a buffer
+    if waiting := call(*args):
+        await waiting
+
 @app.function(name="run_{theme}")
 async def work(seconds: float) -> None:
-    print(f"begun {{os.getpid()}}\\n", end="", flush=True)  # in one piece, even without a buffer
-    await app.step(asyncio.sleep, seconds)
+    await app.step(begin, asyncio.sleep, seconds)
 """
 
 WITH_THREADS = """
 import os, time, ritornello.sync
 app = ritornello.sync.App()
 
+def begin(call, *args):
+    print(f"begun {{os.getpid()}}\\n", end="", flush=True)  # in one piece, even without a buffer
+    call(*args)
+
 @app.function(name="run_{theme}")
 def work(seconds: float) -> None:
-    print(f"begun {{os.getpid()}}\\n", end="", flush=True)  # in one piece, even without a buffer
-    app.step(time.sleep, seconds)
+    app.step(begin, time.sleep, seconds)
 """
 
 
