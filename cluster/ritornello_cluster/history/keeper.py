@@ -205,7 +205,7 @@ class Keeper:
         now_s = self._host.time()
         if not self._is_tidying and now_s - self._tidied_s >= _WRITE_S:
             self._is_tidying = True
-            self._jobs.append(self._tidy_job(None))  # like each job, it writes the queue
+            self._jobs.append(self._tidy_job(self.now_ms))  # like each job, it writes the queue
         late = [one for one in (self._job, *self._jobs) if one and _is_late(one, now_s)]
         for one in late:
             if one is self._job:
@@ -232,7 +232,8 @@ class Keeper:
         if self.now_ms > self._tidied_ms + MINUTE_MS:
             # The record of a deletion expires with its rows, so a read must not find these.
             self._tidied_ms, self._is_tidying = self.now_ms, True
-            self._jobs.appendleft(self._tidy_job(None))
+            self._jobs = deque(one for one in self._jobs if one.deadline_s is not None)
+            self._jobs.appendleft(self._tidy_job(self.now_ms))
         is_complete = self._unapplied is None
         job = self._jobs[0] if self._jobs else None
         if job is not None and (is_complete or self._problem or job.deadline_s is None):
@@ -303,8 +304,11 @@ class Keeper:
             if one is not None and one.deadline_s is not None:
                 one.then(HistoryUnavailableError("this node is being stopped"))
 
-    def _tidy_job(self, budget_bytes: int | None) -> _Job:
-        """A step of tidying. The budget stays the same until the last step."""
+    def _tidy_job(self, now_ms: int, budget_bytes: int | None = None) -> _Job:
+        """A step of tidying. The time and the budget stay the same until the last step.
+
+        Otherwise, each step of a busy node would find something expired, and ignore the budget.
+        """
 
         def step(file: HistoryFile) -> int | None:
             budget = budget_bytes
@@ -314,13 +318,13 @@ class Keeper:
 
         def done(found: int | Exception | None) -> None:
             if isinstance(found, int):
-                self._jobs.append(self._tidy_job(found))
+                self._jobs.append(self._tidy_job(now_ms, found))
                 return
             self._is_tidying, self._tidied_s = False, self._host.time()
             if found is not None and not isinstance(found, StorageError):
                 _log.error("cannot tidy the history", exc_info=found)
 
-        now_ms, free_bytes = self.now_ms, self.free_bytes()
+        free_bytes = self.free_bytes()
         return _Job(step, done)
 
     # Reading
