@@ -17,7 +17,7 @@ export const lostSince = store(0);
 // The answer of /v1/me: name and scope of the token. Undefined until it arrives.
 export const me = store(/** @type {Partial<Api.MeAnswer> | undefined} */ (undefined));
 
-const SCOPES = ["read", "operate", "admin"];
+const SCOPES = ["read", "call", "operate", "admin"];
 
 // A failed request, with the fields of the server's problem document.
 export class Problem extends Error {
@@ -83,6 +83,14 @@ async function responseTo(method, where, { query, json, body, headers, signal } 
 
 /** @type {<Path extends string>(where: Path, query?: object) => Promise<Api.Answer<Path>>} */
 export const get = (where, query) => request("GET", where, { query });
+
+// Like `get`, but null if there is no such thing.
+export const find = (where, query) => get(where, query).catch(nullIfMissing);
+
+export function nullIfMissing(error) {
+  if (error.status === 404) return null;
+  throw error;
+}
 
 // Read server-sent events until the stream ends, or `signal` aborts it. `tell` gets the fields of
 // each frame. An `EventSource` would not tell the place of the stream while no event arrives.

@@ -21,6 +21,15 @@ export function Phase({ name }) {
   return html`<span class="phase ${name}" title=${PHASES[name]}>${name}</span>`;
 }
 
+const TAIL = 12; // characters at the end of a key that are never cut
+
+// A key on one line. A long one is cut in the middle, because generated keys differ at their end.
+export function Key({ text }) {
+  const signs = [...text];
+  if (signs.length <= 2 * TAIL) return text;
+  return html`<span class="key" title=${text}><span>${signs.slice(0, -TAIL).join("")}</span><span>${signs.slice(-TAIL).join("")}</span></span>`;
+}
+
 const SHAPES = {
   ok: "M6.5 12.5l3.5 3.5 7.5-8",
   warn: "M12 6.5v7M12 17.2v.1",

@@ -59,16 +59,21 @@ export function duration(ms) {
   return `${days} day${days === 1 ? "" : "s"}${rest && days < 7 ? ` ${rest} h` : ""}`;
 }
 
+/** @type {[ms: number, unit: string, most: number][]} */
+const ROUGH = [
+  [SECOND, "s", 60],
+  [MINUTE, "min", 60],
+  [HOUR, "h", 48],
+];
+
 // Format a time relative to now, with one unit: "3 min ago", "in 2 h"
 export function relative(ms) {
   const gone = now() - ms;
   const far = Math.abs(gone);
   if (far < 1.5 * SECOND) return "now";
-  let text;
-  if (far < MINUTE) text = `${Math.floor(far / SECOND)} s`;
-  else if (far < HOUR) text = `${Math.floor(far / MINUTE)} min`;
-  else if (far < 2 * DAY) text = `${Math.floor(far / HOUR)} h`;
-  else text = `${Math.floor(far / DAY)} days`;
+  // Rounded, because a wait of three days is a moment shorter when it is first shown.
+  const [size, unit] = ROUGH.find(([size, , most]) => Math.round(far / size) < most) ?? [DAY, "days"];
+  const text = `${Math.round(far / size)} ${unit}`;
   return gone > 0 ? `${text} ago` : `in ${text}`;
 }
 

@@ -28,7 +28,6 @@ const ORDER = Object.keys(TITLES);
 const NONE = "no limit"; // shown for the value 0
 const SHOWN = 6; // number of attempts in the preview
 const STEADY = 50; // after so many failures, pauses no longer grow
-const OF_FUNCTIONS = 20; // the default of `attempts`, the limit in the code of durable functions
 
 // How to show, edit and parse a field, which depends on the unit or prefix in its name.
 function kindOf(name) {
@@ -76,8 +75,8 @@ function source(theme, name, inCode, isManual, reload) {
     ${may("admin") && html`<${Act} act=${reset} done="Policy saved" after=${reload}>Undo<//>`}`;
 }
 
-/** @param {{ name: string, policy: Api.PolicyView, defaults?: Api.PolicyFields, manual?: string[], reload: () => void }} props */
-export function Policy({ name: theme, policy, defaults = {}, manual = [], reload }) {
+/** @param {{ name: string, policy: Api.PolicyView, defaults?: Api.PolicyFields, manual?: string[], attempts?: number | null, reload: () => void }} props */
+export function Policy({ name: theme, policy, defaults = {}, manual = [], attempts, reload }) {
   const [isOpen, setOpen] = useState(false);
   return html`<section>
     <div class="bar">
@@ -91,7 +90,7 @@ export function Policy({ name: theme, policy, defaults = {}, manual = [], reload
     </div>
     ${
       isOpen
-        ? html`<${Form} theme=${theme} policy=${policy} close=${() => {
+        ? html`<${Form} theme=${theme} policy=${policy} attempts=${attempts} close=${() => {
             setOpen(false);
             reload();
           }} />`
@@ -101,12 +100,16 @@ export function Policy({ name: theme, policy, defaults = {}, manual = [], reload
               (name) => html`<div>
                 <dt title=${name}>${TITLES[name] ?? name}</dt>
                 <dd>${
-                  name === "max_attempts" ? attempts(policy) : kindOf(name).show(policy[name])
-                } ${source(theme, name, defaults[name], manual.includes(name), reload)}</dd>
+                  kindOf(name).show(name === "max_attempts" ? limitOf(policy, attempts) : policy[name])
+                } ${
+                  name === "max_attempts" &&
+                  limitOf(policy, attempts) !== policy.max_attempts &&
+                  html`<small>from the function's <code>attempts</code></small>`
+                }${source(theme, name, defaults[name], manual.includes(name), reload)}</dd>
               </div>`,
             )}
           </dl>
-          <${Preview} policy=${policy} />
+          <${Preview} policy=${policy} attempts=${attempts} />
         </div>`
     }
   </section>`;
@@ -118,8 +121,8 @@ const described = async () => {
   return document.components.schemas.PolicyFields.properties;
 };
 
-/** @param {{ theme: string, policy: Api.PolicyView, close: () => void }} props */
-function Form({ theme, policy, close }) {
+/** @param {{ theme: string, policy: Api.PolicyView, attempts?: number | null, close: () => void }} props */
+function Form({ theme, policy, attempts, close }) {
   const live = useLive(described, [], 0);
   const [texts, setTexts] = useState({});
   const changes = {};
@@ -155,7 +158,7 @@ function Form({ theme, policy, close }) {
         </label>`;
       })}
     </div>
-    <${Preview} policy=${{ ...policy, ...changes }} />
+    <${Preview} policy=${{ ...policy, ...changes }} attempts=${attempts} />
     <div class="buttons">
       <button type="button" onClick=${close}>Cancel</button>
       <${Act} kind="primary" disabled=${wrong.size > 0 || !Object.keys(changes).length} act=${save}
@@ -164,19 +167,17 @@ function Form({ theme, policy, close }) {
   </form>`}<//>`;
 }
 
-// Whether the policy parks runs of functions before their own limit does.
-const isStricter = ({ max_attempts: most }) => most > 0 && most <= OF_FUNCTIONS;
-
-// The limits that count for runs of functions, and for other sessions.
-function attempts(policy) {
-  const most = kindOf("max_attempts").show(policy.max_attempts);
-  return isStricter(policy) ? most : html`functions: ${OF_FUNCTIONS}<br />others: ${most}`;
+// The failures until a session is parked, or 0. `attempts` is the limit in the code of a function:
+// null if it has none, and undefined if the theme is no declared function.
+function limitOf({ max_attempts }, attempts) {
+  const limits = [max_attempts, attempts].filter(Boolean);
+  return limits.length ? Math.min(...limits) : 0;
 }
 
 // The pauses between the attempts of a session that keeps failing.
-/** @param {{ policy: Api.PolicyView }} props */
-function Preview({ policy }) {
-  const { repeat_ms, repeat_cap_ms, max_attempts } = policy;
+/** @param {{ policy: Api.PolicyView, attempts?: number | null }} props */
+function Preview({ policy, attempts }) {
+  const { repeat_ms, repeat_cap_ms } = policy;
   const delay = (failures) =>
     policy.backoff === "exponential"
       ? Math.min(repeat_ms * 2 ** (failures - 1), repeat_cap_ms)
@@ -187,22 +188,20 @@ function Preview({ policy }) {
     allMs += Math.max(most - STEADY, 0) * delay(STEADY);
     return `parked after ${count(most, "failure")}${allMs ? `, in ${duration(allMs)}` : ""}`;
   };
-  const first = isStricter(policy) ? max_attempts : OF_FUNCTIONS;
-  const delays = Array.from({ length: Math.min(first - 1, SHOWN) }, (_, at) => delay(at + 1));
+  const most = limitOf(policy, attempts);
+  const retries = most ? most - 1 : Infinity;
+  const delays = Array.from({ length: Math.min(retries, SHOWN) }, (_, at) => delay(at + 1));
   return html`<div class="preview">
     <p class="note">With this policy, a session that keeps failing is retried after</p>
     <ol>
       ${delays.map((ms) => html`<li>${duration(ms)}</li>`)}
-      ${first - 1 > SHOWN && html`<li class="rest">…</li>`}
-      <li class="end">${isStricter(policy) ? "" : "functions: "}${parked(first)}</li>
-      ${
-        !isStricter(policy) &&
-        html`<li class=${max_attempts ? "end" : "rest"}>others: ${
-          max_attempts ? parked(max_attempts) : "retried without limit"
-        }</li>`
-      }
+      ${retries > SHOWN && html`<li class="rest">…</li>`}
+      ${most ? html`<li class="end">${parked(most)}</li>` : html`<li class="rest">without limit</li>`}
     </ol>
-    <p class="note">The limit of a durable function is in its code: <code>attempts</code>, ${OF_FUNCTIONS} by default.
-      ${" "}If the policy has a lower limit, that one counts.</p>
+    ${
+      attempts === undefined &&
+      html`<p class="note">A durable function also has a limit in its code, <code>attempts</code>.
+        ${" "}The lower limit counts.</p>`
+    }
   </div>`;
 }

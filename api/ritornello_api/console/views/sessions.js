@@ -4,7 +4,7 @@ import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 import { gather, get, may, path } from "../app/api.js";
 import { ACTS, Bulk } from "../app/bulk.js";
 import { LOST_MS, useLive } from "../app/live.js";
-import { Command, Empty, Failure, Field, Loaded, NoPage, Phase, Time } from "../app/parts.js";
+import { Command, Empty, Failure, Field, Key, Loaded, NoPage, Phase, Time } from "../app/parts.js";
 import { href, refine, route } from "../app/routing.js";
 import { useStore } from "../app/store.js";
 import { PHASES, lastCause, reasonOf, themeOf, titleOf } from "../app/words.js";
@@ -168,7 +168,7 @@ function Table({ sessions, hasTheme }) {
       <tbody>
         ${sessions.map(
           (one) => html`<tr key=${one.id}>
-            <th scope="row"><a href=${href(["sessions", one.id])}>${titleOf(one)}</a>
+            <th scope="row"><a href=${href(["sessions", one.id])}><${Key} text=${titleOf(one)} /></a>
               <div class="narrow note">${lastReason(one) || themeOf(one)}</div>
             </th>
             ${

@@ -22,7 +22,7 @@ export function SignIn() {
   };
   return html`<form class="sign-in" onSubmit=${send}>
     <h1>Sign in</h1>
-    <p>This cluster requires a token. Its scope decides what you can do: <b>read</b> shows everything, <b>operate</b> also changes sessions, and <b>admin</b> also themes.</p>
+    <p>This cluster requires a token. Its scope decides what you can do: <b>read</b> shows everything, <b>call</b> also starts runs and sends them messages, <b>operate</b> also changes sessions, and <b>admin</b> also themes.</p>
     <label for="token">Token</label>
     <input id="token" ref=${field} type="password" required autofocus autocomplete="current-password"
       placeholder="rit_…" />

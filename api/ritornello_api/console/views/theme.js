@@ -1,7 +1,7 @@
 // One theme: its sessions by phase, why they fail, and its policy.
 
 import { html } from "../vendor/preact.js";
-import { change, gather, get, may, path } from "../app/api.js";
+import { change, find, gather, get, may, path } from "../app/api.js";
 import { useLive } from "../app/live.js";
 import { Act, Loaded, Phase, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
@@ -35,12 +35,14 @@ export function Theme({ name }) {
 
 /** @param {{ name: string, theme: Api.ThemeAnswer, reload: () => void }} props */
 function Found({ name, theme, reload }) {
+  const declared = useLive(() => find(path`v1/functions/${name}`), [name], 30_000).value;
   const verb = theme.paused ? "resume" : "pause";
   return html`<section>
       <p class="where"><a href=${href(["themes"])}>Themes</a></p>
       <div class="bar">
         <h1>${name}</h1>
         <${State} theme=${theme} />
+        ${declared && html`<a href=${href(["functions", name])}>Show the function</a>`}
         ${
           may("admin") &&
           html`<${Act} kind=${theme.paused ? "primary" : ""}
@@ -67,7 +69,7 @@ function Found({ name, theme, reload }) {
     ${theme.parked > 0 && html`<${Reasons} name=${name} parked=${theme.parked} />`}
     <${Activity} theme=${name} />
     <${Policy} name=${name} policy=${theme.policy} defaults=${theme.defaults}
-      manual=${theme.manual} reload=${reload} />`;
+      manual=${theme.manual} attempts=${declared?.declaration.attempts} reload=${reload} />`;
 }
 
 // The errors of parked sessions, most frequent first. Errors that differ only in numbers count as
