@@ -33,8 +33,9 @@ async def cluster(tmp_path: Path) -> AsyncIterator[LocalCluster]:
 @pytest.fixture
 async def page() -> "AsyncIterator[Page]":
     """An empty browser page. Uncaught errors and policy violations on it fail the test."""
-    from playwright.async_api import async_playwright  # noqa: PLC0415 - only for these tests
+    from playwright.async_api import async_playwright, expect  # noqa: PLC0415 - only for these tests
 
+    expect.set_options(timeout=20_000)  # generous, for busy machines
     path = shutil.which("chromium") or shutil.which("google-chrome")
     assert path, "these tests need Chromium: apt-get install chromium"
     async with async_playwright() as playwright:

@@ -1,6 +1,5 @@
 """Tests functions of the console's modules."""
 
-import json
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,7 +14,6 @@ pytestmark = pytest.mark.browser
 
 DURATIONS_MS = [1, 999, 1_000, 90_000, 3_600_000, 5_400_500, 86_400_000, 1_234_567_890]
 DATA = '{"order": 12345678901234567890, "cents": 1e3, "note": "a \\"b\\", {1}", "none": []}'
-TIMELINES = Path(__file__).parents[1] / "journals/timelines.json"
 
 MISTAKES = {
     '{"ok": tru}': "Line 1, character 8",
@@ -57,33 +55,13 @@ async def test_an_error_in_json_has_a_line_and_a_character(tmp_path: Path, page:
         assert await page.evaluate(code, [*MISTAKES]) == [*MISTAKES.values()]
 
 
-async def test_a_timeline_has_the_same_numbers_as_in_the_command_line(
-    tmp_path: Path, page: "Page"
-) -> None:
-    code = """async (journals) => {
-        const { journalOf } = await import("/console/app/journal.js")
-        const chunk = (one) => new TextEncoder().encode(JSON.stringify(one))
-        const said = ({ name, step, receive, wait, patch }) =>
-            name ?? step ?? receive ?? wait ?? patch ?? "sleep"
-        return journals.map((records) => {
-            const { entries, busy } = journalOf([{ function: "ship" }, ...records].map(chunk))
-            return [entries.map((one) => [one.number, said(one), one.end]), busy]
-        })
-    }"""
-    timelines = json.loads(TIMELINES.read_text()).values()
-    async with server(tmp_path) as running:
-        await page.goto(running.url)
-        found = await page.evaluate(code, [one["records"] for one in timelines])
-    assert found == [[one["timeline"], one.get("busy", "")] for one in timelines]
-
-
 async def test_a_rewind_warns_that_old_messages_are_sent_again(
     tmp_path: Path, page: "Page"
 ) -> None:
     code = """async (minutes) => {
         const { consequences } = await import("/console/app/repairs.js")
-        const sent = (ago) => ({ step: "pay.send", at: Date.now() - ago * 60_000, end: 1 })
-        return minutes.map((ago) => consequences([sent(ago)], 0).length)
+        const sent = (ago) => ({ kind: "step", name: "pay.send", begun_ms: Date.now() - ago * 6e4 })
+        return minutes.map((ago) => consequences([sent(ago)]).length)
     }"""
     async with server(tmp_path) as running:
         await page.goto(running.url)

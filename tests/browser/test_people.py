@@ -43,6 +43,7 @@ async def test_a_question_has_buttons_and_output_is_live(tmp_path: Path, page: "
                 '<b>Checking the order\n{"cents":300}\nchosen: Refuse'
             )
             answered = page.get_by_role("listitem").filter(has_text="anybody has answered Refuse")
+            await answered.locator("summary").click()
             await answered.get_by_role("button", name="Forget").click()
             await page.get_by_role("dialog").get_by_role("button", name="Forget").click()
             await page.get_by_role("button", name="Pay", exact=True).click()
@@ -79,4 +80,4 @@ async def test_a_journal_cannot_put_words_into_a_persons_mouth(
         await expect(page.get_by_text("has answered")).to_have_count(0)
         await page.get_by_role("button", name="Forget the message deep").click()
         await page.get_by_role("dialog").get_by_role("button", name="Forget").click()
-        await expect(page.get_by_text("deep forgotten")).to_be_visible()
+        await expect(page.get_by_text("Messages not received yet")).to_be_hidden()

@@ -1,12 +1,14 @@
 """An operator reads the timeline of a run, and repairs it."""
 
 import asyncio
+import json
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
 import ritornello
+from tests.api.http.client import client as http_client
 from tests.api.servers import server
 from tests.sdk.functions.working import parked, working
 
@@ -36,17 +38,17 @@ async def test_a_wrong_message_can_be_replaced(tmp_path: Path, page: "Page") -> 
             await parked(app, run)
 
             await page.goto(f"{running.url}/#/themes/collect/keys/order-1")
-            entries = page.get_by_role("listitem")
-            received = entries.filter(has_text="Received the message paid")
-            await expect(received.get_by_text('{"euros":5}')).to_be_visible()
-            failed = entries.filter(has_text="Failed in the step book")
-            await failed.get_by_text("Traceback", exact=True).click()
-            await expect(failed.get_by_text("payment['cents']")).to_be_visible()
+            failure = page.get_by_label("Last failure")
+            await expect(failure).to_contain_text("Failed in the step book")
+            await expect(failure.get_by_label("Traceback")).to_contain_text("payment['cents']")
 
+            received = page.get_by_role("listitem").filter(has_text="Received the message paid")
+            await received.locator("summary").click()
+            await expect(received).to_contain_text('"euros": 5')
             await received.get_by_role("button", name="Forget").click()
             await page.get_by_role("dialog").get_by_role("button", name="Forget").click()
             await expect(received).to_be_hidden()
-            await expect(entries.filter(has_text="Waits for the message paid")).to_be_visible()
+            await expect(page.locator(".why")).to_have_text("Waits for the message paid.")
 
             await page.get_by_role("button", name="Send paid…").click()
             dialog = page.get_by_role("dialog")
@@ -57,7 +59,7 @@ async def test_a_wrong_message_can_be_replaced(tmp_path: Path, page: "Page") -> 
             await expect(dialog.get_by_text("Line 1, character 14")).to_be_visible()
             await content.fill('{"cents": 500}')
             await dialog.get_by_role("button", name="Send").click()
-            await expect(page.get_by_text("booked 500 cents")).to_be_visible()
+            await expect(page.get_by_label("Result")).to_have_text('"booked 500 cents"')
 
 
 async def test_rewinding_a_hanging_run_starts_no_other_run_twice(
@@ -93,7 +95,8 @@ async def test_rewinding_a_hanging_run_starts_no_other_run_twice(
             await ship.start(key="order-1")
             await page.goto(f"{running.url}/#/themes/ship/keys/order-1")
             await expect(page.get_by_text("pack.start")).to_be_visible()
-            await expect(page.get_by_text("A worker is busy with the step do")).to_be_visible()
+            await expect(page.get_by_text("Busy with the step do")).to_be_visible()
+            await page.locator(".waterfall summary").first.click()
             await page.get_by_role("button", name="Rewind to step 1").click()
             dialog = page.get_by_role("dialog")
             await expect(dialog.get_by_text("Its worker is told to stop")).to_be_visible()
@@ -125,10 +128,10 @@ async def test_a_parent_shows_what_it_waits_for(tmp_path: Path, page: "Page") ->
             await app.receive("called")
 
         async with working(app):
-            await order.start(key="order-1")
+            parent = await order.start(key="order-1")
             await page.goto(f"{running.url}/#/themes/order/keys/order-1")
             why = page.locator(".why")
-            await expect(why).to_contain_text("Waits for <run box-1 of pack>. At the latest, it")
+            await expect(why).to_contain_text("Waits for <run box-1 of pack>, and continues in 1 h")
 
             await pack.send("box-1", "packed")
             await expect(why).to_have_text("Waits for the message paid or withdrawn.")
@@ -139,11 +142,41 @@ async def test_a_parent_shows_what_it_waits_for(tmp_path: Path, page: "Page") ->
             await dialog.get_by_label("Name").fill("withdrawn")
             await dialog.get_by_role("button", name="Send").click()
 
-            await expect(page.locator(".timeline .entry > p")).to_have_text(
+            await expect(page.locator(".waterfall .what")).to_contain_text(
                 [
                     "pack.start",
+                    "box-1",
                     "pack.result",
                     "Received the message withdrawn",
                     "Waits for the message called",
                 ]
             )
+            await page.get_by_role("link", name="box-1").click()
+            await expect(why).to_contain_text("Returned")
+            await page.get_by_role("link", name=f"run {parent.id}").click()
+            await expect(page.get_by_role("heading", name="order-1")).to_be_visible()
+
+
+async def test_a_run_with_10_000_steps_is_shown_in_pages(tmp_path: Path, page: "Page") -> None:
+    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+
+    def record(number: int) -> dict[str, str]:
+        took_ms = 900 if number == 4321 else 5
+        fields = {"n": number, "step": "copy", "value": f"row-{number}", "took": took_ms}
+        return {"op": "append", "id": run.id, "text": json.dumps({**fields, "at": number * 1000})}
+
+    async with server(tmp_path) as running, ritornello.Client(running.url) as client:
+        async with http_client(running) as admin:
+            await admin.patch("/v1/cluster/limits", json={"session_chunks": 20_000})
+        run = await client.new("sync", '{"function": "sync"}', after="1d")
+        await client.ask_all([record(number) for number in range(1, 10_001)])
+        await page.goto(f"{running.url}/#/runs/{run.id}")
+        numbers = page.locator(".waterfall .number")
+        await expect(numbers).to_have_text([str(one) for one in range(9901, 10_001)])
+        await page.get_by_role("button", name="Earlier").click()
+        await expect(numbers.first).to_have_text("9801")
+        await page.get_by_role("button", name="Slowest").click()
+        await expect(numbers.first).to_have_text("4321")
+        await page.get_by_label("Find steps").fill("ROW-777")
+        await page.get_by_label("Find steps").press("Enter")
+        await expect(numbers).to_have_text(["777", *(f"777{one}" for one in range(10))])

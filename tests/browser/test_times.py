@@ -40,3 +40,8 @@ async def test_the_console_and_the_server_read_the_same_durations(
         }"""
         assert await page.evaluate(parse, TEXTS) == [duration_ms(one) for one in TEXTS]
         assert await page.evaluate(parse, ["6M", "1M 2d", "999999999w"]) == [None] * 3
+        ahead = """async (hours) => {
+            const { now, relative } = await import("/console/app/time.js")
+            return hours.map((one) => relative(now() + one * 3_600_000 - 2000))
+        }"""
+        assert await page.evaluate(ahead, [1, 24, 72]) == ["in 1 h", "in 24 h", "in 3 days"]

@@ -84,13 +84,14 @@ async function responseTo(method, where, { query, json, body, headers, signal } 
 /** @type {<Path extends string>(where: Path, query?: object) => Promise<Api.Answer<Path>>} */
 export const get = (where, query) => request("GET", where, { query });
 
-// Like `get`, but null if there is no such thing.
-export const find = (where, query) => get(where, query).catch(nullIfMissing);
+export const getText = async (where, query) => (await responseTo("GET", where, { query })).text();
 
-export function nullIfMissing(error) {
-  if (error.status === 404) return null;
-  throw error;
-}
+// Like `get`, but null if there is no such thing.
+export const find = (where, query) =>
+  get(where, query).catch((error) => {
+    if (error.status === 404) return null;
+    throw error;
+  });
 
 // Read server-sent events until the stream ends, or `signal` aborts it. `tell` gets the fields of
 // each frame. An `EventSource` would not tell the place of the stream while no event arrives.

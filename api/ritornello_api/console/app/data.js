@@ -1,6 +1,7 @@
 // Data of sessions, shown as JSON, text or hex.
 
 import { html, useMemo, useState } from "../vendor/preact.js";
+import { Choice } from "./parts.js";
 
 const SHOWN_BYTES = 64 * 1024; // size of the data to show at first
 const JSON_BYTES = 1 << 20; // larger data is not parsed
@@ -96,13 +97,8 @@ export function Data({ chunks, label }) {
   return html`<div class="data">
     ${
       forms.length > 1 &&
-      html`<div class="choice" role="group" aria-label="Show as">
-      ${forms.map(
-        (one) =>
-          html`<button type="button" aria-pressed=${one === form}
-            onClick=${() => setChosen(one)}>${one}</button>`,
-      )}
-    </div>`
+      html`<${Choice} label="Show as" choices=${forms.map((one) => [one, one])} chosen=${form}
+        choose=${setChosen} />`
     }
     <pre tabindex="0" aria-label=${label}>${shown}</pre>
     ${

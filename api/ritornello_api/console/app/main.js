@@ -12,9 +12,11 @@ import { showsExact, timeOfDay } from "./time.js";
 // Views that are loaded after the first view, or when they are opened.
 /** @type {Map<string, [title: string, load: () => Promise<{ default: () => any }>]>} */
 const VIEWS = new Map([
+  ["functions", ["Functions", () => import("../views/functions.js")]],
+  ["runs", ["Runs", () => import("../views/runs.js")]],
+  ["questions", ["Questions", () => import("../views/questions.js")]],
   ["themes", ["Themes", () => import("../views/themes.js")]],
   ["sessions", ["Sessions", () => import("../views/sessions.js")]],
-  ["questions", ["Questions", () => import("../views/questions.js")]],
   ["events", ["Events", () => import("../views/events.js")]],
 ]);
 
@@ -60,8 +62,8 @@ function Search() {
     field.current.value = "";
   };
   return html`<form class="search" role="search" onSubmit=${find}>
-    <input ref=${field} type="search" placeholder="Find a key or an id"
-      aria-label="Find sessions by id, or by a part of the key"
+    <input ref=${field} type="search" placeholder="Find a key, group or id"
+      aria-label="Find runs and sessions by id, group, or a part of the key"
       aria-keyshortcuts="/" autocomplete="off" spellcheck="false" />
     <kbd aria-hidden="true">/</kbd>
   </form>`;

@@ -14,7 +14,7 @@ export function Time({ ms }) {
     tell();
     return clock.subscribe(tell);
   }, [ms, isExact]);
-  return html`<time datetime=${dateOf(ms).toISOString()} title=${exact(ms)}>${text}</time>`;
+  return html`<time class=${isExact ? "exact" : undefined} datetime=${dateOf(ms).toISOString()} title=${exact(ms)}>${text}</time>`;
 }
 
 export function Phase({ name }) {
@@ -64,6 +64,24 @@ export function Command({ text }) {
   </span>`;
 }
 
+// Buttons of which one is chosen. `choices` are pairs of a value and its title.
+export function Choice({ label, choices, chosen, choose }) {
+  return html`<div class="choice" role="group" aria-label=${label}>
+    ${choices.map(
+      ([value, title]) =>
+        html`<button type="button" aria-pressed=${value === chosen}
+          onClick=${() => choose(value)}>${title}</button>`,
+    )}
+  </div>`;
+}
+
+// Pairs of a name and its value. Those without a value are left out.
+export function Facts({ rows, kind }) {
+  return html`<dl class=${kind}>${rows
+    .filter(([, value]) => (value ?? "") !== "")
+    .map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
+}
+
 // What a view shows when there is no data.
 export function Empty({ title, children }) {
   return html`<div class="empty"><p class="title">${title}</p>${children}</div>`;
@@ -99,7 +117,7 @@ export function Loaded({ live, children }) {
 const said = store({ text: "" });
 let forgetting;
 
-function announce(text, isBad = false) {
+export function announce(text, isBad = false) {
   clearTimeout(forgetting);
   said.set({ text, isBad });
   forgetting = setTimeout(() => said.set({ text: "" }), isBad ? 12_000 : 5000);

@@ -4,14 +4,19 @@ import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 
 const HEIGHT = 120;
 const SPAN_S = 600; // minimum width of the time axis
-const MINUTES = [1, 2, 5, 10, 15, 20, 30].map((one) => one * 60);
+const DAY_S = 86_400;
+const TICKS = [
+  ...[1, 2, 5, 10, 15, 20, 30, 60, 120, 180, 360, 720].map((one) => one * 60),
+  ...[1, 2, 5, 10].map((one) => one * DAY_S),
+];
 const STEPS = Array.from({ length: 10 }, (_, at) => [1, 2, 5].map((one) => one * 10 ** at)).flat();
 const SYNC = "now"; // all plots of a page show values for the same time under the pointer
 
 const isDark = matchMedia("(prefers-color-scheme: dark)");
 
 // `times` are in seconds. Each line has a name, values (null for a gap) and the name of a colour.
-export function Plot({ title, times, lines, show, isWhole }) {
+// With `barS`, values are bars for that many seconds, and a line has an `overall` value too.
+export function Plot({ title, times, lines, show, isWhole, barS }) {
   const place = useRef();
   const plot = useRef();
   const [at, setAt] = useState(null);
@@ -21,7 +26,7 @@ export function Plot({ title, times, lines, show, isWhole }) {
     const make = () => {
       plot.current?.destroy();
       plot.current = new uPlot(
-        options(place.current, lines, show, isWhole, setAt),
+        options(place.current, { lines, show, isWhole, barS }, setAt),
         data,
         place.current,
       );
@@ -41,7 +46,9 @@ export function Plot({ title, times, lines, show, isWhole }) {
 
   const last = times.length - 1;
   const told = (line) =>
-    show(line.values[at ?? last] ?? line.values.findLast((one) => one !== null) ?? 0);
+    barS
+      ? show(at === null ? line.overall : (line.values[at] ?? 0))
+      : show(line.values[at ?? last] ?? line.values.findLast((one) => one !== null) ?? 0);
   return html`<figure class="plot">
     <figcaption>
       <span class="title">${title}</span>
@@ -54,7 +61,7 @@ export function Plot({ title, times, lines, show, isWhole }) {
 }
 
 /** @returns {uPlot.Options} */
-function options(element, lines, show, isWhole, setAt) {
+function options(element, { lines, show, isWhole, barS = 0 }, setAt) {
   const style = getComputedStyle(element);
   const colour = (name) => style.getPropertyValue(`--${name}`).trim();
   const font = `11px ${style.fontFamily}`;
@@ -63,18 +70,18 @@ function options(element, lines, show, isWhole, setAt) {
     width: element.clientWidth,
     height: HEIGHT,
     legend: { show: false },
-    padding: [6, 10, 0, 0],
+    padding: [6, 26, 0, 0],
     cursor: { sync: { key: SYNC }, y: false, drag: { x: false, y: false }, points: { size: 7 } },
     scales: {
-      x: { range: (_, first, last) => [Math.min(first, last - SPAN_S), last] },
+      x: { range: (_, first, last) => [Math.min(first - barS / 2, last - SPAN_S), last + barS / 2] },
       y: { range: (_, __, most) => [0, Math.max(most * 1.1, 1)] },
     },
     axes: [
-      { ...axis, grid: { show: false }, size: 22, space: 70, incrs: MINUTES, values: clockTimes },
+      { ...axis, grid: { show: false }, size: 22, space: 70, incrs: TICKS, values: clockTimes },
       {
         ...axis,
         grid: { stroke: colour("line"), width: 1 },
-        size: 50,
+        size: barS && !isWhole ? 76 : 50,
         space: 36,
         incrs: isWhole ? STEPS : undefined,
         values: (_, ticks) => ticks.map(show),
@@ -88,6 +95,7 @@ function options(element, lines, show, isWhole, setAt) {
         width: 1.5,
         spanGaps: line.spansGaps,
         points: { show: false },
+        ...(barS && { paths: uPlot.paths.bars?.({ size: [0.7] }), fill: colour(line.colour), width: 0 }),
       })),
     ],
     hooks: { setCursor: [(found) => setAt(found.cursor.idx ?? null)] },
@@ -95,4 +103,6 @@ function options(element, lines, show, isWhole, setAt) {
 }
 
 const hours = new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-digit" });
-const clockTimes = (_, ticks) => ticks.map((one) => hours.format(one * 1000));
+const days = new Intl.DateTimeFormat(undefined, { month: "short", day: "numeric" });
+const clockTimes = (_, ticks) =>
+  ticks.map((one) => (ticks.at(-1) - ticks[0] > DAY_S ? days : hours).format(one * 1000));

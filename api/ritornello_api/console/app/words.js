@@ -8,6 +8,27 @@ export const PHASES = {
   done: "finished, and its result is kept",
 };
 
+export const OPEN_PHASES = {
+  planned: "has not started yet",
+  ready: "waits for a worker",
+  running: "a worker is busy with it",
+  sleeping: "continues at a set time",
+  waiting: "waits for a message or for other runs",
+  failing: "has failed, and will be retried",
+  parked: "has stopped until somebody unparks it",
+};
+
+export const ENDED_PHASES = {
+  returned: "has a result",
+  failed: "a scheduled run that has given up",
+  cancelled: "was cancelled or removed",
+  restarted: "has gone on with new arguments",
+  skipped: "a scheduled run that was left out",
+  unknown: "its worker did not say how it has ended",
+};
+
+export const RUN_PHASES = { ...OPEN_PHASES, ...ENDED_PHASES };
+
 export const CAUSES = {
   failed: "Failed",
   requested: "Stored for later",
@@ -52,19 +73,22 @@ export function listed(those) {
 
 /** @param {{ theme: number, theme_name?: string }} one */
 export const themeOf = (one) => one.theme_name ?? String(one.theme);
-/** @param {Api.SessionView} session */
-export const titleOf = (session) => session.key ?? session.id;
+/** @param {{ key?: string | null, id: string }} one */
+export const titleOf = (one) => one.key ?? one.id;
 
 // How a reason begins if the client has parked a run after several failures.
 const COUNTED = /^\d+ failures? in a row, the last with /;
+
+// An error without the number of failures, which is shown separately.
+export const errorOf = (text = "") => text.replace(COUNTED, "");
 
 // The newest entry of a session's history, if it has one.
 /** @param {Api.SessionView} session */
 export const lastCause = (session) => session.history.at(-1);
 
-// The reason of a history entry, without the number of failures, which is shown separately.
+// The reason of a history entry.
 /** @param {Api.CauseView | undefined} cause */
 export function reasonOf(cause) {
   if (!cause) return "";
-  return cause.reason.replace(COUNTED, "") || CAUSES[cause.cause] || cause.cause;
+  return errorOf(cause.reason) || CAUSES[cause.cause] || cause.cause;
 }

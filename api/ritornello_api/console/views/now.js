@@ -1,4 +1,4 @@
-// The first view: current problems, plots of the last hour, and the nodes.
+// The first view: current problems, recent failures, plots of the last hour, and the nodes.
 
 import { html, useEffect } from "../vendor/preact.js";
 import { ROOT, change, gather, get, may, path } from "../app/api.js";
@@ -6,11 +6,14 @@ import { useLive } from "../app/live.js";
 import { Act, Command, Empty, Loaded, Mark, Time } from "../app/parts.js";
 import { Plot } from "../app/plots.js";
 import { href } from "../app/routing.js";
+import { readRuns } from "../app/runs.js";
 import { duration } from "../app/time.js";
 import { bytes, count, lastCause, number, reasonOf, short, titleOf } from "../app/words.js";
+import { RunTable } from "./lists.js";
 
 const THEMES = 100; // with more themes, the sessions are not counted by phase
 const SHOWN = 8; // maximum number of warnings
+const FAILURES = 3; // maximum number of open runs, and of ended ones
 
 async function load() {
   const [cluster, { members }, page] = await Promise.all([
@@ -30,6 +33,7 @@ export function Now() {
   const live = useLive(load, []);
   return html`<${Loaded} live=${live}>${(value) => html`<${Overview} ...${value}
     reload=${live.reload} />`}<//>
+    ${live.value && html`<${Failures} />`}
     ${live.value?.themes[0] && html`<${Activity} />`}
     ${live.value && html`<${Members} ...${live.value} />`}`;
 }
@@ -90,6 +94,28 @@ function Overview({ cluster, members, themes, isAll, reload }) {
     ${isAll && !themes.length && html`<${First} />`}`;
 }
 
+// Open runs that have failed, and the runs of the last day that had a failure.
+function Failures() {
+  const { value } = useLive(
+    async () => {
+      const queries = [{ failed: true }, { failed: true, ended: true, since: "1d" }];
+      // During an upgrade, a node may have only one of these lists, or none.
+      const pages = await Promise.allSettled(queries.map((one) => readRuns(one, FAILURES)));
+      return pages.flatMap((one) => (one.status === "fulfilled" ? one.value.runs : []));
+    },
+    [],
+    15_000,
+  );
+  if (!value?.length) return null;
+  return html`<section aria-label="Recent failures">
+    <div class="bar">
+      <h2>Recent failures</h2>
+      <a href=${href(["runs"], { failed: "true", since: "1d" })}>Show all</a>
+    </div>
+    <${RunTable} runs=${value} hasFunction />
+  </section>`;
+}
+
 // During an upgrade, a proxy may send requests to a node that knows no warnings yet.
 /** @type {(cluster: Api.ClusterAnswer) => Api.ClusterWarning} */
 const olderRelease = ({ node }) => ({
@@ -106,6 +132,7 @@ function Warning({ one, reload }) {
   const { code, theme } = one;
   const isParked = code === "sessions_parked";
   const isPaused = code === "theme_paused";
+  const isFailing = code === "schedule_failing";
   // Commands are between backticks.
   const help = one.help
     .split("`")
@@ -123,7 +150,12 @@ function Warning({ one, reload }) {
           href=${href(["sessions"], { theme, phase: "parked" })}>See why</a>`
       }
       ${
+        isFailing &&
+        html`<a class="button" href=${href(["runs"], { function: theme, failed: "true" })}>See why</a>`
+      }
+      ${
         theme &&
+        !isFailing &&
         !isParked &&
         !isPaused &&
         html`<a class="button" href=${href(["themes", theme])}>Open</a>`

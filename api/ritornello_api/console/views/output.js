@@ -12,9 +12,9 @@ const TOGETHER_MS = 100; // time between updates of the page
 const RETRY_MS = 1000;
 
 // Shows nothing until the session has output.
-/** @param {{ session: Api.SessionView }} props */
-export function Output({ session }) {
-  const text = useOutput(session.id, session.phase === "parked");
+/** @param {{ id: string, isParked: boolean }} props */
+export function Output({ id, isParked }) {
+  const text = useOutput(id, isParked);
   const box = useRef();
   const isAtEnd = useRef(true);
   useEffect(() => {

@@ -104,7 +104,7 @@ export function Policy({ name: theme, policy, defaults = {}, manual = [], attemp
                 } ${
                   name === "max_attempts" &&
                   limitOf(policy, attempts) !== policy.max_attempts &&
-                  html`<small>from the function's <code>attempts</code></small>`
+                  html`<small>from the code</small>`
                 }${source(theme, name, defaults[name], manual.includes(name), reload)}</dd>
               </div>`,
             )}

@@ -26,11 +26,10 @@ export default function Questions() {
   </section>`;
 }
 
-// The open questions of one run. Loaded again when the run gets a message.
-/** @param {{ session: Api.SessionView, reload: () => void }} props */
-export function Asked({ session, reload }) {
-  const inputs = [session.id, session.messages?.at(-1)?.number];
-  const { value } = useLive(() => get("v1/questions", { session: session.id }), inputs, 0);
+// The open questions of one run.
+/** @param {{ id: string, reload: () => void }} props */
+export function Asked({ id, reload }) {
+  const { value } = useLive(() => get("v1/questions", { session: id }), [id], EVERY_MS);
   if (!value?.questions.length) return null;
   return html`<section><${List} questions=${value.questions} reload=${reload} /></section>`;
 }
@@ -45,7 +44,7 @@ function List({ questions, reload, hasLinks }) {
       <p class="note">
         ${
           hasLinks &&
-          html`<a href=${href(["sessions", one.session])}>${themeOf(one)}/${one.key ?? one.session}</a> `
+          html`<a href=${href(["runs", one.session])}>${themeOf(one)}/${one.key ?? one.session}</a> `
         }
         ${one.until_ms !== null && html`ends <${Time} ms=${one.until_ms} />`}
       </p>

@@ -1,12 +1,13 @@
 // One session: what it does, why it is stuck, and buttons to repair it.
 
 import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
-import { change, get, may, path } from "../app/api.js";
+import { change, find, may, path } from "../app/api.js";
 import { Data, decoded } from "../app/data.js";
-import { QUESTION, isAnswer, journalOf } from "../app/journal.js";
 import { useLive } from "../app/live.js";
-import { Act, Confirm, Dialog, Empty, Loaded, Phase, Time } from "../app/parts.js";
-import { href } from "../app/routing.js";
+import { Act, Confirm, Dialog, Empty, Facts, Loaded, Phase, Time } from "../app/parts.js";
+import { href, route } from "../app/routing.js";
+import { findRun, hasEnded } from "../app/runs.js";
+import { useStore } from "../app/store.js";
 import { durationAdvice, exact, now, parseDuration } from "../app/time.js";
 import {
   CAUSES,
@@ -20,34 +21,37 @@ import {
 } from "../app/words.js";
 import { Messages, Send } from "./messages.js";
 import { Output } from "./output.js";
-import { Asked } from "./questions.js";
-import { Run } from "./run.js";
+import { Queue } from "./queue.js";
+import { Run, pauseFor } from "./run.js";
 
-const YEARS_MS = 2 * 365 * 86_400_000; // a run that is due later has no time: sleeps take up to a year
+// `where` and `whereRun` are the paths of the session, and of the run that it may be.
+async function load(where, whereRun, isPlain) {
+  const { run } = await findRun(whereRun).catch((error) => {
+    if (error.code === "history_unavailable") return { run: undefined }; // sessions need no history
+    throw error;
+  });
+  if (run && !hasEnded(run) && !isPlain) return { run, isShown: true };
+  const session = await find(where);
+  // The session knows more than a mere summary, and its key may have been used again.
+  const isSame = run && (!session || (session.id === run.id && (run.steps !== undefined || isPlain)));
+  return { session, run: isSame ? run : undefined, isShown: isSame && !isPlain };
+}
 
 // Large sessions are reloaded less often.
-/** @param {Api.SessionView | null} [session] */
-const pauseMs = (session) => ((session?.size_bytes ?? 0) > 100_000 ? 30_000 : 2000);
+const pauseMs = (found) => (found?.session?.size_bytes > 100_000 ? 30_000 : pauseFor(found?.run));
 
-export function Session({ where }) {
-  const live = useLive(
-    async () => {
-      try {
-        return await get(where);
-      } catch (error) {
-        if (error.status === 404) return null;
-        throw error;
-      }
-    },
-    [where],
-    pauseMs,
-  );
+// A session. If it is a run, or was one, the page shows the run unless the address says `as=session`.
+export function Session({ where, whereRun }) {
+  const isPlain = useStore(route).query.as === "session";
+  const live = useLive(() => load(where, whereRun, isPlain), [where, isPlain], pauseMs);
   const last = useRef();
-  if (live.value) last.current = live.value;
-  return html`<${Loaded} live=${live}>${(session) =>
-    session
-      ? html`<${Found} session=${session} reload=${live.reload} />`
-      : html`<${Gone} last=${last.current} />`}<//>`;
+  if (live.value?.session) last.current = live.value.session;
+  return html`<${Loaded} live=${live}>${({ session, run, isShown }) =>
+    isShown
+      ? html`<${Run} key=${run.id} run=${run} reload=${live.reload} />`
+      : session
+        ? html`<${Found} session=${session} isRun=${Boolean(run)} reload=${live.reload} />`
+        : html`<${Gone} last=${last.current} />`}<//>`;
 }
 
 /** @param {{ last?: Api.SessionView }} props */
@@ -59,61 +63,35 @@ function Gone({ last }) {
   <//>`;
 }
 
-/** @param {{ session: Api.SessionView, reload: () => void }} props */
-function Found({ session, reload }) {
+/** @param {{ session: Api.SessionView, isRun: boolean, reload: () => void }} props */
+function Found({ session, isRun, reload }) {
   const chunks = useMemo(
     () => (session.chunks ?? []).map(decoded),
     [session.revision, session.chunks?.length],
   );
-  const journal = useMemo(
-    () => (session.phase === "done" ? null : journalOf(chunks, session.messages)),
-    [chunks, session.phase],
-  );
-  const [isOpen, setOpen] = useState(false);
   const theme = themeOf(session);
   const title = titleOf(session);
   useEffect(() => {
     document.title = `${title} · Ritornello`;
   }, [title]);
-  const hasFailed = TROUBLE.has(lastCause(session)?.cause ?? "");
-  const waits = session.phase === "stored" && !hasFailed && journal ? waitsOf(session, journal) : null;
-  const awaited = waits?.message;
   return html`<section class="session-head">
       <p class="where"><a href=${href(["themes", theme])}>${theme}</a></p>
       <div class="title">
         <h1>${title}</h1>
         <${Phase} name=${session.phase} />
+        ${isRun && html`<a href=${href(["runs", session.id])}>Show the run</a>`}
       </div>
-      <${Why} session=${session} waits=${waits} hasTrace=${Boolean(journal?.trouble)} />
-      ${
-        may("operate") &&
-        html`<${Actions} session=${session} awaited=${isAnswer(awaited) ? undefined : awaited}
-          reload=${reload} />`
-      }
+      <${Why} session=${session} />
+      ${may("operate") && html`<${Actions} session=${session} isRun=${isRun} reload=${reload} />`}
     </section>
     <div class="columns">
       <div>
-        ${
-          session.messages?.some((one) => one.name === QUESTION) &&
-          html`<${Asked} session=${session} reload=${reload} />`
-        }
-        <${Output} session=${session} />
-        ${
-          journal
-            ? html`<${Run} journal=${journal} session=${session} reload=${reload} />`
-            : html`<section>
-              <h2>${session.phase === "done" ? "Result" : "Data"}</h2>
-              <${Data} chunks=${chunks} label=${session.phase === "done" ? "The result" : "The data"} />
-            </section>`
-        }
-        ${session.messages && html`<${Messages} journal=${journal} session=${session} reload=${reload} />`}
-        ${
-          journal &&
-          html`<details onToggle=${(event) => setOpen(event.target.open)}>
-            <summary>All stored data</summary>
-            ${isOpen && html`<${Data} chunks=${chunks} label="All stored data" />`}
-          </details>`
-        }
+        <${Output} id=${session.id} isParked=${session.phase === "parked"} />
+        <section>
+          <h2>${session.phase === "done" ? "Result" : "Data"}</h2>
+          <${Data} chunks=${chunks} label=${session.phase === "done" ? "The result" : "The data"} />
+        </section>
+        <${Messages} messages=${session.messages ?? []} />
       </div>
       <div>
         <${History} session=${session} />
@@ -133,36 +111,8 @@ function failures(session) {
   return times;
 }
 
-// What a stored run waits for besides its time, and until when. Null if it only sleeps.
-/** @type {(session: Api.SessionView, journal: any) => any} */
-function waitsOf(session, { call, entries, awaits, line }) {
-  const message = entries.find((one) => one.wait)?.wait;
-  const isPlanned = call.at && !entries.length; // the next run of a schedule
-  const hasWaited = !isPlanned && session.history.at(-1)?.cause === "requested";
-  const isForEver = hasWaited && (session.due_ms ?? 0) - session.updated_ms > YEARS_MS;
-  const runs = awaits || (isForEver && !message && !line ? "another run" : "");
-  if (!message && !runs && !line) return null;
-  // With a `line`, the run is due earlier, only to try that line again.
-  const ends = entries.map((one) => ((one.wait ?? one.sleep) ? one.until : 0));
-  const nextMs = Math.min(...ends.filter((one) => one > session.updated_ms));
-  const untilMs = isForEver || line ? nextMs : session.due_ms;
-  return { message, runs, line, untilMs: Number.isFinite(untilMs) ? untilMs : undefined };
-}
-
-function Waits({ message, runs, line, untilMs }) {
-  const parts = [
-    message && (isAnswer(message) ? "for an answer" : html`for the message <b>${message}</b>`),
-    runs && html`for <b>${runs}</b>`,
-    line && html`at <b>${line}</b>`,
-  ].filter(Boolean);
-  const otherwise = message && !runs && !line ? "If none arrives" : "At the latest";
-  return html`Waits ${parts.map((part, at) => [at > 0 && " and ", part])}.${
-    untilMs && html` ${otherwise}, it continues <${Time} ms=${untilMs} />.`
-  }`;
-}
-
-/** @param {{ session: Api.SessionView, waits: any, hasTrace: boolean }} props */
-function Why({ session, waits, hasTrace }) {
+/** @param {{ session: Api.SessionView }} props */
+function Why({ session }) {
   const last = lastCause(session);
   const isTrouble = last && TROUBLE.has(last.cause);
   const times = failures(session);
@@ -172,11 +122,9 @@ function Why({ session, waits, hasTrace }) {
       html`Parked <${Time} ms=${session.updated_ms} />${
         times > 1 ? `, after ${times} failures in a row` : ""
       }. It stays parked until somebody unparks or removes it.`,
-    ready: () => html`Due ${due}. <${Queue} session=${session} />`,
-    stored: () =>
-      waits
-        ? html`<${Waits} ...${waits} />`
-        : html`Comes back ${due}${times ? `, after ${count(times, "failure")}` : ""}.`,
+    ready: () => html`Due ${due}. <${Queue} theme=${themeOf(session)} group=${session.group}
+      dueMs=${session.due_ms} />`,
+    stored: () => html`Comes back ${due}${times ? `, after ${count(times, "failure")}` : ""}.`,
     active: () => html`A worker is working on it. The last progress was <${Time}
         ms=${session.updated_ms} />. If the worker
       stops responding, another one gets it <${Time} ms=${session.deadline_ms} />.`,
@@ -188,55 +136,13 @@ function Why({ session, waits, hasTrace }) {
       session.phase !== "done" &&
       html`<div class="error-text">
       <p class="mono">${reasonOf(last)}</p>
-      ${
-        !hasTrace &&
-        html`<p class="note">The worker's log has more details: search it for <b>${titleOf(session)}</b>.</p>`
-      }
+      <p class="note">The worker's log has more details: search it for <b>${titleOf(session)}</b>.</p>
     </div>`
     }`;
 }
 
-// A sentence about the policy's limit that may delay due sessions, or "" if there is none.
-/** @param {Api.ThemeAnswer} theme */
-function limitOf({ active, policy }) {
-  const { max_active: most, max_starts_per_minute: starts } = policy;
-  if (most && active >= most) return `Its policy allows ${most} active at a time.`;
-  return starts ? `Its policy allows ${count(starts, "start")} per minute.` : "";
-}
-
-// The reason why a due session still waits.
-/** @param {{ session: Api.SessionView }} props */
-function Queue({ session }) {
-  const theme = themeOf(session);
-  const { value } = useLive(
-    /** @returns {Promise<Api.ThemeAnswer>} */ () => get(path`v1/themes/${theme}`),
-    [theme],
-  );
-  if (!value) return "It waits for a worker.";
-  const link = html`<a href=${href(["themes", theme])}>${theme}</a>`;
-  const limit = limitOf(value);
-  if (value.paused) return html`No worker gets it, because ${link} is paused.`;
-  if (limit) return html`${link} is held back. ${limit}`;
-  // `oldest_due_ms` ignores sessions that wait for their group.
-  const most = value.policy.max_active_per_group;
-  if (session.group && (session.due_ms ?? 0) < (value.oldest_due_ms ?? Infinity)) {
-    if (value.policy.in_order) {
-      return html`It waits for earlier sessions of its group <b>${session.group}</b>: the policy of
-        ${link} lets them go one at a time.`;
-    }
-    if (!most || !value.active) {
-      return html`Its group <b>${session.group}</b> is paused, until the session that has paused it is due.`;
-    }
-    return html`It waits for others of its group <b>${session.group}</b>: the policy of ${link}
-      allows ${most} active at a time in each group.`;
-  }
-  if (value.active)
-    return html`The workers of ${link} are busy: ${count(value.ready, "session")} wait for them.`;
-  return html`No worker takes sessions of ${link}. Are its workers running?`;
-}
-
-/** @param {{ session: Api.SessionView, awaited?: string, reload: () => void }} props */
-function Actions({ session, awaited, reload }) {
+/** @param {{ session: Api.SessionView, isRun: boolean, reload: () => void }} props */
+function Actions({ session, isRun, reload }) {
   const [dialog, setDialog] = useState();
   const { id, phase } = session;
   const name = titleOf(session);
@@ -246,18 +152,14 @@ function Actions({ session, awaited, reload }) {
   };
   return html`<div class="buttons">
     ${
-      awaited &&
-      html`<button type="button" class="primary"
-      onClick=${() => setDialog("send")}>Send ${awaited}…</button>`
-    }
-    ${
       phase === "parked" &&
       html`<${Act} kind="primary" act=${() => change("POST", path`v1/sessions/${id}/unpark`)}
       done=${`${name} is due now`} after=${reload}>Unpark<//>`
     }
     ${
       phase === "stored" &&
-      html`<${Act} kind=${awaited ? "" : "primary"}
+      !isRun && // the page of the run knows what that means for a sleep or a wait
+      html`<${Act} kind="primary"
         act=${() => change("POST", path`v1/sessions/${id}/store`, { json: { repeat_after: 0 } })}
       done=${`${name} is due now`} after=${reload}>Bring forward<//>`
     }
@@ -267,7 +169,6 @@ function Actions({ session, awaited, reload }) {
     }
     ${
       phase !== "done" &&
-      !awaited &&
       html`<button type="button"
       onClick=${() => setDialog("send")}>Send a message…</button>`
     }
@@ -293,7 +194,8 @@ function Actions({ session, awaited, reload }) {
     ${dialog === "later" && html`<${Later} session=${session} close=${close} />`}
     ${
       dialog === "send" &&
-      html`<${Send} session=${session} awaited=${awaited} close=${close} />`
+      html`<${Send} to=${name} close=${close} send=${(message, text) =>
+        change("POST", path`v1/sessions/${id}/send`, { json: { name: message, text } })} />`
     }
   </div>`;
 }
@@ -355,8 +257,6 @@ function Details({ session }) {
   ];
   return html`<section>
     <h2>Details</h2>
-    <dl>${rows
-      .filter(([, value]) => value !== undefined && value !== null && value !== "")
-      .map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>
+    <${Facts} rows=${rows} />
   </section>`;
 }

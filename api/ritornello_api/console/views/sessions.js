@@ -6,8 +6,10 @@ import { ACTS, Bulk } from "../app/bulk.js";
 import { LOST_MS, useLive } from "../app/live.js";
 import { Command, Empty, Failure, Field, Key, Loaded, NoPage, Phase, Time } from "../app/parts.js";
 import { href, refine, route } from "../app/routing.js";
+import { readRuns } from "../app/runs.js";
 import { useStore } from "../app/store.js";
 import { PHASES, lastCause, reasonOf, themeOf, titleOf } from "../app/words.js";
+import { RunTable } from "./lists.js";
 import { Session } from "./session.js";
 
 const PAGE = 50;
@@ -15,7 +17,9 @@ const PAGE = 50;
 export default function Sessions() {
   const { parts, query } = useStore(route);
   if (parts.length > 2) return html`<${NoPage} />`;
-  if (parts[1]) return html`<${Session} key=${parts[1]} where=${path`v1/sessions/${parts[1]}`} />`;
+  if (parts[1]) {
+    return html`<${Session} where=${path`v1/sessions/${parts[1]}`} whereRun=${path`v1/runs/${parts[1]}`} />`;
+  }
   if (query.find) return html`<${Find} key=${query.find} text=${query.find} />`;
   return html`<${Found} query=${query} />`;
 }
@@ -194,21 +198,45 @@ function lastReason(session) {
   return last?.cause === "requested" ? "" : reasonOf(last);
 }
 
-// The results of the search field. `text` is an id, a key, THEME/KEY, or a part of a key.
+// The results of the search field. `text` is an id, a key, THEME/KEY, a group, or a part of a key.
 function Find({ text }) {
-  const live = useLive(() => look(text), [text], 0);
+  const live = useLive(() => search(text), [text], 0);
   useEffect(() => {
-    if (live.value?.length === 1) refine(["sessions", live.value[0].id]);
-    if (live.value?.length === 0) refine(["sessions"], { key_part: text });
+    if (!live.value) return;
+    const { sessions, runs } = live.value;
+    const [session, run] = [sessions[0], runs[0]];
+    if (session) {
+      if (sessions.length === 1 && !run) refine(["sessions", session.id]);
+    } else if (!run) refine(["sessions"], { key_part: text });
+    else if (runs.length === 1 && [run.key, run.id].includes(text)) refine(["runs", run.id], { end: run.end });
+    else refine(["runs"], { search: text });
   }, [live.value]);
   return html`<section>
-    <h1>Sessions that match ${text}</h1>
-    <${Loaded} live=${live}>${(sessions) =>
-      sessions.length > 1 &&
+    <h1>Matches for ${text}</h1>
+    <${Loaded} live=${live}>${({ sessions, runs }) =>
+      sessions.length > 0 &&
       html`${sessions[0].id === text && html`<p class="note">The first one has the id ${text}.</p>`}
         <${Table} sessions=${sessions} hasTheme />
-        <p><a href=${href(["sessions"], { key_part: text })}>Show all keys that contain ${text}</a></p>`}<//>
+        <p><a href=${href(["sessions"], { key_part: text })}>Show all keys that contain ${text}</a></p>
+        ${
+          runs.length > 0 &&
+          html`<h2>Other runs</h2>
+          <${RunTable} runs=${runs} hasFunction />
+          <p><a href=${href(["runs"], { search: text })}>Show all runs that match</a></p>`
+        }`}<//>
   </section>`;
+}
+
+// The sessions with this id or key, and the other runs that match.
+async function search(text) {
+  const list = (ended) => readRuns({ search: text, ended }, PAGE).then((page) => page.runs, none);
+  const [sessions, open] = await Promise.all([look(text), list(false)]);
+  // A session is found even while the history cannot be read.
+  const ended = await list(true).catch((error) => (sessions.length ? [] : Promise.reject(error)));
+  const ids = new Set(sessions.map((one) => one.id));
+  // Beside a whole key, parts of other keys are of no interest.
+  const near = sessions.length ? open.filter((one) => one.group === text) : open;
+  return { sessions, runs: [...near, ...ended].filter((one) => !ids.has(one.id)) };
 }
 
 async function look(text) {

@@ -3,7 +3,7 @@
 import { html, useRef } from "../vendor/preact.js";
 import { get, path } from "../app/api.js";
 import { useLive } from "../app/live.js";
-import { Command, Empty, Loaded, NoPage, Time } from "../app/parts.js";
+import { Choice, Command, Empty, Loaded, NoPage, Time } from "../app/parts.js";
 import { go, href, refine, route } from "../app/routing.js";
 import { useStore } from "../app/store.js";
 import { short, themeOf } from "../app/words.js";
@@ -18,7 +18,8 @@ export default function Themes() {
   if (parts.length > 4 || (keys && (keys !== "keys" || !key))) return html`<${NoPage} />`;
   if (key) {
     const where = path`v1/themes/${theme}/keys/${key}`;
-    return html`<${Session} key=${where} where=${where} />`;
+    return html`<${Session} key=${where} where=${where}
+      whereRun=${path`v1/functions/${theme}/keys/${key}`} />`;
   }
   if (theme) return html`<${Theme} key=${theme} name=${theme} />`;
   return html`<${All} sort=${query.sort === "waiting" ? "waiting" : "parked"} />`;
@@ -39,16 +40,11 @@ function All({ sort }) {
   return html`<section>
     <div class="bar">
       <h1>Themes</h1>
-      <div class="choice" role="group" aria-label="First">
-        ${[
+      <${Choice} label="First" chosen=${sort} choose=${(one) => refine(["themes"], { sort: one })}
+        choices=${[
           ["parked", "Most parked"],
           ["waiting", "Most waiting"],
-        ].map(
-          ([name, text]) =>
-            html`<button type="button" aria-pressed=${name === sort}
-              onClick=${() => refine(["themes"], { sort: name })}>${text}</button>`,
-        )}
-      </div>
+        ]} />
       <form onSubmit=${find}>
         <input name="theme" aria-label="Open a theme by its name" placeholder="Open by name"
           autocomplete="off" spellcheck="false" />

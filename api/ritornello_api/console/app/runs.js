@@ -1,0 +1,84 @@
+// Reading runs and their steps, and links to them.
+
+import { get, getText, path } from "./api.js";
+import { parse } from "./data.js";
+import { href } from "./routing.js";
+import { duration } from "./time.js";
+
+const REQUESTS = 10; // for one part of a list, because a search may return many empty pages
+const STEPS_MAX = 1000; // in one request
+const VALUES = ["args", "kwargs", "result", "value"];
+
+/** @param {Api.Run} run */
+export const linkTo = (run) => href(["runs", run.id], { end: run.end });
+
+/** @param {Api.Run} run */
+export const hasEnded = (run) => run.ended_ms !== undefined;
+
+/** @param {Api.Run} run */
+export const tookOf = (run) => run.ended_ms && duration(Math.max(run.ended_ms - run.created_ms, 0));
+
+// Whether the run has stopped at its last error.
+/** @param {Api.Run} run */
+export const isStuck = (run) => ["failing", "parked", "failed"].includes(run.phase);
+
+// Read an answer, and keep the digits of long numbers in the values of users.
+async function getExactly(where, query) {
+  const text = await getText(where, query);
+  return withValues(JSON.parse(text), parse(text));
+}
+
+function withValues(found, exact) {
+  for (const name of VALUES) {
+    if (name in found) found[name] = exact ? exact[name] : "(nested too deeply to be shown)";
+  }
+  for (const name of ["steps", "messages"]) {
+    if (!Array.isArray(found[name])) continue;
+    found[name] = found[name].map((one, at) => withValues(one, exact?.[name][at]));
+  }
+  return found;
+}
+
+// The run; if there is none, the gaps of the history in which it may have ended.
+/** @type {(where: string, end?: string) => Promise<{ run?: Api.Run, gaps?: object[] }>} */
+export async function findRun(where, end) {
+  try {
+    return { run: await getExactly(where, { end }) };
+  } catch (error) {
+    if (error.status === 404) return { gaps: error.gaps };
+    throw error;
+  }
+}
+
+// The steps of a run that follow the step `after`: all of them, or `goal`.
+/** @type {(run: Api.Run, after?: number, goal?: number) => Promise<Api.Step[]>} */
+export async function readSteps({ id, end }, after = 0, goal = Infinity) {
+  const steps = [];
+  let cursor = String(after);
+  do {
+    const limit = Math.min(goal - steps.length, STEPS_MAX);
+    const page = await getExactly(path`v1/runs/${id}/steps`, { end, cursor, limit });
+    steps.push(...page.steps);
+    cursor = page.cursor;
+  } while (cursor && steps.length < goal);
+  return steps;
+}
+
+// Up to `goal` runs of a list. There may be more if the answer has a cursor.
+/** @type {(query: object, goal: number, cursor?: string | null) => Promise<Api.RunsAnswer>} */
+export async function readRuns(query, goal, cursor) {
+  const runs = [];
+  for (let left = REQUESTS; ; left--) {
+    const page = await get("v1/runs", { ...query, cursor, limit: goal - runs.length });
+    runs.push(...page.runs);
+    cursor = page.cursor;
+    if (!cursor || runs.length >= goal || left === 1) return { ...page, runs };
+  }
+}
+
+// Write a call as in Python: `ship("order-1", express=true)`
+/** @type {(name: string, call: { args?: any[], kwargs?: object }, write: (value: any) => string) => string} */
+export function callText(name, { args = [], kwargs = {} }, write) {
+  const named = Object.entries(kwargs).map(([key, value]) => `${key}=${write(value)}`);
+  return `${name}(${[...args.map((one) => write(one)), ...named].join(", ")})`;
+}

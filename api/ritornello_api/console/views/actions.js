@@ -1,0 +1,130 @@
+// Buttons that change a run, and dialogs that say first what will happen.
+
+import { html, useState } from "../vendor/preact.js";
+import { change, find, may, path } from "../app/api.js";
+import { useLive } from "../app/live.js";
+import { Act, Confirm, Dialog, Loaded } from "../app/parts.js";
+import { consequences } from "../app/repairs.js";
+import { hasEnded, isStuck, readSteps } from "../app/runs.js";
+import { titleOf } from "../app/words.js";
+import { Send } from "./messages.js";
+
+// How to make a run due now, by its phase: the button's title, and the route.
+const NUDGES = {
+  parked: ["Unpark", "unpark"],
+  failing: ["Retry now", "bring_forward"],
+  planned: ["Run now", "bring_forward"],
+};
+
+/** @param {{ run: Api.Run, reload: () => void }} props */
+export function Actions({ run, reload }) {
+  const [dialog, setDialog] = useState();
+  const close = () => {
+    setDialog();
+    reload();
+  };
+  const { id, phase } = run;
+  const name = titleOf(run);
+  if (hasEnded(run)) {
+    if (!may("admin") || !run.end) return null;
+    return html`<div class="buttons">
+      <${Confirm} kind="danger" question=${`Delete the history of ${name}?`} verb="Delete"
+        text=${`All that the history has of run ${id} is deleted on all nodes, also its other rounds. This cannot be undone.`}
+        act=${() => change("DELETE", path`v1/runs/${id}/history`)} done="History deleted"
+        after=${reload}>Delete its history…<//>
+    </div>`;
+  }
+  if (!may("call")) return null;
+  const awaited = run.waits_for?.find((one) => one.kind === "message" && !one.question)?.name;
+  const isSchedule = run.key === "schedule" && run.planned_ms !== undefined;
+  const [verb, action] = NUDGES[phase] ?? [];
+  const act = action && (() => change("POST", path`v1/runs/${id}/${action}`));
+  const send = (message, body) => change("POST", path`v1/runs/${id}/messages/${message}`, { body });
+  return html`<div class="buttons">
+    ${
+      act &&
+      may("operate") &&
+      html`<${Act} kind=${isStuck(run) ? "primary" : ""} act=${act} done=${`${name} is due now`} after=${reload}>${verb}<//>`
+    }
+    ${
+      phase === "sleeping" &&
+      may("operate") &&
+      html`<${Confirm} question=${`Wake ${name}?`} verb="Wake it" done=${`${name} is due now`} after=${reload}
+        text="Its sleep ends now, and it continues with the next step."
+        act=${() => change("POST", path`v1/runs/${id}/bring_forward`)}>Wake it…<//>`
+    }
+    <button type="button" class=${awaited && !isStuck(run) ? "primary" : ""}
+      onClick=${() => setDialog("send")}>Send ${awaited ?? "a message"}…</button>
+    ${
+      may("operate") &&
+      html`<button type="button" class="danger" onClick=${() => setDialog("cancel")}>Cancel the run…</button>`
+    }
+    ${dialog === "send" && html`<${Send} to=${name} awaited=${awaited} send=${send} close=${close} />`}
+    ${dialog === "cancel" && html`<${Cancel} run=${run} isSchedule=${isSchedule} close=${close} />`}
+  </div>`;
+}
+
+/** @param {{ run: Api.Run, isSchedule: boolean, close: () => void }} props */
+function Cancel({ run, isSchedule, close }) {
+  const live = useLive(() => find(path`v1/functions/${run.function}`), [], 0);
+  const button = (json, text) => html`<${Act} kind="primary danger" after=${close} done="Cancelled"
+    act=${() => change("POST", path`v1/runs/${run.id}/cancel`, { json })}>${text}<//>`;
+  const undoes = live.value?.declarations.some(
+    (one) => (one.decides || one.worker_count) && one.declaration.undo,
+  );
+  return html`<${Dialog} title=${`Cancel ${titleOf(run)}?`} close=${close}>
+    <${Loaded} live=${live}>${(declared) => html`<p>${
+      !declared
+        ? `No worker has declared ${run.function}, so the cluster does not know whether it undoes its steps.`
+        : undoes
+          ? "The function is told, and undoes its steps before it ends."
+          : "The run ends at once. What its steps have done stays."
+    }${isSchedule && " The schedule stays off until a worker starts."}</p>`}<//>
+    <div class="buttons">
+      <button type="button" onClick=${close}>Keep it</button>
+      ${live.value && button({}, "Cancel the run")}
+      ${live.value === null && [button({ undo: true }, "Let it undo"), button({ force: true }, "End it at once")]}
+    </div>
+  <//>`;
+}
+
+/** @param {{ run: Api.Run, reload: () => void, to: number }} props */
+export function Rewind({ run, reload, to }) {
+  const place = to ? `step ${to}` : "the start";
+  return html`<${Repair} run=${run} reload=${reload} action="rewind" fields=${{ to }}
+    question=${`Rewind to ${place}?`} verb="Rewind" done=${`Rewound to ${place}`}
+    text=${`The run forgets everything after ${place}, and continues from there at once.`}
+    dropped=${() => readSteps(run, to)}>Rewind to ${place}…<//>`;
+}
+
+// `step` is the step that has received the message, if there is one.
+/** @param {{ run: Api.Run, reload: () => void, message: number, name: string, step?: Api.Step }} props */
+export function Forget({ run, reload, message, name, step }) {
+  const what = step?.question ? "answer" : "message";
+  const title = step?.question ? "Forget the answer" : `Forget the message ${name}`;
+  const effect = step ? `forgets this ${what} and everything after it` : "will not receive this message";
+  return html`<${Repair} run=${run} reload=${reload} action="forget" fields=${{ message, unpark: true }}
+    question=${`${title}?`} verb="Forget" done="Forgotten" label=${`${title}…`}
+    text=${`The run ${effect}, and ${step?.question ? "asks again" : "continues"}.`}
+    dropped=${async () => (step ? readSteps(run, step.number) : [])}>Forget…<//>`;
+}
+
+function Repair({ run, reload, action, fields, text, dropped, children, ...rest }) {
+  if (!may("operate") || hasEnded(run) || run.unknown_records) return null;
+  // A running run changes all the time.
+  const isHeld = run.phase === "running";
+  const json = { ...fields, if_revision: isHeld ? undefined : run.revision };
+  return html`<${Confirm} kind="quiet" ...${rest}
+    act=${() => change("POST", path`v1/runs/${run.id}/${action}`, { json }).finally(reload)}
+    text=${html`<${Outlook} text=${text} isHeld=${isHeld} dropped=${dropped} />`}>${children}<//>`;
+}
+
+// The consequences of a repair. The steps are only read here, when the dialog is open.
+function Outlook({ text, isHeld, dropped }) {
+  const live = useLive(dropped, [], 0);
+  return html`<p>${text}</p>
+    <${Loaded} live=${live}>${(steps) => html`<ul class="follows">
+      ${isHeld && html`<li>Its worker is told to stop.</li>`}
+      ${consequences(steps).map((one) => html`<li>${one}</li>`)}
+    </ul>`}<//>`;
+}

@@ -1,0 +1,237 @@
+// One function: its schedule, its runs over time, its workers and its declaration.
+
+import { html, useState } from "../vendor/preact.js";
+import { change, find, get, may, path } from "../app/api.js";
+import { useLive } from "../app/live.js";
+import { Act, Choice, Facts, Failure, Loaded, Mark, Phase, Time } from "../app/parts.js";
+import { Plot } from "../app/plots.js";
+import { href } from "../app/routing.js";
+import { linkTo, readRuns } from "../app/runs.js";
+import { duration, exact } from "../app/time.js";
+import { count, errorOf, number, short } from "../app/words.js";
+import { Gaps, RunList } from "./lists.js";
+import { Start } from "./start.js";
+
+const RUNS = 5;
+const ROUNDS = 30;
+const BUCKETS = { "1h": 12, "1d": 48, "7d": 56, "30d": 60 };
+const HISTORIES = {
+  off: "none",
+  summary: "summaries only",
+  keep: "details for as long as results",
+  full: "details for as long as summaries",
+};
+const STARS = { args: "*", kwargs: "**" };
+
+// What keeps a function from working.
+/** @param {{ of: Api.FunctionAnswer }} props */
+export function State({ of: { paused, worker_count, schedule } }) {
+  return html`${paused && html`<${Phase} name="paused" /> `}${
+    !worker_count && html`<span class="phase idle">no worker</span> `
+  }${schedule?.failing && html`<span class="phase failed">schedule fails</span>`}`;
+}
+
+export function FunctionPage({ name }) {
+  const live = useLive(() => find(path`v1/functions/${name}`), [name]);
+  return html`<${Loaded} live=${live}>${(found) => html`<${Found} name=${name} found=${found}
+    reload=${live.reload} />`}<//>`;
+}
+
+// `found` is null if no worker has declared the function.
+/** @param {{ name: string, found: Api.FunctionAnswer | null, reload: () => void }} props */
+function Found({ name, found, reload }) {
+  const [isStarting, setStarting] = useState(false);
+  const runs = (title, query, empty) => html`<section aria-label=${title}>
+    <div class="bar">
+      <h2>${title}</h2>
+      <a href=${href(["runs"], { function: name })}>Show all</a>
+    </div>
+    <${RunList} query=${{ function: name, ...query }} goal=${RUNS} empty=${empty} />
+  </section>`;
+  return html`<section>
+      <p class="where"><a href=${href(["functions"])}>Functions</a></p>
+      <div class="title">
+        <h1>${name}</h1>
+        ${found && html`<${State} of=${found} />`}
+      </div>
+      ${
+        found
+          ? found.declaration.doc && html`<p class="why">${found.declaration.doc}</p>`
+          : html`<p class="note">No worker has declared this function. Workers of earlier releases declare
+            ${" "}nothing, and neither does any worker until all nodes are upgraded.</p>`
+      }
+      <div class="buttons">
+        ${may("call") && html`<button type="button" class="primary" onClick=${() => setStarting(true)}>Start a run…</button>`}
+        <a class="button" href=${href(["runs"], { function: name, failed: "true" })}>Runs with failures</a>
+        <a class="button" href=${href(["themes", name])}>Theme and policy</a>
+      </div>
+      ${isStarting && html`<${Start} name=${name} declaration=${found?.declaration} close=${() => setStarting(false)} />`}
+    </section>
+    ${found?.schedule && html`<${Schedule} name=${name} of=${found.schedule} reload=${reload} />`}
+    ${found && found.history !== "off" && html`<${Stats} name=${name} />`}
+    ${runs("Open runs", {}, "No run is open.")}
+    ${runs("Ended runs", { ended: true }, "The history has no run of this function.")}
+    ${
+      found &&
+      html`<section>
+        <h2>Workers</h2>
+        ${
+          found.workers?.length
+            ? html`<${Workers} workers=${found.workers} of=${found} />`
+            : html`<p class="none">No worker has this function now, so its runs wait.</p>`
+        }
+      </section>
+      <${Declaration} of=${found} />`
+    }`;
+}
+
+/** @param {{ name: string, of: Api.ScheduleView, reload: () => void }} props */
+function Schedule({ name, of: { schedule, id, at_ms, removed_by, failing, error }, reload }) {
+  const times = schedule?.cron
+    ? html`<code>${schedule.cron}</code> (${schedule.zone ?? "UTC"}).`
+    : schedule?.every_ms
+      ? `Every ${duration(schedule.every_ms)}.`
+      : "No live worker declares it.";
+  const next = id
+    ? html`<a href=${href(["runs", id])}>Its current run</a>${at_ms && html` is planned for ${exact(at_ms)}`}.`
+    : removed_by === "cancel"
+      ? "It was cancelled, and stays off until a worker starts."
+      : "No run is planned.";
+  return html`<section aria-label="Schedule">
+    <div class="bar">
+      <h2>Schedule</h2>
+      ${
+        id &&
+        may("operate") &&
+        html`<${Act} act=${() => change("POST", path`v1/functions/${name}/run_now`)}
+          done=${`${name} is due now`} after=${reload}>Run now<//>`
+      }
+    </div>
+    <p>${times} ${next}</p>
+    ${failing && html`<div class="error-text"><p>It has not succeeded since this error:</p><p class="mono">${errorOf(error)}</p></div>`}
+    <${Rounds} name=${name} />
+  </section>`;
+}
+
+// The last runs of a schedule, oldest first.
+function Rounds({ name }) {
+  const { value } = useLive(() => readRuns({ function: name, key: "schedule", ended: true }, ROUNDS), [name]);
+  if (!value?.runs.length) return null;
+  return html`<div class="rounds">
+    <span class="note">Last runs</span>
+    ${value.runs.toReversed().map((run) => {
+      const label = `${run.phase}, ${exact(run.ended_ms ?? 0)}`;
+      const level = run.phase === "failed" ? "bad" : run.failures ? "warn" : run.phase === "returned" ? "ok" : "wait";
+      return html`<a href=${linkTo(run)} title=${label}><${Mark} level=${level} label=${label} /></a>`;
+    })}
+  </div>`;
+}
+
+function Stats({ name }) {
+  const [since, setSince] = useState("1d");
+  const { value, error } = useLive(
+    /** @returns {Promise<Api.StatsAnswer>} */
+    () => get(path`v1/functions/${name}/stats`, { since, buckets: BUCKETS[since] }),
+    [name, since],
+    30_000,
+  );
+  return html`<section aria-label="Over time">
+    <div class="bar">
+      <h2>Over time</h2>
+      <${Choice} label="Period" chosen=${since} choose=${setSince} choices=${[
+        ["1h", "Hour"],
+        ["1d", "Day"],
+        ["7d", "Week"],
+        ["30d", "Month"],
+      ]} />
+    </div>
+    <${Gaps} gaps=${value?.gaps} />
+    ${!value && error && html`<${Failure} error=${error} />`}
+    <div class="plots reserved">${value && html`<${Plots} value=${value} />`}</div>
+  </section>`;
+}
+
+/** @param {{ value: Api.StatsAnswer }} props */
+function Plots({ value: { buckets, bucket_ms } }) {
+  const times = buckets.map((one) => (one.from_ms + bucket_ms / 2) / 1000);
+  const sum = (of) => buckets.reduce((total, one) => total + of(one), 0);
+  const runs = sum((one) => one.runs);
+  const line = (name, field, colour, overall) => ({
+    name,
+    colour,
+    overall,
+    values: buckets.map((one) => one[field] ?? null),
+  });
+  return html`<${Plot} title="Ended runs" times=${times} show=${(one) => short(Math.round(one))} isWhole
+      barS=${bucket_ms / 1000} lines=${[
+        line("all", "runs", "line-1", runs),
+        line("had a failure", "failed", "line-4", sum((one) => one.failed)),
+      ]} />
+    <${Plot} title="Duration" times=${times} show=${duration} barS=${bucket_ms / 1000} lines=${[
+      line("longest", "max_ms", "line-3", Math.max(0, ...buckets.map((one) => one.max_ms ?? 0))),
+      line("mean", "mean_ms", "line-1", sum((one) => (one.mean_ms ?? 0) * one.runs) / (runs || 1)),
+    ]} />`;
+}
+
+// With `of`, the table says which workers have the declaration of this function that decides.
+/** @param {{ workers: Api.WorkerView[], of?: Api.FunctionAnswer }} props */
+export function Workers({ workers, of }) {
+  const columns = /** @type {[string, (one: Api.WorkerView) => any][]} */ ([
+    of
+      ? ["Declaration", (one) => (one.functions[of.name] === of.hash ? "current" : "earlier")]
+      : ["Functions", (one) => number(Object.keys(one.functions).length)],
+    ["Release", (one) => one.release],
+    ["Busy", (one) => `${number(one.active)} of ${number(one.slots)}`],
+    ["Started", (one) => html`<${Time} ms=${one.started_ms} />`],
+    ["Seen", (one) => html`<${Time} ms=${one.seen_ms} />`],
+  ]);
+  return html`<div class="scroll">
+    <table class="nodes">
+      <thead>
+        <tr><th>Worker</th>${columns.map(([title]) => html`<th class="right">${title}</th>`)}</tr>
+      </thead>
+      <tbody>
+        ${workers.map(
+          (one) => html`<tr>
+            <th scope="row">${one.name}${!one.name.includes(one.host) && html` <span class="note">${one.host}</span>`}</th>
+            ${columns.map(([title, show]) => html`<td class="right" data-title=${title}>${show(one)}</td>`)}
+          </tr>`,
+        )}
+      </tbody>
+    </table>
+  </div>`;
+}
+
+function signature(name, { parameters }) {
+  const written = parameters.map(
+    (one) => `${STARS[one.kind] ?? ""}${one.name}${one.required || STARS[one.kind] ? "" : "=…"}`,
+  );
+  return `${name}(${written.join(", ")})`;
+}
+
+/** @param {{ of: Api.FunctionAnswer }} props */
+function Declaration({ of: { name, declaration, declarations = [], history } }) {
+  const { attempts, undo, keep_ms } = declaration;
+  return html`<section aria-label="Declaration">
+    <h2>Declaration</h2>
+    <div class="cards padded">
+      <pre>${signature(name, declaration)}</pre>
+      <${Facts} kind="policy" rows=${[
+        ["Failures until parked", attempts ? number(attempts) : "no limit"],
+        ["When cancelled", undo ? "undoes its steps" : "ends at once"],
+        ["Results are kept for", duration(keep_ms)],
+        ["History", HISTORIES[history] ?? history],
+      ]} />
+      ${
+        declarations.length > 1 &&
+        html`<details>
+          <summary>${count(declarations.length, "declaration")}, newest first</summary>
+          <${Facts} rows=${declarations.map((one) => [
+            html`<code>${signature(name, one.declaration)}</code>`,
+            html`${one.decides && html`<b>current</b> · `}${count(one.worker_count, "worker")} · first seen <${Time} ms=${one.first_ms} />`,
+          ])} />
+        </details>`
+      }
+    </div>
+  </section>`;
+}

@@ -1,0 +1,136 @@
+// Lists of runs, and the words for what a run does.
+
+import { html, useRef, useState } from "../vendor/preact.js";
+import { useLive } from "../app/live.js";
+import { Act, Key, Loaded, Time } from "../app/parts.js";
+import { href } from "../app/routing.js";
+import { hasEnded, isStuck, linkTo, readRuns, tookOf } from "../app/runs.js";
+import { exactShort } from "../app/time.js";
+import { RUN_PHASES, count, errorOf, titleOf } from "../app/words.js";
+
+const EVERY_MS = 5000;
+const MORE = 50;
+const GAPS = 3; // maximum number of gaps in a sentence
+
+/** @param {{ run: Api.Run }} props */
+export function RunPhase({ run: { phase } }) {
+  return html`<span class="phase ${phase}" title=${RUN_PHASES[phase]}>${phase}</span>`;
+}
+
+// What a run does now, or how it has ended.
+/** @param {{ run: Api.Run }} props */
+export function Doing({ run }) {
+  const due = run.due_ms && html` <${Time} ms=${run.due_ms} />`;
+  const failures = count(run.failures, "failure");
+  const after = run.failures ? ` after ${failures}` : "";
+  const says = {
+    planned: () => html`Starts${due}`,
+    ready: () => "Waits for a worker",
+    running: () => (run.step ? html`Busy with the step <b>${run.step}</b>` : "A worker is busy with it"),
+    sleeping: () => html`Sleeps, and continues${due}`,
+    waiting: () => html`<${Waits} run=${run} />`,
+    failing: () => html`Retries${due},${after}`,
+    parked: () => `Parked${after}`,
+    returned: () => `Returned${after}`,
+    cancelled: () => `Cancelled${after}`,
+    restarted: () => `Restarted${after}`,
+    failed: () => (run.failures > 1 ? `Failed ${run.failures} times` : "Failed"),
+    skipped: () => "Skipped",
+    unknown: () => "Ended on a worker of an earlier release",
+  };
+  return says[run.phase]?.() ?? run.summary;
+}
+
+/** @param {{ run: Api.Run }} props */
+function Waits({ run }) {
+  const waits = (run.waits_for ?? []).filter((one) => one.kind === "message");
+  const parts = [
+    ...waits.map((one) => (one.question ? "for an answer" : html`for the message <b>${one.name}</b>`)),
+    run.awaits && html`for <b>${run.awaits}</b>`,
+    run.waits_at && html`at <b>${run.waits_at}</b>`,
+  ].filter(Boolean);
+  return html`Waits ${parts.length ? parts.map((one, at) => [at > 0 && " and ", one]) : "for another run"}${
+    run.due_ms && html`, and continues <${Time} ms=${run.due_ms} /> at the latest`
+  }`;
+}
+
+/** @param {{ runs: Api.Run[], hasFunction?: boolean }} props */
+export function RunTable({ runs, hasFunction }) {
+  const areEnded = runs.every(hasEnded);
+  return html`<div class="scroll">
+    <table class="runs">
+      <thead>
+        <tr>
+          <th class="name">Run</th>
+          ${hasFunction && html`<th class="function wide">Function</th>`}
+          <th class="state">Phase</th>
+          <th class="wide">Status</th>
+          ${areEnded && html`<th class="took right wide">Took</th>`}
+          <th class="when right wide">${areEnded ? "Ended" : "Changed"}</th>
+        </tr>
+      </thead>
+      <tbody>
+        ${runs.map((run) => html`<${Row} key=${`${run.id} ${run.end}`} run=${run} hasFunction=${hasFunction}
+          hasTook=${areEnded} />`)}
+      </tbody>
+    </table>
+  </div>`;
+}
+
+/** @param {{ run: Api.Run, hasFunction?: boolean, hasTook: boolean }} props */
+function Row({ run, hasFunction, hasTook }) {
+  const hasError = run.error && (isStuck(run) || hasEnded(run));
+  const status = html`<${Doing} run=${run} />${
+    hasError && html`: <span class=${isStuck(run) ? "error" : ""}>${errorOf(run.error)}</span>`
+  }`;
+  const time = html`<${Time} ms=${run.ended_ms ?? run.updated_ms} />`;
+  return html`<tr>
+    <th scope="row">
+      <a href=${linkTo(run)}><${Key} text=${titleOf(run)} /></a>
+      <div class="narrow note">${hasFunction && `${run.function} · `}${time}<br />${status}</div>
+    </th>
+    ${
+      hasFunction &&
+      html`<td class="wide"><a class="plain" href=${href(["functions", run.function])}
+        title=${run.function}>${run.function}</a></td>`
+    }
+    <td><${RunPhase} run=${run} /></td>
+    <td class="wide note" title=${run.error}><div class="status">${status}</div></td>
+    ${hasTook && html`<td class="took right wide">${tookOf(run)}</td>`}
+    <td class="right wide">${time}</td>
+  </tr>`;
+}
+
+// The runs that match `query`. The list is live until somebody asks for more of it.
+export function RunList({ query, goal, empty }) {
+  const [longer, setLonger] = useState(/** @type {Api.RunsAnswer | undefined} */ (undefined));
+  const isLive = useRef(true);
+  const live = useLive(
+    () => readRuns(query, goal),
+    [],
+    () => (isLive.current ? EVERY_MS : 0),
+  );
+  if (live.error?.code === "no_history") return html`<p class="note">${live.error.detail}</p>`;
+  return html`<${Loaded} live=${live}>${(first) => {
+    const { runs, cursor, gaps } = longer ?? first;
+    const more = async () => {
+      const page = await readRuns(query, MORE, cursor);
+      isLive.current = false;
+      setLonger({ ...page, runs: [...runs, ...page.runs] });
+    };
+    return html`<${Gaps} gaps=${gaps} />
+      ${runs.length > 0 && html`<${RunTable} runs=${runs} hasFunction=${!query.function} />`}
+      ${!runs.length && html`<p class="none">${cursor ? "Nothing found so far." : empty}</p>`}
+      ${cursor && html`<p><${Act} act=${more}>${runs.length ? "Show more" : "Search further"}<//></p>`}`;
+  }}<//>`;
+}
+
+// The times for which this node has no history.
+export function Gaps({ gaps }) {
+  if (!gaps?.length) return null;
+  const times = gaps.slice(-GAPS).map(({ from_ms, to_ms }) =>
+    from_ms ? `from ${exactShort(from_ms)} to ${exactShort(to_ms)}` : `before ${exactShort(to_ms)}`,
+  );
+  const more = gaps.length > GAPS ? `, and in ${count(gaps.length - GAPS, "other period")}` : "";
+  return html`<p class="warning">This node may lack runs that ended ${times.join(", ")}${more}.</p>`;
+}

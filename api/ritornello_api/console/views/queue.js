@@ -1,0 +1,44 @@
+// Why work that is due still waits.
+
+import { html } from "../vendor/preact.js";
+import { get, path } from "../app/api.js";
+import { useLive } from "../app/live.js";
+import { href } from "../app/routing.js";
+import { count } from "../app/words.js";
+
+// A sentence about the policy's limit that may delay due sessions, or "" if there is none.
+/** @param {Api.ThemeAnswer} theme */
+function limitOf({ active, policy }) {
+  const { max_active: most, max_starts_per_minute: starts } = policy;
+  if (most && active >= most) return `Its policy allows ${most} active at a time.`;
+  return starts ? `Its policy allows ${count(starts, "start")} per minute.` : "";
+}
+
+/** @param {{ theme: string, group?: string, dueMs?: number }} props */
+export function Queue({ theme, group, dueMs }) {
+  const { value } = useLive(
+    /** @returns {Promise<Api.ThemeAnswer>} */ () => get(path`v1/themes/${theme}`),
+    [theme],
+  );
+  if (!value) return null;
+  const link = html`<a href=${href(["themes", theme])}>${theme}</a>`;
+  const limit = limitOf(value);
+  if (value.paused) return html`No worker gets it, because ${link} is paused.`;
+  if (limit) return html`${link} is held back. ${limit}`;
+  // `oldest_due_ms` ignores sessions that wait for their group.
+  const most = value.policy.max_active_per_group;
+  if (group && (dueMs ?? 0) < (value.oldest_due_ms ?? Infinity)) {
+    if (value.policy.in_order) {
+      return html`It waits for earlier sessions of its group <b>${group}</b>: the policy of
+        ${link} lets them go one at a time.`;
+    }
+    if (!most || !value.active) {
+      return html`Its group <b>${group}</b> is paused, until the session that has paused it is due.`;
+    }
+    return html`It waits for others of its group <b>${group}</b>: the policy of ${link}
+      allows ${most} active at a time in each group.`;
+  }
+  if (value.active)
+    return html`The workers of ${link} are busy: ${count(value.ready, "session")} wait for them.`;
+  return html`No worker takes sessions of ${link}. Are its workers running?`;
+}

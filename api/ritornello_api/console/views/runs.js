@@ -1,0 +1,97 @@
+// Runs with filters: the open ones above the ended ones.
+
+import { html } from "../vendor/preact.js";
+import { path } from "../app/api.js";
+import { Choice, Field, NoPage } from "../app/parts.js";
+import { href, refine, route } from "../app/routing.js";
+import { useStore } from "../app/store.js";
+import { ENDED_PHASES, OPEN_PHASES } from "../app/words.js";
+import { RunList } from "./lists.js";
+import { RunPage } from "./run.js";
+
+const OPEN = 10; // few at first, so that the ended runs are in view
+const ENDED = 50;
+const SINCE = { "": "at any time", "1h": "in the last hour", "1d": "in the last 24 hours", "7d": "in the last 7 days" };
+const FILTERS = ["function", "search", "key", "group", "parent", "phase", "failed", "since", "until"];
+
+export default function Runs() {
+  const { parts, query } = useStore(route);
+  if (parts.length > 2) return html`<${NoPage} />`;
+  if (parts[1]) {
+    return html`<${RunPage} key=${query.end} where=${path`v1/runs/${parts[1]}`} end=${query.end} />`;
+  }
+  const filters = Object.fromEntries(FILTERS.map((name) => [name, query[name]]));
+  return html`<${All} query=${filters} />`;
+}
+
+function All({ query }) {
+  const change = (name, value) => refine(["runs"], { ...query, [name]: value.trim() });
+  const isFiltered = Object.values(query).some(Boolean);
+  const ended = { ...query, ended: true };
+  return html`<section>
+      <div class="bar">
+        <h1>Runs</h1>
+        <${Choice} label="Show" chosen=${query.failed ?? ""} choose=${(one) => change("failed", one)}
+          choices=${[
+            ["", "All"],
+            ["true", "Had a failure"],
+          ]} />
+        ${isFiltered && html`<a href=${href(["runs"])}>Clear filters</a>`}
+      </div>
+      <${Filters} query=${query} change=${change} />
+    </section>
+    ${
+      !(query.phase in ENDED_PHASES) &&
+      html`<section aria-label="Open runs">
+        <h2>Open</h2>
+        <${RunList} key=${JSON.stringify(query)} query=${query} goal=${query.phase ? ENDED : OPEN}
+          empty=${isFiltered ? "No open run matches." : "No run is open."} />
+      </section>`
+    }
+    ${
+      !(query.phase in OPEN_PHASES) &&
+      html`<section aria-label="Ended runs">
+        <h2>Ended</h2>
+        <${RunList} key=${JSON.stringify(ended)} query=${ended} goal=${ENDED}
+          empty=${isFiltered ? "No ended run matches." : "The history has no runs. It keeps those of declared functions."} />
+      </section>`
+    }
+    ${
+      query.search &&
+      html`<p class="note">Ended runs are found only by their whole key, group or id.
+        ${" "}<a href=${href(["sessions"], { key_part: query.search })}>Search all sessions</a></p>`
+    }`;
+}
+
+function Filters({ query, change }) {
+  const changed = (event) => change(event.target.name, event.target.value);
+  const field = (name, label, placeholder) => html`<label>
+    <span>${label}</span>
+    <${Field} name=${name} value=${query[name]} placeholder=${placeholder} onChange=${changed} />
+  </label>`;
+  const phases = (label, all) => html`<optgroup label=${label}>
+    ${Object.keys(all).map((one) => html`<option value=${one}>${one}</option>`)}
+  </optgroup>`;
+  const since = { [query.since ?? ""]: `since ${query.since}`, ...SINCE };
+  return html`<form class="filters" onSubmit=${(event) => event.preventDefault()}>
+    ${field("function", "Function", "all")}
+    ${field("search", "Key, group or id", "order-1")}
+    ${query.key && field("key", "Key")}
+    ${query.group && field("group", "Group")}
+    ${query.parent && field("parent", "Started by the run")}
+    <label>
+      <span>Phase</span>
+      <select name="phase" value=${query.phase ?? ""} onChange=${changed}>
+        <option value="">all</option>
+        ${phases("Open", OPEN_PHASES)}${phases("Ended", ENDED_PHASES)}
+      </select>
+    </label>
+    <label>
+      <span>Changed or ended</span>
+      <select name="since" value=${query.since ?? ""} onChange=${changed}>
+        ${Object.keys({ ...SINCE, ...since }).map((one) => html`<option value=${one}>${since[one]}</option>`)}
+      </select>
+    </label>
+    ${query.until && field("until", "Until")}
+  </form>`;
+}
