@@ -164,13 +164,20 @@ async def test_a_narrow_token_can_start_an_undeclared_function(
 async def test_below_level_7_runs_and_results_are_shown(tmp_path: Path, page: "Page") -> None:
     from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
 
+    pauses = ["1h"]
+
+    def mail() -> str:
+        if pauses:
+            raise ritornello.Later(pauses.pop())
+        return "reminded"
+
     async with server(tmp_path, replica=replace(REPLICA, level=6)) as running:
         app = ritornello.App(running.url)
 
         @app.function
         async def remind() -> str:
             await app.sleep("3d")
-            return "reminded"
+            return await app.step(mail)
 
         async with working(app):
             await stored(app, await remind.start(key="0123456789abcdef" * 8 + "-17"))
@@ -183,8 +190,10 @@ async def test_below_level_7_runs_and_results_are_shown(tmp_path: Path, page: "P
             await expect(end).to_contain_text("-17")
             await expect(end).to_be_in_viewport(ratio=0.99)
             await end.click()
-            await page.get_by_role("button", name="Wake it…").click()
-            await page.get_by_role("dialog").get_by_role("button", name="Wake it").click()
+            for rest in ("in 3 days", "in 1 h"):
+                await expect(page.locator(".why")).to_contain_text(rest)
+                await page.get_by_role("button", name="Wake it…").click()
+                await page.get_by_role("dialog").get_by_role("button", name="Wake it").click()
             await expect(page.get_by_label("Result")).to_have_text('"reminded"')
 
 

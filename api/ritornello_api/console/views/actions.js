@@ -39,6 +39,11 @@ export function Actions({ run, reload }) {
   const isSchedule = run.key === "schedule" && run.planned_ms !== undefined;
   const [verb, action] = NUDGES[phase] ?? [];
   const act = action && (() => change("POST", path`v1/runs/${id}/${action}`));
+  // A step can also ask for a pause, which is no sleep in the journal.
+  const wake = () =>
+    run.waits_for?.some((one) => one.kind === "sleep")
+      ? change("POST", path`v1/runs/${id}/bring_forward`)
+      : change("POST", path`v1/sessions/${id}/store`, { json: { repeat_after: 0 } });
   const send = (message, body) => change("POST", path`v1/runs/${id}/messages/${message}`, { body });
   return html`<div class="buttons">
     ${
@@ -50,8 +55,7 @@ export function Actions({ run, reload }) {
       phase === "sleeping" &&
       may("operate") &&
       html`<${Confirm} question=${`Wake ${name}?`} verb="Wake it" done=${`${name} is due now`} after=${reload}
-        text="Its sleep ends now, and it continues with the next step."
-        act=${() => change("POST", path`v1/runs/${id}/bring_forward`)}>Wake it…<//>`
+        text="It continues now instead of later." act=${wake}>Wake it…<//>`
     }
     <button type="button" class=${awaited && !isStuck(run) ? "primary" : ""}
       onClick=${() => setDialog("send")}>Send ${awaited ?? "a message"}…</button>
