@@ -36,6 +36,7 @@ pytestmark = pytest.mark.alone
 FIRST = "c460275"  # the first release whose clusters can be upgraded
 FIRST_OF_LEVEL_3 = "c91be9b"
 LAST_OF_LEVEL_4 = "dfdb39e"
+LAST_OF_LEVEL_5 = "d4861e5"
 
 
 @pytest.fixture(scope="module")
@@ -74,7 +75,7 @@ async def replace(cluster: Cluster, server: Server, root: Path) -> None:
     await cluster.progress()
 
 
-@pytest.mark.parametrize("commit", [FIRST, FIRST_OF_LEVEL_3, LAST_OF_LEVEL_4])
+@pytest.mark.parametrize("commit", [FIRST, FIRST_OF_LEVEL_3, LAST_OF_LEVEL_4, LAST_OF_LEVEL_5])
 async def test_a_cluster_is_upgraded_under_load(
     directory: Path, tmp_path: Path, commit: str
 ) -> None:
