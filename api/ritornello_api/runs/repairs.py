@@ -21,6 +21,7 @@ from ritornello_api.words.reserved import question_of
 Operations = list[ask.TxnRequest]
 
 _REASON_CHARS = 256
+_SLEEPS = "it sleeps"  # a worker's reason, also for timers of asyncio, which no record can end
 _encode = msgspec.json.encode
 
 
@@ -134,10 +135,12 @@ def bring_forward(run: OpenRun, now_ms: int) -> Operations:
         return []
     if phase == "planned" and _is_schedule(run):
         return run_now(run, now_ms)
-    if phase in {"planned", "failing"}:
-        return [ask.Store(id=session.id, repeat_after=0, if_revision=session.revision)]
     waits = (one for one in run.timeline.entries if not run.steps.is_over(one))
     sleeps = [one.last for one in waits if one.last.sleep is not None]
+    is_timer = bool(session.history) and session.history[-1].reason == _SLEEPS
+    is_put_off = phase == "sleeping" and not sleeps and not is_timer  # a step has raised `Later`
+    if phase in {"planned", "failing"} or is_put_off:
+        return [ask.Store(id=session.id, repeat_after=0, if_revision=session.revision)]
     if phase not in {"sleeping", "waiting"} or not sleeps:
         raise _wrong_phase(run, "only a start, a retry or an app.sleep can be brought forward")
     _check_known(run)

@@ -114,6 +114,31 @@ async def test_bringing_forward_ends_one_sleep_and_no_wait_for_a_message(
 
 
 @pytest.mark.slow
+async def test_bringing_forward_ends_a_pause_but_no_timer_of_asyncio(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+    pauses = ["1d"]
+
+    def call() -> None:
+        if pauses:
+            raise ritornello.Later(pauses.pop())
+
+    @app.function
+    async def ship() -> None:
+        await app.step(call)
+        await asyncio.sleep(3600)
+
+    async with ritornello_server.run(app) as running:
+        await http.post(START, json={})
+        await running.advance(0)
+        assert (await http.post("/v1/runs/1/bring_forward")).status == 200
+        await running.advance(0)
+        assert len((await http.get("/v1/runs/1/steps")).json["steps"]) == 1
+        assert (await http.post("/v1/runs/1/bring_forward")).problem == (409, "wrong_phase")
+
+
+@pytest.mark.slow
 async def test_a_schedule_runs_now_unless_its_run_has_begun(
     ritornello_server: LocalServer, http: Client
 ) -> None:

@@ -39,11 +39,7 @@ export function Actions({ run, reload }) {
   const isSchedule = run.key === "schedule" && run.planned_ms !== undefined;
   const [verb, action] = NUDGES[phase] ?? [];
   const act = action && (() => change("POST", path`v1/runs/${id}/${action}`));
-  // A step can also ask for a pause, which is no sleep in the journal.
-  const wake = () =>
-    run.waits_for?.some((one) => one.kind === "sleep")
-      ? change("POST", path`v1/runs/${id}/bring_forward`)
-      : change("POST", path`v1/sessions/${id}/store`, { json: { repeat_after: 0 } });
+  const wake = () => change("POST", path`v1/runs/${id}/bring_forward`);
   const send = (message, body) => change("POST", path`v1/runs/${id}/messages/${message}`, { body });
   return html`<div class="buttons">
     ${
