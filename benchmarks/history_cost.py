@@ -84,8 +84,6 @@ async def measure(directory: Path, nodes: int, runs: int, rounds: int) -> bool:
             times = (f"{median(column):,.0f}" for column in zip(*pairs, strict=True))
             spread = f"{each[0]:.2f} to {each[-1]:.2f}"
             print(row(nodes, name, *times, f"{ratios[-1]:.2f}", spread), flush=True)
-        if any(one.stat().st_size < ROOM_BYTES // 4 for one in directory.rglob("history.db")):
-            sys.exit("a node has not kept a history")
         worker.stop()
         await working
     return max(ratios) <= GOAL
@@ -103,6 +101,9 @@ def main() -> None:
     for nodes in arguments.nodes:
         with TemporaryDirectory() as folder:
             met.append(uvloop.run(measure(Path(folder), nodes, arguments.runs, arguments.rounds)))
+            sizes = [one.stat().st_size for one in Path(folder).rglob("history.db")]
+            if min(sizes) < ROOM_BYTES // 4:
+                sys.exit("a node has not kept a history")
     if not all(met):
         sys.exit(f"a ratio is over {GOAL}")
 

@@ -133,7 +133,7 @@ class HistoryFile:
         return self._size_bytes
 
     def gaps(self, stop: int = 0, stop_ms: int = 0) -> list[Span]:
-        """What is missing before the last covered span, or before `stop` if that is later."""
+        """The gaps before the last covered span, or before `stop` if that is later."""
         covered = self.covered
         if covered and covered[-1].stop > stop:
             stop, stop_ms = covered[-1].stop, covered[-1].stop_ms

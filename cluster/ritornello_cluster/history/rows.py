@@ -100,7 +100,7 @@ class Deletion(Struct, frozen=True):
 
 
 class Query(Struct, frozen=True, kw_only=True):
-    """Conditions that must all hold. None is no condition."""
+    """Conditions that must all hold. None matches everything."""
 
     themes: frozenset[int] | None = None
     id: int | None = None

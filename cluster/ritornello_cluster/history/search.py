@@ -181,7 +181,7 @@ def counts_of(
 
 
 def _conditions_of(query: Query) -> list[_Condition]:
-    """The conditions that have an index, those that tend to be rare first."""
+    """The conditions that have an index. Rare kinds come first."""
     found: list[_Condition] = []
     if query.id is not None:
         found.append((("id", signed(query.id)),))

@@ -1,4 +1,4 @@
-"""Parts of the log: those that a history covers, and the gaps between them."""
+"""The parts of the log that a history covers, and the gaps between them."""
 
 from collections.abc import Sequence
 
@@ -34,7 +34,7 @@ def joined(spans: Sequence[Span], new: Span) -> tuple[Span, ...]:
 
 
 def missing(spans: Sequence[Span], whole: Span) -> list[Span]:
-    """The parts of `whole` that are in none of the ascending `spans`."""
+    """The parts of `whole` that the ascending `spans` do not cover."""
     borders = [(whole.start, whole.start_ms)]
     for one in spans:
         borders += [(one.start, one.start_ms), (one.stop, one.stop_ms)]
