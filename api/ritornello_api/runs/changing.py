@@ -2,7 +2,8 @@
 
 Each change is planned from the run as it is. So a repeated request would plan other operations, and
 the cluster could not recognise it. Instead, its idempotency key includes the request, and a request
-whose key the cluster remembers is not planned again.
+whose key the cluster remembers is not planned again. After a change, an empty transaction uses up
+the caller's plain key, so that other requests with it are refused.
 """
 
 import time
@@ -30,7 +31,8 @@ from ritornello_api.runs.requests import (
 from ritornello_api.runs.status import OpenRun
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import session_text
-from ritornello_api.words.problems import Refusal, bad_request, refusal
+from ritornello_api.words.problems import Refusal, bad_request, of_failure, refusal
+from ritornello_state.errors import IdempotencyMismatch
 from ritornello_state.operations import Target
 from ritornello_state.records import CANCEL, SCHEDULE_KEY
 
@@ -55,6 +57,7 @@ async def cancel(call: Call) -> web.Response:
     undoes = next((one for one, key in keys.items() if is_repeated(call, key)), None)
     session_id = target if isinstance(target, int) else 0
     if undoes is None:
+        _refuse_used_key(call)
         run = await find_open(call, target)
         undoes, session_id = _undoes(call, run, fields), ask.session_of(run.session.id)
         await _change(call, session_id, keys[undoes], _asking if undoes else _removing)
@@ -188,7 +191,12 @@ async def _repair(
             raise refusal(409, "run_changed", "the run has changed since you read it")
         return plan(run)
 
-    run = await _change(call, target, idempotency_key(call, name, target, fields), checked_plan)
+    key = idempotency_key(call, name, target, fields)
+    if key is not None:
+        await call.catch_up()
+        if not is_repeated(call, key):
+            _refuse_used_key(call)
+    run = await _change(call, target, key, checked_plan)
     if run is None:
         return call.answer((await find(call, target)).view(with_details=True))
     with suppress(Refusal):  # the change is done, also if the run is gone by now
@@ -215,11 +223,25 @@ async def _change(
             raise
         if is_repeated(call, key):
             return None
-        if not operations or await _submit(call, operations, key):
+        if not operations:
+            return run
+        if await _submit(call, operations, key):
+            await _use_up_key(call)
             return run
         target = ask.session_of(run.session.id)  # its key may get another run
         if time.monotonic() > end_s:
             raise refusal(409, "run_changed", "the run changes too quickly", retryable=True)
+
+
+def _refuse_used_key(call: Call) -> None:
+    if is_repeated(call, idempotency_key(call)):
+        raise Refusal(of_failure(IdempotencyMismatch()))
+
+
+async def _use_up_key(call: Call) -> None:
+    if (key := idempotency_key(call)) is not None:
+        with suppress(Refusal):  # the change is done, so the request must succeed
+            await call.submit(ask.Txn(operations=[], idempotency_key=key).encoded(None))
 
 
 async def _submit(call: Call, operations: Operations, key: str | None) -> bool:

@@ -114,6 +114,22 @@ async def test_repeated_requests_are_done_once_even_after_the_run_has_gone(http:
     assert other.problem == (422, "idempotency_mismatch")
 
 
+async def test_an_idempotency_key_is_for_one_request(http: Client) -> None:
+    async def post(key: str, path: str, **body: Any) -> int:
+        return (await http.post(path, json=body, headers={"Idempotency-Key": key})).status
+
+    for key in "ab":
+        assert await post(key, START, after="1h") == 201
+    assert await post("c", "/v1/runs/1/unpark") == 409  # a failure does not use up the key
+    assert await post("c", "/v1/runs/1/rewind", to=0) == 200
+    assert await post("d", "/v1/runs/1/cancel", force=True) == 200
+    for key in "acd":
+        assert await post(key, "/v1/runs/2/cancel", force=True) == 422
+        assert await post(key, "/v1/runs/2/bring_forward") == 422
+        assert await post(key, START) == 422
+    assert (await http.get("/v1/runs/2")).json["phase"] == "planned"
+
+
 async def test_a_message_cannot_cancel_answer_or_reach_a_plain_session(http: Client) -> None:
     await http.post(START)
     for name in ("ritornello.cancel", "ritornello%2Eanswer.0", "ritornello.question", ""):
