@@ -2,6 +2,7 @@
 
 from aiohttp import web
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from ritornello_api.http.calls import Call, number_in
 from ritornello_api.runs import history
@@ -10,7 +11,7 @@ from ritornello_api.runs.finding import not_found, target_of, theme_of
 from ritornello_api.runs.requests import span_in
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import refusal
-from ritornello_cluster.history.rows import SLOT_MS, Count
+from ritornello_cluster.history.rows import SLOT_MS, Count, Query
 from ritornello_state import Phase, encode
 from ritornello_state.limits import DAY_MS
 from ritornello_state.operations import DeleteHistory
@@ -64,8 +65,8 @@ def _bucket(count: Count) -> StatsBucket:
 async def delete_history(call: Call) -> web.Response:
     """Delete a run from the history of all nodes, with all its rounds so far.
 
-    A result that is still kept stays until you remove its session. By key, each request deletes
-    the newest run that is left.
+    A result that is still kept stays until you remove its session. If several ended runs have had
+    a key, delete each one by its id.
     """
     await call.no_body()
     target, gateway = target_of(call), call.front.gateway
@@ -82,6 +83,8 @@ async def delete_history(call: Call) -> web.Response:
         is_own = session is not None or call.principal.may_all_themes
         if row.value is not None:
             run_id = row.value.summary.id
+            if not isinstance(target, int):
+                await _refuse_shared_key(call, *target, run_id)
         elif row.gaps and is_own and isinstance(target, int):  # other nodes may have its rows
             run_id = target
         elif session is not None:
@@ -91,3 +94,20 @@ async def delete_history(call: Call) -> web.Response:
     answer = call.fields_given = RunDeletedAnswer(id=session_text(run_id))
     await call.submit(encode(DeleteHistory(run_id, gateway.history.keep_ms)))
     return call.answer(answer)
+
+
+async def _refuse_shared_key(call: Call, theme: int, key: bytes, run_id: int) -> None:
+    """Otherwise a repeated request would delete the next older run, too."""
+    query = Query(themes=frozenset((theme,)), key=key, limit=1000)
+    while True:
+        page = (await history.search(call, query)).value
+        if any(one.id != run_id for one in page.runs):
+            raise refusal(
+                409,
+                "key_conflict",
+                "several ended runs have this key: list them with GET /v1/runs?ended=true"
+                "&function=...&key=..., and delete each one by its id",
+            )
+        if page.cursor is None:
+            return
+        query = replace(query, before=page.cursor)

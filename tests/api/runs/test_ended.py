@@ -121,6 +121,17 @@ async def test_a_search_for_an_id_is_paged_with_the_keys_that_look_like_it(http:
     assert (await http.get(f"/v1/runs?cursor={cursor}")).status == 400
 
 
+async def test_a_repeated_deletion_by_key_takes_no_older_run(http: Client) -> None:
+    await declare(http, "w", declaration())
+    for _ in range(2):
+        await finished(http, keep="0", key="k")
+    by_key = "/v1/functions/ship/keys/k/history"
+    assert (await http.delete(by_key)).problem == (409, "key_conflict")
+    assert await listed(http, "ended=true") == "2 1"
+    await http.delete("/v1/runs/1/history")
+    assert [(await http.delete(by_key)).status for _ in range(2)] == [200, 404]
+
+
 async def test_odd_results_are_shown(http: Client) -> None:
     await declare(http, "w", declaration(history="full"))
     reference = f"ritornello:large:sha256:{'0' * 64}"
