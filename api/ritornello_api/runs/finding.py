@@ -18,7 +18,7 @@ from ritornello_api.runs.timeline import Turns
 from ritornello_api.runs.values import utc
 from ritornello_api.words.answers import SessionView
 from ritornello_api.words.identifiers import A_THEME, session_number, theme_number
-from ritornello_api.words.problems import Refusal, refusal
+from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_api.words.requests import key_of
 from ritornello_api.words.requests import session_of as id_of
 from ritornello_state import Failure
@@ -45,7 +45,7 @@ def theme_of(call: Call, function: str) -> int:
     """The theme of a function that the caller may use. Raises `Refusal`."""
     number = theme_number(function)
     if number is None:
-        raise refusal(404, "not_found", f"{function[:80]!a} is not a function: {A_THEME}")
+        raise bad_request(f"{function[:80]!a} is not a function: {A_THEME}")
     call.principal.require_themes(number)
     return call.front.names.number(function)
 

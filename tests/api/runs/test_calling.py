@@ -87,6 +87,8 @@ async def test_an_invalid_start_starts_nothing(http: Client) -> None:
         assert (answer.status, text in answer.json["detail"]) == (400, True), answer.body
     for path in (f"{START}?key=a", "/v1/functions/7/runs", "/v1/functions/steps.ship/runs"):
         assert (await http.post(path)).status == 400
+    # Clients take `not_found` for a server that lacks the route.
+    assert (await http.post("/v1/functions/my%20ship/runs")).problem == (400, "bad_request")
     assert (await http.get("/v1/sessions")).json["sessions"] == []
 
 
