@@ -108,10 +108,12 @@ def in_one_line(value: Raw) -> Raw:
 
 
 def listed(client: Client, path: str, name: str, query: Mapping[str, str]) -> Iterator[Raw]:
-    """The items of all pages of a list. Says on standard error which times the history lacks."""
+    """The items of all pages of a list. Says on standard error what the history lacks."""
     told: set[str] = set()
     while True:
         page = call(client, path, dict[str, Raw], query)
+        if "note" in page and "cursor" not in query:
+            output.note(f"ritornello: {output.plain(parsed(page['note'], str))}")
         for gap in parsed(page.get("gaps", Raw(b"[]")), list[dict[str, int | None]]):
             times = f"{output.moment(gap['from_ms'])} to {output.moment(gap['to_ms'])}"
             if times not in told:

@@ -173,6 +173,7 @@ def test_an_earlier_round_is_shown(shell: Shell) -> None:
 def test_a_function_without_a_declaration_needs_a_choice_to_cancel(shell: Shell) -> None:
     started = shell.good("runs", "start", "nobody", "--key", "a", "--after", "1h")
     assert "declared" in started.errors
+    assert "has no history" in shell.good("runs", "list", "nobody", "--failed").errors
     refused = shell("runs", "cancel", "nobody/a")
     assert (refused.status, "--force" in refused.errors) == (2, True)
     shell.good("runs", "cancel", "nobody/a", "--force")
