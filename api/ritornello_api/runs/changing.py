@@ -17,7 +17,7 @@ from ritornello_api.functions.declarations import declared
 from ritornello_api.http.calls import Call
 from ritornello_api.runs import repairs
 from ritornello_api.runs.answers import RunCancelledAnswer
-from ritornello_api.runs.finding import find, find_open, session_of, target_of, theme_of
+from ritornello_api.runs.finding import find, find_open, not_found, session_of, target_of, theme_of
 from ritornello_api.runs.repairs import Operations
 from ritornello_api.runs.requests import (
     CancelFields,
@@ -177,7 +177,15 @@ async def run_now(call: Call) -> web.Response:
     def plan(run: OpenRun) -> Operations:
         return repairs.run_now(run, call.front.gateway.time_ms)
 
-    return await _repair(call, "run_now", target, fields, plan)
+    try:
+        return await _repair(call, "run_now", target, fields, plan)
+    except Refusal as error:
+        if error.problem.code not in {"run_not_found", "run_ended"}:
+            raise
+        raise not_found(
+            "the function has no schedule, or it was cancelled: a worker that has one plans it "
+            "when it starts"
+        ) from error
 
 
 async def _repair(

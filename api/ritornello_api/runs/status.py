@@ -165,7 +165,9 @@ class OpenRun:
             case "ready":
                 return "no worker has taken it yet" + ", or its group is not free" * bool(run.group)
             case "planned":
-                return f"it starts at {due}"
+                due_ms, planned_ms = self.session.due_ms or 0, run.planned_ms or 0
+                # A schedule can be due a moment early, but its run waits for the planned time.
+                return f"it starts at {utc(max(due_ms, planned_ms))}"
             case "parked":
                 return f"it is parked: {one_line(self.session.history[-1].reason)}"
             case "failing":

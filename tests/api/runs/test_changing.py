@@ -161,6 +161,24 @@ async def test_a_schedule_runs_now_unless_its_run_has_begun(
         await http.post(f"{run}/messages/go")
         await running.advance(0)
         assert (done, (await http.get(run)).json["planned_ms"]) == ([1], planned_ms)
+        await http.post(f"{run}/cancel")
+        assert "no schedule, or it was cancelled" in (await http.post(now)).json["detail"]
+
+
+async def test_a_schedule_that_is_due_early_shows_its_planned_time(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+
+    @app.function
+    async def ship() -> None: ...
+
+    call = b'{"function":"ship","at":32503680000000}'
+    await http.post("/v1/themes/ship/sessions?key=schedule&repeat_after=60", call)
+    async with ritornello_server.run(app):
+        status = await (await ship.get("schedule")).status()
+    summaries = {status.summary, (await http.get("/v1/runs/1")).json["summary"]}
+    assert summaries == {"it starts at 3000-01-01 00:00:00Z"}
 
 
 async def test_unknown_records_are_shown_and_stop_repairs(http: Client) -> None:

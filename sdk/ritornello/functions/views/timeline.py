@@ -364,8 +364,8 @@ def _summary(
             return "a worker is busy with it"
         case "ready":
             return "no worker has taken it yet" + ", or its group is not free" * bool(view.group)
-        case "planned":
-            return f"it starts at {due}"
+        case "planned":  # a schedule can be due a moment before the time that its run waits for
+            return f"it starts at {utc(max(view.due_ms or 0, timeline.call.at or 0))}"
         case "parked":
             return f"it is parked: {one_line(view.history[-1].reason)}"
         case "failing":
