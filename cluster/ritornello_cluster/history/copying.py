@@ -51,7 +51,7 @@ class Copying:
         self._host = host
         self._send = send
         self._number = first_number
-        self._peers: list[str] = []  # those that are connected, and know the messages
+        self._peers: list[str] = []  # connected peers that know the messages
         self._answers: dict[str, tuple[int, bytes]] = {}  # by peer, until its last piece is sent
         self._request: _Request | None = None
         self._is_writing = False

@@ -75,7 +75,7 @@ class Gap(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Found(Generic[T]):
-    """The result of a read, and what may be missing in it."""
+    """The result of a read, and the gaps of the history."""
 
     value: T
     gaps: tuple[Gap, ...]  # oldest first
@@ -201,7 +201,7 @@ class Keeper:
     # Jobs
 
     def check(self) -> None:
-        """Do what is due. Call this several times a second."""
+        """Begin due jobs, and fail late reads. Call this several times a second."""
         now_s = self._host.time()
         if not self._is_tidying and now_s - self._tidied_s >= _WRITE_S:
             self._is_tidying = True

@@ -1,4 +1,4 @@
-"""The thread of the history, and what it does with the file.
+"""The thread of the history, and its jobs.
 
 One thread does all jobs in order. Each job first writes what has ended since the last one, so a
 read sees all earlier ends. No error leaves a job: the history must never stop a node.
