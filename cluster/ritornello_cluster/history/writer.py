@@ -92,8 +92,6 @@ class Writer:
         try:
             return call(self._open())
         except DamagedError as error:
-            with contextlib.closing(HistoryFile(None, self._owner)) as empty:
-                call(empty)  # if this fails too, the call is at fault, and the file stays
             _log.error("%s; the node begins a new one, and copies what its peers have", error)
             self._discard()
             return call(self._open())

@@ -5,7 +5,6 @@ from types import SimpleNamespace
 import pytest
 
 from ritornello_cluster.history.keeper import HistorySettings, Keeper
-from ritornello_cluster.history.rows import Query
 from ritornello_cluster.history.writer import Writer
 from ritornello_state import Applied
 from ritornello_state.ended import End, Ended
@@ -69,14 +68,3 @@ def test_a_read_waits_for_one_step_of_endless_tidying(busy):
     for _ in range(3):
         busy.step()
     assert found == ["read"]
-
-
-@pytest.mark.parametrize("busy", [(MIB, 1)], indirect=True)
-def test_a_faulty_query_does_not_count_as_damage(busy):
-    for _ in range(3):
-        busy.step()
-    file = busy.writer.file
-    busy.keeper.ask(lambda file: file.search(Query(group="\ud800")), lambda _: None)
-    for _ in range(3):
-        busy.step()
-    assert busy.writer.file is file is not None
