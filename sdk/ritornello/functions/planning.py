@@ -271,6 +271,13 @@ async def _correct(
             definition.name,
             KEY,
         )
+    elif call.at is None and is_first:
+        _log.error(
+            "the schedule of %s is not planned, because another run has the key %s: end that "
+            "run, and then restart a worker",
+            definition.name,
+            KEY,
+        )
     if view.phase != "stored" or len(view.chunks) > 1 or call.at is None:
         return  # the run has begun, or was started by hand
     now_ms = max(now_ms, view.updated_ms)  # a run may have ended meanwhile

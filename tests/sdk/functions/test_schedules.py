@@ -174,6 +174,18 @@ async def test_a_parked_schedule_is_logged(
     assert "the schedule of report is parked: no\N{REPLACEMENT CHARACTER}printer; " in caplog.text
 
 
+async def test_a_run_that_has_the_key_of_the_schedule_is_logged(
+    app: ritornello.App, caplog: pytest.LogCaptureFixture
+) -> None:
+    @app.function(every="10m")
+    async def report() -> None: ...
+
+    await (await app.opened()).new("report", '{"function": "report"}', key="schedule", after="1d")
+    async with working(app), asyncio.timeout(60):
+        while "another run has the key schedule" not in caplog.text:  # noqa: ASYNC110 - there is no event
+            await asyncio.sleep(0.005)
+
+
 async def test_a_schedule_stays_consistent_when_a_worker_dies(
     ritornello_server: LocalServer,
 ) -> None:
