@@ -1,14 +1,16 @@
 """Measures what the history costs a node: `python -m benchmarks.history_cost`.
 
-One cluster runs the same function in pairs of bursts, with the history on and off. The runs have a
-key and a group. The history has little room, so the time includes the deletion of old rows. The
-table shows medians. The goal is at most a fifth more CPU time for each run.
+Two clusters run the same function at the same time, one with a history and one without. The runs
+have a key and a group. The history has little room, so the time includes the deletion of old rows.
+The table shows medians. The goal is at most a fifth more CPU time for each run.
 """
 
 import argparse
 import asyncio
 import random
 import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from itertools import count
 from pathlib import Path
 from statistics import median
@@ -28,6 +30,8 @@ AT_A_TIME = 10
 KEEP_S = 1
 ROOM_BYTES = 1 << 20
 STEPS = {"No step": 0, "Three steps": 3}
+
+Cost = Callable[[int, int], Awaitable[float]]  # (steps, runs) -> µs for each run and node
 
 _numbers = count()
 
@@ -49,43 +53,54 @@ async def burst(client: ritornello.Client, function: Any, steps: int, runs: int)
         await asyncio.sleep(0.1)
 
 
-async def measure(directory: Path, nodes: int, runs: int, rounds: int) -> bool:
-    """Print the rows for a cluster. Returns whether it has met the goal."""
+@asynccontextmanager
+async def serving(directory: Path, nodes: int, history: Any) -> AsyncIterator[Cost]:  # noqa: ANN401 - a setting
+    """Run a cluster and a worker. Yields a function that measures a burst."""
     flags = ["--history-size-bytes", str(ROOM_BYTES)]
     cluster = LocalCluster(directory, nodes=nodes, http_port=0, arguments=flags, restarts=False)
     async with cluster:
         await cluster.wait_until_ready()
         processes = [one.process.pid for one in cluster.nodes.values() if one.process]
-        app = ritornello.App(",".join(cluster.urls))
+        app = ritornello.App(",".join(cluster.urls), options=ritornello.Options(prefer="leader"))
         client = await app.opened()
+        await client.set_policy("ship", history=history)
 
         @app.function(keep=KEEP_S)
         async def ship(address: str, steps: int) -> list[str]:
             return [await app.step(label, address, number) for number in range(steps)]
 
-        async def cost_us(history: Any, steps: int) -> float:  # noqa: ANN401 - a setting
-            await client.set_policy("ship", history=history)
+        async def cost_us(steps: int, runs: int) -> float:
             before_s = cpu_s(processes)
             await burst(client, ship, steps, runs)
             await asyncio.sleep(KEEP_S + 1)  # until the results have expired
             return (cpu_s(processes) - before_s) / nodes / runs * 1e6
 
-        worker, ratios = app.worker(), []
+        worker = app.worker()
         working = asyncio.create_task(worker.run())
-        await burst(client, ship, 3, runs // 10)  # to warm up
+        yield cost_us
+        worker.stop()
+        await working
+        await client.close()
+
+
+async def measure(directory: Path, nodes: int, runs: int, rounds: int) -> bool:
+    """Print the rows for a size of cluster. Returns whether it has met the goal."""
+    ratios = []
+    async with (
+        serving(directory / "off", nodes, "off") as without,
+        serving(directory / "on", nodes, "keep") as with_history,
+    ):
+        await asyncio.gather(without(1, runs // 10), with_history(1, runs // 10))  # to warm up
         for name, steps in STEPS.items():
-            pairs = []
-            for number in range(rounds):
-                order = ("off", "keep") if number % 2 else ("keep", "off")
-                found = {one: await cost_us(one, steps) for one in order}
-                pairs.append((found["off"], found["keep"]))
+            pairs = [
+                await asyncio.gather(without(steps, runs), with_history(steps, runs))
+                for _ in range(rounds)
+            ]
             each = sorted(on / off for off, on in pairs)
             ratios.append(median(each))
             times = (f"{median(column):,.0f}" for column in zip(*pairs, strict=True))
             spread = f"{each[0]:.2f} to {each[-1]:.2f}"
             print(row(nodes, name, *times, f"{ratios[-1]:.2f}", spread), flush=True)
-        worker.stop()
-        await working
     return max(ratios) <= GOAL
 
 
@@ -101,7 +116,7 @@ def main() -> None:
     for nodes in arguments.nodes:
         with TemporaryDirectory() as folder:
             met.append(uvloop.run(measure(Path(folder), nodes, arguments.runs, arguments.rounds)))
-            sizes = [one.stat().st_size for one in Path(folder).rglob("history.db")]
+            sizes = [one.stat().st_size for one in Path(folder, "on").rglob("history.db")]
             if min(sizes) < ROOM_BYTES // 4:
                 sys.exit("a node has not kept a history")
     if not all(met):
