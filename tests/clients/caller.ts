@@ -37,14 +37,14 @@ await first(() => client.functions());
 
 test("a run is found by any key, and keeps its steps", async () => {
   const key = "a/steps ü?#%2F";
-  const run = await client.start("parcel", { kwargs: { address: "<1>" }, key });
-  const again = await client.start("parcel", { args: ["other"], key });
+  const run = await client.start("dispatch", { kwargs: { address: "<1>" }, key });
+  const again = await client.start("dispatch", { args: ["other"], key });
   assert.deepEqual([run.created, run.declared], [true, true]);
   assert.deepEqual([again.created, again.id], [false, run.id]);
-  await (await client.find("parcel", key)).send("paid");
+  await (await client.find("dispatch", key)).send("paid");
   assert.deepEqual(await run.result(), { label: "label for <1>" });
   assert.deepEqual((await all(run.steps())).map((one) => one.value), [true, "label for <1>"]);
-  const ended = await all(client.runs({ ended: true, function: "parcel", key }));
+  const ended = await all(client.runs({ ended: true, function: "dispatch", key }));
   assert.deepEqual(ended.map((one) => one.id), [run.id]);
   await assert.rejects(run.send("paid"), { code: "run_ended", outcome: "not_applied" });
 });
@@ -70,14 +70,14 @@ test("questions are answered, and a page gets a ticket for them", async () => {
 
 test("mistakes are refused", async () => {
   // @ts-expect-error
-  await assert.rejects(client.start("parcel", { kwarg: {} }), { code: "bad_request" });
+  await assert.rejects(client.start("dispatch", { kwarg: {} }), { code: "bad_request" });
   // @ts-expect-error
   await assert.rejects(all(client.runs({ phase: "finished" })), { code: "bad_request" });
-  await assert.rejects(client.start("parcel"), { code: "arguments_mismatch" });
+  await assert.rejects(client.start("dispatch"), { code: "arguments_mismatch" });
   await assert.rejects(client.run("fffff").result(), { code: "run_not_found" });
-  await assert.rejects(client.find("parcel", ".."), TypeError);
+  await assert.rejects(client.find("dispatch", ".."), TypeError);
   for (const value of [NaN, new Set([1]), Promise.resolve(1)]) {
-    await assert.rejects(client.start("parcel", { args: [value] }), TypeError);
+    await assert.rejects(client.start("dispatch", { args: [value] }), TypeError);
   }
   assert.throws(() => new Client({ urls: "" }), TypeError);
 });
@@ -115,9 +115,9 @@ test("a silent or old node is passed over, or named", async () => {
   });
   const mixed = Array.from({ length: 20 }, () => new Client({ urls: [silent, old, urls] }));
   await Promise.all(mixed.map((one) => first(() => one.functions())));
-  await assert.rejects(new Client({ urls: old }).start("parcel"), { code: "server_too_old" });
+  await assert.rejects(new Client({ urls: old }).start("dispatch"), { code: "server_too_old" });
   const late = { code: "deadline_exceeded", outcome: "unknown" };
-  await assert.rejects(new Client({ urls: silent, timeoutMs: 50 }).start("parcel"), late);
+  await assert.rejects(new Client({ urls: silent, timeoutMs: 50 }).start("dispatch"), late);
   const signal = AbortSignal.timeout(50);
   await assert.rejects(new Client({ urls: silent }).run("1").result({ signal }), {
     name: "TimeoutError",

@@ -53,7 +53,7 @@ def working(urls: str) -> Iterator[None]:
     app = App(urls)
 
     @app.function
-    def parcel(address: str) -> dict[str, str]:
+    def dispatch(address: str) -> dict[str, str]:
         app.receive("paid")
         return {"label": app.step("label for {}".format, address)}
 
