@@ -1,5 +1,7 @@
 """With `keep_steps`, each step of a run is kept, or marked as left out."""
 
+import asyncio
+
 import msgspec
 import pytest
 from aiohttp import ClientSession
@@ -48,8 +50,8 @@ async def test_a_long_timeline_is_kept_and_deleted(ritornello_server: LocalServe
 
     @app.function(keep_steps=True)
     async def count() -> None:
-        for number in range(7000):
-            await app.step(same, number)
+        for first in range(0, 7000, 100):  # these share a write, which a busy machine needs
+            await asyncio.gather(*(app.step(same, one) for one in range(first, first + 100)))
 
     async with ritornello_server.run(app), ritornello_server.client() as client:
         run = await count.start()
