@@ -9,6 +9,7 @@ overwritten. Their last copy is in SQLite's log, until `tidy` empties it.
 
 import contextlib
 import sqlite3
+import weakref
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
@@ -281,6 +282,8 @@ class HistoryFile:
             create_private(path)
         with sqlite_errors(self._name, "open"):
             self._connection = connect(path or "history", "mode=rw" if path else "mode=memory")
+        if path is None:  # nothing is lost if such a file is dropped, so Python need not warn
+            weakref.finalize(self, self._connection.close)
         try:
             self._is_loaded = True
             with self._using("open") as connection:
