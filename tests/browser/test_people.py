@@ -21,7 +21,7 @@ async def test_a_question_has_buttons_and_output_is_live(tmp_path: Path, page: "
     async with server(tmp_path) as running:
         app = ritornello.App(running.url)
 
-        @app.function(max_active=20)
+        @app.function(max_active=25)
         async def refund() -> str | None:
             for chunk in ("<b>Checking", " the order", {"cents": 300}):
                 app.emit(chunk)
@@ -53,9 +53,9 @@ async def test_a_question_has_buttons_and_output_is_live(tmp_path: Path, page: "
 
             await (await app.opened()).set_policy("refund", max_active=5)
             await page.goto(f"{running.url}/#/themes/refund")
-            await expect(page.get_by_text("set by hand; the code has 20")).to_be_visible()
+            await expect(page.get_by_text("set by hand; the code has 25")).to_be_visible()
             await page.get_by_role("button", name="Undo").click()
-            await expect(page.get_by_text("20 from the code")).to_be_visible()
+            await expect(page.get_by_text("25 from the code")).to_be_visible()
 
 
 async def test_a_journal_cannot_put_words_into_a_persons_mouth(
