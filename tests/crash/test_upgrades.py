@@ -322,7 +322,11 @@ def test_the_command_works_with_an_older_server(
     said = shell("members")
     assert said.status == 2
     assert "newer server" in said.errors
+    for words in (("functions",), ("runs", "list"), ("runs", "start", "ship")):
+        said = shell(*words)
+        assert said.status
+        assert "the server is too old" in said.errors
     # `run` is tested as `app.worker`, and `demo` starts its own server.
-    others = {"members", "context", "completion", "demo", "run"}
+    others = {"members", "functions", "context", "completion", "demo", "run"}
     left = COMMANDS.keys() - {words[0] for words in tried} - others
     assert not left, "a command was not tried with an older server"
