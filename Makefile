@@ -49,7 +49,7 @@ USUAL := not long and not faults and not browser and not clients and not kuberne
 QUICK := $(USUAL) and not slow and not alone
 
 .PHONY: test
-test: $(STAMP) ## Lint, then run the quick tests (3 minutes)
+test: $(STAMP) ## Lint, then run the quick tests (3 to 5 minutes)
 	$(MAKE) --no-print-directory -j2 lint compile-tests
 	$(MAKE) --no-print-directory test-quick
 
