@@ -26,7 +26,7 @@ class _Call(Struct):
 class Plan(NamedTuple):
     """The session of a schedule, or how it was removed."""
 
-    session_id: int = 0  # 0: there is none, or it is done
+    session_id: int = 0  # 0 if the session is missing or done
     at_ms: int | None = None
     has_begun: bool = False
     error: str = ""  # from a failure until a success

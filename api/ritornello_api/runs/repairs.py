@@ -56,7 +56,7 @@ class _Repair:
 
 
 def rewind(run: OpenRun, to: int | str) -> Operations:
-    """Keep only the first `to` entries, or those before the step with this name."""
+    """Keep only the first `to` entries, or the entries before the step with this name."""
     _check_known(run)
     return _rewinding(run, _before(run, to) if isinstance(to, str) else to).operations(run)
 

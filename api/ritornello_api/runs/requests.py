@@ -49,7 +49,7 @@ class CancelFields(Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 class RewindFields(Struct, kw_only=True, forbid_unknown_fields=True):
-    """Keep the first `to` entries of the timeline, or those before the `step` with this name."""
+    """Keep the first `to` entries of the timeline, or the entries before the named `step`."""
 
     to: ask.Messages | None = None
     step: Annotated[str, Meta(min_length=1)] | None = None

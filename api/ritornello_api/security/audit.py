@@ -1,4 +1,4 @@
-"""The audit log: who did what as an operator, and from where.
+"""The audit log: operators' actions, each with its author and address.
 
 It contains:
 

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 AUDIT = "ritornello_api.audit"  # the name of the logger, and of its kind of lines
 WAITING_MAX = 10_000  # lines of each kind
-PATIENCE_S = 2.0  # `flush` gives up if nothing is written for this long
+PATIENCE_S = 2.0  # `flush` waits this long for a blocked write
 REPORT_S = 1.0  # time between two reports of dropped lines
 # After each write, the thread waits for the GIL. With single lines, a busy node would outrun it.
 _BATCH_LINES = 256

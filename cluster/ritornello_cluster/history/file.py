@@ -282,7 +282,7 @@ class HistoryFile:
             create_private(path)
         with sqlite_errors(self._name, "open"):
             self._connection = connect(path or "history", "mode=rw" if path else "mode=memory")
-        if path is None:  # nothing is lost if such a file is dropped, so Python need not warn
+        if path is None:  # from Python 3.13 on, dropping an open connection causes a warning
             weakref.finalize(self, self._connection.close)
         try:
             self._is_loaded = True

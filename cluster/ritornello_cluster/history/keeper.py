@@ -135,7 +135,7 @@ class Keeper:
 
     def _follow(self, machine: StateMachine) -> None:
         self._machine = machine
-        # Below its level, a cluster has no history, so nothing is missing.
+        # The history begins at level 7, so earlier entries are no gap.
         self._start = self._now if machine.knows_declarations else (0, 0)
         self._unapplied: Iterator[Deleted] | None = machine.deletions()
 

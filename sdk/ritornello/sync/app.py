@@ -101,8 +101,8 @@ class App(AppBase):
         `"skip"` drops them. With `give_way`, a failing run is retried only until the next time.
 
         The cluster's history has a summary of each run that has ended. It keeps the arguments,
-        steps and result for `keep`. With `history="summary"` it keeps none of these, and with
-        `"full"` it keeps them as long as the summary.
+        steps and result for `keep`. `history="summary"` leaves out these details.
+        `"full"` keeps them as long as the summary.
 
         `final` names the types of errors that retries cannot fix. If a step raises such an error,
         the function can catch it and continue. If the function itself raises such an error, the run

@@ -89,7 +89,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         self._ending: queue.SimpleQueue[None] = queue.SimpleQueue()
         self._busy: dict[
             Held, tuple[Session, threading.Thread]
-        ] = {}  # what handlers are processing
+        ] = {}  # the sessions that handlers are processing
         self._fatal: BaseException | None = None  # a handler's KeyboardInterrupt or SystemExit
 
     # Handlers

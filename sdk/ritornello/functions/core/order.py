@@ -2,7 +2,7 @@
 
 An *activation* is one execution of a run's function on a worker, from the top. Its driver tells
 `Order` what the function asks for and what happens. Whenever the function is at rest, the driver
-calls `decide`, and does what it says.
+calls `decide`, and carries out the decision.
 
 The promise: events reach a run in the order in which they happened, one at a time, and a replay
 sees the same order. So a run does what its function would do in one asyncio process that was
@@ -14,7 +14,7 @@ sometimes paused. The rules:
    their results in the order in which they began. They hold up events and each other for a second
    at most, and no timeout.
 3. An event counts when it is given. It is written before a step begins or the run leaves. Results
-   of steps are written before the last of them is given. A step begins only after all that
+   of steps are written before the last result is given. A step begins only after all that
    happened before its call.
 4. The deadline of a timer is written once an event or another wait has followed it.
 5. A replay gives the first recorded event that a task waits for. New operations wait until the
@@ -25,7 +25,7 @@ sometimes paused. The rules:
    So the next attempt waits again.
 8. A cancellation is an event. After it, each operation that is not spared raises `Cancelled`, once
    the steps in progress have ended.
-9. The run leaves its worker when no step runs and nothing is due soon. If a task waits for
+9. The run leaves its worker when no step runs and no event is due soon. If a task waits for
    something that is no event, the run first stays for a while, and comes back after delays that
    double. So does a run in which only a loop of timers goes on beside a long wait.
 10. If the run must leave its worker, no step begins, and those in progress end first. A step that
