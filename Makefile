@@ -45,7 +45,7 @@ run: $(STAMP) ## Start three nodes, deliver webhooks with them, serve until Ctrl
 
 # Tests with these marks have targets of their own. pyproject.toml explains the marks.
 USUAL := not long and not faults and not browser and not clients and not kubernetes and not install \
-	and not s3
+	and not s3 and not postgres
 QUICK := $(USUAL) and not slow and not alone
 
 .PHONY: test
@@ -117,7 +117,8 @@ $(VENV)-compiled/.installed: pyproject.toml sdk/pyproject.toml \
 # elect one leader after another if they get too little CPU time.
 ALONE := tests/crash tests/simulation
 LONG = HYPOTHESIS_PROFILE=long $(BIN)/python -m pytest --timeout=$(LONG_TIMEOUT_S) \
-	-m "not compiled and not browser and not clients and not kubernetes and not install and not s3"
+	-m "not compiled and not browser and not clients and not kubernetes and not install and not s3 \
+	and not postgres"
 
 .PHONY: test-long
 test-long: $(STAMP) ## Run all tests, including long ones, with many more random examples
@@ -146,6 +147,10 @@ test-clients: $(VENV)/.clients tests/clients/node_modules/.installed sdk/typescr
 .PHONY: test-s3
 test-s3: $(STAMP) ## Test large values in a real S3 server (needs `weed` of SeaweedFS, from conda-forge)
 	$(BIN)/python -m pytest -m s3 tests/sdk/functions/test_s3.py
+
+.PHONY: test-postgres
+test-postgres: $(STAMP) ## Test Django and SQLAlchemy with a real PostgreSQL (needs its server)
+	$(BIN)/python -m pytest -m postgres tests/sdk
 
 # Extras that only one target needs.
 $(VENV)/.browser $(VENV)/.clients: $(STAMP)

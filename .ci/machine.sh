@@ -19,12 +19,16 @@ find_seaweedfs() {
     PATH="$PATH:$folder/bin"
 }
 
+# Debian keeps the server off the PATH.
+has_postgres() { command -v initdb >/dev/null || compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null; }
+
 # Installs the Debian packages of the programs that are missing, if it can.
 install_programs() {
     local pair packages=()
     for pair in chromium:chromium javac:default-jdk-headless npm:npm promtool:prometheus strace:strace systemd-analyze:systemd; do
         command -v "${pair%:*}" >/dev/null || packages+=("${pair#*:}")
     done
+    has_postgres || packages+=(postgresql)
     [ ${#packages[@]} = 0 ] || { apt-get update -q && apt-get install -qy --no-install-recommends "${packages[@]}"; } ||
         echo "Cannot install ${packages[*]}" >&2
 }

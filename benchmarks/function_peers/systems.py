@@ -1,7 +1,5 @@
 """The systems in the comparison, with their servers, workers and requirements."""
 
-import os
-import shutil
 import socket
 import sys
 from asyncio.subprocess import Process
@@ -9,8 +7,9 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from benchmarks.postgres import Postgres, program
 from benchmarks.programs import SystemFailed, first, last_words, running
 from ritornello.testing.ports import free_ports
 from ritornello_api.dev import HOST, LocalCluster
@@ -40,13 +39,13 @@ class System(NamedTuple):
         """How to install missing requirements. Empty if none are missing."""
         if self.package and find_spec(self.package) is None:
             return "pip install -r benchmarks/function_peers/requirements.txt"
-        missing = [one for one in self.programs if shutil.which(one) is None]
+        missing = [one for one in self.programs if program(one) is None]
         return f"put on PATH: {', '.join(missing)}" if missing else ""
 
 
-async def _done(command: list[str], log: Path, **how: Any) -> None:  # noqa: ANN401 - Popen's
+async def _done(command: list[str], log: Path) -> None:
     """Run a program until it exits. Raises `SystemFailed` if the program fails."""
-    async with running(command, log, **how) as process:
+    async with running(command, log) as process:
         if await process.wait() != 0:
             raise SystemFailed(f"{command[0]} failed:\n{last_words(log)}")
 
@@ -87,22 +86,15 @@ def _redis(fsync: str) -> Callable[[Path], AbstractAsyncContextManager[Server]]:
 
 @asynccontextmanager
 async def _postgres(directory: Path) -> AsyncIterator[Server]:
-    (port,), log = free_ports(1), directory / "postgres.log"
-    data = directory / "data"
-    data.mkdir(mode=0o700)
-    how: dict[str, Any] = {"cwd": data}
-    if os.geteuid() == 0:  # PostgreSQL refuses to run as root
-        how |= {"user": "nobody", "group": "nogroup", "extra_groups": []}
-        shutil.chown(data, "nobody", "nogroup")
-    initdb = ["initdb", "-D", str(data), "-U", "functions", "--auth", "trust", "-E", "UTF8"]
-    await _done(initdb, log, **how)
-    command = ["postgres", "-D", str(data), "-h", HOST, "-p", str(port), "-k", ""]
-    async with running(command, log, **how) as process:
-        await _until_it_listens(process, port, log)
-        url = f"postgresql://functions@{HOST}:{port}/functions"
+    server = Postgres(directory)
+    try:
+        server.start()
+        url = server.url("postgres")
         dbos = str(Path(sys.executable).with_name("dbos"))
-        await _done([dbos, "migrate", "--sys-db-url", url], log)
-        yield Server([process.pid], {"POSTGRES_URL": url})
+        await _done([dbos, "migrate", "--sys-db-url", url], directory / "dbos.log")
+        yield Server([server.process.pid] if server.process else [], {"POSTGRES_URL": url})
+    finally:
+        server.kill()
 
 
 # Workers

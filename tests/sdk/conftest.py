@@ -9,7 +9,9 @@ import uvloop
 
 import ritornello
 import ritornello.sync
+from benchmarks.postgres import Postgres
 from tests.api.servers import Running, cluster_of_three, in_a_thread, server
+from tests.postgres import new_database, serving
 
 
 def pytest_asyncio_loop_factories(
@@ -50,3 +52,22 @@ def sync_node(tmp_path: Path) -> Iterator[Running]:
 def sync_client(sync_node: Running) -> Iterator[ritornello.sync.Client]:
     with ritornello.sync.Client(sync_node.url) as found:
         yield found
+
+
+@pytest.fixture(scope="session")
+def postgres_server() -> Iterator[Postgres]:
+    with serving() as running:
+        yield running
+
+
+@pytest.fixture
+def postgres(postgres_server: Postgres) -> Postgres:
+    """A running PostgreSQL, which the test may kill and restart."""
+    postgres_server.start()
+    return postgres_server
+
+
+@pytest.fixture
+def postgres_database(postgres: Postgres) -> str:
+    """The name of an empty database."""
+    return new_database(postgres)
