@@ -1,0 +1,28 @@
+"""Durable functions in a Django project. Add `"ritornello.django"` to `INSTALLED_APPS`.
+
+    # shop/durable.py
+    from ritornello.django import app
+
+    @app.function
+    def ship(order_id: int) -> None: ...
+
+`app` is a `ritornello.sync.App`, made from the setting `RITORNELLO`. The module `durable` of each
+installed app is imported when Django starts. `manage.py ritornello run` starts a worker.
+"""
+
+from typing import TYPE_CHECKING
+
+from ritornello.django.conf import project_app
+from ritornello.sync import App
+
+__all__ = ["app"]
+
+app: App  # the project's app
+
+if not TYPE_CHECKING:  # a type checker would accept any name
+
+    def __getattr__(name: str) -> App:
+        # Made at first use, because the settings may name a module that imports models.
+        if name != "app":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return project_app()
