@@ -6,6 +6,7 @@ from ritornello.functions.current import CurrentRun, current_run, step_key
 from ritornello.functions.function import Function
 from ritornello.functions.messages import Message
 from ritornello.functions.runs import Run
+from ritornello.functions.starter import Starter
 from ritornello.functions.steps import Step
 from ritornello.functions.views.timeline import RunView, StepView
 from ritornello.functions.world.large import Cleaned
@@ -21,6 +22,7 @@ __all__ = [
     "Message",
     "Run",
     "RunView",
+    "Starter",
     "Step",
     "StepView",
     "current_run",

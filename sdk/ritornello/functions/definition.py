@@ -21,7 +21,6 @@ from ritornello.times import duration_of
 
 History = Literal["summary", "keep", "full"]
 
-_OWN = ("key", "after", "priority", "group")  # arguments of `start`
 _MANY = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
 
@@ -88,11 +87,9 @@ class Definition:
         self.signature = inspect.signature(call)
         kinds = {one.kind for one in self.signature.parameters.values()}
         self._is_simple = kinds <= {inspect.Parameter.POSITIONAL_OR_KEYWORD}
-        for one in self.signature.parameters.values():
-            if one.kind is one.KEYWORD_ONLY and one.name in _OWN:
-                raise ValueError(
-                    f"{found} cannot have the keyword argument {one.name}: `start` has it too"
-                )
+        parameters = self.signature.parameters.values()
+        self.keywords = [one.name for one in parameters if one.kind is one.KEYWORD_ONLY]
+        for one in parameters:
             if schedule and one.default is one.empty and one.kind not in _MANY:
                 raise ValueError(
                     f"{found} has a schedule, so its argument {one.name} needs a default"

@@ -12,15 +12,15 @@ from ritornello import fields as say
 from ritornello.client import Client
 from ritornello.errors import IdempotencyMismatch, WrongPhase
 from ritornello.fields import Seconds
-from ritornello.functions.definition import Definition, time_text
+from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current, doing
 from ritornello.functions.runs import Run, as_step, awaited, if_missing
 from ritornello.functions.schedules import KEY
-from ritornello.functions.starting import First, Start
+from ritornello.functions.starter import StartBase, Starter
+from ritornello.functions.starting import First, Start, check_group, check_key, delay_of
 from ritornello.functions.values.messages import write_message
 from ritornello.functions.world.others import cancel_these
 from ritornello.models import SessionView
-from ritornello.times import seconds_of
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -41,26 +41,8 @@ class FunctionBase:
         self.__doc__ = definition.call.__doc__
         self.__wrapped__ = definition.call
 
-    def _check_key(self, key: str | None) -> None:
-        if key == KEY and self._definition.schedule is not None:
-            raise ValueError(f"the key {KEY!r} is reserved for the schedule of {self.__name__}")
 
-    def _check_group(self, group: str | None) -> None:
-        if not group and self._definition.defaults.get("in_order"):
-            raise ValueError(f"{self.__name__} has in_order=True, so start its runs with group=...")
-
-    def _start(self, after: Seconds, priority: int | None) -> Start:
-        definition = self._definition
-        after_s = seconds_of(after, "after", definition.now_ms / 1000)
-        if definition.deadline_s is not None and after_s >= definition.deadline_s:
-            raise ValueError(
-                f"after is {after}, but {self.__name__} must end within "
-                f"{time_text(definition.deadline_s)} of its `start`"
-            )
-        return Start(self._app, definition, after_s, priority)
-
-
-class Function(FunctionBase, Generic[P, R]):
+class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[P, R]):
     """A durable function. A direct call runs the function in this process, without a server."""
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
@@ -72,29 +54,21 @@ class Function(FunctionBase, Generic[P, R]):
     def _run(self, id: str, key: str | None, *, created: bool = False) -> Run[R]:
         return Run(self._app, self._definition, id, key, created=created)
 
-    @awaited
-    async def start(
+    def options(
         self,
-        /,
-        *args: Any,  # noqa: ANN401 - of any function
+        *,
         key: str | None = None,
         after: Seconds = 0,
         priority: int | None = None,
         group: str | None = None,
-        **kwargs: Any,  # noqa: ANN401
-    ) -> Run[R]:
-        """Start a run on any worker. Returns as soon as the cluster has stored the run.
+    ) -> Starter[P, R]:
+        """Give the options of `start` separately, so that type checkers check all arguments.
 
-        If there is already a run with this `key`, or its result is still kept, returns that run.
-        Its `created` is then False. `after`, `priority` and `group` are the same as in
-        `Client.new`. Raises TypeError if the arguments do not fit the function.
+            run = await ship.options(key="order-1", after="1h").start(order)
+
+        The function's own parameters can then have these names too.
         """
-        self._check_key(key)
-        self._check_group(group)
-        first = First(key, self._definition.call_with(args, kwargs), group)
-        start = self._start(after, priority)
-        run: Run[R] = await start.one(first, (key, *args), kwargs, self._run)
-        return run
+        return Starter(self._app, self._definition, self._run, key, after, priority, group)
 
     @awaited
     async def start_many(
@@ -116,17 +90,18 @@ class Function(FunctionBase, Generic[P, R]):
         named = [*calls.items()] if isinstance(calls, Mapping) else [(None, one) for one in calls]
         firsts: list[First] = []
         for key, args in named:
-            self._check_key(key)
+            check_key(self._definition, key)
             if not isinstance(args, tuple):
                 kind = type(args).__name__
                 raise TypeError(
                     f'the arguments of a run must be a tuple, such as ("order-1",), not {kind}'
                 )
             own_group = group(*args) if callable(group) else group
-            self._check_group(own_group)
+            check_group(self._definition, own_group)
             firsts.append(First(key, self._definition.call_with(args, {}), own_group))
         compared = tuple((key, *args) for key, args in named)
-        return await self._start(after, priority).many(firsts, (compared,), self._run)
+        start = Start(self._app, self._definition, delay_of(self._definition, after), priority)
+        return await start.many(firsts, (compared,), self._run)
 
     @awaited
     async def get(self, key: str) -> Run[R]:
@@ -193,7 +168,7 @@ class Function(FunctionBase, Generic[P, R]):
         """
         definition = self._definition
         if start is not None:
-            self._check_group(None)
+            check_group(definition, None)
         json = write_message(data, f"the message {name}")
         call = None if start is None else definition.call_with(start, {})
 

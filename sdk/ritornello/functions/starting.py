@@ -8,12 +8,15 @@ from msgspec.structs import replace
 
 from ritornello.client import Client
 from ritornello.errors import BadRequest, Forbidden, LimitExceeded, TxnAborted
+from ritornello.fields import Seconds
 from ritornello.functions.core.records import Call
-from ritornello.functions.definition import Definition
+from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Task, Work, current
 from ritornello.functions.execution.operations import do
 from ritornello.functions.runs import step_for
+from ritornello.functions.schedules import KEY
 from ritornello.models import Created
+from ritornello.times import seconds_of
 
 _PAGE_RUNS = 127  # the cluster's default limit for operations of a transaction, without the link
 _PAGE_BYTES = 1 << 20
@@ -28,6 +31,29 @@ class First(NamedTuple):
     key: str | None
     call: Call
     group: str | None
+
+
+def check_key(definition: Definition, key: str | None) -> None:
+    """Refuse the key of the function's schedule."""
+    if key == KEY and definition.schedule is not None:
+        raise ValueError(f"the key {KEY!r} is reserved for the schedule of {definition.name}")
+
+
+def check_group(definition: Definition, group: str | None) -> None:
+    """Refuse a run without a group if the function needs one."""
+    if not group and definition.defaults.get("in_order"):
+        raise ValueError(f"{definition.name} has in_order=True, so start its runs with group=...")
+
+
+def delay_of(definition: Definition, after: Seconds) -> float:
+    """Convert `after` to seconds. Refuses a time after the function's deadline."""
+    after_s = seconds_of(after, "after", definition.now_ms / 1000)
+    if definition.deadline_s is not None and after_s >= definition.deadline_s:
+        raise ValueError(
+            f"after is {after}, but {definition.name} must end within "
+            f"{time_text(definition.deadline_s)} of its `start`"
+        )
+    return after_s
 
 
 class Start:

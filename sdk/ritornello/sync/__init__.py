@@ -13,7 +13,7 @@ Threads can share clients and sessions.
 
 from ritornello.sync.app import App, FunctionWorker
 from ritornello.sync.client import Client, Txn
-from ritornello.sync.functions import Function, Run
+from ritornello.sync.functions import Function, Run, Starter
 from ritornello.sync.session import Session
 from ritornello.sync.steps import Step
 from ritornello.sync.worker import Handle, Handler, Middleware, Worker
@@ -28,6 +28,7 @@ __all__ = [
     "Middleware",
     "Run",
     "Session",
+    "Starter",
     "Step",
     "Txn",
     "Worker",

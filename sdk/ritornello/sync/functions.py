@@ -4,9 +4,11 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from ritornello import functions as waiting
+from ritornello.fields import Seconds
 from ritornello.functions.execution.activation import current, within
 from ritornello.functions.function import FunctionBase
 from ritornello.functions.runs import RunBase
+from ritornello.functions.starter import StartBase, StarterBase
 from ritornello.sync import front
 
 A = ParamSpec("A")
@@ -37,6 +39,12 @@ def blocking(
 ) -> Callable[Concatenate["Function[P, R]", A], list["Run[R]"]]: ...
 
 
+@overload
+def blocking(
+    method: Callable[Concatenate[waiting.Starter[P, R], A], Coroutine[Any, Any, waiting.Run[R]]],
+) -> Callable[Concatenate["Starter[P, R]", A], "Run[R]"]: ...
+
+
 def blocking(method: Callable[..., Coroutine[Any, Any, Any]]) -> Any:
     """Like `front.blocking`. For type checkers, returned runs have this module's type `Run`."""
     return front.blocking(method)
@@ -55,7 +63,13 @@ class Run(RunBase, Generic[R]):
     forget = front.blocking(waiting.Run.forget)
 
 
-class Function(FunctionBase, Generic[P, R]):
+class Starter(StarterBase[P], Generic[P, R]):
+    """A durable function with options for its runs."""
+
+    start = blocking(waiting.Starter[P, R].start)
+
+
+class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
     """A durable function. A direct call runs the function in this process, without a server."""
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -67,7 +81,22 @@ class Function(FunctionBase, Generic[P, R]):
     def _run(self, id: str, key: str | None, *, created: bool = False) -> Run[R]:
         return Run(self._app, self._definition, id, key, created=created)
 
-    start = blocking(waiting.Function[P, R].start)
+    def options(
+        self,
+        *,
+        key: str | None = None,
+        after: Seconds = 0,
+        priority: int | None = None,
+        group: str | None = None,
+    ) -> Starter[P, R]:
+        """Give the options of `start` separately, so that type checkers check all arguments.
+
+            run = ship.options(key="order-1", after="1h").start(order)
+
+        The function's own parameters can then have these names too.
+        """
+        return Starter(self._app, self._definition, self._run, key, after, priority, group)
+
     start_many = blocking(waiting.Function[P, R].start_many)
     get = blocking(waiting.Function[P, R].get)
     cancel_all = front.blocking(waiting.Function.cancel_all)

@@ -202,6 +202,9 @@ async def ship(address: str, *, express: bool = False) -> bytes:
 async def functions() -> None:
     assert_type(await ship("Berlin", express=True), bytes)
     run = await ship.start("Berlin", key="order-1", after=timedelta(hours=1))
+    assert_type(await ship.start("Berlin", express=True), ritornello.Run[bytes])
+    assert_type(await ship.start("Berlin", express=True, group="eu"), ritornello.Run[bytes])
+    assert_type(await ship.options(key="order-1").start("Berlin"), ritornello.Run[bytes])
     assert_type(run.id, str)
     assert_type(await run.result(timeout="30s"), bytes)
     assert_type(await (await ship.get("order-1")).result(), bytes)
@@ -225,6 +228,10 @@ def pack(order: str, count: int = 1) -> int:
 def sync_functions() -> None:
     assert_type(pack("order-1", count=2), int)
     assert_type(pack.start("order-1", key="order-1").result(), int)
+    assert_type(pack.start("order-1", count=2).result(), int)
+    assert_type(pack.start("order-1", after="1h").result(), int)
+    assert_type(pack.start("order-1", priority=1).result(), int)
+    assert_type(pack.options(after="1h").start("order-1", count=2).result(), int)
     assert_type(pack.get("order-1").result(), int)
     runs = pack.start_many({"order-1": ("order-1", 2)})
     assert_type(next(sync_app.as_completed(runs, timeout="1h")).result(), int)
