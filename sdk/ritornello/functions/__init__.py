@@ -4,6 +4,7 @@ from ritornello.functions.app import App, FunctionWorker
 from ritornello.functions.core.interruptions import Cancelled, Later
 from ritornello.functions.current import CurrentRun, current_run, step_key
 from ritornello.functions.function import Function
+from ritornello.functions.hooks import Hooks
 from ritornello.functions.messages import Message
 from ritornello.functions.runs import Run
 from ritornello.functions.starter import Starter
@@ -18,6 +19,7 @@ __all__ = [
     "CurrentRun",
     "Function",
     "FunctionWorker",
+    "Hooks",
     "Later",
     "Message",
     "Run",

@@ -19,7 +19,7 @@ from ritornello.functions.ends import Ends, results_of
 from ritornello.functions.execution import asking, operations
 from ritornello.functions.execution.activation import Activation, current, doing
 from ritornello.functions.execution.attempt import Attempt
-from ritornello.functions.execution.hooks import Hooks
+from ritornello.functions.execution.loop import WatchedLoop
 from ritornello.functions.execution.tasks import TaskActivation
 from ritornello.functions.execution.threads import check_thread
 from ritornello.functions.function import Function
@@ -303,7 +303,7 @@ class FunctionWorker(WorkerShell[App, Worker]):
         With `handle_signals`, SIGTERM, SIGINT and SIGBREAK (on Windows) stop the worker. This works
         only in the main thread.
         """
-        Hooks.of(asyncio.get_running_loop())
+        WatchedLoop.of(asyncio.get_running_loop())
         client = await self._app.opened()
         worker = Worker(client, concurrency=self._concurrency, options=self._options)
         for definition in self._app.definitions:

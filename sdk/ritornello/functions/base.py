@@ -18,6 +18,7 @@ from ritornello.functions.defaults import defaults_of
 from ritornello.functions.definition import Definition, History
 from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import current, doing
+from ritornello.functions.hooks import Around, Hooks, check_hooks
 from ritornello.functions.planning import log_unserved_runs, send_limits, send_limits_again
 from ritornello.functions.presence import Presence, Working
 from ritornello.functions.schedules import Missed, Plans, Schedule
@@ -53,6 +54,7 @@ class AppBase:
         tls: ssl.SSLContext | None = None,
         options: Options | None = None,
         large_values: str | os.PathLike[str] | None = None,
+        hooks: Iterable[Hooks] = (),
     ) -> None:
         """Takes the same arguments as `Client`. The app connects when it is first used.
 
@@ -62,6 +64,8 @@ class AppBase:
         `large_values` is a folder, or `s3://bucket/prefix`, for arguments, results and messages
         that are too large for the cluster. Without `urls`, the default is the environment variable
         `RITORNELLO_LARGE_VALUES`. Each cluster needs its own.
+
+        `hooks` run around workers, attempts and steps, the first outermost: see `Hooks`.
         """
         if large_values is None and urls is None:
             large_values = os.environ.get("RITORNELLO_LARGE_VALUES") or None
@@ -72,6 +76,15 @@ class AppBase:
         self._options = options
         self._definitions: dict[int, Definition] = {}  # by theme
         self._workers: WeakSet[WorkerShell[Any, Any]] = WeakSet()  # running ones
+        self.hooks: list[Hooks] = []  # not for users
+        for one in hooks if isinstance(hooks, Iterable) else [hooks]:
+            self.add_hooks(one)
+
+    def add_hooks(self, hooks: Hooks) -> None:
+        """Add hooks inside those that the app has. Do this before a worker starts."""
+        check_hooks(hooks)
+        if hooks not in self.hooks:
+            self.hooks.append(hooks)
 
     def _client_arguments(self) -> dict[str, Any]:
         return {
@@ -238,6 +251,7 @@ class AppBase:
             history=history,
         )
         made.app = self
+        made.hooks = self.hooks
         made.large = LargeValues(self._store, made.name, self._blocking)
         before = self._definitions.get(made.theme)
         if before is not None:
@@ -271,10 +285,13 @@ class WorkerShell(Generic[A, W]):
         self._is_stopped = False
         self._plans: Plans = {}
         self._presence: Presence | None = None
+        self._around: Around | None = None
         self.prepare: Callable[[W], object] | None = None  # called before `run`. Not for users
 
     async def _begin(self, worker: W) -> None:
         self._worker = worker
+        self._around = Around(self._app.hooks, lambda one: one.worker())
+        self._around.enter()
         client = self._client = await self._app.opened()
         definitions = self._app.definitions
         presence = self._presence = Presence(client.core, worker, definitions, self._plans)
@@ -296,9 +313,13 @@ class WorkerShell(Generic[A, W]):
 
     async def _leave(self) -> None:
         presence, self._presence = self._presence, None
-        if presence is not None:
-            with suppress(ClientClosed):
-                await self._client.front.wait(presence.leave())
+        try:
+            if presence is not None:
+                with suppress(ClientClosed):
+                    await self._client.front.wait(presence.leave())
+        finally:
+            if self._around is not None:
+                self._around.leave(None)
 
     def renew(self) -> "Future[bool] | None":
         """Renew the worker's record now, if it runs. Not for users."""

@@ -1,6 +1,8 @@
 """What a function and its steps can find out about their own run."""
 
+from collections.abc import Mapping
 from datetime import UTC, datetime
+from types import MappingProxyType
 
 from ritornello.functions.execution.activation import Activation, current, doing
 
@@ -21,6 +23,21 @@ class CurrentRun:
     def key(self) -> str | None:
         """The run's key. If a function has started the run without one, it is a generated key."""
         return self._activation.world.view.key
+
+    @property
+    def function(self) -> str:
+        """The name of the run's function."""
+        return self._activation.definition.name
+
+    @property
+    def group(self) -> str | None:
+        """The run's group, if it was started with one."""
+        return self._activation.world.view.group or None
+
+    @property
+    def context(self) -> Mapping[str, str]:
+        """What `Hooks.carry` has returned where the run was started. It stays after a restart."""
+        return MappingProxyType(self._activation.journal.call.context)
 
     @property
     def attempt(self) -> int:

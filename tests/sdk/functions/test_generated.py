@@ -19,7 +19,7 @@ from ritornello.functions.core.order import Order
 from ritornello.functions.core.unwritten import Item, Unwritten
 from ritornello.functions.core.waits import Branch, For, Wait
 from ritornello.functions.execution.activation import Activation, Work
-from ritornello.functions.execution.hooks import Hooks
+from ritornello.functions.execution.loop import WatchedLoop
 from ritornello.functions.execution.tasks import TaskActivation
 from ritornello.functions.values.arguments import Arguments, Known
 from tests.sdk.functions.generator.changed import trials as changed
@@ -129,7 +129,7 @@ RULES: dict[str, tuple[Any, Check, int]] = {
         oracle.check,
         13,
     ),
-    "2: rest": (patch.object(Hooks, "rest", _ten_rounds), oracle.check, 7),
+    "2: rest": (patch.object(WatchedLoop, "rest", _ten_rounds), oracle.check, 7),
     "3: write first": (_around(Unwritten, "add", _steps_need_no_write), oracle.check, 272),
     "3: events first": (_around(Order, "ask", _steps_come_first), oracle.check, 25),
     "4: deadlines": (_around(Order, "_note_waits", _no_deadlines), oracle.check, 16),

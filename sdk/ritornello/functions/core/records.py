@@ -111,6 +111,7 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     last: Round | None = None
     failing: str = ""  # the last error of a schedule, from a failed round until one returns
     by_hand: bool = False  # whether somebody has asked a schedule to run now
+    context: dict[str, str] = {}  # what hooks have carried from the start
 
 
 class Trouble(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -11,7 +11,7 @@ import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from functools import partial
 from hashlib import blake2b
@@ -48,6 +48,7 @@ from ritornello.functions.core.waits import (
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.children import Children
 from ritornello.functions.execution.tries import ONCE, PutOff, Tries
+from ritornello.functions.hooks import Around
 from ritornello.functions.values.arguments import Known
 from ritornello.functions.values.encoding import NotKept, encode
 from ritornello.functions.values.final import Raised, summary_of
@@ -182,6 +183,8 @@ def exit_error(error: SystemExit) -> RuntimeError:
 
 class Activation(ABC):
     """One execution of a function, from the top."""
+
+    around_step: "Callable[[Activation, str], Around] | None" = None  # set if there are hooks
 
     def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
         self.world = world
@@ -501,7 +504,7 @@ class Activation(ABC):
             self.world.step_begins(step, self._report_slow)
             self._check_hold()
             try:
-                if work.tries is ONCE:
+                if work.tries is ONCE and self.around_step is None:
                     found = self._call_step(step, begun_s)
                     if type(found) is CoroutineType or isawaitable(found):
                         found = await found
@@ -548,8 +551,17 @@ class Activation(ABC):
         return found
 
     async def _once(self, step: Wait) -> Any:  # noqa: ANN401 - of any function
-        found = self._call_step(step, time.monotonic())
-        return await found if isawaitable(found) else found
+        """Try a step once. Its hooks are outside of its timeout, so that they get the error."""
+        timeout_s = step.work.tries.timeout_s
+        with self._hooks_of(step):
+            async with nullcontext() if timeout_s is None else asyncio.timeout(timeout_s):
+                found = self._call_step(step, time.monotonic())
+                return await found if isawaitable(found) else found
+
+    def _hooks_of(self, step: Wait) -> Around | nullcontext[None]:
+        if self.around_step is None:
+            return nullcontext()
+        return self.around_step(self, step.record.name or step.record.step or "")
 
     def _failure_of(self, step: Wait, error: BaseException) -> BaseException:
         """Return the error that the function gets for a step."""

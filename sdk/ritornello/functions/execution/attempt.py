@@ -28,9 +28,11 @@ from ritornello.functions.core.interruptions import is_cancel_in
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.order import ROOM
 from ritornello.functions.core.records import CANCEL, ENDED, NO_VALUE, Call, Record, Round, Trouble
+from ritornello.functions.current import CurrentRun
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution import asking
 from ritornello.functions.execution.activation import Activation
+from ritornello.functions.hooks import Around
 from ritornello.functions.schedules import HAND_BACK_S, HANDED_BACK, Plans, Schedule
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import summary_of
@@ -76,6 +78,8 @@ class Attempt:
         self._world = world
         self._activate = activate
         self.activation: Activation | None = None  # None if the journal cannot be read
+        self._around: Around | None = None
+        self._error: Exception | None = None  # for the hooks
 
     async def work(self) -> Verdict | None:
         """Run the function once. Returns the verdict for the run, or raises the function's error.
@@ -96,11 +100,24 @@ class Attempt:
                     return await self._end(ending)
             assert ending.failure is not None  # noqa: S101 - for mypy
             if world.loss is None:
+                self._error = ending.failure
                 await self._fail(ending, ending.failure)
             raise ending.failure  # noqa: TRY301 - for the worker, which counts failures
         except BaseException as error:
             self._log_interruption(error)
             raise
+        finally:
+            if self._around is not None:
+                self._around.leave(self._error)
+            self._error = None  # its traceback refers to this object
+
+    def _enter_hooks(self, activation: Activation) -> None:
+        hooks, run = (*self._definition.hooks,), CurrentRun(activation)
+        activation.around_step = lambda it, name: Around(
+            hooks, lambda one: one.step(CurrentRun(it), name)
+        )
+        self._around = Around(hooks, lambda one: one.attempt(run))
+        self._around.enter()
 
     @property
     def _run(self) -> str:
@@ -132,6 +149,8 @@ class Attempt:
                 return ending
             activation = self.activation
             journal = activation.journal
+        if definition.hooks:
+            self._enter_hooks(activation)
         if world.failures > definition.attempts:  # perhaps the run crashes its workers
             reason = in_a_row(world.failures - 1, self._last_failure())
             ending = given_up(reason, self._circumstances())
@@ -195,6 +214,7 @@ class Attempt:
         elif isinstance(verdict, Store) and verdict.pause_group:
             verdict = await self._pause_group(verdict)
         if isinstance(verdict, Park) and ending.failure is None:
+            self._error = verdict
             _log.error("%s is parked: %s", self._run, one_line(verdict.reason))
         return verdict
 
@@ -295,7 +315,7 @@ class Attempt:
         try:
             was = activation.journal.call
             call = replace(call, parent=was.parent, failing=was.failing, last=Round("restarted"))
-            call = replace(call, received=activation.journal.left)
+            call = replace(call, received=activation.journal.left, context=was.context)
             await self._begin_anew(activation, await self._definition.large.chunk_of(call))
         except (BadRequest, LimitExceeded) as error:
             if error.retryable:

@@ -24,7 +24,7 @@ from ritornello.functions.core.waits import For, Outside, State, Stop, Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation, Task, current, exit_error
 from ritornello.functions.execution.blocked import outside_of
-from ritornello.functions.execution.hooks import Hooks, Make
+from ritornello.functions.execution.loop import Make, WatchedLoop
 from ritornello.functions.world.interface import World
 from ritornello.verdicts import Park
 
@@ -69,7 +69,7 @@ class TaskActivation(Activation):
     def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
         super().__init__(world, definition, journal)
         self._loop = asyncio.get_running_loop()
-        self._hooks = Hooks.of(self._loop)
+        self._watched = WatchedLoop.of(self._loop)
         self._main: asyncio.Task[Any] | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}  # of the function, besides `_main`
         self._steps: dict[Wait, asyncio.Task[None]] = {}
@@ -90,7 +90,7 @@ class TaskActivation(Activation):
         context.run(current.set, Task(self))
         self.world.watch_mail(self._wake_safely)
         # In its own task, so that the function can be cancelled.
-        self._main = main = self._hooks.make(_call(function), context=context)
+        self._main = main = self._watched.make(_call(function), context=context)
         main.add_done_callback(self._wake)
         try:
             await self._drive(main)
@@ -125,7 +125,7 @@ class TaskActivation(Activation):
             if self._is_simple and self.is_blank:
                 return
             if not self._is_simple and (self.is_stirred or self._tasks or not _has_turn(main)):
-                await self._hooks.rest(self)
+                await self._watched.rest(self)
             if main.done() and not has_ended:
                 has_ended = True
                 self._close(None if main.cancelled() else main.exception())
@@ -374,7 +374,7 @@ class TaskActivation(Activation):
             else:
                 context: Context = step.work.context
                 context.run(current.set, None)
-                task = self._steps[step] = self._hooks.make(self._do(step), context=context)
+                task = self._steps[step] = self._watched.make(self._do(step), context=context)
                 task.add_done_callback(partial(self._step_ended, step), context=context)
 
     def _step_ended(self, step: Wait, task: asyncio.Task[None]) -> None:

@@ -1,6 +1,5 @@
 """How often and how long a step is tried."""
 
-import asyncio
 import inspect
 import logging
 from collections.abc import Awaitable, Callable
@@ -64,10 +63,7 @@ class Tries(NamedTuple):
         pause_s = self.pause_s
         for attempt in count(1):
             try:
-                if self.timeout_s is None:
-                    return await once()
-                async with asyncio.timeout(self.timeout_s):
-                    return await once()
+                return await once()
             except (Park, Later):
                 raise
             except final:

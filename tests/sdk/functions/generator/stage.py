@@ -18,7 +18,7 @@ import ritornello
 import ritornello.sync
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution import attempt
-from ritornello.functions.execution.hooks import Hooks
+from ritornello.functions.execution.loop import WatchedLoop
 from ritornello.functions.execution.tasks import TaskActivation
 from ritornello.functions.execution.threads import ThreadActivation
 from ritornello.sync.front import run
@@ -147,7 +147,7 @@ class Stage:
             else:
                 loop = Loop(self.clock, self.random)
                 loop.set_task_factory(_make_task)
-                Hooks.of(loop)
+                WatchedLoop.of(loop)
                 loop.errors = self.wrong
                 loop.run_while(lambda: not self.wrong and not is_over())
         if self.wrong:

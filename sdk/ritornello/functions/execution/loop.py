@@ -22,7 +22,7 @@ Callback = Callable[..., object]
 Make = Callable[..., asyncio.Task[Any]]
 
 
-class Hooked(Protocol):
+class Watcher(Protocol):
     """An activation with an event loop."""
 
     is_stirred: bool  # whether a callback of the function was scheduled
@@ -60,7 +60,7 @@ class _Task(asyncio.Task[Any]):
         return self._number
 
 
-class Hooks:
+class WatchedLoop:
     """The task factory of an event loop, and stand-ins for its methods."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -80,10 +80,10 @@ class Hooks:
         loop.set_task_factory(self)
 
     @classmethod
-    def of(cls, loop: asyncio.AbstractEventLoop) -> "Hooks":
-        """Return the hooks of a loop, and install them if necessary."""
+    def of(cls, loop: asyncio.AbstractEventLoop) -> "WatchedLoop":
+        """Return the stand-ins of a loop, and install them if necessary."""
         factory = loop.get_task_factory()
-        return factory if isinstance(factory, Hooks) else cls(loop)
+        return factory if isinstance(factory, WatchedLoop) else cls(loop)
 
     def __call__(
         self,
@@ -96,7 +96,7 @@ class Hooks:
         # Tasks that close unused async generators can start at any time, so they are not numbered.
         if parent is None or type(work).__name__ == _CLOSING:
             return self.make(work, **how)
-        return _hooked(parent).start_task(parent, partial(self.make, work), how)
+        return _watcher(parent).start_task(parent, partial(self.make, work), how)
 
     def make(
         self,
@@ -138,17 +138,17 @@ class Hooks:
         task = current.get()
         if task is not None and asyncio._get_running_loop() is self._loop:  # noqa: SLF001 - or a thread
             task.handles_error()
-            _hooked(task).expect_anything()
+            _watcher(task).expect_anything()
         return self._time()
 
     def run_in_executor(self, *args: Any) -> asyncio.Future[Any]:  # noqa: ANN401
         """Stands in for the loop's method."""
         job, task = self._run_in_executor(*args), current.get()
-        if task is None or not _hooked(task).is_open:
+        if task is None or not _watcher(task).is_open:
             return job
-        return _hooked(task).start_thread(task, asyncio.ensure_future(job))
+        return _watcher(task).start_thread(task, asyncio.ensure_future(job))
 
-    async def rest(self, activation: Hooked) -> None:
+    async def rest(self, activation: Watcher) -> None:
         """Return when the function has no callback left. The loop calls them in order."""
         self._resting += 1
         self._methods["call_soon"] = self._stir
@@ -166,17 +166,17 @@ class Hooks:
     def _stir(self, callback: Callback, *args: object, context: Context | None = None) -> object:
         task = current.get() if context is None else context.get(current)
         if task is not None:
-            _hooked(task).is_stirred = True
+            _watcher(task).is_stirred = True
         return self._call_soon(callback, *args, context=context)
 
 
-def _hooked(task: Task) -> Hooked:
-    return cast("Hooked", task.activation)
+def _watcher(task: Task) -> Watcher:
+    return cast("Watcher", task.activation)
 
 
 def _timer(task: Task, delay_s: float, call: tuple[Any, ...], context: Context | None) -> object:
     """Create a timer of the run. Returns None if the timer is not one of asyncio's own."""
-    activation = _hooked(task)
+    activation = _watcher(task)
     if not activation.is_open:
         return None
     activation.expect_anything()

@@ -1,0 +1,154 @@
+"""Hooks: code of a program that runs around workers, attempts and steps."""
+
+import inspect
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager, nullcontext
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from ritornello.functions.core.interruptions import Later, found_in
+
+if TYPE_CHECKING:
+    from ritornello.functions.current import CurrentRun
+
+CONTEXT_BYTES = 16_384
+
+_log = logging.getLogger("ritornello.functions")
+
+
+class Hooks:
+    """Subclass this to run your own code around workers, attempts and steps.
+
+        class Tenants(ritornello.Hooks):
+            def carry(self):
+                return {"tenant": tenant.get()}
+
+            @contextmanager
+            def attempt(self, run):
+                tenant.set(run.context.get("tenant"))
+                yield  # the function runs here
+
+        app = ritornello.App(hooks=[Tenants()])
+
+    The same hooks work for `def` and `async def` functions. A hook cannot swallow an error. An
+    error at the end of a hook is logged, and changes nothing else.
+    """
+
+    def carry(self) -> Mapping[str, str]:
+        """Return texts that a new run gets as `CurrentRun.context`. Called where it is started.
+
+        All hooks together can carry 16 KiB of JSON. With more, or after an error, no run starts.
+        """
+        return {}
+
+    def attempt(self, run: "CurrentRun") -> AbstractContextManager[object]:  # noqa: ARG002
+        """Return a context manager for each time that a worker runs the function from the top.
+
+        The function and its steps see the context variables that it sets, and other runs do not.
+        It gets the error of a failed attempt, or `Park` if the run is parked for another reason.
+        A sleep, `Later`, a cancellation, and a worker that stops or loses the run are no errors.
+        If it raises an error at its beginning, the attempt fails with that error.
+        """
+        return nullcontext()
+
+    def step(self, run: "CurrentRun", name: str) -> AbstractContextManager[object]:  # noqa: ARG002
+        """Return a context manager for each try of a step, in the thread that does the step.
+
+        A step that returns its recorded result calls no hook. If the hook raises an error at its
+        beginning, the step is not done, and fails with that error. `Park` parks the run.
+        """
+        return nullcontext()
+
+    def worker(self) -> AbstractContextManager[object]:
+        """Return a context manager for the life of a worker, in the worker's own process."""
+        return nullcontext()
+
+
+def check_hooks(hooks: object) -> None:
+    """Raise TypeError for hooks that could not work."""
+    if not isinstance(hooks, Hooks):
+        if isinstance(hooks, type) and issubclass(hooks, Hooks):
+            raise TypeError(f"hooks must be objects: write {hooks.__name__}(), with parentheses")
+        raise TypeError(f"hooks must inherit from ritornello.Hooks, and {hooks!r} does not")
+    for name in ("carry", "attempt", "step", "worker"):
+        method, what = getattr(hooks, name), f"{type(hooks).__name__}.{name}"
+        written = inspect.unwrap(method)
+        if inspect.iscoroutinefunction(written) or inspect.isasyncgenfunction(written):
+            raise TypeError(f"write {what} without `async`: it works for `async def` functions too")
+        if name != "carry" and inspect.isgeneratorfunction(method):
+            raise TypeError(f"{what} has a `yield`, so it needs @contextlib.contextmanager")
+
+
+def carried_by(hooks: Iterable[Hooks]) -> dict[str, str]:
+    """Collect the context for a new run. Raises TypeError, ValueError, and errors of the hooks."""
+    context: dict[str, str] = {}
+    for one in hooks:
+        found, what = one.carry(), f"{type(one).__name__}.carry"
+        if not isinstance(found, Mapping):
+            raise TypeError(f"{what} must return a dict, not {type(found).__name__}")
+        for name, value in found.items():
+            if not isinstance(name, str) or not isinstance(value, str):
+                raise TypeError(
+                    f"{what} must return texts as keys and values, but {name!r} is "
+                    f"{type(value).__name__}: convert both with str()"
+                )
+            context[str.__str__(name)] = str.__str__(value)  # msgspec refuses subclasses
+    if context and (size := len(msgspec.json.encode(context))) > CONTEXT_BYTES:
+        largest = max(context, key=lambda name: len(context[name]))
+        raise ValueError(
+            f"the hooks carry {size:,} bytes, and the limit is {CONTEXT_BYTES:,}: shorten "
+            f"{largest[:100]!r}, or pass it as an argument"
+        )
+    return context
+
+
+class Around:
+    """Enters one method of all hooks, the first outermost. Unlike `ExitStack`, it hides nothing."""
+
+    def __init__(
+        self, hooks: Iterable[Hooks], method: Callable[[Hooks], AbstractContextManager[object]]
+    ) -> None:
+        self._hooks = tuple(hooks)
+        self._method = method
+        self._entered: list[tuple[Hooks, AbstractContextManager[object]]] = []
+
+    def enter(self) -> None:
+        """Enter the hooks. `leave` must follow, also after an error."""
+        for one in self._hooks:
+            manager = self._method(one)
+            if not isinstance(manager, AbstractContextManager):
+                raise TypeError(
+                    f"a method of {type(one).__name__} has returned {type(manager).__name__}, not "
+                    "a context manager: write it with @contextlib.contextmanager and a `yield`"
+                )
+            manager.__enter__()
+            self._entered.append((one, manager))
+
+    def leave(self, error: BaseException | None) -> None:
+        """Leave the hooks that were entered. They get the error, unless it only interrupts."""
+        if not isinstance(error, Exception) or found_in(error, Later):
+            error = None
+        kind, trace = (None, None) if error is None else (type(error), error.__traceback__)
+        while self._entered:
+            hooks, manager = self._entered.pop()
+            try:
+                manager.__exit__(kind, error, trace)
+            except KeyboardInterrupt:
+                raise
+            except BaseException as own:  # noqa: BLE001 - a step that was done must be recorded
+                if own is not error:
+                    _log.exception("a hook of %s has failed at its end", type(hooks).__name__)
+            if error is not None:
+                error.__traceback__ = trace
+
+    def __enter__(self) -> None:
+        try:
+            self.enter()
+        except BaseException as error:
+            self.leave(error)
+            raise
+
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        self.leave(error)

@@ -1,0 +1,179 @@
+"""Hooks around workers, attempts and steps."""
+
+import asyncio
+from contextlib import asynccontextmanager, contextmanager
+from contextvars import ContextVar
+
+import pytest
+
+import ritornello
+import ritornello.sync
+from ritornello.errors import RunParked, StepFailed
+
+tenant = ContextVar("tenant", default="nobody")
+
+
+class Noting(ritornello.Hooks):
+    def __init__(self, notes: list[str], name: str = "") -> None:
+        self.notes, self.name = notes, name
+
+    @contextmanager
+    def around(self, what):
+        self.notes.append(f"{self.name}{what}")
+        try:
+            yield
+        except BaseException as error:  # noqa: BLE001 - tries to swallow it
+            self.notes.append(f"{self.name}{what}: {type(error).__name__}")
+        else:
+            self.notes.append(f"{self.name}{what}: ok")
+
+    def attempt(self, run):
+        return self.around(f"{run.function} {run.attempt}")
+
+    def step(self, _, name):
+        return self.around(name.rpartition(".")[2])
+
+    def worker(self):
+        return self.around("worker")
+
+
+@pytest.fixture(params=["async", "def"])
+def run_steps(request, ritornello_server):
+    """Run a function that does these steps, in which None is a sleep. Returns their results."""
+
+    def with_threads(hooks, *steps, **options):
+        app = ritornello.sync.App(hooks=hooks)
+
+        @app.function(attempts=3)
+        def job() -> list:
+            return [app.step.options(**options)(one) if one else app.sleep("1h") for one in steps]
+
+        with ritornello_server.run(app):
+            return job.start().result()
+
+    async def with_tasks(hooks, *steps, **options):
+        app = ritornello.App(hooks=hooks)
+
+        @app.function(attempts=3)
+        async def job() -> list:
+            step = app.step.options(**options)
+            return [await (step(one) if one else app.sleep("1h")) for one in steps]
+
+        async with ritornello_server.run(app):
+            return await (await job.start()).result()
+
+    if request.param == "def":
+        return with_threads
+    return lambda *args, **options: asyncio.run(with_tasks(*args, **options))
+
+
+def failing(*errors):
+    left = [*errors]
+
+    def flaky() -> int:
+        if left:
+            raise left.pop(0)
+        return 2
+
+    return flaky
+
+
+def first() -> int:
+    return 1
+
+
+def test_hooks_see_errors_but_no_sleeps_or_replays_and_cannot_swallow(run_steps):
+    notes = []
+    flaky = failing(ritornello.Later("1m"), KeyError())
+    assert run_steps([Noting(notes)], first, None, flaky) == [1, None, 2]
+    assert notes == [
+        "worker",
+        *("job 1", "first", "first: ok", "job 1: ok"),
+        *("job 1", "flaky", "flaky: ok", "job 1: ok"),
+        *("job 1", "flaky", "flaky: KeyError", "job 1: KeyError"),
+        *("job 2", "flaky", "flaky: ok", "job 2: ok"),
+        "worker: ok",
+    ]
+
+
+def test_the_first_hook_is_outermost_around_each_try(run_steps):
+    notes = []
+    run_steps([Noting(notes, "a "), Noting(notes, "b ")], failing(OSError()), attempts=2)
+    assert [one for one in notes if "flaky" in one] == [
+        *("a flaky", "b flaky", "b flaky: OSError", "a flaky: OSError"),
+        *("a flaky", "b flaky", "b flaky: ok", "a flaky: ok"),
+    ]
+
+
+@pytest.mark.parametrize("method", ["attempt", "step"])
+def test_a_hook_refuses_before_the_effect(run_steps, method):
+    def refuse(*_):
+        raise ritornello.Park("not now")
+
+    notes, refusing = [], type("Refusing", (ritornello.Hooks,), {method: refuse})
+    with pytest.raises(RunParked, match="not now"):
+        run_steps([Noting(notes), refusing()], lambda: notes.append("effect"))
+    assert "effect" not in notes
+    assert "job 1: Park" in notes
+
+
+def test_an_error_at_the_end_of_a_hook_loses_and_repeats_no_step(run_steps, caplog):
+    class Broken(ritornello.Hooks):
+        @contextmanager
+        def step(self, *_):
+            yield
+            raise SystemExit
+
+        attempt = worker = step
+
+    done = []
+    assert run_steps([Broken()], lambda: done.append(1), None, first) == [None, None, 1]
+    assert done == [1]
+    assert caplog.text.count("a hook of Broken has failed at its end") == 5
+
+
+def test_an_attempt_does_not_see_the_variables_of_another(run_steps):
+    before = []
+
+    class Setting(ritornello.Hooks):
+        @contextmanager
+        def attempt(self, _):
+            before.append(tenant.get())
+            tenant.set(f"tenant {len(before)}")
+            yield
+
+    def read() -> str:
+        return tenant.get()
+
+    assert run_steps([Setting()], read, None, read) == ["tenant 1", None, "tenant 2"]
+    assert before == ["nobody", "nobody"]
+
+
+async def test_a_hook_sees_the_timeout_of_a_step(ritornello_server):
+    notes = []
+    app = ritornello.App(hooks=[Noting(notes)])
+
+    @app.function
+    async def job() -> None:
+        with pytest.raises(StepFailed):
+            await app.step.options(attempts=1, timeout=0.01)(asyncio.sleep, 60)
+
+    async with ritornello_server.run(app):
+        await (await job.start()).result()
+    assert "sleep: TimeoutError" in notes
+
+
+def test_hooks_that_cannot_work_are_refused_with_the_cure():
+    class Bare(ritornello.Hooks):
+        def attempt(self, _):
+            yield
+
+    class Waiting(ritornello.Hooks):
+        @asynccontextmanager
+        async def step(self, *_):
+            yield
+
+    cures = {Bare: "parentheses", Bare(): "contextmanager", Waiting(): "`async`", print: "inherit"}
+    for hooks, cure in cures.items():
+        with pytest.raises(TypeError, match=cure):
+            ritornello.App(hooks=[hooks])
