@@ -1,4 +1,4 @@
-"""Calls as format 7 has written them, which later commits must continue."""
+"""Calls as formats 7 and 8 have written them, which later commits must continue."""
 
 import json
 
@@ -10,6 +10,7 @@ FAILING = (
     '{"function":"report","at":1790000000000,"last":{"outcome":"failed","error":"no rows",'
     '"failures":2},"failing":"no rows","by_hand":true}'
 )
+WITH_CONTEXT = '{"function":"count","args":[1],"context":{"tenant":"acme"}}'
 
 
 def test_calls_of_format_7_continue(ritornello_server: LocalServer) -> None:
@@ -38,3 +39,17 @@ def test_calls_of_format_7_continue(ritornello_server: LocalServer) -> None:
         )
     assert (child["args"], child["parent"]) == ([0], "4f")
     assert (scheduled["args"], scheduled["failing"]) == ([1], "no rows")
+
+
+def test_a_call_of_format_8_keeps_its_context(ritornello_server: LocalServer) -> None:
+    app = ritornello.sync.App()
+
+    @app.function
+    def count(number: int) -> dict[str, str]:
+        if number:
+            app.restart(number - 1)
+        return dict(ritornello.current_run().context)
+
+    with ritornello_server.sync_client() as client, ritornello_server.run(app):
+        client.new("count", WITH_CONTEXT, key="a", after=0)
+        assert count.get("a").result() == {"tenant": "acme"}

@@ -27,6 +27,12 @@ import ritornello
 
 def define(url, release):
     app = ritornello.App(url)
+    if release == "new":
+        class Tenants(ritornello.Hooks):
+            def carry(self):
+                return {"tenant": "acme"}
+
+        app.add_hooks(Tenants())
 
     def work(what):
         return f"{what} by {release}"

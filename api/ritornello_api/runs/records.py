@@ -35,6 +35,7 @@ class Call(Struct, frozen=True, omit_defaults=True):
     last: Raw = NO_VALUE
     failing: str = ""
     by_hand: bool = False
+    context: Raw = NO_VALUE
 
 
 class Trouble(Struct, frozen=True):

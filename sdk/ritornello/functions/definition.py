@@ -6,12 +6,10 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import Any, Literal, get_args
 
-from msgspec.structs import replace
-
 from ritornello.errors import InvalidMessage, StepFailed
 from ritornello.fields import Seconds
 from ritornello.functions.core.records import Call
-from ritornello.functions.hooks import Hooks, carried_by
+from ritornello.functions.hooks import Hooks
 from ritornello.functions.schedules import Schedule
 from ritornello.functions.values.encoding import decode, encode, types_of
 from ritornello.functions.values.final import Final, checked
@@ -148,10 +146,6 @@ class Definition:
         """Encode the arguments of a call. Raises TypeError for wrong arguments."""
         args, kwargs = self._converted(args, kwargs, encode)
         return Call(self.name, list(args), kwargs)
-
-    def with_context(self, call: Call) -> Call:
-        """Add what the hooks carry to the call of a new run. Raises their errors."""
-        return replace(call, context=carried_by(self.hooks)) if self.hooks else call
 
     def arguments(self, call: Call) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Decode the arguments of a call. Raises TypeError for wrong arguments."""

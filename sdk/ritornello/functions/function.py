@@ -4,6 +4,7 @@ Apps with and without an event loop use the same coroutines. When a durable func
 calls become steps of its run.
 """
 
+import logging
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Generic, ParamSpec, TypeVar
@@ -14,6 +15,7 @@ from ritornello.errors import IdempotencyMismatch, WrongPhase
 from ritornello.fields import Seconds
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current, doing
+from ritornello.functions.hooks import can_carry, carried_by
 from ritornello.functions.runs import Run, as_step, awaited, if_missing
 from ritornello.functions.schedules import KEY
 from ritornello.functions.starter import StartBase, Starter
@@ -28,6 +30,8 @@ R = TypeVar("R")
 # How long the cluster remembers a message, to drop repeated ones. It remembers up to a million.
 _REPEATED_S = 3_600
 _PAGE_CANCELLED = 500
+
+_log = logging.getLogger("ritornello.functions")
 
 
 class FunctionBase:
@@ -164,7 +168,8 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         `start`. Without `start`, `SessionNotFound` or `WrongPhase` is raised.
 
         Calls with the same `idempotency_key` within 24 hours send only one message. Use this key
-        for webhooks, which may arrive twice.
+        for webhooks, which may arrive twice. Another message with that key raises
+        `IdempotencyMismatch`. With `start` and hooks that carry context, it only logs a warning.
         """
         definition = self._definition
         if start is not None:
@@ -176,10 +181,15 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
 
         async def send() -> None:
             work = doing.get()
+            context = {} if call is None else carried_by(definition.hooks)
             client = await self._app.opened()
             target = definition.theme, key
             message = await definition.large.fitted(json)
-            first = None if call is None else await definition.large.chunk_of(call)
+            first = (
+                None
+                if call is None
+                else await definition.large.chunk_of(call.with_context(context))
+            )
             with if_missing(f"there is no run {key} of {definition.name}"):
                 try:
                     if is_step and work is not None and idempotency_key is None:
@@ -195,6 +205,15 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
                         message,
                         start=first,
                         idempotency_key=idempotency_key,
+                    )
+                except IdempotencyMismatch:
+                    # The cluster cannot tell another context from another message.
+                    if call is None or not can_carry(definition.hooks):
+                        raise
+                    _log.warning(
+                        "the message %r to run %r of %s is dropped as a repeat: its "
+                        "idempotency key %r was used before",
+                        *(name, key, definition.name, idempotency_key),
                     )
                 except WrongPhase as error:
                     error.detail = f"the run {key} of {definition.name} has returned already"

@@ -7,6 +7,7 @@ from ritornello import fields as say
 from ritornello.fields import Seconds
 from ritornello.functions.core.records import Call
 from ritornello.functions.definition import Definition
+from ritornello.functions.hooks import carried_by
 from ritornello.functions.runs import Run, awaited
 from ritornello.functions.starting import First, Start, check_group, check_key, delay_of
 
@@ -69,7 +70,7 @@ class StarterBase(Generic[P]):
             trace=None,
             group=found.group,
         )
-        return found
+        return found._replace(call=found.call.with_context(carried_by(self._definition.hooks)))
 
     def _prepared(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Prepared:
         definition = self._definition

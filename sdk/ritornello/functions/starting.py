@@ -13,6 +13,7 @@ from ritornello.functions.core.records import Call
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Task, Work, current
 from ritornello.functions.execution.operations import do
+from ritornello.functions.hooks import carried_by
 from ritornello.functions.runs import step_for
 from ritornello.functions.schedules import KEY
 from ritornello.models import Created
@@ -144,6 +145,8 @@ class Start:
     async def _create(self, firsts: list[First]) -> list[tuple[str, bool]]:
         """Returns the id of each run, and whether this call or its parent has created the run."""
         client, large = await self._app.opened(), self._definition.large
+        if self._definition.hooks and (context := carried_by(self._definition.hooks)):
+            firsts = [one._replace(call=one.call.with_context(context)) for one in firsts]
         found: list[tuple[str, bool]] = []
         for page in _pages([(one, await large.chunk_of(one.call)) for one in firsts]):
             if self._parent:

@@ -230,3 +230,13 @@ async def test_a_full_run_can_be_rewound_to_0(http: Client) -> None:
     await http.post("/v1/sessions/1/append", b'{"n":1,"step":"label"}')
     assert "rewind it to 0" in (await http.post("/v1/runs/1/rewind", json={"to": 1})).json["detail"]
     assert (await http.post("/v1/runs/1/rewind", json={"to": 0})).json["steps"] == 0
+
+
+async def test_a_rewind_to_0_keeps_the_context(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    call = b'{"function":"ship","context":{"tenant":"acme"}}'
+    async with ritornello_server.client() as client:
+        run = await client.new("ship", call, after=0)
+        assert (await http.post(f"/v1/runs/{run.id}/rewind", json={"to": 0})).status == 200
+        assert (await client.get(run.id)).chunks == (call, b'{"rewind":0}')

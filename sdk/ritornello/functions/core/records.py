@@ -62,6 +62,10 @@ A large result of a step, or a call with large arguments, is a reference: see
     {"function": "ship", "args": "ritornello:large:sha256:9f86…"}
     {"n": 6, "step": "render", "large": "ritornello:large:sha256:2c26…"}
 
+The `context` of a call is no argument: it stays out of large values, and no step depends on it.
+
+    {"function": "ship", "args": ["order-1"], "context": {"tenant": "acme"}}
+
 When a run restarts, a new call replaces the journal. It lists the messages that were already
 received. A schedule does the same for its next time. So such a session has many *rounds*, and each
 call says how the round before it has ended. A rewind to 0 keeps `at` and `anew`, and ends no round.
@@ -112,6 +116,10 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     failing: str = ""  # the last error of a schedule, from a failed round until one returns
     by_hand: bool = False  # whether somebody has asked a schedule to run now
     context: dict[str, str] = {}  # what hooks have carried from the start
+
+    def with_context(self, context: dict[str, str]) -> "Call":
+        """Return the call with this context instead of its own."""
+        return self if context == self.context else msgspec.structs.replace(self, context=context)
 
 
 class Trouble(msgspec.Struct, frozen=True, omit_defaults=True):

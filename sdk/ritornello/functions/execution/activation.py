@@ -279,7 +279,10 @@ class Activation(ABC):
     async def execute(self, function: Callable[[], Any]) -> Outcome:
         """Run the function."""
         journal, messages = self.journal, self.world.view.messages
-        self.known.add(self.world.view.chunks[0])
+        if journal.call.context:
+            self.know(journal.call)
+        else:
+            self.known.add(self.world.view.chunks[0])
         if journal.large:
             await self._load(journal.large)
         if messages:
@@ -311,6 +314,10 @@ class Activation(ABC):
             self.anew is not None,
             order.is_told,
         )
+
+    def know(self, call: Call) -> None:
+        """Tell steps apart by the ids and times in a call, but not by those in its context."""
+        self.known.add(msgspec.json.encode(call.with_context({})))
 
     def _close(self, raised: BaseException | None) -> None:
         """Tell `Order` that the function has ended."""

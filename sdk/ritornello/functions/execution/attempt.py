@@ -62,7 +62,7 @@ async def function_of(activation: Activation) -> Callable[[], Any]:
     definition, call = activation.definition, activation.journal.call
     if isinstance(call.args, str):
         call = await definition.large.with_arguments(call)
-        activation.known.add(msgspec.json.encode(call))  # steps are told apart by their ids
+        activation.know(call)
     args, kwargs = definition.arguments(call)
     return partial(definition.call, *args, **kwargs)
 

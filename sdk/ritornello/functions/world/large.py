@@ -78,6 +78,8 @@ class LargeValues:
         chunk = msgspec.json.encode(call)
         if len(chunk) <= LARGE_BYTES or not self.has_store:
             return chunk
+        if call.context:  # so that a repeated start stores the same value
+            chunk = msgspec.json.encode(call.with_context({}))
         return msgspec.json.encode(replace(call, args=await self.put(chunk), kwargs={}))
 
     async def with_arguments(self, call: Call) -> Call:
