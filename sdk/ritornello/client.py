@@ -84,6 +84,7 @@ class ClientBase(Generic[F, S]):
 
     _front: F | None = None  # set at first use
     _is_entered = False
+    _owner: "ClientBase[Any, Any] | None" = None  # the client whose core this one uses
 
     def __init__(
         self,
@@ -110,6 +111,13 @@ class ClientBase(Generic[F, S]):
         self._make_core = partial(Core, self._urls, token, options, tls)
         self._calls = Calls(options)
 
+    @classmethod
+    def beside(cls, owner: "ClientBase[Any, Any]") -> Self:
+        """A client of this style that uses the connections of another one. Not for users."""
+        made = cls(owner._urls)  # noqa: SLF001
+        made._owner, made._calls = owner, owner._calls  # noqa: SLF001
+        return made
+
     @property
     def addresses(self) -> str:
         """The addresses of the nodes, as a name for the cluster. Not for users."""
@@ -135,6 +143,9 @@ class ClientBase(Generic[F, S]):
         with process.opening:
             front = self._front
             if front is None or (front.core.is_in_parent and not front.core.is_closed):
+                if self._owner is not None:
+                    self._front = front = self._front_to(self._owner.core)
+                    return front
                 self._front = front = self._front_to(self._make_core())
                 # The client and its sessions have references to the front. So when the front is
                 # garbage-collected, nothing uses the core any longer, and the core can be closed.

@@ -146,6 +146,10 @@ class WorkerBase(Generic[Handle, Around]):
         """The worker's connection, once the worker runs. Not for users."""
         return self._intake
 
+    @property
+    def _themes(self) -> list[int]:
+        return [*self._by_theme]
+
     def add_slots(self, count: int) -> None:
         """Raise the number of sessions that are handled at a time by `count`. Not for users.
 
@@ -155,7 +159,7 @@ class WorkerBase(Generic[Handle, Around]):
             self._prepare(self._slots + count)
             self._slots += count
             if self._intake is not None:
-                self._intake.subscribe(self._by_theme, self._slots, messages=self.hears_messages)
+                self._intake.subscribe(self._themes, self._slots, messages=self.hears_messages)
 
     def _prepare(self, slots: int) -> None:
         """Prepare for this number of sessions at a time."""
@@ -198,7 +202,7 @@ class WorkerBase(Generic[Handle, Around]):
         return handle
 
     def _start(self) -> None:
-        if not self._by_theme:
+        if not self._themes:
             raise ValueError("a worker needs at least one handler")
         self._context = copy_context()
 

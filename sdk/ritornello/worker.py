@@ -24,6 +24,7 @@ from functools import partial
 from typing import Protocol, TypeVar, runtime_checkable
 
 from ritornello.client import Client
+from ritornello.core.core import Intake
 from ritornello.core.mailbox import Mailbox
 from ritornello.core.requests import Held
 from ritornello.errors import LeaseLost, RitornelloError
@@ -132,7 +133,7 @@ class Worker(WorkerBase[Handle, Middleware]):
 
         stopping = self._stopping
         assert stopping is not None  # noqa: S101 - for mypy
-        intake = self._intake = core.intake(given, refused)
+        intake = self._intake = self._open(given, refused)
         try:
             self.add_slots(self._options.concurrency)
             await stopping.wait()
@@ -143,6 +144,13 @@ class Worker(WorkerBase[Handle, Middleware]):
             finally:  # close the connection even if the task is cancelled again
                 with suppress(RitornelloError):
                     await asyncio.shield(asyncio.wrap_future(intake.close(core.options.close_s)))
+
+    def _open(
+        self,
+        given: Callable[[Held, SessionView], None],
+        refused: Callable[[RitornelloError], None],
+    ) -> Intake:
+        return self._client.core.intake(given, refused)
 
     async def _finish(self) -> None:
         """Let handlers finish, and cancel them after `grace_s`."""

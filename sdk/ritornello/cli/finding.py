@@ -47,7 +47,7 @@ def find(name: str) -> tuple[str, AppBase]:
             raise NoAppError(
                 f"{_told(module)} has no app: create one with `app = ritornello.App()`"
             )
-        if len({id(found) for found in apps.values()}) > 1:
+        if len({id(found.aio) for found in apps.values()}) > 1:
             raise NoAppError(f"{_told(module)} has several apps: choose {known}")
         path = next(iter(apps))
     try:

@@ -21,6 +21,7 @@ from ritornello.cli.stopping import soon, tell
 from ritornello.cli.surroundings import Surroundings
 from ritornello.functions.base import AppBase
 from ritornello.held import HeldSession
+from ritornello.sync.mixed import MixedWorker
 
 _log = logging.getLogger("ritornello")
 
@@ -42,7 +43,8 @@ class Runs:
         self._given_back = 0
         self._times = 0  # number of times that `end` was called
         self._skip_grace: Callable[[], object] = _nothing  # ends the wait for runs to finish
-        self._worker = app.worker(options=options)  # type: ignore[attr-defined] # both kinds of app have it
+        has_loop = any(one.is_async for one in app.definitions)
+        self._worker = app.view(is_async=has_loop).worker(options=options)
         self._finish: Callable[[], object] = self._worker.stop
         self._cancel: Callable[[], object] = _interrupt
         self._overtime = Overtime(app.close_s, self._leave)
@@ -104,15 +106,16 @@ class Runs:
 
     def _why_stuck(self) -> str:
         """Why this process is stuck; empty if it is not. Called in another thread."""
-        if isinstance(self._worker, sync.FunctionWorker):  # it replaces threads that hang
-            return ""
-        busy = self._busy.copy()
+        # Only runs on the event loop count, because the worker replaces threads that hang.
+        busy = [one for one in self._busy.copy() if not isinstance(one, sync.Session)]
         if busy and all(one.is_overdue for one in busy):  # a single step can block an event loop
             return "all runs hang in steps that have exceeded their function's timeout"
         return ""
 
     def _prepare(self, around: Callable[..., Any], worker: Any) -> None:  # noqa: ANN401 - either kind of worker
         worker.middleware(around)
+        if isinstance(worker, MixedWorker):
+            worker.threads.middleware(self._sync)
         self._skip_grace = worker.skip_grace
         self._watch.worker = self._overtime.worker = worker
 

@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
-from functools import cached_property, partial
+from functools import partial
 from typing import Any, Literal, ParamSpec, TypeVar, overload
 
 from ritornello.client import Client
@@ -60,6 +60,9 @@ class App(AppBase):
     recorded results. So between its steps, a function must have no side effects, and must depend
     only on its arguments and on the results of its steps.
     """
+
+    is_async = True  # Not for users
+    _client_kind = Client
 
     @overload
     def function(self, call: Callable[P, Coroutine[Any, Any, R]], /) -> Function[P, R]: ...
@@ -125,7 +128,7 @@ class App(AppBase):
 
         def define(call: Callable[..., Any]) -> Function[..., Any]:
             if not inspect.iscoroutinefunction(call):
-                raise TypeError("write the function as `async def`, or use ritornello.sync.App")
+                raise TypeError("write the function as `async def`, or use @app.sync.function")
             return Function(self, self._define(call, **how))
 
         return define if call is None else define(call)
@@ -239,18 +242,17 @@ class App(AppBase):
         deletes it. So choose a time that is longer than you keep backups of the cluster.
         """
         keep_s, client = duration_of(keep, "keep"), await self.opened()
-        found = [await one.large.clean(client, keep_s) for one in self.definitions]
+        found = [await self.large_of(one).clean(client, keep_s) for one in self.definitions]
         return Cleaned(*map(sum, zip(Cleaned(0, 0, 0), *found, strict=True)))
 
     def worker(
         self, concurrency: int | None = None, options: WorkerOptions | None = None
     ) -> "FunctionWorker":
-        """Create a worker that executes this app's functions, `concurrency` runs at a time."""
-        return FunctionWorker(self, concurrency, options)
+        """Create a worker that executes this app's functions, `concurrency` runs at a time.
 
-    @cached_property
-    def _client(self) -> Client:
-        return self.new_client()
+        It runs `async def` functions on the caller's event loop, and `def` functions in threads.
+        """
+        return FunctionWorker(self, concurrency, options)
 
     async def _blocking(self, call: Callable[[], Any]) -> Any:  # noqa: ANN401 - of any function
         return await asyncio.to_thread(call)
@@ -294,7 +296,7 @@ async def _choice(
         raise
 
 
-class FunctionWorker(WorkerShell[App, Worker]):
+class FunctionWorker(WorkerShell[App]):
     """Executes runs of an app's functions, several at a time."""
 
     async def run(self, *, handle_signals: bool = False) -> None:
@@ -303,16 +305,25 @@ class FunctionWorker(WorkerShell[App, Worker]):
         With `handle_signals`, SIGTERM, SIGINT and SIGBREAK (on Windows) stop the worker. This works
         only in the main thread.
         """
-        WatchedLoop.of(asyncio.get_running_loop())
         client = await self._app.opened()
-        worker = Worker(client, concurrency=self._concurrency, options=self._options)
-        for definition in self._app.definitions:
-            worker.handler(definition.name)(_handle(definition, worker, self._plans))
-        try:
-            await self._begin(worker)
-            await worker.run(handle_signals=handle_signals)
-        finally:
-            await self._leave()
+        definitions = self._app.definitions
+        if all(one.is_async for one in definitions):
+            worker = Worker(client, concurrency=self._concurrency, options=self._options)
+            add_handlers(worker, definitions, self._plans)
+        else:
+            from ritornello.sync.app import mixed_worker  # noqa: PLC0415 - it imports this module
+
+            worker = mixed_worker(
+                client, definitions, self._plans, self._concurrency, self._options
+            )
+        await self._work(worker, handle_signals=handle_signals)
+
+
+def add_handlers(worker: Worker, definitions: list[Definition], plans: Plans) -> None:
+    """Let a worker run `async def` functions on the current event loop."""
+    WatchedLoop.of(asyncio.get_running_loop())
+    for definition in definitions:
+        worker.handler(definition.name)(_handle(definition, worker, plans))
 
 
 def _handle(definition: Definition, worker: Worker, plans: Plans) -> Handle:

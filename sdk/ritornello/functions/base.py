@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from functools import cached_property
-from typing import Any, Generic, NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, NoReturn, Protocol, TypeVar
 from weakref import WeakSet
 
 from ritornello.client import Client
@@ -29,6 +29,10 @@ from ritornello.functions.world.rehearsal import Rehearsal, warn_unless_local
 from ritornello.functions.world.stores import Store, stand_in_for, store_at
 from ritornello.handlers import WorkerOptions
 from ritornello.limits import Options
+from ritornello.worker import Worker
+
+if TYPE_CHECKING:
+    import ritornello.sync
 
 
 class Stoppable(Working, Protocol):
@@ -39,12 +43,17 @@ class Stoppable(Working, Protocol):
     def stop(self) -> None: ...
 
 
-W = TypeVar("W", bound=Stoppable)
 A = TypeVar("A", bound="AppBase")
 
 
 class AppBase:
-    """A program's durable functions, with a client for the cluster."""
+    """A program's durable functions, with a client for the cluster.
+
+    The app in the other style is a *view*: a copy of its attributes, with the same lists and dicts.
+    """
+
+    is_async: ClassVar[bool]  # Not for users
+    _client_kind: ClassVar[Any]
 
     def __init__(
         self,
@@ -74,8 +83,9 @@ class AppBase:
         self._token = token
         self._tls = tls
         self._options = options
+        self._views: dict[bool, Any] = {self.is_async: self}  # by `is_async`; this one first
         self._definitions: dict[int, Definition] = {}  # by theme
-        self._workers: WeakSet[WorkerShell[Any, Any]] = WeakSet()  # running ones
+        self._workers: WeakSet[WorkerShell[Any]] = WeakSet()  # running ones
         self.hooks: list[Hooks] = []  # not for users
         for one in hooks if isinstance(hooks, Iterable) else [hooks]:
             self.add_hooks(one)
@@ -85,6 +95,37 @@ class AppBase:
         check_hooks(hooks)
         if hooks not in self.hooks:
             self.hooks.append(hooks)
+
+    @property
+    def aio(self) -> "ritornello.App":
+        """This app for `async def` code, with the same cluster, functions and hooks.
+
+        Define such functions with `@app.aio.function`, and their steps with `app.aio.step`.
+        """
+        found: ritornello.App = self.view(is_async=True)
+        return found
+
+    @property
+    def sync(self) -> "ritornello.sync.App":
+        """This app for `def` code, with the same cluster, functions and hooks.
+
+        Define such functions with `@app.sync.function`, and their steps with `app.sync.step`.
+        """
+        found: ritornello.sync.App = self.view(is_async=False)
+        return found
+
+    def view(self, *, is_async: bool) -> Any:  # noqa: ANN401 - of either front
+        """This app in a style. Not for users."""
+        if is_async not in self._views:
+            import ritornello.sync  # noqa: PLC0415 - it imports this module
+
+            kind: type[AppBase] = ritornello.App if is_async else ritornello.sync.App
+            view = object.__new__(kind)
+            # Without the client, and without methods that a test has replaced.
+            own = vars(self).copy()
+            vars(view).update({name: one for name, one in own.items() if not hasattr(kind, name)})
+            self._views.setdefault(is_async, view)
+        return self._views[is_async]
 
     def _client_arguments(self) -> dict[str, Any]:
         return {
@@ -99,15 +140,17 @@ class AppBase:
     ) -> tuple[str, ...]:
         """Set the cluster, unless the app names one. Returns the app's URLs. Not for users."""
         if self._urls is None:
-            self._urls, self._token, self._tls = urls, self._token or token, self._tls or tls
+            self._set(_urls=urls, _token=self._token or token, _tls=self._tls or tls)
+            return node_urls(urls)
         return node_urls(self._urls)
 
     @contextmanager
     def rehearsed(self, client: object, rehearsal: Rehearsal) -> Iterator[None]:
         """Let a test run the functions with another client and store. Not for users."""
-        own = vars(self)  # where `cached_property` stores the client
-        before = {name: own[name] for name in ("_client",) if name in own}
-        own["_client"] = client
+        other = self.view(is_async=not self.is_async)
+        # `cached_property` stores the clients in `vars`.
+        before = {one: vars(one).get("_client") for one in (self, other)}
+        vars(self)["_client"], vars(other)["_client"] = client, other._client_kind.beside(client)  # noqa: SLF001
         store = self._store
         self._use(stand_in_for(store, self.addresses))
         rehearsed = self.definitions
@@ -116,16 +159,27 @@ class AppBase:
         try:
             yield
         finally:
-            del own["_client"]
-            own.update(before)
+            for view, own in before.items():
+                del vars(view)["_client"]
+                if own is not None:
+                    vars(view)["_client"] = own
             self._use(store)
             for one in (*rehearsed, *self.definitions):  # some functions may be redefined
                 one.rehearsal = None
 
+    def _set(self, **attributes: object) -> None:
+        """Change attributes in both styles."""
+        for view in [*self._views.values()]:
+            vars(view).update(attributes)
+
     def _use(self, store: Store | None) -> None:
-        self._store = store
+        self._set(_store=store)
         for one in self.definitions:
-            one.large = LargeValues(store, one.name, self._blocking)
+            one.large = one.app.large_of(one)
+
+    def large_of(self, definition: Definition) -> LargeValues:
+        """The large values of a function, for callers in this app's style. Not for users."""
+        return LargeValues(self._store, definition.name, self._blocking)
 
     @property
     def addresses(self) -> str:
@@ -144,7 +198,10 @@ class AppBase:
 
     @cached_property
     def _client(self) -> Any:  # noqa: ANN401 - of either front
-        raise NotImplementedError
+        first = next(iter(self._views.values()))
+        if first is self:
+            return self._client_kind(**self._client_arguments())
+        return self._client_kind.beside(first._client)  # noqa: SLF001 - the same app
 
     async def opened(self) -> Client:
         """Return the app's client, which connects and closes by itself. Not for users.
@@ -252,17 +309,17 @@ class AppBase:
         )
         made.app = self
         made.hooks = self.hooks
-        made.large = LargeValues(self._store, made.name, self._blocking)
+        made.large = self.large_of(made)
         before = self._definitions.get(made.theme)
         if before is not None:
-            made.replace(before)
+            made.replace(before, has_worker=any(one.is_running for one in self._workers))
         self._definitions[made.theme] = made
         if before is not None:
             for worker in self._workers:
                 worker.redefine(made, before)
         return made
 
-    def begun(self, worker: "WorkerShell[Any, Any]") -> None:
+    def begun(self, worker: "WorkerShell[Any]") -> None:
         """Register a running worker, to tell it when a function is redefined. Not for users."""
         self._workers.add(worker)
 
@@ -272,7 +329,7 @@ class AppBase:
         return list(self._definitions.values())
 
 
-class WorkerShell(Generic[A, W]):
+class WorkerShell(Generic[A]):
     """Creates the worker only when it runs, so that all functions are defined by then."""
 
     def __init__(self, app: A, concurrency: int | None, options: WorkerOptions | None) -> None:
@@ -280,19 +337,28 @@ class WorkerShell(Generic[A, W]):
         self._app = app
         self._concurrency = concurrency
         self._options = options
-        self._worker: W | None = None
+        self._worker: Stoppable | None = None
         self._client: Client
         self._is_stopped = False
         self._plans: Plans = {}
         self._presence: Presence | None = None
         self._around: Around | None = None
-        self.prepare: Callable[[W], object] | None = None  # called before `run`. Not for users
+        self.prepare: Callable[[Any], object] | None = None  # called before `run`. Not for users
 
-    async def _begin(self, worker: W) -> None:
+    async def _work(self, worker: Worker, *, handle_signals: bool) -> None:
+        """Run a worker on the current event loop."""
+        try:
+            await self._begin(worker, self._app.aio)
+            await worker.run(handle_signals=handle_signals)
+        finally:
+            await self._leave()
+
+    async def _begin(self, worker: Stoppable, app: AppBase) -> None:
+        """`app` has the style of the caller."""
         self._worker = worker
         self._around = Around(self._app.hooks, lambda one: one.worker())
         self._around.enter()
-        client = self._client = await self._app.opened()
+        client = self._client = await app.opened()
         definitions = self._app.definitions
         presence = self._presence = Presence(client.core, worker, definitions, self._plans)
         self._app.begun(self)
@@ -320,6 +386,11 @@ class WorkerShell(Generic[A, W]):
         finally:
             if self._around is not None:
                 self._around.leave(None)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the worker takes runs. Not for users."""
+        return self._presence is not None and not self._is_stopped
 
     def renew(self) -> "Future[bool] | None":
         """Renew the worker's record now, if it runs. Not for users."""

@@ -8,7 +8,6 @@ hangs.
 """
 
 import asyncio
-import inspect
 import signal
 import sys
 import time
@@ -61,7 +60,7 @@ class Checker:
 
     def __init__(self, definition: Definition) -> None:
         self._definition = definition
-        self._is_async = inspect.iscoroutinefunction(definition.call)
+        self._is_async = definition.is_async
         self._slow = 0  # slow runs in a row
 
     def check(self, runs: Sequence[SessionView]) -> list[Obstacle | None]:

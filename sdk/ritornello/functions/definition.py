@@ -54,6 +54,7 @@ class Definition:
             raise ValueError(f"attempts is {attempts!r}; it must be 1 or more")
         self.name = found
         self.call = call
+        self.is_async = inspect.iscoroutinefunction(call)
         self.attempts = attempts
         self.keep_s = duration_of(keep, "keep")
         self.schedule = schedule
@@ -79,7 +80,7 @@ class Definition:
         self.keeps_steps = keep_steps
         if keep_steps:
             theme_of_steps(found)
-        self.app: Any = None  # set by the app
+        self.app: Any = None  # in the function's style; set by the app
         self.large: LargeValues  # also set by the app
         self.hooks: list[Hooks] = []  # the app's own list
         self.rehearsal: Rehearsal | None = None  # set while a test runs the function
@@ -97,7 +98,7 @@ class Definition:
                     f"{found} has a schedule, so its argument {one.name} needs a default"
                 )
 
-    def replace(self, before: "Definition") -> None:
+    def replace(self, before: "Definition", *, has_worker: bool) -> None:
         """Replace an earlier definition of the same function.
 
         Workers use the new definition for the next runs that they take. Raises ValueError if the
@@ -107,6 +108,11 @@ class Definition:
             raise ValueError(
                 f"two functions have the name {before.name}, at {before.origin} and at "
                 f"{self.origin}: rename one of them with function(name=...)"
+            )
+        if has_worker and self.is_async != before.is_async:
+            raise ValueError(
+                f"{self.name} cannot change between `def` and `async def` while a worker runs it: "
+                "stop the worker first"
             )
         self.rehearsal = before.rehearsal
         before.successor = self

@@ -7,7 +7,7 @@ calls become steps of its run.
 import logging
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 
 from ritornello import fields as say
 from ritornello.client import Client
@@ -23,6 +23,9 @@ from ritornello.functions.starting import First, Start, check_group, check_key, 
 from ritornello.functions.values.messages import write_message
 from ritornello.functions.world.others import cancel_these
 from ritornello.models import SessionView
+
+if TYPE_CHECKING:
+    import ritornello.sync
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -45,15 +48,36 @@ class FunctionBase:
         self.__doc__ = definition.call.__doc__
         self.__wrapped__ = definition.call
 
+    def _check_direct_call(self) -> None:
+        if self._app.is_async != self._definition.is_async:
+            name, view = self.__name__, "aio" if self._app.is_async else "sync"
+            raise TypeError(
+                f"{name}.{view} cannot be called directly: call {name} itself, or start a run with "
+                f"{name}.{view}.start(...)"
+            )
+
 
 class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[P, R]):
     """A durable function. A direct call runs the function in this process, without a server."""
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Call the function like any other: nothing is recorded, and no server is needed."""
+        self._check_direct_call()
         found: Coroutine[Any, Any, R] = self.__wrapped__(*args, **kwargs)
         task = current.get()
         return found if task is None else task.activation.awaitable(found, self.__name__)
+
+    @property
+    def aio(self) -> "Function[P, R]":
+        """This function for callers with an event loop: `await ship.aio.start(order)`."""
+        return self
+
+    @property
+    def sync(self) -> "ritornello.sync.Function[P, R]":
+        """This function for callers without an event loop: `ship.sync.start(order)`."""
+        from ritornello import sync  # noqa: PLC0415 - it imports this module
+
+        return sync.Function(self._app.sync, self._definition)
 
     def _run(self, id: str, key: str | None, *, created: bool = False) -> Run[R]:
         return Run(self._app, self._definition, id, key, created=created)
@@ -184,12 +208,9 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
             context = {} if call is None else carried_by(definition.hooks)
             client = await self._app.opened()
             target = definition.theme, key
-            message = await definition.large.fitted(json)
-            first = (
-                None
-                if call is None
-                else await definition.large.chunk_of(call.with_context(context))
-            )
+            large = self._app.large_of(definition)
+            message = await large.fitted(json)
+            first = None if call is None else await large.chunk_of(call.with_context(context))
             with if_missing(f"there is no run {key} of {definition.name}"):
                 try:
                     if is_step and work is not None and idempotency_key is None:

@@ -155,8 +155,9 @@ class RunBase:
         if is_value and found.phase != "published":
             return None
         reference = reference_in(found.data)
-        data = found.data if reference is None else await self._definition.large.get(reference)
-        return msgspec.json.decode(data)
+        if reference is None:
+            return msgspec.json.decode(found.data)
+        return msgspec.json.decode(await self._app.large_of(self._definition).get(reference))
 
     def typed(self, result: Any) -> Any:  # noqa: ANN401 - of any function
         """Convert a result to the function's return type. Not for users."""

@@ -144,7 +144,7 @@ class Start:
 
     async def _create(self, firsts: list[First]) -> list[tuple[str, bool]]:
         """Returns the id of each run, and whether this call or its parent has created the run."""
-        client, large = await self._app.opened(), self._definition.large
+        client, large = await self._app.opened(), self._app.large_of(self._definition)
         if self._definition.hooks and (context := carried_by(self._definition.hooks)):
             firsts = [one._replace(call=one.call.with_context(context)) for one in firsts]
         found: list[tuple[str, bool]] = []

@@ -1,14 +1,16 @@
 """Apps and workers of durable functions, without an event loop."""
 
+import asyncio
 import inspect
 import time
 from collections.abc import Callable, Iterable, Iterator
-from functools import cached_property
 from typing import Any, Literal, ParamSpec, TypeVar, overload
 
 from ritornello import functions as waiting
+from ritornello.client import Client as LoopClient
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
+from ritornello.functions.app import add_handlers
 from ritornello.functions.base import AppBase, WorkerShell
 from ritornello.functions.definition import Definition
 from ritornello.functions.ends import Ends, results_of
@@ -17,10 +19,11 @@ from ritornello.functions.execution.threads import ThreadActivation
 from ritornello.functions.schedules import Plans
 from ritornello.functions.values.final import Final
 from ritornello.functions.world.rehearsal import world_of
-from ritornello.handlers import WorkerOptions
+from ritornello.handlers import WorkerBase, WorkerOptions
 from ritornello.sync.client import Client
 from ritornello.sync.front import blocking, run
 from ritornello.sync.functions import Function, Run
+from ritornello.sync.mixed import MixedWorker
 from ritornello.sync.session import Session
 from ritornello.sync.steps import Step
 from ritornello.sync.worker import Handle, Worker
@@ -50,6 +53,9 @@ class App(AppBase):
 
     Threads can share an app, and you can use it after a fork.
     """
+
+    is_async = False  # Not for users
+    _client_kind = Client
 
     @overload
     def function(self, call: Callable[P, R], /) -> Function[P, R]: ...
@@ -115,7 +121,7 @@ class App(AppBase):
 
         def define(call: Callable[..., Any]) -> Function[..., Any]:
             if inspect.iscoroutinefunction(call):
-                raise TypeError("write the function without `async`, or use ritornello.App")
+                raise TypeError("write the function without `async`, or use @app.aio.function")
             return Function(self, self._define(call, **how))
 
         return define if call is None else define(call)
@@ -156,19 +162,19 @@ class App(AppBase):
     def worker(
         self, concurrency: int | None = None, options: WorkerOptions | None = None
     ) -> "FunctionWorker":
-        """Create a worker for all functions of this app, with `concurrency` threads."""
-        return FunctionWorker(self, concurrency, options)
+        """Create a worker for all functions of this app, with `concurrency` runs at a time.
 
-    @cached_property
-    def _client(self) -> Client:
-        return Client(**self._client_arguments())
+        It runs `def` functions in threads, and `async def` functions on an event loop of its own.
+        """
+        return FunctionWorker(self, concurrency, options)
 
     def client(self) -> Client:
         """Return the app's client, which connects and closes by itself. Not for users."""
-        return self._client
+        client: Client = self._client
+        return client
 
 
-class FunctionWorker(WorkerShell[App, Worker]):
+class FunctionWorker(WorkerShell[App]):
     """Executes runs of an app's functions, several at a time."""
 
     def run(self, *, handle_signals: bool = False) -> None:
@@ -177,17 +183,43 @@ class FunctionWorker(WorkerShell[App, Worker]):
         With `handle_signals`, SIGTERM, SIGINT and SIGBREAK (on Windows) stop the worker. This works
         only in the main thread.
         """
+        if any(one.is_async for one in self._app.definitions):
+            if asyncio._get_running_loop() is not None:  # noqa: SLF001 - None, not an error
+                raise RuntimeError("in an event loop, write `await app.aio.worker().run()`")
+            asyncio.run(self._run_both(handle_signals=handle_signals))
+            return
         worker = Worker(self._app.client(), concurrency=self._concurrency, options=self._options)
         for definition in self._app.definitions:
             worker.handler(definition.name)(_handle(definition, worker, self._plans))
         try:
-            run(self._begin(worker))
+            run(self._begin(worker, self._app))
             worker.run(handle_signals=handle_signals)
         finally:
             run(self._leave())
 
+    async def _run_both(self, *, handle_signals: bool) -> None:
+        client, definitions = await self._app.aio.opened(), self._app.definitions
+        worker = mixed_worker(client, definitions, self._plans, self._concurrency, self._options)
+        await self._work(worker, handle_signals=handle_signals)
 
-def _handle(definition: Definition, worker: Worker, plans: Plans) -> Handle:
+
+def mixed_worker(
+    client: LoopClient,
+    definitions: list[Definition],
+    plans: Plans,
+    concurrency: int | None,
+    options: WorkerOptions | None,
+) -> MixedWorker:
+    """Create a worker for functions of both kinds, on the current event loop."""
+    worker = MixedWorker(client, concurrency=concurrency, options=options)
+    add_handlers(worker, [one for one in definitions if one.is_async], plans)
+    for definition in definitions:
+        if not definition.is_async:
+            worker.threads.handler(definition.name)(_handle(definition, worker, plans))
+    return worker
+
+
+def _handle(definition: Definition, worker: WorkerBase[Any, Any], plans: Plans) -> Handle:
     def handle(session: Session) -> Verdict | None:
         world = world_of(session, worker, definition.newest.rehearsal)
         return run(Attempt(definition, world, ThreadActivation, plans).work())

@@ -74,9 +74,20 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call the function like any other: nothing is recorded, and no server is needed."""
+        self._check_direct_call()
         with within(current.get()):  # so that `check_thread` accepts this thread
             found: R = self.__wrapped__(*args, **kwargs)
             return found
+
+    @property
+    def aio(self) -> waiting.Function[P, R]:
+        """This function for callers with an event loop: `await ship.aio.start(order)`."""
+        return waiting.Function(self._app.aio, self._definition)
+
+    @property
+    def sync(self) -> "Function[P, R]":
+        """This function for callers without an event loop: `ship.sync.start(order)`."""
+        return self
 
     def _run(self, id: str, key: str | None, *, created: bool = False) -> Run[R]:
         return Run(self._app, self._definition, id, key, created=created)

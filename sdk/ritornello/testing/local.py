@@ -209,8 +209,9 @@ class LocalServer:
     def run(self, app: App | SyncApp) -> RunningApp | RunningSyncApp:
         """Run an app's functions during an `async with` block, or `with` for a sync app.
 
-        In the block, the app uses this server, and the clock stands still. Time passes only when
-        the test calls `advance`, or waits for the `result` of a run.
+        The block runs functions of both kinds. Pass `app.aio` or `app.sync` to get the style of
+        your test. In the block, the app uses this server, and the clock stands still. Time passes
+        only when the test calls `advance`, or waits for the `result` of a run.
         """
         return RunningApp(app, self) if isinstance(app, App) else RunningSyncApp(app, self)
 

@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from contextlib import ExitStack
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 from weakref import WeakSet
 
 import ritornello.sync
@@ -16,6 +16,7 @@ from ritornello.core.clock import now_s
 from ritornello.core.requests import Request
 from ritornello.errors import DeadlineExceeded
 from ritornello.fields import Seconds, Target
+from ritornello.front import Front
 from ritornello.functions.app import App
 from ritornello.functions.base import AppBase
 from ritornello.functions.core.records import Record
@@ -24,7 +25,7 @@ from ritornello.functions.schedules import KEY
 from ritornello.handlers import WorkerOptions
 from ritornello.held import HeldSession
 from ritornello.limits import Options
-from ritornello.sync.front import run
+from ritornello.sync.front import ThreadFront, run
 from ritornello.testing.looking import name_of, sessions_in
 from ritornello.times import seconds_of
 
@@ -217,8 +218,14 @@ class RunningBase(Generic[A]):
             )
         return await self._wait(partial(self._clock_driver.go_on, until_ms, KEY))
 
+    @property
+    def _front(self) -> Front:
+        """How the caller waits. An `async def` test may call `def` code in a thread."""
+        has_loop = asyncio._get_running_loop() is not None  # noqa: SLF001 - None, not an error
+        return self._client.front if has_loop else ThreadFront(self._client.core)
+
     async def _wait(self, work: Callable[[], Awaitable[T]]) -> T:
-        found: T = await self._client.front.wait(self._server.submit(work))
+        found: T = await self._front.wait(self._server.submit(work))
         return found
 
     async def _advance(self, time: Seconds | None) -> None:
@@ -286,6 +293,13 @@ class RunningBase(Generic[A]):
 class RunningApp(RunningBase[App]):
     """A `ritornello.App` whose functions run in a test; `LocalServer.run` makes it."""
 
+    if not TYPE_CHECKING:
+
+        def __enter__(self) -> NoReturn:
+            raise TypeError("write `async with server.run(app)`, or `with server.run(app.sync)`")
+
+        __exit__ = None
+
     async def __aenter__(self) -> Self:
         self._begin(self._server.client())
         await self._meet_others()
@@ -335,6 +349,13 @@ class RunningApp(RunningBase[App]):
 
 class RunningSyncApp(RunningBase[ritornello.sync.App]):
     """A `ritornello.sync.App` whose functions run in a test; `LocalServer.run` makes it."""
+
+    if not TYPE_CHECKING:
+
+        def __aenter__(self) -> NoReturn:
+            raise TypeError("write `with server.run(app)`, or `async with server.run(app.aio)`")
+
+        __aexit__ = None
 
     def __enter__(self) -> Self:
         self._begin(self._server.sync_client())

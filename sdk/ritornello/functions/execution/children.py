@@ -204,4 +204,5 @@ class Children:
                 )
                 keys = keys[len(linked) :] if linked else []
         for definition, ids in by_function.items():
-            await self._world.cancel_runs(definition.app, ids, asks=definition.can_undo)
+            app = definition.app.view(is_async=self._app.is_async)
+            await self._world.cancel_runs(app, ids, asks=definition.can_undo)

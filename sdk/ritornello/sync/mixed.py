@@ -1,0 +1,129 @@
+"""A worker with handlers of both styles: `async def` on its event loop, and `def` in threads.
+
+Both kinds share one connection and one limit for the sessions at a time. Sessions for threads do
+not pass the event loop, so a blocked loop does not delay them.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from time import monotonic
+
+import ritornello.worker
+from ritornello.client import Client as LoopClient
+from ritornello.core.core import Intake
+from ritornello.core.requests import Held
+from ritornello.core.thread import run_in_thread
+from ritornello.errors import RitornelloError
+from ritornello.handlers import WorkerOptions
+from ritornello.models import SessionView
+from ritornello.sync.client import Client
+from ritornello.sync.worker import Worker
+
+Given = Callable[[Held, SessionView], None]
+
+
+class MixedWorker(ritornello.worker.Worker):
+    """An asyncio worker that passes the sessions of some themes to its `threads`."""
+
+    def __init__(
+        self, client: LoopClient, *, concurrency: int | None, options: WorkerOptions | None
+    ) -> None:
+        """Call this in the event loop."""
+        super().__init__(client, concurrency=concurrency, options=options)
+        self.threads = _Threads(self, Client.beside(client), self._options)
+        self._loop = asyncio.get_running_loop()
+        self._serving: asyncio.Task[None] | None = None
+
+    def stop(self) -> None:
+        """Accept no more sessions, and end when the current ones are done. For any thread."""
+        self.is_stopping = self.threads.is_stopping = True
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(super().stop)
+
+    @property
+    def load(self) -> tuple[int, int]:
+        active, slots = super().load
+        return active + self.threads.load[0], slots
+
+    @property
+    def _themes(self) -> list[int]:
+        return [*super()._themes, *self.threads.themes]
+
+    def skip_grace(self) -> None:
+        super().skip_grace()
+        self.threads.skip_grace()
+
+    def _prepare(self, slots: int) -> None:
+        self.threads.grow(slots)
+
+    def _open(self, given: Given, refused: Callable[[RitornelloError], None]) -> Intake:
+        intake = self.threads.begin(partial(super()._open, refused=refused), given)
+        self._serving = self._loop.create_task(run_in_thread(self.threads.serve))
+        return intake
+
+    async def _finish(self) -> None:
+        begun_s = monotonic()
+        self.threads.finish()
+        try:
+            await super()._finish()
+            if self._serving is not None:
+                await self._serving
+        finally:
+            self.threads.end(begun_s)
+
+
+class _Threads(Worker):
+    """The threads of a `MixedWorker`. They have no connection of their own."""
+
+    def __init__(self, owner: MixedWorker, client: Client, options: WorkerOptions) -> None:
+        super().__init__(client, options=options)
+        self._owner = owner
+        # Failures in a row are counted over both kinds.
+        self._failures, self._counting = owner._failures, owner._counting  # noqa: SLF001
+
+    @property
+    def themes(self) -> list[int]:
+        return self._themes
+
+    def begin(self, connect: Callable[[Given], Intake], others: Given) -> Intake:
+        """Connect the worker. Sessions of other themes go to `others`."""
+        if self._by_theme:
+            self._start()
+
+        def given(held: Held, view: SessionView) -> None:
+            (self._queue_session if view.theme in self._by_theme else others)(held, view)
+
+        self._intake = connect(given)
+        return self._intake
+
+    def grow(self, slots: int) -> None:
+        """Have a thread for each of the worker's slots."""
+        if self._by_theme:
+            self._prepare(slots)
+            self._slots = slots
+
+    def serve(self) -> None:
+        """Watch the threads until `finish`, and then wait for them."""
+        while not self._has_to_end():
+            self._look_for_hanging()
+        if self._intake is not None:
+            with suppress(RitornelloError):
+                self._intake.end().result()  # after this, no session is added to the queue
+        self._finish()
+
+    def finish(self) -> None:
+        super().stop()
+
+    def end(self, begun_s: float) -> None:
+        """Return the sessions of handlers that still run. Raises a handler's `SystemExit`."""
+        self._give_back(begun_s)
+        if self._fatal is not None:
+            raise self._fatal
+
+    def stop(self) -> None:
+        self._owner.stop()
+
+    def _give_up(self, error: RitornelloError) -> None:
+        self._owner._give_up(error)  # noqa: SLF001

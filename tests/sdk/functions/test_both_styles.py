@@ -1,0 +1,184 @@
+"""One app with `def` and `async def` functions."""
+
+import asyncio
+import json
+import threading
+from pathlib import Path
+from types import SimpleNamespace
+from urllib.request import urlopen
+
+import pytest
+
+import ritornello
+import ritornello.sync
+from ritornello.testing import LocalServer
+
+KINDS = pytest.mark.parametrize("kind", [ritornello.App, ritornello.sync.App], ids=["aio", "sync"])
+
+
+def shop(app: ritornello.App | ritornello.sync.App) -> SimpleNamespace:
+    """Functions that start each other across the styles."""
+    done: list[str] = []
+
+    def note(what: str) -> str:
+        done.append(what)
+        return what
+
+    @app.sync.function
+    def label(text: str) -> str:
+        return app.sync.step(note, "label") + text
+
+    @app.aio.function
+    async def pack(text: str) -> str:
+        await app.aio.step(note, "pack")
+        await app.aio.sleep(0.01)
+        return await (await label.aio.start(text)).result()
+
+    @app.sync.function
+    def ship(text: str) -> str:
+        app.sync.step(note, "ship")
+        return pack.sync.start(text).result()
+
+    return SimpleNamespace(done=done, label=label, pack=pack, ship=ship)
+
+
+@KINDS
+def test_a_def_test_runs_both_kinds_with_large_values_and_kills(
+    ritornello_server: LocalServer, kind: type, tmp_path: Path
+) -> None:
+    app, text = kind(large_values=tmp_path), "x" * 1_100_000
+    one = shop(app)
+    with ritornello_server.run(app.sync) as running:
+        running.kill()
+        assert one.ship.start(text).result() == "label" + text
+    assert one.done == ["ship", "pack", "label"]
+    assert app.sync.aio.sync is app.sync
+    assert app in {app.sync, app.aio}
+
+
+async def test_an_async_test_runs_two_apps_and_def_code_in_a_thread(
+    ritornello_server: LocalServer,
+) -> None:
+    first, second = ritornello.sync.App(), ritornello.App()
+    one = shop(first)
+
+    @second.function
+    async def order() -> str:
+        return await (await one.ship.aio.start("!")).result()
+
+    async with ritornello_server.run(first.aio), ritornello_server.run(second):
+        assert await (await order.start()).result() == "label!"
+        assert await asyncio.to_thread(lambda: order.sync.start().result()) == "label!"
+
+
+async def test_a_block_of_the_wrong_style_names_the_cure(ritornello_server: LocalServer) -> None:
+    app = ritornello.App()
+    with pytest.raises(TypeError, match=r"run\(app.sync\)"), ritornello_server.run(app):
+        pass
+    with pytest.raises(TypeError, match=r"run\(app.aio\)"):
+        async with ritornello_server.run(app.sync):
+            pass
+
+
+def test_both_kinds_share_the_concurrency_and_the_record_of_their_worker(
+    ritornello_server: LocalServer,
+) -> None:
+    app = ritornello.sync.App(ritornello_server.url)
+    begun, release = threading.Semaphore(0), threading.Event()
+
+    def hold() -> None:
+        begun.release()
+        release.wait(30)
+
+    @app.function
+    def in_thread() -> None:
+        app.step(hold)
+
+    @app.aio.function
+    async def on_loop() -> None:
+        await app.aio.step(asyncio.to_thread, hold)
+
+    worker = app.worker(2)
+    thread = threading.Thread(target=worker.run)
+    thread.start()
+    try:
+        runs = [in_thread.start(), on_loop.sync.start()]
+        assert begun.acquire(timeout=30)
+        assert begun.acquire(timeout=30)
+        runs += [in_thread.start(), on_loop.sync.start()]
+        assert [one.status().phase for one in runs] == ["running", "running", "ready", "ready"]
+        worker.renew().result(30)
+        with urlopen(f"{ritornello_server.url}/v1/workers") as answer:  # noqa: S310
+            (record,) = json.load(answer)["workers"]
+        assert (record["active"], record["slots"]) == (2, 2)
+        assert sorted(record["functions"]) == ["in_thread", "on_loop"]
+        release.set()
+        assert app.results(runs, 30) == [None] * 4
+    finally:
+        release.set()
+        worker.stop()
+        thread.join()
+
+
+def test_a_parent_cancels_its_children_of_the_other_kind(ritornello_server: LocalServer) -> None:
+    app, undone = ritornello.sync.App(), []
+
+    @app.function(undo=True)
+    def inner() -> None:
+        try:
+            app.sleep("1d")
+        except ritornello.Cancelled:
+            app.step(undone.append, "inner")
+            raise
+
+    @app.aio.function(cancel_children=True)
+    async def middle() -> None:
+        await (await inner.aio.start()).result()
+
+    @app.function(cancel_children=True)
+    def outer() -> None:
+        middle.sync.start().result()
+
+    with ritornello_server.run(app) as running:
+        run = outer.start()
+        running.advance("1h")
+        run.cancel()
+        running.advance(0)
+    assert undone == ["inner"]
+
+
+def test_schedules_of_both_kinds_run(ritornello_server: LocalServer) -> None:
+    app, done = ritornello.App(), []
+
+    @app.function(every="1h")
+    async def on_loop() -> None:
+        done.append("loop")
+
+    @app.sync.function(every="1h")
+    def in_thread() -> None:
+        done.append("thread")
+
+    with ritornello_server.run(app.sync) as running:
+        running.advance("1h")
+    assert sorted(done) == ["loop", "loop", "thread", "thread"]
+
+
+def test_a_function_keeps_its_style_while_a_worker_runs_it(ritornello_server: LocalServer) -> None:
+    app = ritornello.sync.App()
+    names = {"app": app, "__name__": "__main__"}
+    exec("@app.function\ndef ship(): return 1", names)  # noqa: S102
+    again = compile("@app.aio.function\nasync def ship(): return 2", "<cell 2>", "exec")
+    with ritornello_server.run(app), pytest.raises(ValueError, match="stop the worker first"):
+        exec(again, names)  # noqa: S102
+    exec(again, names)  # noqa: S102
+    with ritornello_server.run(app):
+        assert names["ship"].sync.start().result() == 2
+
+
+def test_a_view_of_a_function_cannot_be_called() -> None:
+    one = shop(ritornello.App())
+    assert one.label.sync("!") == "label!"
+    with pytest.raises(TypeError, match=r"call pack itself, or .* pack.sync.start"):
+        one.pack.sync("!")
+    with pytest.raises(TypeError, match=r"call label itself, or .* label.aio.start"):
+        one.label.aio("!")
