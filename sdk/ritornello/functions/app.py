@@ -187,7 +187,7 @@ class App(AppBase):
 
         async def publish() -> None:
             if caller is not None:
-                await caller.activation.world.publish(name, data)
+                await caller.activation.publish(name, data)
 
         if task is None:
             return publish()

@@ -18,10 +18,12 @@ from ritornello.functions.defaults import defaults_of
 from ritornello.functions.definition import Definition, History
 from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import current, doing
+from ritornello.functions.execution.threaded import release_threads
 from ritornello.functions.hooks import Around, Hooks, check_hooks
 from ritornello.functions.planning import log_unserved_runs, send_limits, send_limits_again
 from ritornello.functions.presence import Presence, Working
 from ritornello.functions.schedules import Missed, Plans, Schedule
+from ritornello.functions.steps import IN_THREADS, is_on
 from ritornello.functions.values.final import Final
 from ritornello.functions.world.large import LargeValues
 from ritornello.functions.world.output import chunk_of
@@ -64,6 +66,7 @@ class AppBase:
         options: Options | None = None,
         large_values: str | os.PathLike[str] | None = None,
         hooks: Iterable[Hooks] = (),
+        thread_steps: bool | None = None,
     ) -> None:
         """Takes the same arguments as `Client`. The app connects when it is first used.
 
@@ -75,6 +78,9 @@ class AppBase:
         `RITORNELLO_LARGE_VALUES`. Each cluster needs its own.
 
         `hooks` run around workers, attempts and steps, the first outermost: see `Hooks`.
+
+        With `thread_steps`, `async def` functions do their `def` steps in threads, so that these
+        block no other run. This is off by default in `ritornello.App`, and on in `sync.App`.
         """
         if large_values is None and urls is None:
             large_values = os.environ.get("RITORNELLO_LARGE_VALUES") or None
@@ -83,12 +89,18 @@ class AppBase:
         self._token = token
         self._tls = tls
         self._options = options
+        self._thread_steps = is_on(thread_steps, "thread_steps", default=not self.is_async)
         self._views: dict[bool, Any] = {self.is_async: self}  # by `is_async`; this one first
         self._definitions: dict[int, Definition] = {}  # by theme
         self._workers: WeakSet[WorkerShell[Any]] = WeakSet()  # running ones
         self.hooks: list[Hooks] = []  # not for users
-        for one in hooks if isinstance(hooks, Iterable) else [hooks]:
+        for one in [hooks] if isinstance(hooks, Hooks) else hooks:
             self.add_hooks(one)
+        self._choose_step(self)
+
+    def _choose_step(self, view: "AppBase") -> None:
+        if view.is_async and self._thread_steps:
+            vars(view)["step"] = IN_THREADS
 
     def add_hooks(self, hooks: Hooks) -> None:
         """Add hooks inside those that the app has. Do this before a worker starts."""
@@ -124,6 +136,7 @@ class AppBase:
             # Without the client, and without methods that a test has replaced.
             own = vars(self).copy()
             vars(view).update({name: one for name, one in own.items() if not hasattr(kind, name)})
+            self._choose_step(view)
             self._views.setdefault(is_async, view)
         return self._views[is_async]
 
@@ -384,6 +397,7 @@ class WorkerShell(Generic[A]):
                 with suppress(ClientClosed):
                     await self._client.front.wait(presence.leave())
         finally:
+            release_threads()
             if self._around is not None:
                 self._around.leave(None)
 

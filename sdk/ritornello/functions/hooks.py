@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from ritornello.functions.core.interruptions import Later, found_in
+from ritornello.verdicts import Park
 
 if TYPE_CHECKING:
     from ritornello.functions.current import CurrentRun
@@ -66,6 +67,10 @@ class Hooks:
         return nullcontext()
 
 
+class NotDone(Park):
+    """Raised at the end of a step's hook: the step's work is lost, so it must not be recorded."""
+
+
 def check_hooks(hooks: object) -> None:
     """Raise TypeError for hooks that could not work."""
     if not isinstance(hooks, Hooks):
@@ -90,7 +95,8 @@ def carried_by(hooks: Iterable[Hooks]) -> dict[str, str]:
     """Collect the context for a new run. Raises TypeError, ValueError, and errors of the hooks."""
     context: dict[str, str] = {}
     for one in hooks:
-        found, what = one.carry(), f"{type(one).__name__}.carry"
+        found: object = one.carry()
+        what = f"{type(one).__name__}.carry"
         if not isinstance(found, Mapping):
             raise TypeError(f"{what} must return a dict, not {type(found).__name__}")
         for name, value in found.items():
@@ -131,18 +137,24 @@ class Around:
             manager.__enter__()
             self._entered.append((one, manager))
 
-    def leave(self, error: BaseException | None) -> None:
-        """Leave the hooks that were entered. They get the error, unless it only interrupts."""
+    def leave(self, error: BaseException | None, *, may_refuse: bool = False) -> None:
+        """Leave the hooks that were entered. They get the error, unless it only interrupts.
+
+        With `may_refuse`, raises the `NotDone` of a hook, which the outer hooks get as the error.
+        """
         if not isinstance(error, Exception) or found_in(error, Later):
             error = None
-        kind, trace = (None, None) if error is None else (type(error), error.__traceback__)
         while self._entered:
             hooks, manager = self._entered.pop()
+            kind, trace = (None, None) if error is None else (type(error), error.__traceback__)
             try:
                 manager.__exit__(kind, error, trace)
             except KeyboardInterrupt:
                 raise
-            except BaseException as own:  # noqa: BLE001 - a step that was done must be recorded
+            except BaseException as own:  # a step that was done must be recorded
+                if may_refuse and isinstance(own, NotDone):
+                    self.leave(own)
+                    raise
                 if own is not error:
                     _log.exception("a hook of %s has failed at its end", type(hooks).__name__)
             if error is not None:
@@ -156,4 +168,4 @@ class Around:
             raise
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
-        self.leave(error)
+        self.leave(error, may_refuse=error is None)

@@ -3,12 +3,14 @@
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, overload
 
 from ritornello.fields import Seconds
 from ritornello.functions.execution.activation import Task, current
 from ritornello.functions.execution.operations import do, step_of
+from ritornello.functions.execution.threaded import InThread, may_block
 from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.values.arguments import arguments_of, captured_by
 from ritornello.functions.values.encoding import name_of
@@ -28,6 +30,13 @@ def bind_call(call: Any, /, *args: Any, **kwargs: Any) -> partial[Any]:  # noqa:
         f"a step takes a function and its arguments, not {type(call).__name__}: "
         "write app.step(charge, order), not app.step(charge(order))"
     )
+
+
+def is_on(option: object, name: str, *, default: bool) -> bool:
+    """Read an option that is True, False or None. Raises TypeError, as for the text "false"."""
+    if option is not None and not isinstance(option, bool):
+        raise TypeError(f"{name} is {option!r}; it must be True or False")
+    return default if option is None else option
 
 
 class StepBase:
@@ -50,8 +59,9 @@ class StepBase:
         attempts: int | None = None,
         pause: Seconds = 1,
         timeout: Seconds | None = None,
+        thread: bool | None = None,
     ) -> Self:
-        """Give a step a name, or limit how often and how long it is tried.
+        """Give a step a name or a thread, or limit how often and how long it is tried.
 
         The `name` must be unique in its run. The run recognises the step by its name alone. So you
         can move the step in the code, or call such steps in any order, as in a loop over a set:
@@ -70,13 +80,17 @@ class StepBase:
         The run stays on its worker meanwhile. If the worker stops, the attempts begin again.
 
         `timeout` ends an attempt of an `async def` with a `TimeoutError`. If the function is called
-        directly, without a run, only the `timeout` counts.
+        directly, without a run, only `timeout` and `thread` count.
+
+        In an `async def` function, `thread=True` does a `def` step in a thread, so that it blocks
+        no other run. `False` does it on the event loop. The default is the app's `thread_steps`.
         """
         if name is not None and not isinstance(name, str):
             raise TypeError(f"the name of a step must be text, not {type(name).__name__}")
         if name == "":
             raise ValueError("the name of a step must not be empty")
-        return type(self)(name, Tries.of(attempts, pause, timeout))
+        in_thread = is_on(thread, "thread", default=self._tries.in_thread)
+        return type(self)(name, Tries.of(attempts, pause, timeout)._replace(in_thread=in_thread))
 
 
 class Step(StepBase):
@@ -108,12 +122,17 @@ class Step(StepBase):
         if tries.timeout_s is not None:
             tries.check(work, name_of(work))
         if task is None:
-            return _simply(work, tries.timeout_s)
+            return _simply(work, tries)
         return task.activation.awaitable(self._do(task, work), "app.step")
 
 
-async def _simply(work: Callable[[], Any], timeout_s: float | None) -> Any:  # noqa: ANN401 - of any function
+IN_THREADS = Step(None, Tries(in_thread=True))  # `App.step` with `thread_steps`
+
+
+async def _simply(work: Callable[[], Any], tries: Tries) -> Any:  # noqa: ANN401 - of any function
     """Do a step outside of a run: the function was called directly."""
-    async with asyncio.timeout(timeout_s):
+    if tries.in_thread and may_block(work):
+        return await InThread(work, nullcontext()).result(None)
+    async with asyncio.timeout(tries.timeout_s):
         found = work()
         return await found if inspect.isawaitable(found) else found

@@ -9,6 +9,7 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello.errors import RunParked, StepFailed
+from ritornello.functions.hooks import NotDone
 
 tenant = ContextVar("tenant", default="nobody")
 
@@ -130,6 +131,19 @@ def test_an_error_at_the_end_of_a_hook_loses_and_repeats_no_step(run_steps, capl
     assert run_steps([Broken()], lambda: done.append(1), None, first) == [None, None, 1]
     assert done == [1]
     assert caplog.text.count("a hook of Broken has failed at its end") == 5
+
+
+def test_a_step_whose_work_was_rolled_back_is_not_recorded(run_steps):
+    class RollingBack(ritornello.Hooks):
+        @contextmanager
+        def step(self, *_):
+            yield
+            raise NotDone("rolled back")
+
+    notes = []
+    with pytest.raises(RunParked, match="rolled back"):
+        run_steps([Noting(notes), RollingBack()], first, attempts=2)
+    assert notes[2:-1] == ["first", "first: NotDone", "job 1: NotDone"]
 
 
 def test_an_attempt_does_not_see_the_variables_of_another(run_steps):

@@ -257,6 +257,10 @@ class Activation(ABC):
     def refresh(self) -> None:  # noqa: B027 - for threads
         """Read new messages now, unless that happens in the background."""
 
+    async def publish(self, name: str, data: bytes) -> None:
+        """Set a named value of the run."""
+        await self.world.publish(name, data)
+
     def _inspect(self) -> tuple[Outside, str]:
         return Outside.NOTHING, ""
 

@@ -22,9 +22,10 @@ from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.records import Record
 from ritornello.functions.core.waits import For, Outside, State, Stop, Wait
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution.activation import Activation, Task, current, exit_error
+from ritornello.functions.execution.activation import Activation, Task, Work, current, exit_error
 from ritornello.functions.execution.blocked import outside_of
 from ritornello.functions.execution.loop import Make, WatchedLoop
+from ritornello.functions.execution.threaded import THREADS_PER_RUN, InThread, left_by, may_block
 from ritornello.functions.world.interface import World
 from ritornello.verdicts import Park
 
@@ -81,11 +82,14 @@ class TaskActivation(Activation):
         self._is_inline = False  # whether that task drives now
         self._reporting: set[asyncio.Task[None]] = set()  # they record slow steps
         self._cancelled: list[asyncio.Task[Any]] = []  # that have ended with `Cancelled`
+        self._threads: asyncio.Semaphore | None = None  # made for the first step in a thread
         self.is_stirred = False
 
     # The worker's task
 
     async def _run(self, function: Callable[[], Any]) -> BaseException | None:
+        if left := left_by(self._identity):  # this worker had lost the run, and has it again
+            await asyncio.wait([asyncio.wrap_future(one) for one in left])
         context = copy_context()
         context.run(current.set, Task(self))
         self.world.watch_mail(self._wake_safely)
@@ -377,6 +381,38 @@ class TaskActivation(Activation):
                 task = self._steps[step] = self._watched.make(self._do(step), context=context)
                 task.add_done_callback(partial(self._step_ended, step), context=context)
 
+    async def _once(self, step: Wait) -> Any:  # noqa: ANN401 - of any function
+        work: Work = step.work
+        if not work.tries.in_thread or not may_block(work.call):
+            return await super()._once(step)
+        threads = self._threads = self._threads or asyncio.Semaphore(THREADS_PER_RUN)
+        is_late = threads.locked()
+        async with threads:
+            if is_late:
+                await self._pause_between(step, 0)  # the run may have to leave by now
+            thread = InThread(work.call, self._hooks_of(step))
+            return await thread.result(self._identity, partial(self._log_thread, step))
+
+    @property
+    def _identity(self) -> tuple[str, int]:
+        """Ids repeat between clusters."""
+        return self.world.view.id, self.world.view.created_ms
+
+    async def publish(self, name: str, data: bytes) -> None:
+        if asyncio._get_running_loop() is self._loop:  # noqa: SLF001 - or a step's thread
+            await super().publish(name, data)
+        else:
+            asyncio.run_coroutine_threadsafe(super().publish(name, data), self._loop).result()
+
+    def _log_thread(self, step: Wait) -> None:
+        if self.world.loss is not None or self.world.is_stopping:
+            _log.warning(
+                "%s of run %s is in a thread, and cannot be interrupted: another worker may do it "
+                "again before it has ended",
+                step.record,
+                self.world.view.id,
+            )
+
     def _step_ended(self, step: Wait, task: asyncio.Task[None]) -> None:
         del self._steps[step]
         if task.cancelled():
@@ -403,8 +439,8 @@ class TaskActivation(Activation):
     def _called(self, step: str, seconds: float) -> None:
         if seconds > _BLOCKED_S:
             _log.warning(
-                "the step %s has blocked all runs of this worker for %.1f s: make it an "
-                "`async def`, or use ritornello.sync.App, which has threads",
+                "the step %s has blocked all runs of this worker for %.1f s: give it a thread, "
+                "with App(thread_steps=True) or app.step.options(thread=True)",
                 step,
                 seconds,
             )

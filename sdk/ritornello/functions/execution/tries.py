@@ -30,6 +30,7 @@ class Tries(NamedTuple):
     attempts: int | None = None  # None: the step fails at once, and the run is retried
     pause_s: float = 1.0
     timeout_s: float | None = None  # for each attempt
+    in_thread: bool = False  # whether a `def` leaves the event loop
 
     @classmethod
     def of(cls, attempts: int | None, pause: Seconds, timeout: Seconds | None) -> "Tries":
@@ -64,7 +65,7 @@ class Tries(NamedTuple):
         for attempt in count(1):
             try:
                 return await once()
-            except (Park, Later):
+            except (Park, Later, PutOff):
                 raise
             except final:
                 raise

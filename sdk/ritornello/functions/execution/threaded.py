@@ -1,0 +1,118 @@
+"""Does `def` steps of `async def` functions in threads.
+
+A thread cannot be interrupted. So whoever cancels such a step waits until it has ended, and so does
+the next activation of its run in this process.
+"""
+
+import asyncio
+import inspect
+import os
+import sys
+from collections.abc import Awaitable, Callable, Hashable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import AbstractContextManager
+from contextvars import copy_context
+from functools import cache, partial
+from typing import Any
+
+THREADS_PER_RUN = 16  # each may have a connection to a database
+
+_Ended = tuple[Any, BaseException | None]  # futures cannot hold all errors, such as StopIteration
+
+_busy: dict[Hashable, set[Future[None]]] = {}  # the steps in threads, by run
+
+
+@cache
+def _pool() -> ThreadPoolExecutor:
+    """Has as many threads as steps need at a time. Steps reuse them, and their connections."""
+    return ThreadPoolExecutor(sys.maxsize, "ritornello-def-step")
+
+
+def release_threads() -> None:
+    """Let the threads end when they are idle. Later steps get new ones."""
+    _pool.cache_clear()
+
+
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=release_threads)
+    os.register_at_fork(after_in_child=_busy.clear)
+
+
+def may_block(call: Callable[..., Any]) -> bool:
+    """Whether a step is neither an `async def`, nor wraps one."""
+    while isinstance(call, partial):
+        call = call.func
+    written = call, inspect.unwrap(call), type(call).__call__
+    return not any(map(inspect.iscoroutinefunction, written))
+
+
+def left_by(run: Hashable) -> list[Future[None]]:
+    """The steps of a run that are still in their threads."""
+    return [*_busy.get(run, ())]
+
+
+class InThread:
+    """One try of a step in a thread."""
+
+    def __init__(self, call: Callable[[], Any], hooks: AbstractContextManager[None]) -> None:
+        self._call = call
+        self._hooks = hooks
+        self._loop = asyncio.get_running_loop()
+        self._ended: _Ended = None, None
+        self._is_cancelled = False
+        self._awaiting: asyncio.Task[Any] | None = None
+
+    async def result(self, run: Hashable, if_cancelled: Callable[[], None] | None = None) -> Any:  # noqa: ANN401 - of any function
+        """Do the step. Even if the task is cancelled, returns only when the thread has ended."""
+        job: Future[None] = Future()
+        try:
+            _pool().submit(copy_context().run, self._work, job)
+        except RuntimeError:  # no more threads: the pool must not do the step later
+            if job.cancel():
+                raise
+        jobs = _busy.setdefault(run, set())
+        jobs.add(job)
+        done, cancel = asyncio.wrap_future(job), None
+        try:
+            while not done.done():
+                try:
+                    await asyncio.wait([done])
+                except asyncio.CancelledError as error:
+                    if not job.cancel() and cancel is None and if_cancelled is not None:
+                        if_cancelled()
+                    cancel, self._is_cancelled = error, True
+                    if self._awaiting is not None:
+                        self._awaiting.cancel()
+        finally:
+            jobs.discard(job)
+            if not jobs:
+                _busy.pop(run, None)
+        (found, failure), self._ended = self._ended, (None, None)
+        if (failure := cancel or failure) is not None:
+            raise failure
+        return found
+
+    def _work(self, job: Future[None]) -> None:
+        if not job.set_running_or_notify_cancel():
+            return
+        try:
+            with self._hooks:
+                found = self._call()
+                if inspect.isawaitable(found):  # as from `lambda: client.get(url)`
+                    waiting = asyncio.run_coroutine_threadsafe(self._await(found), self._loop)
+                    found, error = waiting.result()
+                    if error is not None:
+                        raise error  # noqa: TRY301 - for the hooks
+            self._ended = found, None
+        except BaseException as error:  # noqa: BLE001 - of any step
+            self._ended = None, error
+        job.set_result(None)
+
+    async def _await(self, found: Awaitable[Any]) -> _Ended:
+        task = self._awaiting = asyncio.current_task()
+        if self._is_cancelled and task is not None:
+            task.cancel()
+        try:
+            return await found, None
+        except BaseException as error:  # noqa: BLE001 - of any step
+            return None, error
