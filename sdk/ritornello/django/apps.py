@@ -1,11 +1,17 @@
 """What happens when Django starts."""
 
+from functools import cache
 from importlib import import_module
 
 from django.apps import AppConfig
+from django.core import checks
+from django.db.backends.signals import connection_created
 from django.utils.module_loading import autodiscover_modules
 
-from ritornello.django.conf import project_app, setting
+from ritornello.django import sharing
+from ritornello.django.checks import check
+from ritornello.django.conf import MODULE, add_own_hooks, imports, project_app
+from ritornello.django.connections import Connections
 
 
 class RitornelloConfig(AppConfig):
@@ -15,7 +21,16 @@ class RitornelloConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        project_app()
-        autodiscover_modules("durable")
-        for module in setting().get("IMPORTS", ()):
+        _add_hooks()
+        checks.register(check, "ritornello")
+        connection_created.connect(sharing.notice)
+        autodiscover_modules(MODULE)
+        for module in imports():
             import_module(module)
+
+
+@cache  # tests that change `INSTALLED_APPS` call `ready` again
+def _add_hooks() -> None:
+    app = project_app()
+    app.add_hooks(Connections())
+    add_own_hooks(app)

@@ -1,6 +1,7 @@
 """Reads the setting `RITORNELLO`, and makes the project's app from it."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from difflib import get_close_matches
 from functools import cache
 from typing import Any
@@ -9,7 +10,12 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
+from ritornello.core.nodes import node_urls
+from ritornello.functions.base import AppBase
+from ritornello.limits import Options
 from ritornello.sync import App
+
+MODULE = "durable"  # of each installed app
 
 # The keys that are arguments of `App`.
 _ARGUMENTS = {
@@ -19,7 +25,7 @@ _ARGUMENTS = {
     "OPTIONS": "options",
     "LARGE_VALUES": "large_values",
 }
-_KEYS = (*_ARGUMENTS, "APP", "IMPORTS")
+_KEYS = (*_ARGUMENTS, "APP", "HOOKS", "IMPORTS")
 
 
 def setting() -> Mapping[str, Any]:
@@ -41,7 +47,62 @@ def setting() -> Mapping[str, Any]:
 def project_app() -> App:
     """The project's app. Raises `ImproperlyConfigured`."""
     given = setting()
-    if "APP" in given:
-        found: App = import_string(given["APP"])
-        return found
-    return App(**{name: given[key] for key, name in _ARGUMENTS.items() if key in given})
+    # `os.environ.get` gives None.
+    arguments = {key: given[key] for key in _ARGUMENTS if given.get(key) is not None}
+    if given.get("APP") is not None:
+        if arguments:
+            raise ImproperlyConfigured(
+                f"RITORNELLO has APP, so {next(iter(arguments))} has no effect: pass it to that app"
+            )
+        found = _imported(given["APP"], "APP")
+        if not isinstance(found, AppBase):
+            raise ImproperlyConfigured(
+                f'RITORNELLO["APP"] is a {type(found).__name__}: name an app, as in "shop.work.app"'
+            )
+        own: App = found.sync
+        return own
+    with _key("URL"):
+        if "URL" in arguments:
+            arguments["URL"] = node_urls(arguments["URL"])
+    with _key("OPTIONS"):
+        if not isinstance(options := arguments.get("OPTIONS", Options()), Options):
+            arguments["OPTIONS"] = Options(**options)
+    with _key("LARGE_VALUES"):
+        return App(**{_ARGUMENTS[key]: value for key, value in arguments.items()})
+
+
+def imports() -> Sequence[str]:
+    """The names of more modules with functions."""
+    return _listed("IMPORTS")
+
+
+def add_own_hooks(app: App) -> None:
+    """Add the hooks that the setting names. Raises `ImproperlyConfigured`."""
+    for one in _listed("HOOKS"):
+        found = _imported(one, "HOOKS")
+        with _key("HOOKS"):
+            app.add_hooks(found() if isinstance(found, type) else found)
+
+
+def _listed(key: str) -> Sequence[Any]:
+    found = setting().get(key) or ()
+    if not isinstance(found, list | tuple):
+        raise ImproperlyConfigured(f'RITORNELLO["{key}"] must be a list: write [{found!r}]')
+    return found
+
+
+def _imported(given: object, key: str) -> Any:  # noqa: ANN401 - anything that is named
+    """Import what a dotted path names. Other values stay as they are."""
+    if not isinstance(given, str):
+        return given
+    with _key(key, (ImportError,)):
+        return import_string(given.replace(":", "."))
+
+
+@contextmanager
+def _key(key: str, kinds: tuple[type[Exception], ...] = (TypeError, ValueError)) -> Iterator[None]:
+    """Say which key has caused an error."""
+    try:
+        yield
+    except kinds as error:
+        raise ImproperlyConfigured(f'RITORNELLO["{key}"]: {error}') from error

@@ -8,6 +8,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
+import ritornello.sync
+
 ROOT = Path(__file__).parents[3]
 MANAGE = (sys.executable, "-m", "tests.sdk.django.project.manage")
 
@@ -70,3 +72,16 @@ def manage(*arguments, **settings):
         check=False,
         timeout=120,
     )
+
+
+def postgresql(server, name, **more):
+    """An entry of `DATABASES`, for the fixture `postgres`."""
+    place = {"HOST": server.host, "PORT": server.port, "USER": server.user, "NAME": name}
+    return {"ENGINE": "django.db.backends.postgresql", **place, **more}
+
+
+def new_app():
+    """An app that handles connections like the project's, for the functions of one test."""
+    from ritornello.django.connections import Connections
+
+    return ritornello.sync.App(hooks=[Connections()])

@@ -1,0 +1,42 @@
+"""System checks, for `manage.py check`."""
+
+import sys
+from collections.abc import Iterator
+
+from django.apps import apps
+from django.conf import settings
+from django.core.checks import Warning as Doubt
+
+from ritornello.django.conf import MODULE, imports, project_app
+from ritornello.functions.base import AppBase
+
+
+def check(**_: object) -> list[Doubt]:
+    """Find what would silently lose runs or writes."""
+    return [*_other_apps(), *_without_autocommit()]
+
+
+def _other_apps() -> Iterator[Doubt]:
+    own = project_app()
+    for module in [*(f"{one.name}.{MODULE}" for one in apps.get_app_configs()), *imports()]:
+        for name, found in getattr(sys.modules.get(module), "__dict__", {}).items():
+            # `isinstance` would evaluate lazy objects.
+            if issubclass(type(found), AppBase) and found.sync is not own and found.definitions:
+                yield Doubt(
+                    f"{module}.{name} is not the project's app, so `manage.py ritornello run` does "
+                    "not run its functions.",
+                    hint="Use `from ritornello.django import app`, or set "
+                    f'RITORNELLO = {{"APP": "{module}.{name}"}}.',
+                    id="ritornello.W001",
+                )
+
+
+def _without_autocommit() -> Iterator[Doubt]:
+    for alias, database in settings.DATABASES.items():
+        if not database.get("AUTOCOMMIT", True):
+            yield Doubt(
+                f"The database {alias!r} has AUTOCOMMIT off. A step that does not commit its "
+                "writes counts as done, although they are lost.",
+                hint="Remove the setting, or end each step with `transaction.commit()`.",
+                id="ritornello.W002",
+            )

@@ -1,0 +1,222 @@
+"""Database connections in runs. Each attempt and each try of a step is like a request."""
+
+import asyncio
+import os
+import sys
+import threading
+import weakref
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from typing import Any, ParamSpec, TypeVar
+
+from asgiref.sync import SyncToAsync, ThreadSensitiveContext
+from django.db import Error, close_old_connections, connections, reset_queries
+
+from ritornello.django import sharing
+from ritornello.functions.current import CurrentRun
+from ritornello.functions.hooks import Hooks, NotDone
+from ritornello.verdicts import Park
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_ACROSS = (
+    "the step {step} was not done, because a transaction of the database {alias!r} is open. A "
+    "rollback would undo steps that are never done again. Move `transaction.atomic()` into a step, "
+    "with all the writes that belong together"
+)
+_LEFT_OPEN = (
+    "the step {step} has left a transaction of the database {alias!r} open, so its writes were "
+    "rolled back. Use `with transaction.atomic():` inside the step"
+)
+
+# The thread for the async ORM calls that a function makes between its steps.
+_between_steps: ContextVar["_OrmThread | None"] = ContextVar("ritornello_orm", default=None)
+_of_thread = threading.local()
+
+
+class Connections(Hooks):
+    """Closes old and broken connections, and refuses a transaction that is open across steps."""
+
+    def __init__(self) -> None:
+        self._inherited: list[object] = []  # pools of the parent process
+        if sys.platform != "win32":
+            os.register_at_fork(after_in_child=lambda: self._inherited.extend(_pools().values()))
+
+    @contextmanager
+    def worker(self) -> Iterator[None]:
+        # An inherited pool has no threads, and shares its sockets. To close it would end the
+        # parent's connections, so it is only set aside.
+        pools = _pools()
+        for alias in [alias for alias, pool in pools.items() if pool in self._inherited]:
+            del pools[alias]
+        yield
+
+    @contextmanager
+    def attempt(self, run: CurrentRun) -> Iterator[None]:  # noqa: ARG002
+        with _request() as thread:
+            _between_steps.set(thread)
+            yield
+
+    @contextmanager
+    def step(self, run: CurrentRun, name: str) -> Iterator[None]:  # noqa: ARG002
+        outer = _between_steps.get()
+        if alias := _in_transaction(is_manual_enough=True) or (outer and outer.in_transaction):
+            raise Park(_ACROSS.format(step=name, alias=alias))
+        with _sparing_open_connections(), _request() as thread:
+            yield
+            if alias := _in_transaction() if thread is None else thread.in_transaction:
+                raise NotDone(_LEFT_OPEN.format(step=name, alias=alias))
+
+
+@contextmanager
+def _request() -> Iterator["_OrmThread | None"]:
+    """Treat connections as in a request. In an event loop, gives the thread for ORM calls."""
+    if not _has_loop():
+        with sharing.as_guest():
+            _begin()
+            try:
+                yield None
+            finally:
+                _end()
+        return
+    # As under ASGI. Otherwise, all runs would share one thread and its connection.
+    context, thread = ThreadSensitiveContext(), _OrmThread()
+    SyncToAsync.context_to_thread_executor[context] = thread
+    token = SyncToAsync.thread_sensitive_context.set(context)
+    try:
+        yield thread
+    finally:
+        del SyncToAsync.context_to_thread_executor[context]
+        thread.end()
+        SyncToAsync.thread_sensitive_context.reset(token)
+
+
+@contextmanager
+def _sparing_open_connections() -> Iterator[None]:
+    """Close no connection for its age that the function has opened: it may still have a cursor."""
+    ends = [(one, one.connection, one.close_at) for one in connections.all(initialized_only=True)]
+    for one, _, _ in ends:
+        one.close_at = None
+    try:
+        yield
+    finally:
+        for one, raw, close_at in ends:
+            if one.connection is raw:
+                one.close_at = close_at
+
+
+def _has_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
+
+
+def _begin() -> None:
+    reset_queries()
+    close_old_connections()
+    for one in connections.all(initialized_only=True):
+        one.health_check_enabled = True  # a connection that died while idle must not fail a run
+
+
+def _end() -> None:
+    """Close what must not stay open. The other connections are closed when the thread ends."""
+    for one in connections.all(initialized_only=True):
+        if _is_in_transaction(one):
+            _close(one)
+            del connections[one.alias]  # it would remember its `atomic` blocks
+    close_old_connections()
+    if not hasattr(_of_thread, "kept"):
+        _of_thread.kept = _Kept()
+    _of_thread.kept.connections[:] = connections.all(initialized_only=True)
+
+
+def _close(connection: Any) -> None:  # noqa: ANN401 - Django has no types
+    connection.inc_thread_sharing()  # its thread may have ended
+    try:
+        with suppress(Error):
+            connection.close()
+    finally:
+        connection.dec_thread_sharing()
+
+
+class _Kept:
+    """The connections of a thread. They are closed when this object is freed with the thread."""
+
+    def __init__(self) -> None:
+        self.connections: list[Any] = []
+        weakref.finalize(self, self._close_all, self.connections, os.getpid()).atexit = False
+
+    @staticmethod
+    def _close_all(found: list[Any], pid: int) -> None:
+        if os.getpid() == pid:  # a fork frees the other threads' objects too
+            for one in found:
+                _close(one)
+
+
+class _OrmThread(ThreadPoolExecutor):
+    """The thread for `sync_to_async` in one attempt or step. It starts with the first call."""
+
+    def __init__(self) -> None:
+        super().__init__(1, "ritornello-orm", sharing.as_guest_for_good)
+        self.in_transaction: str | None = None  # after the last call
+        self._is_used = False
+
+    def submit(self, call: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Future[R]:
+        def watched() -> R:
+            try:
+                return call(*args, **kwargs)
+            finally:
+                self.in_transaction = _in_transaction()
+
+        self._is_used = True
+        return super().submit(watched)
+
+    def end(self) -> None:
+        """Close the thread's connections after its last call, without waiting for that."""
+        if self._is_used:
+            super().submit(connections.close_all)
+        self.shutdown(wait=False)
+
+
+def _in_transaction(*, is_manual_enough: bool = False) -> str | None:
+    """The alias of a database with an open transaction in this thread.
+
+    With `is_manual_enough`, `set_autocommit(False)` counts even before the first query.
+    """
+    for one in connections.all(initialized_only=True):
+        if _is_in_transaction(one) or (is_manual_enough and _is_manual(one)):
+            return str(one.alias)
+    return None
+
+
+def _is_manual(connection: Any) -> bool:  # noqa: ANN401
+    is_open = connection.connection is not None
+    return bool(is_open and connection.settings_dict["AUTOCOMMIT"] and not connection.autocommit)
+
+
+def _is_in_transaction(connection: Any) -> bool:  # noqa: ANN401
+    if connection.in_atomic_block:
+        return True
+    raw = connection.connection
+    if raw is None or not connection.settings_dict["AUTOCOMMIT"]:  # then each read begins one
+        return False
+    if isinstance(connection, sharing.Guest):
+        return connection.has_turn
+    if connection.vendor == "sqlite":
+        return bool(raw.in_transaction)
+    if connection.vendor == "postgresql":
+        # A connection that broke by itself has the status 4, "unknown".
+        status = raw.info.transaction_status
+        return status in {2, 3} or (status == 4 and not connection.autocommit)  # noqa: PLR2004
+    return not connection.autocommit
+
+
+def _pools() -> dict[str, object]:
+    """Django's pools for PostgreSQL, by alias."""
+    backend = sys.modules.get("django.db.backends.postgresql.base")
+    return {} if backend is None else backend.DatabaseWrapper._connection_pools  # noqa: SLF001

@@ -1,0 +1,109 @@
+"""Tests as users write them. `test_users_tests.py` runs them with pytest-django."""
+
+import pytest
+from django.db import IntegrityError, transaction
+from django.test import TestCase
+
+from ritornello.django import app
+from ritornello.errors import RunParked
+from ritornello.testing import LocalServer
+from tests.sdk.django.project.shop.durable import book, write
+from tests.sdk.django.project.shop.models import Entry
+
+
+@pytest.fixture(params=["db", "transactional_db"])
+def running(request, ritornello_server):
+    request.getfixturevalue(request.param)
+    assert not Entry.objects.exists()  # nothing is left of other tests
+    with ritornello_server.run(app):
+        yield
+
+
+def texts():
+    return sorted(Entry.objects.values_list("text", flat=True))
+
+
+async def count():
+    return await Entry.objects.acount()
+
+
+@app.aio.function(attempts=1)
+async def book_later():
+    await app.aio.step(write, "thread")
+    return await app.aio.step(count)
+
+
+@pytest.mark.usefixtures("running")
+def test_runs_of_both_kinds_see_the_rows_of_the_test():
+    write("test")
+    book.start("run").result()
+    assert book_later.sync.start().result() == 3
+    assert texts() == ["run", "test", "thread"]
+
+
+def write_again(number):
+    Entry.objects.create(pk=number, text="again")
+
+
+@app.function(attempts=1, final=IntegrityError)
+def collide(number):
+    try:
+        app.step(write_again, number)
+    except IntegrityError:
+        return app.step(texts)
+
+
+@pytest.mark.usefixtures("running")
+def test_an_error_of_the_database_does_not_break_the_test():
+    assert collide.start(write("test")).result() == ["test"]
+
+
+def keep_and_drop(text):
+    with transaction.atomic(durable=True):
+        transaction.on_commit(lambda: write(f"after {text}"))
+        write(text)
+    with transaction.atomic():
+        write("dropped")
+        transaction.set_rollback(True)
+
+
+@app.function(attempts=1)
+def mixed(text):
+    app.step(keep_and_drop, text)
+
+
+@pytest.mark.usefixtures("running")
+def test_the_transactions_of_the_test_and_of_many_runs_stay_apart():
+    runs, wanted = [], []
+    for number in range(30):
+        runs.append(mixed.start(str(number)))
+        wanted += [str(number), f"after {number}", "test"]
+        with transaction.atomic():
+            write("dropped")
+            transaction.set_rollback(True)
+        write("test")
+    for one in runs:
+        one.result()
+    assert texts() == sorted(wanted)
+
+
+@app.function
+def across():
+    with transaction.atomic():
+        app.step(write, "debit")
+
+
+@pytest.mark.usefixtures("running")
+def test_a_transaction_across_steps_is_refused_as_in_production():
+    with pytest.raises(RunParked, match="into a step"):
+        across.start().result()
+
+
+class WithoutPytest(TestCase):
+    @classmethod
+    def setUpTestData(cls):
+        write("class")
+
+    def test_a_run_sees_the_rows_of_the_class(self):
+        with LocalServer() as server, server.run(app):
+            assert book_later.sync.start().result() == 2
