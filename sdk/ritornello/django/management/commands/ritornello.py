@@ -1,0 +1,89 @@
+"""`manage.py ritornello`: the commands of `ritornello` that need the project's app."""
+
+import os
+import sys
+from argparse import REMAINDER, ArgumentParser
+from copy import copy
+from functools import partial
+from typing import Any
+
+from django.conf import settings
+from django.core.management.base import BaseCommand, CommandError
+
+from ritornello.django.conf import MODULE, project_app
+
+_APP = "ritornello.django.worker"
+_COMMANDS = ("run", "check")
+
+
+class Command(BaseCommand):
+    help = "Run the project's durable functions, or check that their open runs can continue."
+
+    def run_from_argv(self, argv: list[str]) -> None:
+        """Take Django's options from any place. The others are those of `ritornello`."""
+        parser = ArgumentParser(add_help=False, allow_abbrev=False)
+        parser.add_argument("--settings")  # `manage.py` has used these two
+        parser.add_argument("--pythonpath")
+        parser.add_argument("--skip-checks", action="store_true")
+        own, others = parser.parse_known_args(argv[2:])
+        super().run_from_argv([*argv[:2], *["--skip-checks"] * own.skip_checks, "--", *others])
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        parser.add_argument("words", nargs=REMAINDER, help="run or check, with their options")
+
+    def handle(self, *_: str, words: list[str], **__: object) -> None:
+        words = words[1:] if words[:1] == ["--"] else words
+        group = _group(self.help)
+        if not project_app().definitions:
+            raise CommandError(
+                f"the project has no functions. Define them with @app.function in {MODULE}.py of "
+                'an installed app, or name their modules in RITORNELLO["IMPORTS"]'
+            )
+        if "--reload" in words and "run" in words and "--help" not in words:
+            _leave_manage_py(words)
+        group.main(words, prog_name="manage.py ritornello")
+
+
+def _group(text: str) -> Any:  # noqa: ANN401 - click may be missing
+    """The command `ritornello`, with the app filled in."""
+    try:
+        import click  # noqa: PLC0415 - it may fail
+
+        from ritornello.cli import main  # noqa: PLC0415
+    except ModuleNotFoundError as error:
+        raise CommandError(f"{error}: run pip install 'ritornello[django]'") from error
+
+    class Group(main.Command):
+        def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 - click's
+            return list(_COMMANDS)
+
+        def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+            found = copy(super().get_command(ctx, cmd_name))
+            if found is None or found.callback is None or cmd_name not in _COMMANDS:
+                if cmd_name in main.COMMANDS:
+                    ctx.fail(f"use `ritornello {cmd_name}`, without manage.py")
+                return None
+            found.params = [one for one in found.params if one.name != "name"]
+            found.callback = partial(found.callback, name=_APP)
+            found.help = (found.help or "").partition("\n")[0]
+            return found
+
+    whole = main.ritornello
+    return Group(
+        callback=whole.callback,
+        params=whole.params,
+        context_settings=whole.context_settings,
+        help=text,
+    )
+
+
+def _leave_manage_py(words: list[str]) -> None:
+    """Go on as `ritornello run`. After a bad edit, `manage.py` would end instead of waiting."""
+    if settings.SETTINGS_MODULE and sys.platform != "win32":
+        found = {
+            "DJANGO_SETTINGS_MODULE": settings.SETTINGS_MODULE,
+            "PYTHONPATH": os.pathsep.join(sys.path),
+        }
+        command = [sys.executable, "-m", "ritornello", *words, _APP]
+        sys.stdout.flush()
+        os.execve(sys.executable, command, {**os.environ, **found})  # noqa: S606 - our own command

@@ -1,0 +1,82 @@
+"""`manage.py ritornello`, in processes of its own."""
+
+import subprocess
+from contextlib import contextmanager
+
+import pytest
+
+import ritornello.sync
+from tests.sdk.django.projects import MANAGE, environment, manage, sqlite
+
+pytestmark = pytest.mark.slow
+
+EXTRA = """
+from ritornello.django import app
+
+@app.aio.function
+async def version():
+    return {}
+"""
+
+
+@contextmanager
+def worker(folder, *options, **settings):
+    command = [*MANAGE, "ritornello", "run", *options, f"--pythonpath={folder}"]
+    how = {"env": environment(**settings), "stderr": subprocess.PIPE, "text": True, "cwd": folder}
+    with subprocess.Popen(command, **how) as process:  # noqa: S603 - our own project
+        try:
+            yield process
+            process.terminate()
+            assert process.wait(60) == 0
+        finally:
+            process.kill()
+
+
+def wait_for(process, text):
+    lines = []
+    for line in process.stderr:
+        lines.append(line)
+        if text in line:
+            return
+    pytest.fail("".join(lines))
+
+
+@pytest.mark.usefixtures("shop")
+def test_workers_in_several_processes_use_the_settings(tmp_path, ritornello_server):
+    settings = {
+        "DATABASES": {"default": sqlite(tmp_path / "shop.db")},
+        "RITORNELLO": {"URL": ritornello_server.url},
+    }
+    app = ritornello.sync.App(ritornello_server.url)
+
+    @app.function
+    def book(text): ...
+
+    with worker(tmp_path, "--processes", "2", **settings), app.client():
+        assert book.start("rent").result(timeout=120) == 1
+    checked = manage("ritornello", "--json", "check", **settings)
+    assert checked.returncode == 0, checked.stderr
+    assert '"function":"book"' in checked.stdout
+
+
+def test_a_worker_that_reloads_outlives_a_bad_edit(tmp_path, ritornello_server):
+    module = tmp_path / "extra.py"
+    module.write_text(EXTRA.format(1))
+    app = ritornello.sync.App(ritornello_server.url)
+
+    @app.function
+    def version(): ...
+
+    setting = {"URL": ritornello_server.url, "IMPORTS": ["extra"]}
+    with worker(tmp_path, "--reload", RITORNELLO=setting) as process, app.client():
+        assert version.start().result(timeout=120) == 1
+        module.write_text(EXTRA.format("(("))
+        wait_for(process, "waiting for a change")
+        module.write_text(EXTRA.format(222))
+        assert version.start().result(timeout=120) == 222
+
+
+def test_a_project_without_functions_is_told_where_they_belong():
+    done = manage("ritornello", "run", INSTALLED_APPS=["ritornello.django"])
+    assert done.returncode == 1
+    assert "with @app.function in durable.py" in done.stderr
