@@ -33,7 +33,9 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
+from ritornello import sync
 from ritornello.functions.app import App
+from ritornello.functions.base import AppBase
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.execution.activation import Activation, current, doing
 from ritornello.functions.execution.tasks import TaskActivation
@@ -148,23 +150,25 @@ class Durability(BaseDurabilityCapability[D]):
 
     def __init__(
         self,
-        app: App,
+        app: App | sync.App,
         *,
         emit_text: bool | Literal["parts"] = False,
         models: Mapping[str, Model] | None = None,
     ) -> None:
-        if not isinstance(app, App):
-            raise TypeError("Durability needs a ritornello.App, whose functions are `async def`")
+        if not isinstance(app, AppBase):
+            raise TypeError(f"Durability needs a ritornello.App, not {type(app).__name__}")
         emit = self._emit_parts if emit_text == "parts" else self._emit
         super().__init__(models=models, event_stream_handler=emit if emit_text else None)
-        self._app = app
+        self._app = app.aio
 
     @property
     def in_durable_context(self) -> bool:
         """Whether a function calls the agent. Not for users."""
         branch = current.get()
         if branch is not None and not isinstance(branch.activation, TaskActivation):
-            raise Park("an agent with Durability needs an `async def` function of ritornello.App")
+            raise Park(
+                "an agent with Durability needs an `async def` function: use @app.aio.function"
+            )
         return branch is not None
 
     def get_durable_operation_backend(self) -> DurableOperationBackend[Any]:

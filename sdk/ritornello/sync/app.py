@@ -14,6 +14,7 @@ from ritornello.functions.app import add_handlers
 from ritornello.functions.base import AppBase, WorkerShell
 from ritornello.functions.definition import Definition
 from ritornello.functions.ends import Ends, results_of
+from ritornello.functions.execution.activation import current
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.execution.threads import ThreadActivation
 from ritornello.functions.schedules import Plans
@@ -26,6 +27,7 @@ from ritornello.sync.functions import Function, Run
 from ritornello.sync.mixed import MixedWorker
 from ritornello.sync.session import Session
 from ritornello.sync.steps import Step
+from ritornello.sync.styles import check_style, operation
 from ritornello.sync.worker import Handle, Worker
 from ritornello.verdicts import Verdict
 
@@ -127,10 +129,10 @@ class App(AppBase):
         return define if call is None else define(call)
 
     step = Step()  # `app.step(charge, order)`
-    sleep = blocking(waiting.App.sleep)
-    receive = blocking(waiting.App.receive)
-    publish = blocking(waiting.App.publish)
-    ask = blocking(waiting.App.ask)
+    sleep = operation(waiting.App.sleep)
+    receive = operation(waiting.App.receive)
+    publish = operation(waiting.App.publish)
+    ask = operation(waiting.App.ask)
     clean_large_values = blocking(waiting.App.clean_large_values)
 
     async def _pause(self, seconds: float) -> None:
@@ -144,6 +146,7 @@ class App(AppBase):
         The `result` method of a yielded run returns or raises at once. Raises `DeadlineExceeded` if
         not all runs end within `timeout`.
         """
+        check_style(current.get(), "app", "as_completed")
         ends = Ends(self, runs, timeout)
         while (found := run(ends.next())) is not None:
             yield found
@@ -157,6 +160,7 @@ class App(AppBase):
         gone. Raises `DeadlineExceeded` if not all runs end within `timeout`. In a function, this
         needs one record for each 1,000 runs, so use it for large fan-outs.
         """
+        check_style(current.get(), "app", "results")
         return run(results_of(self, [*runs], timeout))
 
     def worker(

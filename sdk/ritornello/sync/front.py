@@ -78,7 +78,9 @@ def run(call: Coroutine[Any, Any, T]) -> T:
     except StopIteration as done:
         found: T = done.value
         return found
-    raise RuntimeError("a blocking coroutine has waited for an event loop")
+    raise RuntimeError(
+        "a blocking call would have to wait for this thread's event loop: use `.aio` with `await`"
+    )
 
 
 def blocking(

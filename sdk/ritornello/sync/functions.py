@@ -10,6 +10,7 @@ from ritornello.functions.function import FunctionBase
 from ritornello.functions.runs import RunBase
 from ritornello.functions.starter import StartBase, StarterBase
 from ritornello.sync import front
+from ritornello.sync.styles import operation
 
 A = ParamSpec("A")
 P = ParamSpec("P")
@@ -46,21 +47,21 @@ def blocking(
 
 
 def blocking(method: Callable[..., Coroutine[Any, Any, Any]]) -> Any:
-    """Like `front.blocking`. For type checkers, returned runs have this module's type `Run`."""
-    return front.blocking(method)
+    """Like `operation`. For type checkers, returned runs have this module's type `Run`."""
+    return operation(method)
 
 
 class Run(RunBase, Generic[R]):
     """A run of a function, with its `id` and `key`."""
 
     result = blocking(waiting.Run[R].result)
-    value = front.blocking(waiting.Run.value)
+    value = operation(waiting.Run.value)
     follow = front.iterating(waiting.Run.follow)
-    cancel = front.blocking(waiting.Run.cancel)
-    status = front.blocking(waiting.Run.status)
-    steps = front.blocking(waiting.Run.steps)
-    rewind = front.blocking(waiting.Run.rewind)
-    forget = front.blocking(waiting.Run.forget)
+    cancel = operation(waiting.Run.cancel)
+    status = operation(waiting.Run.status)
+    steps = operation(waiting.Run.steps)
+    rewind = operation(waiting.Run.rewind)
+    forget = operation(waiting.Run.forget)
 
 
 class Starter(StarterBase[P], Generic[P, R]):
@@ -110,5 +111,5 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
 
     start_many = blocking(waiting.Function[P, R].start_many)
     get = blocking(waiting.Function[P, R].get)
-    cancel_all = front.blocking(waiting.Function.cancel_all)
-    send = front.blocking(waiting.Function.send)
+    cancel_all = operation(waiting.Function.cancel_all)
+    send = operation(waiting.Function.send)

@@ -9,6 +9,7 @@ from ritornello.functions.execution.threads import check_thread
 from ritornello.functions.steps import StepBase, bind_call
 from ritornello.functions.values.encoding import name_of
 from ritornello.sync.front import run
+from ritornello.sync.styles import check_style
 from ritornello.verdicts import Park
 
 P = ParamSpec("P")
@@ -26,12 +27,14 @@ class Step(StepBase):
         unless the error is `final`: see `App.function`. The result gets the type of the function's
         return annotation.
         """
+        task = current.get()
+        check_style(task, "app", "step")
         if inspect.iscoroutinefunction(call):
             name = name_of(call)
             raise Park(
-                f"the step {name} is an `async def`: leave out `async`, or use ritornello.App"
+                f"the step {name} is an `async def`: leave out `async`, or call it from an "
+                "@app.aio.function"
             )
-        task = current.get()
         work = bind_call(call, *args, **kwargs)
         if self._tries.timeout_s is not None:
             self._tries.check(work, name_of(work))

@@ -11,6 +11,7 @@ import pytest
 
 import ritornello
 import ritornello.sync
+from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
 
 KINDS = pytest.mark.parametrize("kind", [ritornello.App, ritornello.sync.App], ids=["aio", "sync"])
@@ -182,3 +183,74 @@ def test_a_view_of_a_function_cannot_be_called() -> None:
         one.pack.sync("!")
     with pytest.raises(TypeError, match=r"call label itself, or .* label.aio.start"):
         one.label.aio("!")
+
+
+def test_a_call_in_the_wrong_style_parks_the_run_before_any_effect(
+    ritornello_server: LocalServer,
+) -> None:
+    app = ritornello.sync.App()
+    one = shop(app)
+    in_async = {
+        "await app.aio.step(": lambda: app.step(one.done.append, "wrong"),
+        "await app.aio.sleep(": lambda: app.sleep(1),
+        "await label.aio.start(": lambda: one.label.start("!"),
+        "await label.aio.send(": lambda: one.label.send("key", "name"),
+        "await app.aio.results(": lambda: app.results([]),
+        "`.aio` of its function": lambda: runs[0].status(),  # noqa: PLW0108 - it is set later
+    }
+    in_def = {
+        "app.sync.step(": lambda: app.aio.step(one.done.append, "wrong"),
+        "app.sync.sleep(": lambda: app.aio.sleep(1),
+        "pack.sync.start(": lambda: one.pack.start("!").result(),
+        "`pack.sync.start`": lambda: one.pack("!"),
+    }
+
+    @app.aio.function
+    async def on_loop(cure: str) -> None:
+        in_async[cure]()
+
+    @app.function
+    def in_thread(cure: str) -> None:
+        in_def[cure]()
+        app.step(one.done.append, "next")
+
+    with ritornello_server.run(app):
+        runs = [on_loop.sync.start(cure, after=1) for cure in in_async]
+        runs += [in_thread.start(cure) for cure in in_def]
+        for cure, result in zip([*in_async, *in_def], app.results(runs), strict=True):
+            assert isinstance(result, RunParked)
+            assert cure in str(result)
+    assert not one.done
+
+
+def test_a_def_function_can_await_calls_in_its_own_event_loop(
+    ritornello_server: LocalServer,
+) -> None:
+    app = ritornello.sync.App()
+    one = shop(app)
+
+    @app.function
+    def order() -> str:
+        return asyncio.run(asyncio.run(one.pack.start("!")).result())
+
+    with ritornello_server.run(app):
+        assert order.start().result() == "label!"
+
+
+def test_def_code_in_a_step_of_an_async_function_can_publish_and_start(
+    ritornello_server: LocalServer,
+) -> None:
+    app = ritornello.sync.App()
+    one = shop(app)
+
+    def work() -> None:
+        app.publish("progress", 50)
+        one.label.start("!")
+
+    @app.aio.function
+    async def order() -> None:
+        await app.aio.step(asyncio.to_thread, work)
+
+    with ritornello_server.run(app):
+        assert order.sync.start().value("progress") == 50
+    assert one.done == ["label"]

@@ -603,9 +603,14 @@ async def test_tools_of_a_dynamic_toolset_are_steps(ritornello_server, app):
         assert await result_of(support, "Go") == '{"count":1}'
 
 
-def test_an_app_without_an_event_loop_is_refused():
-    with pytest.raises(TypeError, match="async def"):
-        Durability(ritornello.sync.App())
+def test_an_app_of_def_functions_can_have_an_agent(ritornello_server):
+    app, calls = ritornello.sync.App(), count(1)
+    tools = FunctionToolset(id="all")
+    tools.add_function(lambda: next(calls), name="count")
+    support = function_of(app.aio, agent_of(app, toolsets=[tools]))
+    with ritornello_server.run(app) as running:
+        running.kill()
+        assert support.sync.start("Go").result() == '{"count":1}'
 
 
 def test_without_the_library_the_error_names_the_extra(monkeypatch):

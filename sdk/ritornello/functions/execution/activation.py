@@ -239,16 +239,16 @@ class Activation(ABC):
     def _report_slow(self, step: Wait) -> None:
         """Start `_record_slow`. Called by the thread that watches slow steps."""
 
+    @abstractmethod
+    def awaitable(self, call: C, name: str) -> C:
+        """Remember a coroutine, to detect a missing `await`."""
+
     def check_caller(self) -> None:  # noqa: B027 - for threads
         """Raise RuntimeError if the caller must not begin an operation."""
 
     def is_alone(self) -> bool:
         """Whether the caller is the function's only task, and nothing can interrupt it."""
         return self.anew is None
-
-    def awaitable(self, call: C, name: str) -> C:  # noqa: ARG002 - for event loops
-        """Remember a coroutine, to detect a missing `await`."""
-        return call
 
     def interrupt(self) -> NoReturn:
         """Like `leave`, for all tasks."""

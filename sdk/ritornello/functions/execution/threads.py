@@ -1,10 +1,12 @@
 """Activations of functions without an event loop. All coroutines block the thread."""
 
+import asyncio
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, NoReturn
+from inspect import CORO_CREATED, getcoroutinestate
+from typing import Any, NoReturn, TypeVar
 
 from ritornello.errors import RitornelloError
 from ritornello.functions.core.journal import Journal
@@ -12,8 +14,11 @@ from ritornello.functions.core.waits import Stop, Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation, Task, current, exit_error, within
 from ritornello.functions.world.interface import World
+from ritornello.verdicts import Park
 
 _IDLE_MAX_S = 60.0
+
+C = TypeVar("C", bound=Coroutine[Any, Any, Any])
 
 
 class _Left(BaseException):
@@ -40,6 +45,7 @@ class ThreadActivation(Activation):
     def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
         super().__init__(world, definition, journal)
         self._thread = threading.get_ident()
+        self._calls: list[tuple[Coroutine[Any, Any, Any], str]] = []  # since the last operation
 
     async def _call(self, function: Callable[[], Any]) -> Any:  # noqa: ANN401 - of any function
         return function()
@@ -61,6 +67,8 @@ class ThreadActivation(Activation):
             raised = error
         finally:
             _busy.discard(self)
+        if self._calls and (wrong := self._wrong_style()) and self.order.end is None:
+            raised = wrong
         if self.is_blank:
             return raised
         self._close(raised)
@@ -72,6 +80,43 @@ class ThreadActivation(Activation):
     def check_caller(self) -> None:
         if threading.get_ident() != self._thread:
             raise RuntimeError(_ONLY_ITS_OWN)
+
+    def awaitable(self, call: C, name: str) -> C:
+        self._calls.append((call, name))
+        return call
+
+    def is_alone(self) -> bool:
+        if self._calls:
+            self._check_calls()
+        return self.anew is None
+
+    def ask(self, wait: Wait) -> None:
+        if self._calls:
+            self._check_calls()
+        super().ask(wait)
+
+    def _check_calls(self) -> None:
+        # Within `asyncio.run`, the function can still await its calls.
+        if asyncio._get_running_loop() is None and (wrong := self._wrong_style()):  # noqa: SLF001
+            self.stop(wrong)
+
+    def _wrong_style(self) -> Park | None:
+        """The verdict if the function has made a call that needs `await`."""
+        calls, self._calls = self._calls, []
+        forgotten = [one for one in calls if getcoroutinestate(one[0]) == CORO_CREATED]
+        for call, _ in forgotten:
+            call.close()
+        if not forgotten:
+            return None
+        name = forgotten[0][1]
+        owner, has_method, method = name.rpartition(".")
+        cure = f"write `{owner}.sync.{method}(...)`" if has_method else f"use `{name}.sync.start`"
+        if owner == "run":
+            cure = "get the run through `.sync` of its function"
+        return Park(
+            f"{self.definition.name} is a `def`, so it cannot await {name}(...), and the call had "
+            f"no effect: {cure}"
+        )
 
     def leave(self) -> NoReturn:
         raise _Left

@@ -1,0 +1,43 @@
+"""Refuses blocking calls in `async def` functions, whose runs need their event loop."""
+
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from ritornello.functions.execution.activation import Task, current
+from ritornello.sync.front import run
+from ritornello.verdicts import Park
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def check_style(task: Task | None, owner: str | None, method: str) -> None:
+    """Raise `Park` if the task is of an `async def`. `owner` is None for the methods of a run."""
+    if task is not None and task.activation.definition.is_async:
+        cure = (
+            "get the run through `.aio` of its function, and use `await`"
+            if owner is None
+            else f"write `{'async for ... in' if method == 'as_completed' else 'await'} "
+            f"{owner}.aio.{method}(...)`"
+        )
+        raise Park(
+            f"{task.activation.definition.name} is an `async def`, so it cannot make the blocking "
+            f"call {owner or 'run'}.{method}(...): {cure}"
+        )
+
+
+def operation(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Any, P], T]:
+    """Like `front.blocking`, for a method that is recorded if a function calls it."""
+    kind = method.__qualname__.partition(".")[0]
+
+    @wraps(method)
+    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:  # noqa: ANN401 - of either front
+        if (task := current.get()) is not None:
+            owner = "app" if kind == "App" else getattr(self, "__name__", None)
+            check_style(task, owner, method.__name__)
+        return run(method(self, *args, **kwargs))
+
+    return call
