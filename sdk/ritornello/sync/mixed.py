@@ -34,7 +34,7 @@ class MixedWorker(ritornello.worker.Worker):
         super().__init__(client, concurrency=concurrency, options=options)
         self.threads = _Threads(self, Client.beside(client), self._options)
         self._loop = asyncio.get_running_loop()
-        self._serving: asyncio.Task[None] | None = None
+        self._serving: asyncio.Task[None]
 
     def stop(self) -> None:
         """Accept no more sessions, and end when the current ones are done. For any thread."""
@@ -68,9 +68,9 @@ class MixedWorker(ritornello.worker.Worker):
         self.threads.finish()
         try:
             await super()._finish()
-            if self._serving is not None:
-                await self._serving
+            await self._serving
         finally:
+            self._serving.cancel()
             self.threads.end(begun_s)
 
 

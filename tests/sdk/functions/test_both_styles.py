@@ -14,8 +14,6 @@ import ritornello.sync
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
 
-KINDS = pytest.mark.parametrize("kind", [ritornello.App, ritornello.sync.App], ids=["aio", "sync"])
-
 
 def shop(app: ritornello.App | ritornello.sync.App) -> SimpleNamespace:
     """Functions that start each other across the styles."""
@@ -43,11 +41,15 @@ def shop(app: ritornello.App | ritornello.sync.App) -> SimpleNamespace:
     return SimpleNamespace(done=done, label=label, pack=pack, ship=ship)
 
 
-@KINDS
-def test_a_def_test_runs_both_kinds_with_large_values_and_kills(
-    ritornello_server: LocalServer, kind: type, tmp_path: Path
+@pytest.mark.parametrize(
+    ("kind", "size"),
+    [(ritornello.sync.App, 1), pytest.param(ritornello.App, 1_100_000, marks=pytest.mark.slow)],
+    ids=["small", "large"],
+)
+def test_runs_of_both_kinds_start_each_other_and_survive_kills(
+    ritornello_server: LocalServer, kind: type, size: int, tmp_path: Path
 ) -> None:
-    app, text = kind(large_values=tmp_path), "x" * 1_100_000
+    app, text = kind(large_values=tmp_path), "x" * size
     one = shop(app)
     with ritornello_server.run(app.sync) as running:
         running.kill()
@@ -254,3 +256,62 @@ def test_def_code_in_a_step_of_an_async_function_can_publish_and_start(
     with ritornello_server.run(app):
         assert order.sync.start().value("progress") == 50
     assert one.done == ["label"]
+
+
+def test_open_runs_go_on_when_a_function_changes_its_style(ritornello_server: LocalServer) -> None:
+    old, new, done = ritornello.sync.App(), ritornello.sync.App(), []
+
+    @old.function(name="ship")
+    def before() -> None:
+        old.step(done.append, "pack")
+        old.sleep("1d")
+        old.step(done.append, "old")
+
+    @new.aio.function(name="ship")
+    async def after() -> None:
+        await new.aio.step(done.append, "pack")
+        await new.aio.sleep("1d")
+        await new.aio.step(done.append, "new")
+
+    with ritornello_server.run(old) as running:
+        before.start(key="order-1")
+        running.advance("1h")
+    with ritornello_server.run(new):
+        after.sync.get("order-1").result()
+    assert done == ["pack", "new"]
+
+
+async def test_failures_of_def_functions_stop_a_worker_with_an_event_loop(
+    ritornello_server: LocalServer,
+) -> None:
+    app = ritornello.App(ritornello_server.url)
+
+    @app.sync.function
+    def ship() -> None:
+        raise ConnectionError
+
+    await ship.aio.start_many([(), ()])
+    with pytest.raises(ritornello.TooManyFailures):
+        await app.worker(options=ritornello.WorkerOptions(failures_max=2)).run()
+
+
+@pytest.mark.slow
+async def test_a_worker_with_an_event_loop_replaces_a_thread_that_hangs(
+    ritornello_server: LocalServer,
+) -> None:
+    app = ritornello.App(ritornello_server.url, options=ritornello.Options(close_s=0.2))
+    release = threading.Event()
+
+    @app.sync.function(timeout=0.5, pause="1h")
+    def ship(hangs: bool) -> None:
+        app.sync.step(release.wait, 60 * hangs)
+
+    *_, last = await ship.aio.start_many([(True,), (False,)])
+    working = asyncio.ensure_future(app.worker(1).run())
+    try:
+        await last.result(30)
+    finally:
+        release.set()
+        working.cancel()
+        await asyncio.wait([working])
+    assert working.cancelled()

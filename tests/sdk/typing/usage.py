@@ -225,6 +225,18 @@ def pack(order: str, count: int = 1) -> int:
     return count
 
 
+@sync_app.aio.function
+async def weigh(order: str) -> float:
+    assert_type(await sync_app.aio.step(len, order), int)
+    return await (await pack.aio.start(order)).result()
+
+
+def both_styles() -> None:
+    assert_type(weigh.sync.start("order-1"), ritornello.sync.Run[float])
+    assert_type(weigh.sync.options(key="order-1").start("order-1").result(), float)
+    assert_type(sync_app.aio.sync, ritornello.sync.App)
+
+
 def sync_functions() -> None:
     assert_type(pack("order-1", count=2), int)
     assert_type(pack.start("order-1", key="order-1").result(), int)
