@@ -99,7 +99,7 @@ def test_both_kinds_share_the_concurrency_and_the_record_of_their_worker(
 
     @app.aio.function
     async def on_loop() -> None:
-        await app.aio.step(asyncio.to_thread, hold)
+        await app.aio.step(hold)
 
     worker = app.worker(2)
     thread = threading.Thread(target=worker.run)
@@ -251,7 +251,7 @@ def test_def_code_in_a_step_of_an_async_function_can_publish_and_start(
 
     @app.aio.function
     async def order() -> None:
-        await app.aio.step(asyncio.to_thread, work)
+        await app.aio.step(work)
 
     with ritornello_server.run(app):
         assert order.sync.start().value("progress") == 50
