@@ -21,7 +21,9 @@ MODULES = (
     "ritornello",
     "ritornello.sync",
     "ritornello.errors",
+    "ritornello.logs",
     "ritornello.otel",
+    "ritornello.sentry",
     "ritornello.pydantic_ai",
     "ritornello.testing",
 )

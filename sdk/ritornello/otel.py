@@ -1,11 +1,17 @@
-"""OpenTelemetry: a span for each attempt at a session, linked to the session's creator.
+"""OpenTelemetry: a span for each attempt at a run or session, linked to the span that began it.
+
+For durable functions, with a span for each step too:
+
+    app = ritornello.App(hooks=[otel.Tracing()])
+
+For sessions:
 
     client = ritornello.Client(urls, options=ritornello.Options(trace=otel.current))
     worker = ritornello.Worker(client)
     worker.middleware(otel.traced)        # of ritornello.sync: otel.traced_sync
 
-A session keeps the trace context of its creator (W3C Trace Context). Each attempt is a span in a
-trace of its own, with a link to that context, so you can find all attempts from the creator's
+A run or session keeps the trace context of its creator (W3C Trace Context). Each attempt is a span
+in a trace of its own, with a link to that context, so you can find all attempts from the creator's
 trace. In a handler, the attempt's span is current, so calls and new sessions belong to it.
 
 Names and attributes follow OpenTelemetry's conventions for messaging. Spans contain no data.
@@ -15,13 +21,17 @@ Install the extra `ritornello[otel]`. Your program configures sampling and expor
 OpenTelemetry.
 """
 
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any
 
 from opentelemetry import trace
 from opentelemetry.context import Context
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
+from ritornello.functions.current import CurrentRun
+from ritornello.functions.execution.activation import doing
+from ritornello.functions.hooks import Hooks
 from ritornello.held import HeldSession
 from ritornello.models import Trace
 from ritornello.session import Session
@@ -29,6 +39,37 @@ from ritornello.sync.session import Session as SyncSession
 from ritornello.verdicts import Verdict
 
 _propagator = TraceContextTextMapPropagator()
+
+
+class Tracing(Hooks):
+    """Hooks that make a span for each attempt of a run, and one inside it for each try of a step.
+
+    The spans are called like `process ship` and `step charge`. A step that returns its recorded
+    result has no span. Attributes name the run's id, key and group, and the step.
+    """
+
+    def carry(self) -> Mapping[str, str]:
+        """Not for users: the app calls it."""
+        carrier: dict[str, str] = {}
+        _propagator.inject(carrier)
+        return carrier
+
+    def attempt(self, run: CurrentRun) -> AbstractContextManager[object]:
+        """Not for users: the app calls it."""
+        return _recorded(
+            f"process {run.function}",
+            {**_of_message(run.function, run.id), **_of_run(run)},
+            kind=trace.SpanKind.CONSUMER,
+            links=_links(run.context) or _links(_carrier_of(run.trace)),
+            context=Context(),  # not the span in which the worker was started
+        )
+
+    def step(self, run: CurrentRun, name: str) -> AbstractContextManager[object]:
+        """Not for users: the app calls it."""
+        # A step's own name may differ for each customer, and tools group spans by their names.
+        work = doing.get()
+        called = (work and work.record.step) or name
+        return _recorded(f"step {called}", {**_of_run(run), "ritornello.step": name})
 
 
 def current() -> Trace | None:
@@ -57,25 +98,43 @@ def traced_sync(
         return _ended(span, handle(session))
 
 
-@contextmanager
-def _span(session: HeldSession) -> Iterator[trace.Span]:
+def _span(session: HeldSession) -> AbstractContextManager[trace.Span]:
     theme = session.theme_name or str(session.theme)
-    attributes: dict[str, str | int] = {
+    own = {"ritornello.epoch": session.epoch, "ritornello.attempts": session.attempts}
+    return _recorded(
+        f"process {theme}",
+        {**_of_message(theme, session.id), **own},
+        kind=trace.SpanKind.CONSUMER,
+        links=_links(_carrier_of(session.trace)),
+    )
+
+
+def _of_message(theme: str, id: str) -> dict[str, str]:
+    return {
         "messaging.system": "ritornello",
         "messaging.operation.type": "process",
         "messaging.operation.name": "process",
         "messaging.destination.name": theme,
-        "messaging.message.id": session.id,
-        "ritornello.epoch": session.epoch,
-        "ritornello.attempts": session.attempts,
+        "messaging.message.id": id,
     }
+
+
+def _of_run(run: CurrentRun) -> dict[str, str | int]:
+    found: dict[str, str | int | None] = {
+        "ritornello.function": run.function,
+        "ritornello.run.id": run.id,
+        "ritornello.run.key": run.key,
+        "ritornello.run.group": run.group,
+        "ritornello.run.attempt": run.attempt,
+    }
+    return {name: value for name, value in found.items() if value is not None}
+
+
+@contextmanager
+def _recorded(name: str, attributes: Mapping[str, str | int], **how: Any) -> Iterator[trace.Span]:  # noqa: ANN401
+    """A current span, which records only the type of an error."""
     with trace.get_tracer("ritornello").start_as_current_span(
-        f"process {theme}",
-        kind=trace.SpanKind.CONSUMER,
-        attributes=attributes,
-        links=_links(session.trace),
-        record_exception=False,
-        set_status_on_exception=False,
+        name, attributes=attributes, record_exception=False, set_status_on_exception=False, **how
     ) as span:
         try:
             yield span
@@ -86,10 +145,11 @@ def _span(session: HeldSession) -> Iterator[trace.Span]:
             raise
 
 
-def _links(found: Trace | None) -> list[trace.Link]:
-    if found is None:
-        return []
-    carrier = {"traceparent": found.traceparent, "tracestate": found.tracestate}
+def _carrier_of(found: Trace | None) -> dict[str, str]:
+    return {"traceparent": found.traceparent, "tracestate": found.tracestate} if found else {}
+
+
+def _links(carrier: Mapping[str, str]) -> list[trace.Link]:
     context = trace.get_current_span(_propagator.extract(carrier, Context())).get_span_context()
     return [trace.Link(context)] if context.is_valid else []
 

@@ -3,6 +3,7 @@
 import logging
 from contextlib import suppress
 
+from ritornello import logs
 from ritornello.lines import one_line
 from ritornello.tracebacks import causes_of
 
@@ -10,7 +11,7 @@ from ritornello.tracebacks import causes_of
 def show_log(label: str) -> None:
     """Show log messages, unless the program configures logging. Set the client's level to INFO."""
     handler = logging.StreamHandler()
-    handler.setFormatter(_AsText(f"{label}%(levelname)s %(message)s"))
+    handler.setFormatter(_AsText(f"{label}%(levelname)s"))
     logging.basicConfig(level=logging.INFO, handlers=[handler])
     own = logging.getLogger("ritornello")
     if own.level == logging.NOTSET:
@@ -18,7 +19,13 @@ def show_log(label: str) -> None:
 
 
 class _AsText(logging.Formatter):
-    """Keeps the text of a message or an error from posing as a record, or steering a terminal."""
+    """Names the run of a message. Keeps texts from posing as a record, or steering a terminal."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - of `logging`
+        run = logs.label()
+        is_said = str(record.name).startswith("ritornello.") and run in record.message
+        shown = f"[{run}] " if run and not is_said else ""
+        return f"{super().formatMessage(record)} {shown}{record.message}"
 
     def format(self, record: logging.LogRecord) -> str:
         first, *others = super().format(record).split("\n")

@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 from types import MappingProxyType
 
 from ritornello.functions.execution.activation import Activation, current, doing
+from ritornello.models import Trace
 
 
 class CurrentRun:
@@ -38,6 +39,11 @@ class CurrentRun:
     def context(self) -> Mapping[str, str]:
         """What `Hooks.carry` has returned where the run was started. It stays after a restart."""
         return MappingProxyType(self._activation.journal.call.context)
+
+    @property
+    def trace(self) -> Trace | None:
+        """Not for users: the trace context of the run's session, as a start over HTTP sets it."""
+        return self._activation.world.view.trace
 
     @property
     def attempt(self) -> int:

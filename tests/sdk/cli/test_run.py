@@ -239,3 +239,39 @@ def test_a_missing_server_is_reported(program: Program, shell: Shell) -> None:
     with program.run() as process:
         wait_for_line(process, "shop:app runs")
         wait_for_line(process, "WARNING not connected, trying again: http://127.0.0.1:1: ")
+
+
+WITH_SENTRY = """
+import logging, ritornello.sentry, sentry_sdk
+from sentry_sdk.transport import Transport
+
+class Buffered(Transport):
+    events = []
+
+    def capture_envelope(self, envelope):
+        self.events += filter(None, [envelope.get_event()])
+
+    def flush(self, *args, **kwargs):
+        while self.events:
+            print("sent", self.events.pop()["tags"]["run_step"], flush=True)
+
+sentry_sdk.init("http://key@127.0.0.1/1", transport=Buffered, auto_enabling_integrations=False)
+app.add_hooks(ritornello.sentry.Reporting())
+
+def begin(*_):
+    logging.getLogger("shop").info("100% packed")
+    raise ritornello.Park("no stock")
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("text", [WITH_A_LOOP, WITH_THREADS], ids=["loop", "threads"])
+def test_the_log_and_sentry_name_the_run(program: Program, text: str) -> None:
+    program.write(text, WITH_SENTRY)
+    program.start("order-1", 0)
+    with program.run() as process:
+        wait_for_line(process, rf"^INFO \[run order-1 of {program.name}, step begin\] 100% packed$")
+        wait_for_line(process, f"^ERROR run order-1 of {program.name} is parked: no stock$")
+        process.send_signal(signal.SIGTERM)
+        wait_for_line(process, "^sent begin$")
+        assert process.wait(LONG_S) == 0

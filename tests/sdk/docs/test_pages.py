@@ -4,9 +4,9 @@ The conventions, for `docs/python/*.md` and `sdk/README.md`:
 
 - A `python` block runs in an event loop, so it can use `await` at the top level, as in
   `python -m asyncio`.
-- All pages use one server, as readers do. So each has themes of its own. Only `recipes.md` starts
-  servers of the test kit.
-- On `how-to.md` and `recipes.md`, each section (from one `##` to the next) runs on its own: first
+- All pages use one server, as readers do. So each has themes of its own. Only `recipes.md` and
+  `hooks.md` start servers of the test kit.
+- On those two and `how-to.md`, each section (from one `##` to the next) runs on its own: first
   the blocks above the first section, then the section's blocks. On other pages, all blocks run
   together. Blocks that run together share one namespace.
 - A `text` block is the output of the block before it, where `…` stands for any text. Each block
@@ -49,6 +49,7 @@ SECURE = "https://orders.example.org:7601"
 NO_SERVER = "http://127.0.0.1:9"
 RECIPES = PAGES / "how-to.md"
 FUNCTION_RECIPES = PAGES / "recipes.md"
+HOOKS = PAGES / "hooks.md"
 STORIES = (PAGES / "delivery.md", ROOT / "sdk" / "README.md")
 FOLLOWED = (
     ROOT / "README.md",
@@ -137,7 +138,9 @@ async def test_the_output_of_a_page_is_correct(
             module.client.close()
 
 
-@pytest.mark.parametrize("case", list(recipes_of(FUNCTION_RECIPES)), ids=lambda case: case.title)
+@pytest.mark.parametrize(
+    "case", [*recipes_of(FUNCTION_RECIPES), *recipes_of(HOOKS)], ids=lambda case: case.title
+)
 async def test_the_output_of_a_recipe_for_functions_is_correct(case: Case) -> None:
     names: dict[str, object] = {"__name__": "__main__"}
     try:
@@ -181,7 +184,7 @@ def test_the_program_for_users_of_other_systems_runs(
 
 
 def test_all_blocks_have_a_known_language() -> None:
-    for path in (RECIPES, FUNCTION_RECIPES, *STORIES, *FOLLOWED):
+    for path in (RECIPES, FUNCTION_RECIPES, HOOKS, *STORIES, *FOLLOWED):
         for section in sections(path):
             for block in section.blocks:
                 assert block.language in {"python", "text", "console", "toml", "sh", "json"}, (

@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from traceback import format_exception
 from typing import Any
@@ -56,6 +57,11 @@ _CANNOT_UNDO = (
 
 Activate = Callable[[World, Definition, Journal], Activation]
 
+attempting: ContextVar[tuple[str, str, str | None, int] | None] = ContextVar(
+    "ritornello_attempt", default=None
+)
+"""For logs: the name of the current run's function, the run's id and key, and the attempt."""
+
 
 async def function_of(activation: Activation) -> Callable[[], Any]:
     """Bind the arguments of a run to its function. Raises TypeError for wrong arguments."""
@@ -87,6 +93,7 @@ class Attempt:
         Returns None if the run has ended already.
         """
         world = self._world
+        attempting.set((self._definition.name, world.view.id, world.view.key, world.failures))
         try:
             try:
                 ending = await self._execute()
@@ -176,6 +183,7 @@ class Attempt:
             _log.error("%s waits for its next scheduled time: %s", self._run, ending.reason)
         if outcome.leaves is not None and outcome.leaves.cause == "failed":
             _log.warning("%s was interrupted, and has failed: %s", self._run, outcome.leaves.reason)
+            self._error = TimeoutError(outcome.leaves.reason)
         is_put_off = outcome.error is not None and isinstance(ending.verdict, Store)
         if is_put_off and journal.call.at is not None and not activation.order.length:
             await world.append([Record(0)])  # so that the scheduled run does not count as missed
@@ -264,6 +272,7 @@ class Attempt:
             _log.info("%s was cancelled", self._run)
         elif loss.cause == "overdue":
             _log.warning("%s was interrupted, and has failed: %s", self._run, loss)
+            self._error = TimeoutError(str(loss))
         else:
             _log.warning(
                 "this worker has lost %s, which will continue on any worker: %s", self._run, loss

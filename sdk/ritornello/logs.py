@@ -1,0 +1,60 @@
+"""Logging: say which run has written a line.
+
+    handler.addFilter(logs.RunFilter())                    # for `logging`
+    structlog.configure(processors=[logs.add_run, ...])    # for structlog
+
+Both add the fields `run_function`, `run_id`, `run_key`, `run_attempt` and `run_step`. The app needs
+no hooks for this.
+"""
+
+import logging
+from collections.abc import MutableMapping
+from typing import Any
+
+from ritornello.functions.execution.activation import doing
+from ritornello.functions.execution.attempt import attempting
+from ritornello.lines import one_line
+
+_NAMES = ("run_function", "run_id", "run_key", "run_attempt", "run_step")
+
+
+def fields() -> dict[str, str | int]:
+    """Return the fields of the caller's run. Empty outside of a run.
+
+    `run_key` is missing for a run without a key, and `run_step` outside of a step.
+    """
+    attempt, work = attempting.get(), doing.get()
+    if attempt is None:
+        return {}
+    step = None if work is None else work.record.name or work.record.step
+    named = zip(_NAMES, (*attempt, step), strict=True)
+    return {name: value for name, value in named if value is not None}
+
+
+def label() -> str:
+    """Not for users: the caller's run in a few words. Empty outside of a run."""
+    found = fields()
+    if not found:
+        return ""
+    step = f", step {found['run_step']}" if "run_step" in found else ""
+    return one_line(f"run {found.get('run_key', found['run_id'])} of {found['run_function']}{step}")
+
+
+class RunFilter(logging.Filter):
+    """Adds the fields to each record of a handler, and drops no record.
+
+    Missing fields are None. In a format, `%(run)s` is like `run order-1 of ship, step pack`, or `-`
+    outside of a run. Add the filter to a `QueueHandler` itself, because the handlers of its
+    listener work in another thread.
+    """
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Not for users: `logging` calls it."""
+        for name, value in {**dict.fromkeys(_NAMES), **fields(), "run": label() or "-"}.items():
+            vars(record).setdefault(name, value)  # the program's `extra` wins
+        return True
+
+
+def add_run(_logger: object, _method: str, event: MutableMapping[str, Any]) -> dict[str, Any]:
+    """A processor for structlog that adds the fields."""
+    return {**fields(), **event}

@@ -1,0 +1,129 @@
+"""Sentry: a scope for each attempt of a run, and one event for each attempt that fails.
+
+    sentry_sdk.init(dsn)
+    app = ritornello.App(hooks=[sentry.Reporting()])
+
+Install the extra `ritornello[sentry]`.
+"""
+
+import logging
+from collections import deque
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any
+
+import sentry_sdk
+
+from ritornello import logs
+from ritornello.functions.current import CurrentRun
+from ritornello.functions.execution.attempt import Attempt
+from ritornello.functions.hooks import Hooks
+from ritornello.tracebacks import causes_of
+
+_ERRORS_MAX = 16  # errors that an attempt remembers, each with its frames
+_HEADERS = {"sentry-trace": "sentry-trace", "sentry-baggage": "baggage"}  # by name in the context
+_ENDINGS = "ritornello.functions", Attempt.__module__.rpartition(".")[2]  # logger and module
+
+
+class Reporting(Hooks):
+    """Hooks that report failed attempts and parked runs to Sentry.
+
+    The user, tags and breadcrumbs of an attempt never reach another run. Events have the tags
+    `run_function`, `run_id`, `run_key`, `run_attempt` and `run_step`, and belong to the trace in
+    which the run was started. A sleep, `Later`, and errors that the function catches send nothing.
+    """
+
+    def carry(self) -> Mapping[str, str]:
+        """Not for users: the app calls it."""
+        if not sentry_sdk.is_initialized():
+            return {}
+        found = zip(_HEADERS, (sentry_sdk.get_traceparent(), sentry_sdk.get_baggage()), strict=True)
+        return {name: value for name, value in found if value}
+
+    @contextmanager
+    def attempt(self, run: CurrentRun) -> Iterator[None]:
+        """Not for users: the app calls it."""
+        events = _Events()
+        _events.set(events)
+        with sentry_sdk.isolation_scope() as scope:
+            scope.clear_breadcrumbs()
+            scope.add_event_processor(events.process)
+            for name, value in logs.fields().items():
+                scope.set_tag(name, value)
+            sentry_sdk.get_current_scope().set_transaction_name(run.function, "task")
+            scope.set_new_propagation_context()
+            sentry_sdk.continue_trace(
+                {to: run.context[name] for name, to in _HEADERS.items() if name in run.context}
+            )
+            try:
+                yield
+            except Exception as error:
+                events.fail(error)
+                raise
+            else:
+                if events.ending:  # such as a scheduled run that has missed its deadline
+                    sentry_sdk.capture_message(events.ending, "error")
+            finally:
+                events.clear()
+
+    @contextmanager
+    def step(self, run: CurrentRun, name: str) -> Iterator[None]:  # noqa: ARG002
+        """Not for users: the app calls it."""
+        try:
+            yield
+        except Exception as error:
+            _events.get().failed_steps.append((error, name))
+            raise
+
+    @contextmanager
+    def worker(self) -> Iterator[None]:
+        """Not for users: the app calls it."""
+        try:
+            yield
+        finally:
+            sentry_sdk.flush()  # a worker's process may end without `atexit`
+
+
+class _Events:
+    """The events of one attempt. Sentry may make some from our log, so this avoids doubles."""
+
+    def __init__(self) -> None:
+        self.failed_steps: deque[tuple[BaseException, str]] = deque(maxlen=_ERRORS_MAX)
+        self.ending = ""  # our log's error about the end of the attempt, if it has no exception
+        self._has_failed = False
+        self._sent: deque[BaseException] = deque(maxlen=_ERRORS_MAX)
+
+    def process(self, event: Any, hint: dict[str, Any]) -> Any:  # noqa: ANN401 - Sentry's types vary
+        """Add the step to an event. Returns None for an event that `attempt` sends later."""
+        record: logging.LogRecord | None = hint.get("log_record")
+        error: BaseException | None = (hint.get("exc_info") or (None, None))[1]
+        is_ours = record is not None and (record.name, record.module) == _ENDINGS
+        if record is not None and is_ours and error is None and record.levelno >= logging.ERROR:
+            self.ending = record.getMessage()
+            return None
+        if is_ours or self._has_failed:
+            for one in event.get("exception", {}).get("values", ()):
+                one["mechanism"] = {**(one.get("mechanism") or {}), "handled": False}
+        step = logs.fields().get("run_step")
+        if error is not None:
+            self._sent.append(error)
+            steps = {id(one): name for one, name in self.failed_steps.copy()}
+            step = step or next(filter(None, map(steps.get, map(id, causes_of(error)))), None)
+        if step:
+            event.setdefault("tags", {})["run_step"] = step
+        return event
+
+    def fail(self, error: Exception) -> None:
+        """Send the error of the attempt, unless the program or the log has sent it."""
+        self._has_failed = True
+        if all(one is not error for one in self._sent.copy()):
+            sentry_sdk.capture_exception(error)
+
+    def clear(self) -> None:
+        """Forget the errors, whose frames refer to this object."""
+        self.failed_steps.clear()
+        self._sent.clear()
+
+
+_events: ContextVar[_Events] = ContextVar("ritornello_sentry")

@@ -1,0 +1,250 @@
+"""Logs, traces and Sentry's events say which run they belong to, also if runs overlap."""
+
+import asyncio
+import inspect
+import logging
+import threading
+from contextlib import suppress
+
+import pytest
+import sentry_sdk
+import structlog
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from sentry_sdk.integrations.dedupe import DedupeIntegration
+from sentry_sdk.integrations.logging import LoggingIntegration
+from sentry_sdk.transport import Transport
+
+import ritornello
+import ritornello.sync
+from ritornello import current_run, logs, otel, sentry
+from ritornello.errors import RunParked, StepFailed
+
+log = logging.getLogger("shop")
+
+
+@pytest.fixture(params=["async", "def"])
+def run_job(request, ritornello_server):
+    """Run the function `job` once for each key. Returns the runs.
+
+    It calls `begin`, waits until all runs have begun, does the step `work`, and sleeps.
+    """
+
+    def with_threads(work, keys, begin, hooks, options):
+        app, barrier = ritornello.sync.App(hooks=hooks), threading.Barrier(len(keys))
+
+        def meet():
+            barrier.wait(60)
+
+        @app.function(attempts=2)
+        def job() -> None:
+            begin()
+            app.step(meet)
+            with suppress(StepFailed):
+                app.step.options(**options)(work)
+            app.sleep("1h")
+
+        with ritornello_server.run(app):
+            runs = job.start_many(dict.fromkeys(keys, ()))
+            for run in runs:
+                with suppress(RunParked):
+                    run.result()
+        return runs
+
+    async def with_tasks(work, keys, begin, hooks, options):
+        app, barrier = ritornello.App(hooks=hooks), asyncio.Barrier(len(keys))
+
+        async def meet():
+            await barrier.wait()
+
+        @app.function(attempts=2)
+        async def job() -> None:
+            begin()
+            await app.step(meet)
+            with suppress(StepFailed):
+                await app.step.options(**options)(work)
+            await app.sleep("1h")
+
+        async with ritornello_server.run(app):
+            runs = await job.start_many(dict.fromkeys(keys, ()))
+            for run in runs:
+                with suppress(RunParked):
+                    await run.result()
+        return runs
+
+    def run(work, *keys, begin=lambda: None, hooks=(), **options):
+        call = with_tasks if request.param == "async" else with_threads
+        found = call(work, keys, begin, hooks, options)
+        return asyncio.run(found) if inspect.iscoroutine(found) else found
+
+    return run
+
+
+def fails_once():
+    if current_run().attempt == 1:
+        raise ConnectionError("a secret")
+
+
+def test_log_lines_name_their_run_and_step(run_job, caplog, monkeypatch):
+    monkeypatch.setattr(caplog.handler, "filters", [logs.RunFilter()])
+    structured = structlog.testing.CapturingLogger()
+    other = structlog.wrap_logger(structured, [logs.add_run])
+
+    def work():
+        log.warning("in %s", current_run().key, extra={"run_id": "mine"})
+        other.info("working")
+        fails_once()
+
+    _, run = run_job(work, "a", "b\n", begin=lambda: log.warning("begun"), name="the work")
+    log.warning("outside")
+    lines = [(one.message, one.run, one.run_attempt) for one in caplog.records]
+    assert {one for one in lines if "run a " in one[1]} == {
+        ("begun", "run a of job", 1),
+        ("in a", "run a of job, step the work", 1),
+        ("run a of job failed, and will be retried; this was attempt 1 of 2", "run a of job", 1),
+        ("begun", "run a of job", 2),
+        ("in a", "run a of job, step the work", 2),
+    }
+    assert ("in b\n", "run b\N{REPLACEMENT CHARACTER} of job, step the work", 1) in lines
+    assert lines[-1] == ("outside", "-", None)
+    assert {one.run_id for one in caplog.records if one.run_step} == {"mine"}
+    assert {
+        "event": "working",
+        "run_function": "job",
+        "run_id": run.id,
+        "run_key": "b\n",
+        "run_attempt": 2,
+        "run_step": "the work",
+    } in [one.kwargs for one in structured.calls]
+
+
+@pytest.fixture
+def exporter(monkeypatch):
+    found, provider = InMemorySpanExporter(), TracerProvider(shutdown_on_exit=False)
+    provider.add_span_processor(SimpleSpanProcessor(found))
+    monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
+    return found
+
+
+def test_attempts_and_steps_have_spans_that_link_to_the_start(run_job, exporter):
+    tracer = trace.get_tracer("shop")
+
+    def work():
+        tracer.start_span(f"query {current_run().key}").end()
+        fails_once()
+
+    with tracer.start_as_current_span("request") as request:
+        run_job(work, "a", "b", hooks=[otel.Tracing()], name="for Ada")
+    spans = sorted(exporter.get_finished_spans(), key=lambda one: one.start_time)
+
+    def tree(span):
+        inner = [tree(one) for one in spans if one.parent == span.context]
+        assert span.status.is_ok == ("error.type" not in span.attributes)
+        return span.name, span.attributes.get("error.type"), *inner
+
+    for key in "ab":
+        own = [one for one in spans if one.attributes.get("ritornello.run.key") == key]
+        attempts = [one for one in own if one.parent is None]
+        failed, query = "ConnectionError", (f"query {key}", None)
+        assert [tree(one) for one in attempts] == [
+            ("process job", failed, ("step meet", None), ("step work", failed, query)),
+            ("process job", None, ("step work", None, query)),
+            ("process job", None),  # after the sleep
+        ]
+        assert {one.links[0].context.span_id for one in attempts} == {request.context.span_id}
+        assert own[2].attributes["ritornello.step"] == "for Ada"
+    assert not any("secret" in one.to_json() for one in spans)
+
+
+def test_a_run_that_is_started_without_hooks_links_to_its_session(ritornello_server, exporter):
+    app = ritornello.sync.App(hooks=[otel.Tracing()])
+
+    @app.function
+    def job() -> None: ...
+
+    with ritornello_server.run(app):
+        parent = ritornello.Trace(f"00-{1:032x}-{7:016x}-01")
+        app.client().new("job", '{"function": "job"}', key="a", after=0, trace=parent)
+        job.get("a").result()
+    (span,) = exporter.get_finished_spans()
+    assert span.links[0].context.span_id == 7
+
+
+class InMemory(Transport):
+    def __init__(self):
+        super().__init__()
+        self.events = []
+
+    def capture_envelope(self, envelope):
+        self.events += filter(None, [envelope.get_event()])
+
+
+@pytest.fixture(params=["plain", "with events from the log"])
+def events(request):
+    transport = InMemory()
+    from_log = [DedupeIntegration(), LoggingIntegration(event_level=logging.ERROR)]
+    client = sentry_sdk.Client(
+        "http://key@127.0.0.1/1",
+        transport=transport,
+        integrations=[] if request.param == "plain" else from_log,
+        default_integrations=False,
+        release="test",
+    )
+    sentry_sdk.get_global_scope().set_client(client)
+    yield transport.events
+    sentry_sdk.get_global_scope().set_client(None)
+    client.close()
+
+
+def test_sentry_gets_one_event_for_each_failure_with_its_own_user(run_job, events):
+    def begin():
+        if (key := current_run().key) != "parks":
+            sentry_sdk.set_user({"id": key})
+
+    def work():
+        match current_run().key:
+            case "fails":
+                raise ValueError
+            case "recovers":
+                fails_once()
+            case "parks":
+                raise ritornello.Park("no stock")
+
+    keys = "fails", "parks", "recovers", "sleeps"
+    with sentry_sdk.isolation_scope() as request:
+        request.set_new_propagation_context()
+        trace_id = sentry_sdk.get_traceparent().partition("-")[0]
+        run_job(work, *keys, begin=begin, hooks=[sentry.Reporting()])
+    found = []
+    for event in events:
+        tags, (error,) = event["tags"], event["exception"]["values"]
+        found.append((tags["run_key"], int(tags["run_attempt"]), error["type"], event.get("user")))
+        assert (event["transaction"], tags["run_step"]) == ("job", "work")
+        assert not error["mechanism"]["handled"]
+        assert event["contexts"]["trace"]["trace_id"] == trace_id
+    assert sorted(found) == [
+        ("fails", 1, "ValueError", {"id": "fails"}),
+        ("fails", 2, "ValueError", {"id": "fails"}),
+        ("parks", 1, "Park", None),
+        ("recovers", 1, "ConnectionError", {"id": "recovers"}),
+    ]
+
+
+def test_sentry_gets_no_event_for_an_error_that_the_function_catches(run_job, events):
+    run_job(fails_once, "a", hooks=[sentry.Reporting()], attempts=2)
+    assert events == []
+
+
+async def test_sentry_gets_an_event_for_a_timeout(ritornello_server, events):
+    app = ritornello.App(hooks=[sentry.Reporting()])
+
+    @app.function(timeout=0.05, attempts=1)
+    async def job() -> None:
+        await app.step(asyncio.sleep, 60)
+
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked):
+            await (await job.start()).result()
+    assert [one["exception"]["values"][0]["type"] for one in events] == ["TimeoutError", "Park"]
