@@ -9,10 +9,11 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import Any, ParamSpec, TypeVar
+from typing import ParamSpec, TypeVar
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from django.db import Error, close_old_connections, connections, reset_queries
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from ritornello.django import sharing
 from ritornello.functions.current import CurrentRun
@@ -135,11 +136,11 @@ def _end() -> None:
     _of_thread.kept.connections[:] = connections.all(initialized_only=True)
 
 
-def _close(connection: Any) -> None:  # noqa: ANN401 - Django has no types
+def _close(connection: BaseDatabaseWrapper) -> None:
     connection.inc_thread_sharing()  # its thread may have ended
     try:
         with suppress(Error):
-            connection.close()
+            BaseDatabaseWrapper.close(connection)  # SQLite's own ignores a database in memory
     finally:
         connection.dec_thread_sharing()
 
@@ -148,11 +149,11 @@ class _Kept:
     """The connections of a thread. They are closed when this object is freed with the thread."""
 
     def __init__(self) -> None:
-        self.connections: list[Any] = []
+        self.connections: list[BaseDatabaseWrapper] = []
         weakref.finalize(self, self._close_all, self.connections, os.getpid()).atexit = False
 
     @staticmethod
-    def _close_all(found: list[Any], pid: int) -> None:
+    def _close_all(found: list[BaseDatabaseWrapper], pid: int) -> None:
         if os.getpid() == pid:  # a fork frees the other threads' objects too
             for one in found:
                 _close(one)
@@ -179,7 +180,7 @@ class _OrmThread(ThreadPoolExecutor):
     def end(self) -> None:
         """Close the thread's connections after its last call, without waiting for that."""
         if self._is_used:
-            super().submit(connections.close_all)
+            super().submit(lambda: [_close(one) for one in connections.all(initialized_only=True)])
         self.shutdown(wait=False)
 
 
@@ -194,12 +195,12 @@ def _in_transaction(*, is_manual_enough: bool = False) -> str | None:
     return None
 
 
-def _is_manual(connection: Any) -> bool:  # noqa: ANN401
+def _is_manual(connection: BaseDatabaseWrapper) -> bool:
     is_open = connection.connection is not None
     return bool(is_open and connection.settings_dict["AUTOCOMMIT"] and not connection.autocommit)
 
 
-def _is_in_transaction(connection: Any) -> bool:  # noqa: ANN401
+def _is_in_transaction(connection: BaseDatabaseWrapper) -> bool:
     if connection.in_atomic_block:
         return True
     raw = connection.connection

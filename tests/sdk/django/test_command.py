@@ -54,7 +54,7 @@ def test_workers_in_several_processes_use_the_settings(tmp_path, ritornello_serv
 
     with worker(tmp_path, "--processes", "2", **settings), app.client():
         assert book.start("rent").result(timeout=120) == 1
-    checked = manage("ritornello", "--json", "check", **settings)
+    checked = manage("ritornello", "--json", "check", "--no-color", "-v", "0", **settings)
     assert checked.returncode == 0, checked.stderr
     assert '"function":"book"' in checked.stdout
 

@@ -25,6 +25,8 @@ def test_with_pytest_django(request, tmp_path, kind):
         database = postgresql(*map(request.getfixturevalue, ("postgres", "postgres_database")))
     options = ["-c", os.devnull, "--noconftest", "--import-mode=importlib", "-W", "error", "-q"]
     options += ["-p", "ritornello_pytest", "-p", "pytest_django.plugin", "-p", "no:cacheprovider"]
+    options += ["-p", "pytest_asyncio.plugin", "--asyncio-mode=auto"]
+    options += ["-o", "asyncio_default_fixture_loop_scope=function"]
     done = subprocess.run(  # noqa: S603 - our own tests
         [sys.executable, "-m", "pytest", *options, "--ds=tests.sdk.django.project.settings", TESTS],
         env={**environment(DATABASES={"default": database}), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},

@@ -14,6 +14,7 @@ from ritornello.django.conf import MODULE, project_app
 
 _APP = "ritornello.django.worker"
 _COMMANDS = ("run", "check")
+_FLAGS = ("--skip-checks", "--traceback", "--no-color", "--force-color")
 
 
 class Command(BaseCommand):
@@ -22,11 +23,12 @@ class Command(BaseCommand):
     def run_from_argv(self, argv: list[str]) -> None:
         """Take Django's options from any place. The others are those of `ritornello`."""
         parser = ArgumentParser(add_help=False, allow_abbrev=False)
-        parser.add_argument("--settings")  # `manage.py` has used these two
-        parser.add_argument("--pythonpath")
-        parser.add_argument("--skip-checks", action="store_true")
+        for option in ("--settings", "--pythonpath", "--verbosity", "-v"):
+            parser.add_argument(option)  # `manage.py` has used those that matter
+        for flag in _FLAGS:
+            parser.add_argument(flag, action="append_const", const=flag, dest="flags", default=[])
         own, others = parser.parse_known_args(argv[2:])
-        super().run_from_argv([*argv[:2], *["--skip-checks"] * own.skip_checks, "--", *others])
+        super().run_from_argv([*argv[:2], *own.flags, "--", *others])
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         parser.add_argument("words", nargs=REMAINDER, help="run or check, with their options")

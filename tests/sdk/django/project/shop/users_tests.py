@@ -1,7 +1,8 @@
 """Tests as users write them. `test_users_tests.py` runs them with pytest-django."""
 
 import pytest
-from django.db import IntegrityError, transaction
+from asgiref.sync import sync_to_async
+from django.db import IntegrityError, connections, transaction
 from django.test import TestCase
 
 from ritornello.django import app
@@ -39,6 +40,15 @@ def test_runs_of_both_kinds_see_the_rows_of_the_test():
     book.start("run").result()
     assert book_later.sync.start().result() == 3
     assert texts() == ["run", "test", "thread"]
+
+
+@pytest.mark.usefixtures("transactional_db")
+async def test_an_async_test(ritornello_server):
+    await Entry.objects.acreate(text="test")
+    async with ritornello_server.run(app.aio):
+        await (await book.aio.start("run")).result()
+        assert await (await book_later.start()).result() == 3
+    await sync_to_async(connections.close_all)()  # or PostgreSQL could not drop the database
 
 
 def write_again(number):
