@@ -9,7 +9,6 @@ from typing import Any, Literal, get_args
 from ritornello.errors import InvalidMessage, StepFailed
 from ritornello.fields import Seconds
 from ritornello.functions.core.records import Call
-from ritornello.functions.hooks import Hooks
 from ritornello.functions.schedules import Schedule
 from ritornello.functions.values.encoding import decode, encode, types_of
 from ritornello.functions.values.final import Final, checked
@@ -82,7 +81,7 @@ class Definition:
             theme_of_steps(found)
         self.app: Any = None  # in the function's style; set by the app
         self.large: LargeValues  # also set by the app
-        self.hooks: list[Hooks] = []  # the app's own list
+        self.hooks: list[Any] = []  # the app's own list of `Hooks`
         self.rehearsal: Rehearsal | None = None  # set while a test runs the function
         self.has_warned = False  # whether the log already says that no worker takes its runs
         self.origin = Origin(call)

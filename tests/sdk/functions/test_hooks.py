@@ -177,6 +177,22 @@ async def test_a_hook_sees_the_timeout_of_a_step(ritornello_server):
     assert "sleep: TimeoutError" in notes
 
 
+@pytest.mark.parametrize("step_s", [0.01, 60], ids=["between steps", "in a step"])
+async def test_a_hook_sees_the_timeout_of_a_function(ritornello_server, step_s):
+    notes = []
+    app = ritornello.App(hooks=[Noting(notes)])
+
+    @app.function(timeout=0.1, attempts=1)
+    async def job() -> None:
+        while True:
+            await app.step(asyncio.sleep, step_s)
+
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked):
+            await (await job.start()).result()
+    assert "job 1: TimeoutError" in notes
+
+
 def test_hooks_that_cannot_work_are_refused_with_the_cure():
     class Bare(ritornello.Hooks):
         def attempt(self, _):
