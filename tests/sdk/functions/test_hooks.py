@@ -178,6 +178,7 @@ async def test_a_hook_sees_the_timeout_of_a_step(ritornello_server):
 
 
 @pytest.mark.parametrize("step_s", [0.01, 60], ids=["between steps", "in a step"])
+@pytest.mark.slow
 async def test_a_hook_sees_the_timeout_of_a_function(ritornello_server, step_s):
     notes = []
     app = ritornello.App(hooks=[Noting(notes)])

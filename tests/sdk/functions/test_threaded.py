@@ -129,6 +129,7 @@ async def test_a_step_in_a_thread_uses_the_app_without_await(app):
         assert (await run.result(timeout=60), await run.value("state")) == (1, "begun")
 
 
+@pytest.mark.slow
 async def test_a_cancelled_step_ends_before_its_function_goes_on(app):
     gate = Gate()
 
@@ -151,6 +152,7 @@ async def test_a_cancelled_step_ends_before_its_function_goes_on(app):
     assert gate.notes == ["begun", "ended", "next"]
 
 
+@pytest.mark.slow
 async def test_a_stop_records_the_steps_in_threads_and_begins_no_others(app):
     gate, count = Gate(), THREADS_PER_RUN + 3
 
