@@ -25,6 +25,7 @@ MODULES = (
     "ritornello.otel",
     "ritornello.sentry",
     "ritornello.pydantic_ai",
+    "ritornello.sqlalchemy",
     "ritornello.testing",
 )
 

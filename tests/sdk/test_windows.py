@@ -69,7 +69,8 @@ import importlib, pkgutil
 import ritornello, ritornello.sync, ritornello_pytest
 
 for one in pkgutil.walk_packages(ritornello.__path__, "ritornello."):
-    if not one.name.endswith((".__main__", ".otel", ".pydantic_ai", ".sentry")):
+    libraries = {"django", "otel", "pydantic_ai", "sentry", "sqlalchemy"}
+    if {"__main__", *libraries}.isdisjoint(one.name.split(".")):
         importlib.import_module(one.name)
 
 with ritornello.sync.Client(URL) as client:

@@ -666,6 +666,8 @@ class Conversation:
             return error.retryable or error.outcome is Outcome.UNKNOWN
         if not error.retryable:
             return False
+        if request.way is Way.TRY and error.code in ("txn_aborted", "limit_exceeded"):
+            return False
         return error.outcome is Outcome.NOT_APPLIED or request.way is Way.AGAIN
 
     def try_later(self, request: Request, error: RequestError | None = None) -> None:

@@ -50,6 +50,7 @@ class Way(Enum):
 
     AGAIN = auto()  # repeat: a second execution is harmless, or is detected
     ONCE = auto()  # do not repeat: the request may have been done
+    TRY = auto()  # like `ONCE`, and do not wait for a limit either
 
 
 class Request:

@@ -13,9 +13,10 @@ installed app is imported when Django starts. `manage.py ritornello run` starts 
 from typing import TYPE_CHECKING
 
 from ritornello.django.conf import project_app
+from ritornello.django.outbox import Outbox, start_on_commit
 from ritornello.sync import App
 
-__all__ = ["app"]
+__all__ = ["Outbox", "app", "start_on_commit"]
 
 app: App  # the project's app
 

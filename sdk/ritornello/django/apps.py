@@ -12,6 +12,7 @@ from ritornello.django import sharing
 from ritornello.django.checks import check
 from ritornello.django.conf import MODULE, add_own_hooks, imports, project_app
 from ritornello.django.connections import Connections
+from ritornello.django.outbox import aliases, courier_of
 
 
 class RitornelloConfig(AppConfig):
@@ -33,4 +34,6 @@ class RitornelloConfig(AppConfig):
 def _add_hooks() -> None:
     app = project_app()
     app.add_hooks(Connections())
+    for alias in aliases():
+        app.add_hooks(courier_of(alias))
     add_own_hooks(app)

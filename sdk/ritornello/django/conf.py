@@ -25,7 +25,7 @@ _ARGUMENTS = {
     "OPTIONS": "options",
     "LARGE_VALUES": "large_values",
 }
-_KEYS = (*_ARGUMENTS, "APP", "HOOKS", "IMPORTS")
+_KEYS = (*_ARGUMENTS, "APP", "HOOKS", "IMPORTS", "OUTBOXES")
 
 
 def setting() -> Mapping[str, Any]:

@@ -31,6 +31,7 @@ from ritornello.functions.world.rehearsal import Rehearsal, warn_unless_local
 from ritornello.functions.world.stores import Store, stand_in_for, store_at
 from ritornello.handlers import WorkerOptions
 from ritornello.limits import Options
+from ritornello.models import Trace
 from ritornello.worker import Worker
 
 if TYPE_CHECKING:
@@ -204,6 +205,11 @@ class AppBase:
     def close_s(self) -> float:
         """The time that the app's client has for its last requests. Not for users."""
         return (self._options or Options()).close_s
+
+    def trace(self) -> Trace | None:
+        """The trace that a run would get if it started here. Not for users."""
+        current_trace = (self._options or Options()).trace
+        return None if current_trace is None else current_trace()
 
     def new_client(self) -> Client:
         """A separate client for the app's cluster. Not for users."""

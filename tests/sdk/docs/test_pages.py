@@ -57,6 +57,7 @@ FOLLOWED = (
     PAGES / "replay.md",
     PAGES / "agents.md",
     PAGES / "people.md",
+    PAGES / "fastapi.md",
     PAGES / "large-values.md",
     PAGES / "tutorial.md",
     PAGES / "clusters.md",

@@ -1,0 +1,158 @@
+"""The outbox in a Django project: runs that start if and only if a transaction commits."""
+
+from collections.abc import Callable, Sequence
+from functools import cache, partial
+from typing import Any, ParamSpec
+
+import msgspec
+from django.apps import apps
+from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS, connections
+
+from ritornello.django.conf import project_app, setting
+from ritornello.functions.starter import Startable
+from ritornello.outbox.courier import Courier
+from ritornello.outbox.rows import NAME, Row, check_place, row_of, start_in
+
+P = ParamSpec("P")
+
+
+def start_on_commit(function: Startable[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
+    """Start a run if and only if the open transaction commits, even if this process dies.
+
+        with transaction.atomic():
+            order = Order.objects.create(...)
+            start_on_commit(ship.options(key=f"order-{order.pk}"), order.pk)
+
+    This writes a row, and does not wait for the cluster. Without a transaction, the row is
+    committed at once. If several databases have an open transaction, use `Outbox`.
+    """
+    Outbox(_alias_in_use()).start_on_commit(function, *args, **kwargs)
+
+
+class Outbox:
+    """The outbox in one of the databases of `RITORNELLO["OUTBOXES"]`."""
+
+    def __init__(self, using: str = DEFAULT_DB_ALIAS) -> None:
+        self._alias = using
+
+    def start_on_commit(self, function: Startable[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Start a run if and only if the transaction of this database commits."""
+        check_place()
+        self.add(function, *args, **kwargs)
+
+    def add(self, function: Startable[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Like `start_on_commit`, but also between steps. Not for users."""
+        alias = self._alias
+        if alias not in aliases():
+            raise ImproperlyConfigured(
+                f"the database {alias!r} has no outbox, so no run can depend on its transaction: "
+                f'add {alias!r} to the list RITORNELLO["OUTBOXES"], and migrate that database'
+            )
+        _rows(alias).create(**row_of(project_app(), function, args, kwargs)._asdict())
+        connection = connections[alias]
+        # Django does not tell about commits by hand. A worker finds their rows within a second.
+        if connection.in_atomic_block or connection.get_autocommit():
+            connection.on_commit(self.relay)
+
+    def relay(self) -> None:
+        """Start the runs of committed rows soon, or in a test at once. Not for users."""
+        courier = courier_of(self._alias)
+        if courier.is_test:
+            courier.relay_now(_Table(self._alias))
+        else:
+            courier.wake()
+
+
+def aliases() -> Sequence[str]:
+    """The databases with an outbox. Raises `ImproperlyConfigured`."""
+    has_default = not connections.settings[DEFAULT_DB_ALIAS]["ENGINE"].endswith(".dummy")
+    found = setting().get("OUTBOXES", [DEFAULT_DB_ALIAS] if has_default else [])
+    known = [*connections]
+    if not isinstance(found, list | tuple) or any(one not in known for one in found):
+        raise ImproperlyConfigured(
+            f'RITORNELLO["OUTBOXES"] is {found!r}; it must be a list of names from DATABASES, '
+            f"such as {known!r}"
+        )
+    return found
+
+
+@cache
+def courier_of(alias: str) -> Courier:
+    """The hook that relays the rows of a database."""
+    return Courier(project_app(), partial(_Table, alias))
+
+
+def waiting(function: str, key: str) -> tuple[bytes, str | None] | None:
+    """Find a run that is still in an outbox. Returns its first chunk, and why it was refused."""
+    part = msgspec.json.encode(key).decode()
+    for alias in aliases():
+        rows = _rows(alias).filter(function=function, start__contains=part)
+        for text, error in rows.values_list("start", "error"):
+            if (start := start_in(text)).key == key:
+                return bytes(start.call), error
+    return None
+
+
+def _alias_in_use() -> str:
+    """The database whose transaction the caller means."""
+    own = aliases()
+    found = [one.alias for one in connections.all(initialized_only=True) if is_open(one)]
+    found = [one for one in found if one in own] or found
+    if len(found) > 1:
+        raise RuntimeError(
+            f"the databases {' and '.join(found)} have open transactions: choose one, as in "
+            f"Outbox({found[0]!r}).start_on_commit(...)"
+        )
+    return next(iter([*found, *own]), DEFAULT_DB_ALIAS)
+
+
+def is_open(connection: Any) -> bool:  # noqa: ANN401 - Django has no types
+    """Whether the program has a transaction. A test has one in each database."""
+    if connection.in_atomic_block:
+        return any(not getattr(one, "_from_testcase", False) for one in connection.atomic_blocks)
+    return connection.connection is not None and not connection.autocommit
+
+
+def _rows(alias: str) -> Any:  # noqa: ANN401 - Django has no types
+    return apps.get_model("ritornello", "OutboxRow").objects.using(alias)
+
+
+class _Table:
+    """The outbox, through the connection of the calling thread."""
+
+    def __init__(self, alias: str) -> None:
+        self._alias = alias
+
+    def serve(self, work: Callable[[], None]) -> None:
+        connection = connections[self._alias]
+        connection.settings_dict = {**connection.settings_dict, "AUTOCOMMIT": True}
+        try:
+            work()
+        finally:
+            connection.close()
+
+    def rest(self, *, has_failed: bool) -> None:
+        connection = connections[self._alias]
+        if has_failed or getattr(connection, "pool", None):
+            connection.close()
+
+    def due(self, functions: Sequence[str], now_ms: int, count: int) -> list[Row]:
+        held = _rows(self._alias).filter(retry_ms__gt=now_ms).values("lane")
+        rows = _rows(self._alias).filter(function__in=functions).exclude(lane__in=held)
+        return [Row(*one) for one in rows.order_by("id").values_list(*Row._fields)[:count]]
+
+    def stranger(self, functions: Sequence[str], before_ms: int) -> str | None:
+        rows = _rows(self._alias).filter(created_ms__lt=before_ms).exclude(function__in=functions)
+        found: str | None = rows.values_list("function", flat=True).first()
+        return found
+
+    def name(self, proposal: Row) -> str:
+        row, _ = _rows(self._alias).get_or_create(uid=NAME, defaults=proposal._asdict())
+        return str(row.start)
+
+    def delete(self, uids: Sequence[str]) -> None:
+        _rows(self._alias).filter(uid__in=uids).delete()
+
+    def refuse(self, uid: str, error: str, retry_ms: int | None) -> None:
+        _rows(self._alias).filter(uid=uid).update(error=error, retry_ms=retry_ms)

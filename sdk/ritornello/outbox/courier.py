@@ -1,0 +1,155 @@
+"""Decides when a relay works: after each commit, and in a worker once a second."""
+
+import os
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import Context
+from weakref import WeakSet
+
+from ritornello.core.clock import now_s
+from ritornello.errors import ClientClosed, Forbidden
+from ritornello.functions.base import AppBase
+from ritornello.functions.hooks import Hooks
+from ritornello.outbox.relay import THEME, Relay, text_of
+from ritornello.outbox.rows import TABLE, Table
+
+_LOOK_S = 1.0
+_SOON_S = 0.004  # the first pause if a commit is about to happen, or after an error
+_IDLE_S = 5.0  # without a worker, the thread ends after this time without commits
+_STRANGERS_S = 60.0
+_STOP_S = 2.0
+_QUIET_FAILURES = 1  # a connection may be from before a restart of the database
+
+
+class Courier(Hooks):
+    """Runs the relay of one table in a thread, so that no commit waits for the cluster."""
+
+    def __init__(self, app: AppBase, table: Callable[[], Table]) -> None:
+        """`table` makes the table for a new thread."""
+        self._app = app
+        self._table = table
+        self._workers = 0
+        self.forget_thread()
+        _couriers.add(self)
+
+    def forget_thread(self) -> None:
+        """Begin without a thread, as after a fork."""
+        self._changed = threading.Condition()
+        self._thread: threading.Thread | None = None
+        self._is_woken = self._is_early = self._is_stopped = False
+
+    @property
+    def is_test(self) -> bool:
+        """Whether the test kit runs the app. Then use `relay_now`, so that tests need not wait."""
+        return any(one.rehearsal for one in self._app.definitions)
+
+    def relay_now(self, table: Table) -> None:
+        """Relay in the caller's thread. The commit is over, so errors are only logged."""
+        relay = Relay(self._app, table)
+        try:
+            relay.drain()
+        except Exception as error:  # noqa: BLE001 - of any database
+            _complain(relay, error)
+
+    def wake(self, *, is_early: bool = False) -> None:
+        """Relay soon. With `is_early`, the commit has only begun, so look several times."""
+        with self._changed:
+            self._is_woken, self._is_stopped = True, False
+            self._is_early |= is_early
+            if self._thread is None:
+                thread = threading.Thread(
+                    target=Context().run, args=(self._serve,), name="ritornello-outbox", daemon=True
+                )
+                with suppress(RuntimeError):  # the program ends; a worker will find the row
+                    thread.start()
+                    self._thread = thread
+            self._changed.notify()
+
+    @contextmanager
+    def worker(self) -> Iterator[None]:
+        if self.is_test:
+            yield
+            return
+        with self._changed:
+            self._workers += 1
+        self.wake()
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._workers -= 1
+            if not self._workers:
+                self.stop()
+
+    def stop(self) -> None:
+        """End the thread. The next commit starts another one."""
+        with self._changed:
+            thread, self._is_stopped = self._thread, True
+            self._changed.notify()
+        if thread is not None:
+            thread.join(_STOP_S)
+
+    def _serve(self) -> None:
+        with self._changed:
+            self._is_woken = False
+        try:
+            table = self._table()
+            table.serve(lambda: self._work(table))
+        finally:
+            with self._changed:
+                self._thread = None
+                if self._is_woken and not self._is_stopped:
+                    self.wake()  # a commit came while the thread was ending
+
+    def _work(self, table: Table) -> None:
+        relay = Relay(self._app, table)
+        pause_s, failures = _LOOK_S, 0
+        busy_s = strangers_s = now_s()
+        while True:
+            with self._changed:
+                if self._is_woken:
+                    busy_s = now_s()
+                if self._is_early:
+                    pause_s = _SOON_S
+                self._is_woken = self._is_early = False
+                if self._is_stopped or (not self._workers and now_s() - busy_s > _IDLE_S):
+                    return
+            try:
+                relay.drain()
+                if self._workers and now_s() >= strangers_s:
+                    strangers_s = now_s() + _STRANGERS_S
+                    relay.look_for_strangers()
+                failures = 0
+            except ClientClosed:
+                return
+            except Exception as error:  # noqa: BLE001 - of any database
+                busy_s, failures = now_s(), failures + 1
+                if failures > _QUIET_FAILURES:
+                    _complain(relay, error)
+                else:
+                    pause_s = _SOON_S
+            with suppress(Exception):  # closing a broken connection may fail too
+                table.rest(has_failed=bool(failures))
+            with self._changed:
+                self._changed.wait_for(lambda: self._is_woken or self._is_stopped, pause_s)
+            pause_s = min(2 * pause_s, _LOOK_S)
+
+
+def _complain(relay: Relay, error: Exception) -> None:
+    cure = ""
+    if isinstance(error, Forbidden):
+        cure = f". The token needs the scope operate, and the theme {THEME}"
+    elif TABLE in text_of(error):
+        cure = ". Has the migration for this table run?"
+    relay.complain("", f"cannot start the runs in {TABLE} for now: {text_of(error)}{cure}")
+
+
+def _after_fork() -> None:
+    for one in _couriers:
+        one.forget_thread()
+
+
+_couriers: WeakSet[Courier] = WeakSet()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

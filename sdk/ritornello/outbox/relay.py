@@ -1,0 +1,187 @@
+"""Starts the runs of committed rows, each exactly once.
+
+The cluster has one session for each table: the *receipt*. It lists the rows whose runs were started
+last. A relay repeats this:
+
+1. Read the receipt.
+2. Delete its rows from the table.
+3. Read the next rows.
+4. In one transaction of the cluster, start their runs and list them in the receipt. The transaction
+   fails if the receipt has changed since step 1.
+
+So each row that was ever started is deleted, or is in the receipt. Relays need no locks and no
+leases, and can die or hang anywhere. Idempotency keys would expire in a long outage.
+"""
+
+import logging
+
+import msgspec
+
+from ritornello import fields as say
+from ritornello.core.clock import now_s
+from ritornello.core.requests import Request, Way, ignore
+from ritornello.errors import (
+    BadRequest,
+    Forbidden,
+    LimitExceeded,
+    RequestError,
+    RevisionMismatch,
+    SessionNotFound,
+    TxnAborted,
+)
+from ritornello.fields import Fields
+from ritornello.functions.base import AppBase
+from ritornello.functions.core.records import Call
+from ritornello.functions.world.large import LARGE_BYTES
+from ritornello.models import SessionView
+from ritornello.outbox.rows import TABLE, Row, Table, name_row, start_in, wall_ms
+from ritornello.sync import Client
+from ritornello.sync.front import run
+
+THEME = "ritornello.outbox"  # of receipts
+
+_PAGE_ROWS = 100
+_PAGE_BYTES = 1 << 20
+_TIMEOUT_S = 10.0
+_ROW_PAUSE_MS = 30_000  # after a refusal that concerns one row
+_FUNCTION_PAUSE_S = 1.0  # after a refusal that concerns all rows of a function
+_STRANDED_MS = 600_000  # longer than most deployments
+_REPEAT_S = 60.0  # between log lines about the same trouble
+
+_log = logging.getLogger("ritornello.outbox")
+
+
+class Relay:
+    """Moves the rows of an app's functions from a table to the cluster. For one thread."""
+
+    def __init__(self, app: AppBase, table: Table) -> None:
+        self._app = app
+        self._table = table
+        self._paused: dict[str, float] = {}  # until when, by function
+        self._logged: dict[str, float] = {}  # when, by subject
+
+    def drain(self) -> None:
+        """Start the runs of all rows that are due. Raises errors of database and cluster."""
+        count = _PAGE_ROWS
+        while self._due(1):
+            client = self._app.sync.client()
+            receipt = self._receipt(client)
+            self._table.delete(msgspec.json.decode(receipt.chunks[0]))
+            if page := self._page(self._due(count)):
+                count = self._send(client, receipt, page)
+
+    def look_for_strangers(self) -> None:
+        """Warn about old rows that this app cannot start, such as those of a renamed function."""
+        known = ["", *(one.name for one in self._app.definitions)]
+        function = self._table.stranger(known, wall_ms() - _STRANDED_MS)
+        if function is not None:
+            _log.warning(
+                "runs of %s have waited in %s for over 10 minutes: start a worker that has this "
+                "function, or delete its rows",
+                function,
+                TABLE,
+            )
+
+    def complain(self, subject: str, text: str) -> None:
+        """Log an error, at most once a minute for each subject."""
+        if now_s() - self._logged.get(subject, -float("inf")) >= _REPEAT_S:
+            self._logged[subject] = now_s()
+            _log.error("%s", text)
+
+    def _due(self, count: int) -> list[Row]:
+        now = now_s()
+        names = [one.name for one in self._app.definitions]
+        ready = [one for one in names if self._paused.get(one, now) <= now]
+        return self._table.due(ready, wall_ms(), count)
+
+    def _receipt(self, client: Client) -> SessionView:
+        key = self._table.name(name_row())
+        try:
+            return client.get((THEME, key), timeout=_TIMEOUT_S)
+        except SessionNotFound:
+            client.new(
+                THEME,
+                b"[]",
+                key=key,
+                after="3650d",
+                on_conflict="return_existing",
+                timeout=_TIMEOUT_S,
+            )
+        return client.get((THEME, key), timeout=_TIMEOUT_S)
+
+    def _page(self, rows: list[Row]) -> list[tuple[Row, Fields]]:
+        """The first rows that fit into a transaction, with their operations."""
+        page: list[tuple[Row, Fields]] = []
+        size_bytes = 0
+        for row in rows:
+            size_bytes += len(row.start)
+            if page and size_bytes > _PAGE_BYTES:
+                break
+            try:
+                page.append((row, self._operation(row)))
+            except Exception as error:  # noqa: BLE001 - also of any store
+                self._refuse(row, error)
+                break  # the next rows may be in its lane
+        return page
+
+    def _operation(self, row: Row) -> Fields:
+        (definition,) = (one for one in self._app.definitions if one.name == row.function)
+        start = start_in(row.start)
+        chunk = bytes(start.call)
+        if len(chunk) > LARGE_BYTES:
+            large = self._app.sync.large_of(definition)
+            chunk = run(large.chunk_of(msgspec.json.decode(chunk, type=Call)))
+        return say.new(
+            definition.theme,
+            chunk,
+            key=start.key,
+            priority=start.priority,
+            after=0 if start.due_ms is None else max(start.due_ms - definition.now_ms, 0) / 1000,
+            on_conflict="reject" if start.key is None else "return_existing",
+            trace=start.trace,
+            group=start.group,
+        )
+
+    def _send(self, client: Client, receipt: SessionView, page: list[tuple[Row, Fields]]) -> int:
+        """Start the runs, all or none. Returns how many rows to try next."""
+        uids = [row.uid for row, _ in page]
+        note = say.change("replace", receipt.id, msgspec.json.encode(uids), receipt.revision)
+        fields = {"op": "txn", "operations": [note, *(one for _, one in page)]}
+        try:
+            run(client.front.ask(Request(fields, now_s() + _TIMEOUT_S, ignore, way=Way.TRY)))
+        except TxnAborted as error:
+            cause, position = error.cause or error, error.position
+            if position:
+                if position > 1:
+                    return position - 1
+                self._refuse(page[0][0], cause)
+            elif not isinstance(cause, RevisionMismatch):  # or else another relay was faster
+                raise cause from None
+        except (BadRequest, Forbidden, LimitExceeded) as error:  # they do not name the operation
+            if len(page) > 1:
+                return len(page) // 2
+            self._refuse(page[0][0], error)
+        else:
+            self._table.delete(uids)
+        return _PAGE_ROWS
+
+    def _refuse(self, row: Row, error: Exception) -> None:
+        """Keep a row for later, so that the others can go on."""
+        why = text_of(error)
+        is_general = isinstance(error, RequestError) and (
+            error.retryable or not isinstance(error, BadRequest | LimitExceeded)
+        )
+        self._table.refuse(row.uid, why, None if is_general else wall_ms() + _ROW_PAUSE_MS)
+        if is_general:
+            self._paused[row.function] = now_s() + _FUNCTION_PAUSE_S
+        self.complain(
+            row.function,
+            f"a run of {row.function} cannot start: {why}. It stays in {TABLE} with the uid "
+            f"{row.uid}, and is tried again",
+        )
+
+
+def text_of(error: Exception) -> str:
+    """An error in one line."""
+    lines = str(error).replace("\0", " ").splitlines()
+    return f"{type(error).__name__}: {lines[0][:500]}" if lines else type(error).__name__

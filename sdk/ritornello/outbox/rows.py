@@ -1,0 +1,126 @@
+"""The rows of the outbox, and what a relay needs from their table."""
+
+import time
+from collections.abc import Callable, Sequence
+from hashlib import sha256
+from typing import Any, NamedTuple, Protocol
+from uuid import uuid4
+
+import msgspec
+
+from ritornello.functions.base import AppBase
+from ritornello.functions.execution.activation import current, doing
+from ritornello.functions.starter import Startable
+from ritornello.functions.world.large import ADVICE
+from ritornello.models import Trace
+
+TABLE = "ritornello_outbox"
+NAME = "name"  # the `uid` of the row that names the table. It has no function
+
+_FORMAT = 1
+_CHUNK_BYTES = 1 << 20  # the cluster's limit
+
+
+class Row(NamedTuple):
+    """The columns that never change. The table also has `id`, `error` and `retry_ms`."""
+
+    uid: str  # unlike `id`, it is never used again
+    function: str
+    lane: str  # rows with the same lane must start in the order of their ids
+    created_ms: int
+    start: str  # a `Start` as JSON
+
+
+class Start(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How to start a run."""
+
+    format: int
+    call: msgspec.Raw  # the run's first chunk
+    key: str | None = None
+    due_ms: int | None = None  # None for at once, so that the clocks of machines do not matter
+    priority: int | None = None
+    group: str | None = None
+    trace: Trace | None = None
+
+
+class Table(Protocol):
+    """The outbox in a database. Each call sees all earlier commits, and commits its own change."""
+
+    def serve(self, work: Callable[[], None]) -> None:
+        """Call `work` in the relay's own thread, and close that thread's connections afterwards."""
+
+    def rest(self, *, has_failed: bool) -> None:
+        """Give up the connection, if it may be broken or others need it."""
+
+    def due(self, functions: Sequence[str], now_ms: int, count: int) -> list[Row]:
+        """The first rows of these functions by id, except lanes with a `retry_ms` in the future."""
+
+    def stranger(self, functions: Sequence[str], before_ms: int) -> str | None:
+        """The function of any row that is this old, and is of none of these functions."""
+
+    def name(self, proposal: Row) -> str:
+        """The `start` of the row `NAME`. If the table has no such row, it gets the proposal."""
+
+    def delete(self, uids: Sequence[str]) -> None:
+        """Delete rows, if they exist."""
+
+    def refuse(self, uid: str, error: str, retry_ms: int | None) -> None:
+        """Record why a row has not started."""
+
+
+def wall_ms() -> int:
+    return round(time.time() * 1000)
+
+
+def check_place() -> None:
+    """Refuse a start that each replay of a run would repeat."""
+    if current.get() is not None and doing.get() is None:
+        raise RuntimeError(
+            "start_on_commit is called between steps, so each replay would start another run: "
+            "move its whole transaction into one step"
+        )
+
+
+def row_of(
+    app: AppBase, function: Startable[...], args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> Row:
+    """Encode a start. Raises TypeError or ValueError if no relay of this app could start it."""
+    if not hasattr(function, "prepare"):
+        raise TypeError(
+            f"start_on_commit needs a durable function, not {type(function).__name__}: pass `ship` "
+            "or `ship.options(...)`, and then its arguments"
+        )
+    start = function.prepare(*args, **kwargs)
+    definition = start.definition
+    if definition.newest not in app.definitions:
+        raise ValueError(
+            f"{definition.name} belongs to another app than the outbox, so no worker would start "
+            "it: define it with the outbox's app"
+        )
+    call = msgspec.json.encode(start.call)
+    if len(call) > _CHUNK_BYTES and not definition.large.has_store:
+        raise ValueError(
+            f"the arguments of {definition.name} have {len(call):,} bytes, and the limit is "
+            f"{_CHUNK_BYTES:,}: {ADVICE}"
+        )
+    due_ms = definition.now_ms + round(start.after_s * 1000) if start.after_s else None
+    written = Start(
+        _FORMAT, msgspec.Raw(call), start.key, due_ms, start.priority, start.group, app.trace()
+    )
+    lane = uid = uuid4().hex
+    if definition.defaults.get("in_order"):
+        lane = sha256(f"{definition.name}/{start.group}".encode()).hexdigest()[:32]
+    return Row(uid, definition.name, lane, wall_ms(), msgspec.json.encode(written).decode())
+
+
+def name_row() -> Row:
+    """A row that gives the table a random name."""
+    return Row(NAME, "", NAME, wall_ms(), uuid4().hex)
+
+
+def start_in(text: str) -> Start:
+    """Decode the column `start`. Raises ValueError."""
+    found = msgspec.json.decode(text, type=Start)
+    if found.format != _FORMAT:
+        raise ValueError(f"it has format {found.format}: upgrade ritornello in this program")
+    return found

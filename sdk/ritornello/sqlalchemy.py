@@ -1,0 +1,312 @@
+"""Durable functions with SQLAlchemy. Install it with the extra `sqlalchemy`.
+
+    outbox = ritornello.sqlalchemy.Outbox(app, engine, Base.metadata)
+
+    with Session(engine) as session, session.begin():
+        session.add(order)
+        outbox.start_on_commit(session, ship, order.number)
+
+The run starts if and only if the transaction commits, even if this process dies.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, ParamSpec
+from weakref import WeakKeyDictionary, ref
+
+import sqlalchemy as sql
+from sqlalchemy import Connection, Engine, event
+from sqlalchemy.dialects.mysql import LONGTEXT
+from sqlalchemy.exc import IntegrityError
+from sqlalchemy.ext.asyncio import (
+    AsyncConnection,
+    AsyncEngine,
+    AsyncSession,
+    async_scoped_session,
+    async_session,
+)
+from sqlalchemy.orm import Session, SessionTransaction, scoped_session
+
+from ritornello.functions.base import AppBase
+from ritornello.functions.current import CurrentRun
+from ritornello.functions.hooks import Hooks, NotDone
+from ritornello.functions.starter import Startable
+from ritornello.outbox.courier import Courier
+from ritornello.outbox.rows import NAME, TABLE, Row, check_place, row_of
+from ritornello.verdicts import Park
+
+__all__ = ["Outbox", "TransactionGuard"]
+
+P = ParamSpec("P")
+
+
+class Outbox:
+    """Starts runs of an app's functions if and only if a transaction commits."""
+
+    def __init__(self, app: AppBase, engine: Engine | AsyncEngine, metadata: sql.MetaData) -> None:
+        """Adds the table `ritornello_outbox` to `metadata`, for Alembic and `create_all`.
+
+        Workers must import the module with this call. They start the runs that other processes
+        have left in the table.
+        """
+        self._app = app
+        self._engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
+        self._table = _table_in(metadata)
+        self._courier = Courier(app, partial(_Table, self._table, self._engine))
+        # Whether each session or connection has written a row since its last transaction ended.
+        self._has_rows: WeakKeyDictionary[Session | Connection, bool] = WeakKeyDictionary()
+        app.add_hooks(self._courier)
+
+    def start_on_commit(
+        self,
+        session: Session | scoped_session[Any] | Connection,
+        function: Startable[P],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> None:
+        """Start a run when the transaction of this session or connection commits.
+
+        This writes a row, and does not wait for the cluster. For a key or other options, pass
+        `ship.options(key="order-1")` as the function.
+        """
+        given: object = session() if isinstance(session, scoped_session) else session
+        if not isinstance(given, Session | Connection):
+            raise TypeError(
+                f"start_on_commit needs a Session or Connection first, not {type(given).__name__}. "
+                "With asyncio, write `await outbox.astart_on_commit(session, ...)`"
+            )
+        check_place()
+        self._add(given, row_of(self._app, function, args, kwargs))
+
+    async def astart_on_commit(
+        self,
+        session: AsyncSession | async_scoped_session[Any] | AsyncConnection,
+        function: Startable[P],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> None:
+        """The same as `start_on_commit`, for a session or connection of asyncio."""
+        given: object = session() if isinstance(session, async_scoped_session) else session
+        if not isinstance(given, AsyncSession | AsyncConnection):
+            raise TypeError(
+                "astart_on_commit needs an AsyncSession or AsyncConnection first, not "
+                f"{type(given).__name__}. Without asyncio, call start_on_commit"
+            )
+        check_place()
+        await given.run_sync(self._add, row_of(self._app, function, args, kwargs))
+
+    def close(self) -> None:
+        """Close the outbox's own connection now, instead of after some idle seconds."""
+        self._courier.stop()
+
+    def _add(self, session: Session | Connection, row: Row) -> None:
+        insert = self._table.insert()
+        bind = session.get_bind(clause=insert) if isinstance(session, Session) else session
+        is_test = self._courier.is_test  # a test may have a database of its own
+        if not is_test and _place_of(bind.engine) != _place_of(self._engine):
+            raise ValueError(
+                f"the transaction is in {bind.engine.url}, but workers look for runs in "
+                f"{self._engine.url}: make an Outbox for each database"
+            )
+        session.execute(insert, row._asdict())
+        # A session that was given a connection may leave the commit to it. In SQLAlchemy's recipe
+        # for tests, that commit never comes.
+        is_recipe = is_test and getattr(session, "join_transaction_mode", "") == "create_savepoint"
+        watched = session if is_recipe or isinstance(bind, Engine) else bind
+        if watched not in self._has_rows:
+            if isinstance(watched, Session):
+                event.listen(watched, "after_transaction_end", self._ended)
+            else:
+                event.listen(watched, "commit", self._commits)
+        self._has_rows[watched] = True
+
+    def _ended(self, session: Session, transaction: SessionTransaction) -> None:
+        """Also called after a rollback. The relay then finds nothing."""
+        if transaction.parent is not None or not self._has_rows[session]:
+            return
+        self._has_rows[session] = False
+        if self._courier.is_test:
+            bind = session.get_bind(clause=self._table.insert())
+            self._courier.relay_now(_Table(self._table, bind))
+        else:
+            self._courier.wake()
+
+    def _commits(self, connection: Connection) -> None:
+        """Called before the commit, because a connection has no event after it."""
+        if not self._has_rows[connection]:
+            return
+        self._has_rows[connection] = False
+        if self._courier.is_test:
+            connection.exec_driver_sql("COMMIT")  # a run must see the transaction's changes
+            self._courier.relay_now(_Table(self._table, connection))
+        else:
+            self._courier.wake(is_early=True)
+
+
+def _place_of(engine: Engine) -> tuple[object, ...]:
+    return engine.dialect.name, engine.url.host, engine.url.port, engine.url.database
+
+
+def _table_in(metadata: sql.MetaData) -> sql.Table:
+    return sql.Table(
+        TABLE,
+        metadata,
+        sql.Column("id", sql.BigInteger().with_variant(sql.Integer, "sqlite"), primary_key=True),
+        sql.Column("uid", sql.String(32), nullable=False, unique=True),
+        sql.Column("function", sql.String(100), nullable=False),
+        sql.Column("lane", sql.String(32), nullable=False),
+        sql.Column("created_ms", sql.BigInteger, nullable=False),
+        sql.Column("start", sql.Text().with_variant(LONGTEXT, "mysql", "mariadb"), nullable=False),
+        sql.Column("error", sql.Text),
+        sql.Column("retry_ms", sql.BigInteger, index=True),
+        keep_existing=True,
+    )
+
+
+class _Table:
+    """The outbox, through an engine, or through the connection of a test."""
+
+    def __init__(self, table: sql.Table, bind: Engine | Connection) -> None:
+        self._table = table
+        self._bind = bind
+
+    def serve(self, work: Callable[[], None]) -> None:
+        # A pool of its own: the program's connections belong to its event loop, or to its parent.
+        given = self._bind.engine
+        options = given.get_execution_options()
+        own = Engine(given.pool.recreate(), given.dialect, given.url, execution_options=options)
+        self._bind = own
+
+        def serve(_: object = None) -> None:
+            try:
+                work()
+            finally:
+                own.dispose()
+
+        if own.dialect.is_async:
+            asyncio.run(AsyncSession().run_sync(serve))
+        else:
+            serve()
+
+    def rest(self, *, has_failed: bool) -> None:
+        """The pool replaces broken connections."""
+
+    def due(self, functions: Sequence[str], now_ms: int, count: int) -> list[Row]:
+        rows, others = self._table.c, self._table.alias().c
+        held = sql.select(others.lane).where(others.retry_ms > now_ms)
+        query = sql.select(*(rows[one] for one in Row._fields))
+        query = query.where(rows.function.in_(functions), rows.lane.not_in(held))
+        return [Row(*one) for one in self._execute(query.order_by(rows.id).limit(count))]
+
+    def stranger(self, functions: Sequence[str], before_ms: int) -> str | None:
+        rows = self._table.c
+        query = sql.select(rows.function).where(rows.created_ms < before_ms)
+        found = self._execute(query.where(rows.function.not_in(functions)).limit(1))
+        return found[0][0] if found else None
+
+    def name(self, proposal: Row) -> str:
+        query = sql.select(self._table.c.start).where(self._table.c.uid == NAME)
+        if not (found := self._execute(query)):
+            with suppress(IntegrityError):  # another relay was faster
+                self._execute(self._table.insert().values(proposal._asdict()))
+            found = self._execute(query)
+        return str(found[0][0])
+
+    def delete(self, uids: Sequence[str]) -> None:
+        self._execute(self._table.delete().where(self._table.c.uid.in_(uids)))
+
+    def refuse(self, uid: str, error: str, retry_ms: int | None) -> None:
+        update = self._table.update().where(self._table.c.uid == uid)
+        self._execute(update.values(error=error, retry_ms=retry_ms))
+
+    def _execute(self, statement: sql.Executable) -> Sequence[Any]:
+        with self._transaction() as connection:
+            result = connection.execute(statement)
+            return result.all() if statement.is_select else ()
+
+    @contextmanager
+    def _transaction(self) -> Iterator[Connection]:
+        bind = self._bind
+        if isinstance(bind, Engine):
+            with bind.begin() as connection:
+                yield connection
+        elif bind.in_transaction():
+            yield bind
+        else:
+            with bind.begin():
+                yield bind
+
+
+# The sessions and connections that have begun a transaction: in the run, and in the current step.
+_Owners = list[ref[Session | Connection]]
+_in_run: ContextVar[_Owners] = ContextVar("ritornello.sqlalchemy.run")
+_in_step: ContextVar[_Owners] = ContextVar("ritornello.sqlalchemy.step")
+
+
+class TransactionGuard(Hooks):
+    """Parks a run that begins a step while it has an open transaction.
+
+        app = ritornello.App(hooks=[ritornello.sqlalchemy.TransactionGuard()])
+
+    A rollback would undo steps that the run has recorded as done, and the run would never repeat
+    them. A step that leaves a transaction open parks the run too, and does not count as done.
+    """
+
+    def __init__(self) -> None:
+        """Watches all engines and sessions of this process."""
+        for target, name in ((Engine, "begin"), (Session, "after_transaction_create")):
+            if not event.contains(target, name, _begun):
+                event.listen(target, name, _begun)
+
+    @contextmanager
+    def attempt(self, run: CurrentRun) -> Iterator[None]:  # noqa: ARG002
+        """Notes the transactions that the function begins."""
+        _in_run.set([])  # each attempt has its own context
+        yield
+
+    @contextmanager
+    def step(self, run: CurrentRun, name: str) -> Iterator[None]:  # noqa: ARG002
+        """Refuses the step if one of them is open, or if the step leaves one open."""
+        outer = _in_run.get()
+        if _open_among(outer):
+            raise Park(
+                f"a transaction of SQLAlchemy is open before the step {name}, so a rollback could "
+                "undo steps that count as done: begin and commit each transaction in one step"
+            )
+        own: _Owners = []
+        token = _in_step.set(own)
+        try:
+            yield
+        finally:
+            _in_step.reset(token)
+            left = _open_among(own)
+            outer.extend(map(ref, left))
+            for one in left:
+                _roll_back(one)
+        if left:
+            raise NotDone(
+                f"the step {name} has left a transaction of SQLAlchemy open, so it does not count "
+                "as done. Use `with session.begin():` inside the step"
+            )
+
+
+def _begun(owner: Session | Connection, *_: object) -> None:
+    found = _in_step.get(_in_run.get(None))
+    if found is not None:
+        found.append(ref(owner))
+
+
+def _open_among(owners: _Owners) -> list[Session | Connection]:
+    return [owner for one in owners if (owner := one()) is not None and owner.in_transaction()]
+
+
+def _roll_back(owner: Session | Connection) -> None:
+    """Keep a step's writes out of its next try. With asyncio, that is left to the function."""
+    is_async = async_session(owner) if isinstance(owner, Session) else owner.dialect.is_async
+    if not is_async:
+        owner.rollback()

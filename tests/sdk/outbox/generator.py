@@ -1,0 +1,171 @@
+"""Random transactions in processes that die and hang, while cluster and PostgreSQL are killed.
+
+    python -m tests.sdk.outbox.generator --seeds 100
+
+Each transaction writes an order for each run that it starts. In the end, each order must have had
+exactly one run, in the order of its group. A seed fixes the plan, but not the timing.
+"""
+
+import argparse
+import logging
+import multiprocessing
+import os
+import random
+import signal
+import threading
+import time
+from contextlib import contextmanager, suppress
+from itertools import count
+
+from sqlalchemy import Engine, MetaData, Pool, create_engine, event, text
+from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session
+
+import ritornello.sync
+from ritornello.sqlalchemy import Outbox
+from ritornello.testing import Cluster
+from tests.postgres import new_database, serving
+from tests.sdk.outbox.shops import RolledBack, until
+
+_ROUNDS = 3
+_WRITERS = 3
+_TRANSACTIONS = 6
+_POINTS = (
+    (Engine, "before_cursor_execute"),
+    (Engine, "after_cursor_execute"),
+    (Engine, "commit"),
+    (Pool, "checkin"),  # just after a commit
+)
+
+
+def _app(urls, seen):
+    app = ritornello.sync.App(urls)
+
+    @app.function(keep=0, in_order=True, pause=0.1)
+    def deliver(order: int):
+        run = ritornello.current_run()
+        seen[run.id] = run.group, order  # an attempt may be repeated, but keeps the id
+
+    return app, deliver
+
+
+def _write(seed, urls, url, group, first):
+    """The life of a web process. It hangs at some points, and dies at one."""
+    logging.disable()
+    chance, fate = random.Random(seed), random.Random(f"{seed} fate")
+    is_in_relay, left = fate.random() < 0.7, count(fate.randrange(60), -1)
+
+    def point(*_):
+        if fate.random() < 0.02:
+            time.sleep(0.2)
+        is_main = threading.current_thread() is threading.main_thread()
+        if is_main != is_in_relay and next(left) == 0:
+            os.kill(os.getpid(), signal.SIGKILL)
+
+    for target, name in _POINTS:
+        event.listen(target, name, point)
+    app, deliver = _app(urls, {})
+    engine, orders = create_engine(url), count(first)
+    outbox = Outbox(app, engine, MetaData())
+
+    def fill(session, depth):
+        for _ in range(chance.randint(1, 3)):
+            if depth < 2 and chance.random() < 0.4:
+                with suppress(RolledBack), session.begin_nested():
+                    fill(session, depth + 1)
+            else:
+                order = next(orders)
+                session.execute(text("INSERT INTO orders VALUES (:order)"), {"order": order})
+                outbox.start_on_commit(session, deliver.options(group=group), order)
+        if chance.random() < 0.25:
+            raise RolledBack
+
+    for _ in range(_TRANSACTIONS):
+        with suppress(RolledBack, DBAPIError), Session(engine) as session, session.begin():
+            fill(session, 0)
+        time.sleep(chance.random() / 20)
+    time.sleep(0.2)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+@contextmanager
+def _working(app):
+    worker = app.worker()
+    thread = threading.Thread(target=worker.run)
+    thread.start()
+    try:
+        yield
+    finally:
+        worker.stop()
+        thread.join()
+
+
+def check(seed, cluster, postgres):
+    """Run one seed. Returns the number of orders."""
+    chance, seen = random.Random(seed), {}
+    url = postgres.url(new_database(postgres), "postgresql+psycopg")
+    engine, metadata = create_engine(url, pool_pre_ping=True), MetaData()
+    relaying, _ = _app(cluster.urls, seen)
+    Outbox(relaying, engine, metadata)
+    executing, _ = _app(cluster.urls, seen)  # leaves the rows to the writers
+    processes = multiprocessing.get_context("forkserver")
+    processes.set_forkserver_preload([__spec__.name, "psycopg", "sqlalchemy.dialects.postgresql"])
+
+    def column(query):
+        with engine.begin() as connection:
+            return connection.scalars(text(query)).all()
+
+    metadata.create_all(engine)
+    with engine.begin() as connection:
+        connection.execute(text("CREATE TABLE orders (number integer)"))
+    try:
+        with _working(executing):
+            for turn in range(_ROUNDS):
+                writers = [
+                    processes.Process(
+                        target=_write,
+                        args=(
+                            chance.random(),
+                            cluster.urls,
+                            url,
+                            str(one),
+                            10**4 * turn + 1000 * one,
+                        ),
+                    )
+                    for one in range(_WRITERS)
+                ]
+                for one in writers:
+                    one.start()
+                time.sleep(0.1 + chance.random() / 2)
+                match (seed + turn) % 4:
+                    case 0:
+                        postgres.restart()
+                    case 1:
+                        cluster.restart(0)
+                for one in writers:
+                    one.join()
+                    assert one.exitcode == -signal.SIGKILL
+                    one.close()
+            with _working(relaying):
+                until(lambda: not column("SELECT id FROM ritornello_outbox WHERE function <> ''"))
+                until(lambda: not [*executing.client().list("deliver")])
+        orders = column("SELECT number FROM orders ORDER BY number")
+    finally:
+        engine.dispose()
+        relaying.client().close()
+        executing.client().close()
+    assert sorted(order for _, order in seen.values()) == orders, f"seed {seed}"
+    for group in map(str, range(_WRITERS)):
+        own = [order for one, order in seen.values() if one == group]
+        assert own == sorted(own), f"seed {seed}"
+    return len(orders)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seeds", type=int, default=20)
+    parser.add_argument("--first", type=int, default=0)
+    given = parser.parse_args()
+    with serving() as database, Cluster(nodes=1) as node:
+        for number in range(given.first, given.first + given.seeds):
+            print(f"seed {number}: {check(number, node, database)} orders", flush=True)  # noqa: T201

@@ -1,0 +1,154 @@
+"""A program with an outbox, for each library. Its cluster is real: no test kit runs the app."""
+
+import json
+import time
+from contextlib import contextmanager
+from unittest.mock import patch
+
+import ritornello.sync
+from ritornello.outbox.relay import THEME
+
+
+class RolledBack(Exception):
+    pass
+
+
+def until(condition):
+    end_s = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < end_s
+        time.sleep(0.005)
+
+
+class Shop:
+    """Subclasses have `transaction`, which can be nested, `start` and `sql`."""
+
+    def __init__(self, app):
+        self.app = app
+        self.client = app.client()
+
+        @app.function(keep=0)
+        def pay(what):
+            pass
+
+        @app.function(in_order=True)
+        def post(what):
+            pass
+
+        self.pay, self.post = pay, post
+
+    def rows(self, column="function"):
+        query = f"SELECT {column} FROM ritornello_outbox WHERE function <> '' ORDER BY id"  # noqa: S608
+        return [one for (one,) in self.sql(query)]
+
+    def runs(self, function="pay"):
+        """The first argument of each run, in the order of their starts."""
+        found = [self.client.get(one.id) for one in self.client.list(function)]
+        return [json.loads(one.chunks[0])["args"][0] for one in found]
+
+    def settled(self, function="pay"):
+        until(lambda: not self.rows())
+        return self.runs(function)
+
+    def receipts(self):
+        return [*self.client.list(THEME)]
+
+
+class AlchemyShop(Shop):
+    def __init__(self, app, url):
+        import sqlalchemy
+        from sqlalchemy.orm import Session
+
+        from ritornello.sqlalchemy import Outbox
+
+        super().__init__(app)
+        self.engine, self.metadata = sqlalchemy.create_engine(url), sqlalchemy.MetaData()
+        self.outbox = Outbox(app, self.engine, self.metadata)
+        self.metadata.create_all(self.engine)
+        self.session = Session(self.engine)
+
+    def transaction(self):
+        session = self.session
+        return session.begin_nested() if session.in_transaction() else session.begin()
+
+    def start(self, function, *args):
+        self.outbox.start_on_commit(self.session, function, *args)
+
+    def sql(self, query):
+        with self.engine.begin() as connection:
+            result = connection.exec_driver_sql(query)
+            return result.all() if result.returns_rows else []
+
+    def close(self):
+        self.outbox.close()
+        self.session.close()
+        self.engine.dispose()
+
+
+class DjangoShop(Shop):
+    def transaction(self):
+        from django.db import transaction
+
+        return transaction.atomic()
+
+    def start(self, function, *args):
+        from ritornello.django import start_on_commit
+
+        start_on_commit(function, *args)
+
+    def sql(self, query):
+        from django.db import connection
+
+        with connection.cursor() as cursor:
+            cursor.execute(query)
+            return cursor.fetchall() if cursor.description else []
+
+
+class _Closing(ritornello.Hooks):
+    @contextmanager
+    def attempt(self, _):
+        from django.db import connections
+
+        try:
+            yield
+        finally:
+            connections.close_all()
+
+
+@contextmanager
+def with_sqlalchemy(cluster, url, **how):
+    app = ritornello.sync.App(cluster, **how)
+    shop = AlchemyShop(app, url)
+    try:
+        yield shop
+    finally:
+        shop.close()
+        app.client().close()
+
+
+@contextmanager
+def with_django(cluster, databases, **how):
+    from tests.sdk.django.projects import in_this_process
+
+    with in_this_process(**databases):
+        from django.test import override_settings
+
+        from ritornello.django import outbox
+
+        app = ritornello.sync.App(cluster, **how)
+        with (
+            override_settings(RITORNELLO={"OUTBOXES": [*databases]}),
+            patch.object(outbox, "project_app", lambda: app),
+        ):
+            outbox.courier_of.cache_clear()
+            couriers = [outbox.courier_of(one) for one in databases]
+            try:
+                for one in couriers:
+                    app.add_hooks(one)
+                app.add_hooks(_Closing())
+                yield DjangoShop(app)
+            finally:
+                for one in couriers:
+                    one.stop()
+                outbox.courier_of.cache_clear()
+                app.client().close()

@@ -1,0 +1,219 @@
+"""What holds for the outbox of each library."""
+
+import json
+import threading
+from contextlib import contextmanager, suppress
+from itertools import count
+
+import pytest
+
+from ritornello import Options
+from ritornello.models import Trace
+from ritornello.outbox import courier, relay
+from tests.sdk.django.projects import ROOT, sqlite
+from tests.sdk.outbox.shops import RolledBack, until, with_django, with_sqlalchemy
+
+TRACE = Trace(f"00-{'a' * 32}-{'b' * 16}-01")
+
+
+@pytest.fixture(
+    params=[
+        "sqlalchemy",
+        pytest.param("django", marks=pytest.mark.slow),
+        pytest.param("sqlalchemy-postgres", marks=pytest.mark.postgres),
+        pytest.param("django-postgres", marks=pytest.mark.postgres),
+    ]
+)
+def opened(request, ritornello_server, tmp_path, monkeypatch):
+    """Opens the shop."""
+    monkeypatch.setattr(courier, "_LOOK_S", 0.02)
+    monkeypatch.setattr(relay, "_FUNCTION_PAUSE_S", 0.02)
+    url, entry = f"sqlite:///{tmp_path}/shop.db", sqlite(tmp_path / "shop.db")
+    if "postgres" in request.param:
+        server, name = map(request.getfixturevalue, ("postgres", "postgres_database"))
+        url = server.url(name, "postgresql+psycopg")
+        entry = {"ENGINE": "django.db.backends.postgresql", "NAME": name, "USER": server.user}
+        entry |= {"HOST": server.host, "PORT": server.port}
+    if "django" in request.param:
+        return lambda **how: with_django(ritornello_server.url, {"default": entry}, **how)
+    return lambda **how: with_sqlalchemy(ritornello_server.url, url, **how)
+
+
+@pytest.fixture
+def shop(opened):
+    with opened() as found:
+        yield found
+
+
+@contextmanager
+def relaying(shop):
+    """What a worker does for the outbox, without executing runs."""
+    with shop.app.hooks[0].worker():
+        yield
+
+
+def test_a_run_starts_if_and_only_if_its_transaction_commits(shop):
+    with suppress(RolledBack), shop.transaction():
+        shop.start(shop.pay, "rolled back")
+        with shop.transaction():
+            shop.start(shop.pay, "in a released savepoint")
+        raise RolledBack
+    with shop.transaction():
+        shop.start(shop.pay, "first")
+        with suppress(RolledBack), shop.transaction():
+            shop.start(shop.pay, "in a savepoint")
+            raise RolledBack
+        shop.start(shop.pay, "\0 ü")
+        assert shop.runs() == []
+
+    assert shop.settled() == ["first", "\0 ü"]
+
+
+def test_a_commit_does_not_wait_for_the_cluster(shop, ritornello_server):
+    with ritornello_server.faults.refuse():
+        with shop.transaction():
+            shop.start(shop.pay, 1)
+        assert shop.rows() == ["pay"]
+
+    assert shop.settled() == [1]
+
+
+def test_a_row_that_outlives_its_run_and_all_keys_does_not_start_again(
+    shop, ritornello_server, monkeypatch, caplog
+):
+    table = type(shop.app.hooks[0]._table())  # noqa: SLF001
+    delete = table.delete
+
+    def fail(self, uids):
+        if uids:
+            raise ConnectionError("the database is away")
+        delete(self, uids)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(table, "delete", fail)
+        with shop.transaction():
+            shop.start(shop.pay.options(key="a"), 1)
+        until(lambda: "the database is away" in caplog.text)
+        shop.client.remove(("pay", "a"))
+        ritornello_server.clock.advance("400d")
+
+    assert shop.settled() == []
+
+
+def test_a_late_relay_starts_nothing_again(shop, monkeypatch):
+    page, calls = relay.Relay._page, count()  # noqa: SLF001
+    is_late = threading.Event()
+
+    def overtaken(self, rows):
+        if next(calls) == 0:
+            shop.app.hooks[0].relay_now(self._table)
+            is_late.set()
+        return page(self, rows)
+
+    monkeypatch.setattr(relay.Relay, "_page", overtaken)
+    with shop.transaction():
+        shop.start(shop.pay, 1)
+    assert is_late.wait(60)
+    with shop.transaction():
+        shop.start(shop.pay, 2)
+
+    assert shop.settled() == [1, 2]
+
+
+def test_options_and_the_trace_reach_the_run(opened):
+    with opened(options=Options(trace=lambda: TRACE)) as shop:
+        with shop.transaction():
+            shop.start(shop.pay.options(key="a", after="1h", priority=3, group="ann"), 1)
+            shop.start(shop.pay.options(key="a"), 2)
+
+        assert shop.settled() == [1]
+        run = shop.client.get(("pay", "a"))
+        assert (run.priority, run.group, run.traceparent) == (3, "ann", TRACE.traceparent)
+        assert 3_500_000 < run.due_ms - run.created_ms <= 3_601_000
+
+
+def test_a_wrong_start_is_refused_before_it_writes(shop):
+    def pay(what):
+        pass
+
+    other = type(shop.app)().function(pay)
+    with shop.transaction():
+        for function, args, words in [
+            (shop.pay, (1, 2), "too many"),
+            (shop.pay.options(key=""), (1,), "a key must have"),
+            (shop.post, (1,), "group="),
+            (shop.pay, ("x" * 2**20,), "large_values"),
+            (pay, (1,), "needs a durable function"),
+            (other, (1,), "another app"),
+        ]:
+            with pytest.raises((TypeError, ValueError), match=words):
+                shop.start(function, *args)
+
+    assert (shop.rows(), shop.receipts()) == ([], [])
+
+
+def test_a_full_function_delays_only_its_own_runs(shop, caplog):
+    shop.client.set_policy("pay", max_sessions=1)
+    with shop.transaction():
+        for number in range(3):
+            shop.start(shop.pay, number)
+            shop.start(shop.post.options(group="ann"), number)
+    until(lambda: shop.rows() == ["pay", "pay"])
+
+    assert "max_sessions" in shop.rows("error")[0]
+    assert "a run of pay cannot start: LimitExceeded" in caplog.text
+    with relaying(shop):
+        shop.client.reset_policy("pay", "max_sessions")
+        assert shop.settled() == shop.runs("post") == [0, 1, 2]
+
+
+def test_a_failing_store_delays_only_the_run_and_its_group(opened, tmp_path, caplog):
+    folder = tmp_path / "large"
+    folder.mkdir()
+    (folder / "post").touch()  # where the store needs a folder
+    with opened(large_values=folder) as shop:
+        with shop.transaction():
+            for group, what in [("ann", "x" * 2**20), ("ann", "after it"), ("bob", "other")]:
+                shop.start(shop.post.options(group=group, key=what[:5]), what)
+        until(lambda: len(shop.rows()) == 2)
+        assert shop.runs("post") == ["other"]
+        assert "a run of post cannot start" in caplog.text
+
+        (folder / "post").unlink()
+        shop.sql("UPDATE ritornello_outbox SET retry_ms = 0")
+        with relaying(shop):
+            shop.settled("post")
+        assert [one.key for one in shop.client.list("post")] == ["other", "xxxxx", "after"]
+        assert len([*(folder / "post").iterdir()]) == 1
+
+
+def test_a_worker_starts_stored_rows_and_names_those_that_it_cannot_start(
+    shop, monkeypatch, caplog
+):
+    monkeypatch.setattr(relay, "_STRANDED_MS", 0)
+    for row in json.loads((ROOT / "tests/formats/outbox-1.json").read_text()):
+        values = ", ".join(f"'{one}'" for one in row.values())
+        shop.sql(f"INSERT INTO ritornello_outbox ({', '.join(row)}) VALUES ({values})")  # noqa: S608
+
+    with relaying(shop):
+        until(lambda: "runs of renamed have waited" in caplog.text)
+
+    assert (shop.runs(), shop.rows()) == (["order-1"], ["renamed"])
+    assert shop.client.get(("pay", "a")).group == "ann"
+
+
+def test_only_a_step_can_start_on_commit(shop, ritornello_server):
+    def write():
+        with shop.transaction():
+            shop.start(shop.post.options(group="ann", key="child"), 1)
+
+    @shop.app.function(final=RuntimeError)
+    def parent(*, in_step: bool):
+        shop.app.step(write) if in_step else write()
+
+    with ritornello_server.run(shop.app) as running:
+        running.kill("write")
+        parent.start(in_step=True).result()
+        shop.post.get("child").result()
+        with pytest.raises(Exception, match="move its whole transaction into one step"):
+            parent.start(in_step=False).result()

@@ -1,0 +1,206 @@
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+import ritornello
+from ritornello.errors import RunParked
+from tests.sdk.outbox.shops import RolledBack, until, with_sqlalchemy
+
+
+@pytest.fixture
+def shop(ritornello_server, tmp_path):
+    with with_sqlalchemy(ritornello_server.url, f"sqlite:///{tmp_path}/shop.db") as found:
+        yield found
+
+
+def test_connections_and_scoped_sessions_start_runs(shop):
+    from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+    with shop.engine.connect() as connection:
+        shop.outbox.start_on_commit(connection, shop.pay, "rolled back")
+        connection.rollback()
+        shop.outbox.start_on_commit(connection, shop.pay, 1)
+        connection.commit()
+        assert shop.settled() == [1]
+    shop.outbox.close()
+    with shop.engine.begin() as connection, Session(connection) as session:
+        shop.outbox.start_on_commit(session, shop.pay, 2)
+        session.commit()
+    assert shop.settled() == [1, 2]
+    shop.outbox.close()
+    scoped = scoped_session(sessionmaker(shop.engine))
+    shop.outbox.start_on_commit(scoped, shop.pay, 3)
+    scoped.commit()
+    assert shop.settled() == [1, 2, 3]
+
+
+def test_a_wrong_session_is_refused(shop):
+    from sqlalchemy import create_engine
+    from sqlalchemy.ext.asyncio import AsyncSession
+    from sqlalchemy.orm import Session
+
+    with pytest.raises(ValueError, match="an Outbox for each database"):
+        shop.outbox.start_on_commit(Session(create_engine("sqlite://")), shop.pay, 1)
+    with pytest.raises(TypeError, match=r"await outbox\.astart_on_commit"):
+        shop.outbox.start_on_commit(AsyncSession(), shop.pay, 1)
+    with pytest.raises(TypeError, match="call start_on_commit"):
+        asyncio.run(shop.outbox.astart_on_commit(shop.session, shop.pay, 1))
+
+
+def test_in_a_test_the_run_exists_after_the_commit(shop, ritornello_server):
+    from sqlalchemy import create_engine
+    from sqlalchemy.orm import Session
+
+    def post(where, key):
+        shop.outbox.start_on_commit(where, shop.post.options(key=key, group="ann"), 1)
+
+    engine = create_engine("sqlite://")  # not the outbox's
+    shop.metadata.create_all(engine)
+    with ritornello_server.run(shop.app):
+        with engine.begin() as connection:
+            post(connection, "connection")
+        with engine.connect() as connection, connection.begin() as outer:
+            with Session(connection, join_transaction_mode="create_savepoint") as session:
+                post(session, "rolled back")
+                session.rollback()
+                post(session, "recipe")
+                session.commit()
+            outer.rollback()
+        assert [one.key for one in shop.client.list("post")] == ["connection", "recipe"]
+    engine.dispose()
+
+
+@pytest.mark.parametrize(
+    "driver",
+    [
+        pytest.param("aiosqlite", marks=pytest.mark.slow),
+        pytest.param("asyncpg", marks=pytest.mark.postgres),
+        pytest.param("psycopg", marks=pytest.mark.postgres),
+    ],
+)
+def test_asyncio(driver, request, ritornello_server, tmp_path):
+    from sqlalchemy import MetaData
+    from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+    from ritornello.sqlalchemy import Outbox
+
+    url, server = f"sqlite+aiosqlite:///{tmp_path}/shop.db", None
+    if driver != "aiosqlite":
+        server, name = map(request.getfixturevalue, ("postgres", "postgres_database"))
+        url = server.url(name, f"postgresql+{driver}")
+    app, metadata = ritornello.App(ritornello_server.url), MetaData()
+    engine = create_async_engine(url, pool_pre_ping=False)
+    outbox, paid = Outbox(app, engine, metadata), []
+
+    @app.function
+    async def pay(number: int):
+        await app.step(paid.append, number)
+
+    async def commit(number):
+        async with AsyncSession(engine) as session, session.begin():
+            await outbox.astart_on_commit(session, pay.options(key=str(number)), number)
+
+    async def main():
+        async with engine.begin() as connection:
+            await connection.run_sync(metadata.create_all)
+        worker = app.worker()
+        working = asyncio.create_task(worker.run())
+        with suppress(RolledBack):
+            async with engine.begin() as connection:
+                await outbox.astart_on_commit(connection, pay, 0)
+                raise RolledBack
+        await commit(1)
+        await asyncio.to_thread(until, lambda: paid)
+        await engine.dispose()
+        if server is not None:
+            await asyncio.to_thread(server.restart)
+        async with engine.begin() as connection:
+            await outbox.astart_on_commit(connection, pay, 2)
+        await asyncio.to_thread(until, lambda: 2 in paid)
+        worker.stop()
+        await working
+        async with ritornello_server.run(app):
+            await commit(3)
+            await (await pay.get("3")).result()
+        await engine.dispose()
+
+    asyncio.run(main())
+
+    assert paid == [1, 2, 3]
+
+
+@pytest.mark.postgres
+def test_alembic_creates_the_table(ritornello_server, postgres, postgres_database):
+    import sqlalchemy
+    from alembic.autogenerate import compare_metadata, produce_migrations, render_python_code
+    from alembic.migration import MigrationContext
+    from alembic.operations import Operations
+
+    url = postgres.url(postgres_database, "postgresql+psycopg")
+    with with_sqlalchemy(ritornello_server.url, url) as shop:
+        shop.metadata.drop_all(shop.engine)
+        with shop.engine.begin() as connection:
+            context = MigrationContext.configure(connection)
+            code = render_python_code(produce_migrations(context, shop.metadata).upgrade_ops)
+            names = {"op": Operations(context), "sa": sqlalchemy}
+            exec(f"if True:\n    {code}", names | vars(sqlalchemy.dialects))  # noqa: S102
+            assert compare_metadata(context, shop.metadata) == []
+
+
+def test_a_transaction_across_steps_parks_the_run(shop, ritornello_server):
+    from ritornello.sqlalchemy import TransactionGuard
+
+    app, done = shop.app, []
+    app.add_hooks(TransactionGuard())
+
+    def whole(name):
+        with shop.engine.begin():
+            done.append(name)
+
+    def unfinished():
+        shop.session.connection()
+
+    @app.function
+    def transfer(how: str):
+        with shop.session as session, shop.engine.connect() as connection:
+            app.step(whole, "before")
+            {"session": session.begin, "connection": connection.begin}.get(how, list)()
+            if how == "step":
+                app.step(unfinished)
+            app.step(whole, how)
+
+    with ritornello_server.run(app):
+        transfer.start("none").result()
+        for how in ("session", "connection"):
+            with pytest.raises(RunParked, match=r"open before the step whole.*in one step"):
+                transfer.start(how).result()
+        with pytest.raises(RunParked, match="unfinished has left a transaction"):
+            transfer.start("step").result()
+
+    assert done == ["before", "none", "before", "before", "before"]
+
+
+@pytest.mark.slow
+async def test_concurrent_steps_can_each_have_a_transaction(ritornello_server):
+    from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+    from ritornello.sqlalchemy import TransactionGuard
+
+    app = ritornello.App(hooks=[TransactionGuard()])
+    engine, meeting = create_async_engine("sqlite+aiosqlite://"), asyncio.Barrier(2)
+
+    async def meet():
+        async with AsyncSession(engine) as session, session.begin():
+            await meeting.wait()
+
+    @app.function
+    async def both():
+        await asyncio.gather(app.step(meet), app.step(meet))
+        async with engine.begin():
+            await app.step(print)
+
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked, match="open before the step print"):
+            await (await both.start()).result()
+    await engine.dispose()
