@@ -152,6 +152,11 @@ test-s3: $(STAMP) ## Test large values in a real S3 server (needs `weed` of Seaw
 test-postgres: $(STAMP) ## Test Django and SQLAlchemy with a real PostgreSQL (needs its server)
 	$(BIN)/python -m pytest -m postgres tests/sdk
 
+.PHONY: test-django
+test-django: $(STAMP) ## Run the slow tests of Django with Django 6 (needs Python 3.12 or later)
+	$(BIN)/python -c 'import django.tasks'  # or its tests would be skipped
+	$(BIN)/python -m pytest -n auto -m "$(USUAL) and slow" -k django tests/sdk
+
 # Extras that only one target needs.
 $(VENV)/.browser $(VENV)/.clients: $(STAMP)
 	$(BIN)/python -m pip install -e '.[$(@F:.%=%)]'

@@ -13,6 +13,7 @@ from ritornello.django.checks import check
 from ritornello.django.conf import MODULE, add_own_hooks, imports, project_app
 from ritornello.django.connections import Connections
 from ritornello.django.outbox import aliases, courier_of
+from ritornello.django.task_queues import keep_queues_defined
 
 
 class RitornelloConfig(AppConfig):
@@ -28,6 +29,7 @@ class RitornelloConfig(AppConfig):
         autodiscover_modules(MODULE)
         for module in imports():
             import_module(module)
+        keep_queues_defined()
 
 
 @cache  # tests that change `INSTALLED_APPS` call `ready` again

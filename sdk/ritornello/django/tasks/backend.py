@@ -1,0 +1,213 @@
+"""The backend: turns the calls of `django.tasks` into runs."""
+
+import inspect
+import os
+import re
+import threading
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from hashlib import blake2b
+from typing import Any
+from weakref import WeakKeyDictionary
+
+import msgspec
+from asgiref.sync import sync_to_async
+from django.apps import apps
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.tasks import Task, TaskResult, TaskResultStatus
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
+from django.tasks.signals import task_enqueued
+
+from ritornello.django.conf import project_app
+from ritornello.django.tasks.finding import find_task
+from ritornello.django.tasks.reading import read_run
+from ritornello.django.tasks.records import Enqueued, Progress, as_json, result_of
+from ritornello.django.tasks.running import (
+    check_arguments,
+    enqueued_here,
+    run_async_task,
+    run_task,
+)
+from ritornello.errors import SessionNotFound
+from ritornello.functions.current import step_key
+from ritornello.functions.definition import Definition
+from ritornello.functions.execution.activation import current, within
+from ritornello.functions.runs import as_step
+from ritornello.sync.front import run
+from ritornello.sync.functions import Function
+
+_OPTIONS = ("attempts", "final", "history", "keep", "keep_steps", "pause", "pause_max")
+_USUAL_PRIORITY = 128  # of the cluster, where lower numbers come first
+_PLAIN = re.compile(r"[A-Za-z0-9_-]{1,32}")
+# The name of the task, for people. Then the theme of its run, and a part that is unique.
+_ID = re.compile(r"\w{0,30}-(?P<theme>[0-9a-f]{8})[0-9a-f]{24}")
+_NOT_INSTALLED = 'the tasks of Ritornello need "ritornello.django" in INSTALLED_APPS'
+
+# Django makes a backend for each thread, and they share their functions.
+_options_of: WeakKeyDictionary[Definition, Mapping[str, Any]] = WeakKeyDictionary()
+_defining = threading.Lock()
+
+
+class Backend(BaseTaskBackend):
+    """Runs each task as a run of a durable function.
+
+    Priorities count within a function. So all tasks of a queue share two functions: one for `def`,
+    and one for `async def`. `OPTIONS` are options of these functions.
+    """
+
+    supports_defer = True
+    supports_async_task = True
+    supports_get_result = True
+    supports_priority = True
+
+    def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
+        """Store a task. In a transaction, the task runs only if the transaction commits."""
+        return run(self._enqueue(task, args, kwargs, is_async=False))
+
+    async def aenqueue(
+        self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> TaskResult:
+        """Like `enqueue`."""
+        return await self._enqueue(task, args, kwargs, is_async=True)
+
+    def get_result(self, result_id: str) -> TaskResult:
+        """Read the state of a task. Raises `TaskResultDoesNotExist`."""
+        id = str(result_id)
+        match = _ID.fullmatch(id)
+        definition = match and self.define().get(int(match["theme"], 16))
+        if definition:
+            with within(None), suppress(SessionNotFound):
+                return read_run(definition, id)
+        raise TaskResultDoesNotExist(result_id)
+
+    def check(self, **_: object) -> list[checks.CheckMessage]:
+        """Django's system check."""
+        if apps.is_installed("ritornello.django"):
+            return []
+        return [checks.Error(_NOT_INSTALLED, id="ritornello.E100")]
+
+    def define(self) -> dict[int, Definition]:
+        """Add the functions of all queues to the app, and return them by theme. Not for users."""
+        found = [
+            self._definition(queue, is_async=is_async)
+            for queue in sorted(self.queues or ["default"])
+            for is_async in (False, True)
+        ]
+        return {one.theme: one for one in found}
+
+    def _definition(self, queue: str, *, is_async: bool) -> Definition:
+        alias = "" if self.alias == "default" else f"{_plain(self.alias)}."
+        # Without a list of queues, workers cannot know their names. So all share their functions.
+        name = f"{'async_' * is_async}tasks.{alias}{_plain(queue) if self.queues else 'default'}"
+        with _defining:
+            found = _function_named(name)
+            if found is None or _options_of.get(found) != self.options:
+                self._define(name, is_async=is_async)
+                found = _function_named(name)
+                assert found is not None  # noqa: S101 - for mypy
+                _options_of[found] = self.options
+            return found
+
+    def _define(self, name: str, *, is_async: bool) -> None:
+        if not apps.is_installed("ritornello.django"):
+            raise ImproperlyConfigured(_NOT_INSTALLED)
+        place = f"TASKS[{self.alias!r}]['OPTIONS']"
+        for one in self.options:
+            if one not in _OPTIONS:
+                raise ImproperlyConfigured(
+                    f"{place} has no key {one!r}; its keys are {', '.join(_OPTIONS)}"
+                )
+        app = project_app()
+        try:
+            if is_async:
+                app.aio.function(name=name, **self.options)(run_async_task)
+            else:
+                app.sync.function(name=name, **self.options)(run_task)
+        except (TypeError, ValueError) as error:
+            raise ImproperlyConfigured(f"{place}: {error}") from None
+
+    async def _enqueue(
+        self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any], *, is_async: bool
+    ) -> TaskResult:
+        self.validate_task(task)
+        _check_findable(task)
+        definition = self._definition(
+            task.queue_name, is_async=inspect.iscoroutinefunction(task.func)
+        )
+        enqueued = Enqueued(
+            task.module_path,
+            as_json(args),
+            as_json(kwargs),
+            self.alias,
+            task.queue_name,
+            int(task.priority),
+            task.run_after and task.run_after.isoformat(),
+            definition.now_ms,
+        )
+        check_arguments(task, enqueued.args, enqueued.kwargs)
+
+        # In a task, a step would let a stopping worker leave the task, and repeat its effects.
+        is_step = current.get() is not None and enqueued_here.get() is None
+
+        async def store() -> str:
+            name = re.sub(r"\W", "", task.name)[:30]
+            seed = step_key().encode() if is_step else _seed_of(enqueued)
+            id = f"{name}-{definition.theme:08x}{blake2b(seed, digest_size=12).hexdigest()}"
+            call = partial(self._store, task, id, enqueued, definition)
+            with within(None):
+                await sync_to_async(call)() if is_async else call()
+            return id
+
+        if is_step:
+            app = definition.app.view(is_async=is_async)
+            compared = (*enqueued.args, *sorted(enqueued.kwargs.items()))
+            id = await as_step(app, f"{task.name}.enqueue", store, compared)
+        else:
+            id = await store()
+        return result_of(task, id, enqueued, TaskResultStatus.READY, Progress())
+
+    def _store(self, task: Task, id: str, enqueued: Enqueued, definition: Definition) -> None:
+        starter = Function[[Enqueued], Any](definition.app.sync, definition).options(
+            key=id,
+            after=task.run_after.astimezone() if task.run_after else 0,
+            priority=_USUAL_PRIORITY - enqueued.priority,
+        )
+        starter.start(enqueued)
+        result = result_of(task, id, enqueued, TaskResultStatus.READY, Progress())
+        task_enqueued.send(type(self), task_result=result)
+
+
+def _function_named(name: str) -> Definition | None:
+    return next((one for one in project_app().definitions if one.name == name), None)
+
+
+def _check_findable(task: Task) -> None:
+    with suppress(InvalidTask):
+        if task.func.__module__ != "__main__" and find_task(task.module_path).func is task.func:
+            return
+    raise InvalidTask(
+        f"workers cannot find the task {task.module_path}: define it with @task at the top level "
+        "of a module that they can import"
+    )
+
+
+def _seed_of(enqueued: Enqueued) -> bytes:
+    """What makes an id unique. If a task runs again and repeats a call, it gets the same id."""
+    caller, counts = current.get(), enqueued_here.get()
+    if caller is None or counts is None:
+        return os.urandom(16)
+    call = msgspec.json.encode((enqueued.task, enqueued.args, enqueued.kwargs), order="sorted")
+    counts[call] += 1
+    view = caller.activation.world.view
+    return msgspec.json.encode((view.id, view.created_ms, counts[call])) + call
+
+
+def _plain(name: str) -> str:
+    """A name that fits into the name of a function."""
+    if _PLAIN.fullmatch(name):
+        return name
+    readable = "_".join(_PLAIN.findall(name))[:24]
+    return f"{readable}-{blake2b(name.encode(), digest_size=4).hexdigest()}"

@@ -1,0 +1,67 @@
+"""Finds a task by its path, such as `shop.mails.welcome`.
+
+Anybody who can start a run chooses that path. So a module is imported only if it is known to have
+tasks, and only a `Task` is ever called.
+"""
+
+import ast
+import sys
+from collections.abc import Iterator
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+
+from django.apps import apps
+from django.tasks import Task
+from django.tasks.exceptions import InvalidTask
+
+
+def find_task(path: str) -> Task:
+    """Return the task with this `module_path`. Raises `InvalidTask`, and errors of its module."""
+    module, _, name = path.rpartition(".")
+    if all(one.isidentifier() for one in path.split(".")) and _may_import(module, name):
+        names = vars(import_module(module))
+        # After `welcome = task(send)`, a task has another name than its function.
+        for one in (names.get(name, ""), *names.values()):
+            # `isinstance` would evaluate lazy objects.
+            if issubclass(type(one), Task) and one.module_path == path:
+                return one
+    raise InvalidTask(
+        f"this program has no task {path}. If it is new, deploy it. If it is not written with "
+        '@task, add its module to RITORNELLO["IMPORTS"]'
+    )
+
+
+def _may_import(module: str, name: str) -> bool:
+    if module in sys.modules:
+        return True
+    is_usual = any(module == f"{one.name}.tasks" for one in apps.get_app_configs())
+    return any(is_usual or _defines(one.read_bytes(), name) for one in _files_of(module))
+
+
+def _files_of(module: str) -> Iterator[Path]:
+    """Find the source of a module without importing its packages."""
+    top, *rest = module.split(".")
+    try:
+        spec = find_spec(top)
+    except ValueError:  # such as `__main__`
+        return
+    if spec is None:
+        return
+    found = [] if rest else [Path(spec.origin or "")]
+    for folder in (spec.submodule_search_locations or ()) if rest else ():
+        place = Path(folder, *rest)
+        found += [place / "__init__.py", place.with_suffix(".py")]
+    yield from (one for one in found if one.suffix == ".py" and one.is_file())
+
+
+def _defines(source: bytes, name: str) -> bool:
+    """Whether a module uses `django.tasks`, and has a function with this name below `@task`."""
+    if b"django.tasks" not in source and b"from django import" not in source:
+        return False
+    return any(
+        ast.unparse(decorator).partition("(")[0] in {"task", "tasks.task", "django.tasks.task"}
+        for one in ast.walk(ast.parse(source))
+        if isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef) and one.name == name
+        for decorator in one.decorator_list
+    )

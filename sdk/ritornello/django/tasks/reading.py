@@ -1,0 +1,74 @@
+"""Reads the state of a task from its run."""
+
+from typing import Any
+
+import msgspec
+from django.tasks import TaskResult, TaskResultStatus
+from msgspec.structs import replace
+
+from ritornello.calls import session_of
+from ritornello.client import Client
+from ritornello.django.tasks.finding import find_task
+from ritornello.django.tasks.records import (
+    PROGRESS,
+    Enqueued,
+    Failure,
+    Progress,
+    Success,
+    result_of,
+)
+from ritornello.functions.core.records import Call
+from ritornello.functions.definition import Definition
+from ritornello.functions.views.timeline import status_of
+from ritornello.functions.world.large import reference_in
+from ritornello.models import SessionView
+from ritornello.sync.front import run
+
+_PARKED = "ritornello.errors.RunParked"
+
+
+async def read_progress(client: Any, id: str) -> Progress:  # noqa: ANN401 - of either front
+    """Read what the workers of a run have published."""
+    value = session_of(await client.ask({"op": "get", "id": id, "value": PROGRESS})).value
+    return Progress() if value is None else msgspec.json.decode(value, type=Progress)
+
+
+def has_paused(view: SessionView) -> bool:
+    """Whether a run has last left its worker to wait, which does not end an attempt."""
+    return bool(view.history) and view.history[-1].cause == "requested"
+
+
+def read_run(definition: Definition, id: str) -> TaskResult:
+    """Read the task with this id from the cluster. Raises `SessionNotFound`."""
+    app = definition.app.sync
+    client = app.client()
+    view = run(Client.get(client, (definition.theme, id)))
+    if view.phase == "done":
+        reference = reference_in(view.data)
+        data = view.data if reference is None else run(app.large_of(definition).get(reference))
+        done = msgspec.json.decode(data, type=Success)
+        task, status = find_task(done.enqueued.task), TaskResultStatus.SUCCESSFUL
+        return result_of(task, id, done.enqueued, status, done.progress, done.value)
+    progress = run(read_progress(client, view.id))
+    if view.phase != "parked":
+        is_running = view.phase == "active" or (has_paused(view) and bool(progress.workers))
+        status = TaskResultStatus.RUNNING if is_running else TaskResultStatus.READY
+        progress = replace(progress, finished=None)  # a failed task may have been unparked
+    else:
+        status = TaskResultStatus.FAILED
+        if progress.failed_epoch != view.epoch:  # no exception of the task has parked it
+            trace = f"{status_of(view).trace}{_PARKED}: {view.history[-1].reason}\n"
+            failures = (*progress.failures, Failure(_PARKED, trace))
+            progress = replace(progress, failures=failures, finished=view.updated_ms)
+    return read_call(definition, id, view.chunks[0], status, progress)
+
+
+def read_call(
+    definition: Definition, id: str, chunk: bytes, status: TaskResultStatus, progress: Progress
+) -> TaskResult:
+    """Describe a task by the first chunk of its run."""
+    call = msgspec.json.decode(chunk, type=Call)
+    if isinstance(call.args, str):
+        call = run(definition.app.sync.large_of(definition).with_arguments(call))
+    enqueued: Enqueued = definition.arguments(call)[0][0]
+    return result_of(find_task(enqueued.task), id, enqueued, status, progress)

@@ -1,0 +1,109 @@
+"""Tasks of Django 6. Only those that name `app` know of Ritornello."""
+
+import asyncio
+import os
+import sys
+import time
+from pathlib import Path
+
+from django.db import transaction
+from django.tasks import task
+
+import ritornello
+from ritornello.django import app
+from tests.sdk.django.project.shop.models import Entry
+
+done = []
+broken = set()
+
+
+class OutOfStock(Exception):
+    pass
+
+
+def note(text):
+    done.append(text)
+    if text in broken:
+        raise OutOfStock(text)
+    return text
+
+
+@task
+def echo(*args, **kwargs):
+    return args, kwargs
+
+
+@task
+def record(text):
+    return note(text)
+
+
+@task(priority=5)
+def write(text):
+    with transaction.atomic():
+        return Entry.objects.create(text=note(text)).pk
+
+
+@task
+async def write_async(text, pause_s=0):
+    note(text)
+    await asyncio.sleep(pause_s)
+    return (await Entry.objects.acreate(text=text)).pk
+
+
+@task
+def misbehave(how):
+    note(how)
+    return sys.exit(3) if how == "exit" else {how}
+
+
+@task(takes_context=True)
+def with_steps(context):
+    first = app.step(note, "first")
+    app.sleep("1h")
+    return first, app.step(note, "second"), context.attempt, context.task_result.id
+
+
+@task(takes_context=True)
+async def with_async_steps(context):
+    first = await app.aio.step(note, "first")
+    await app.aio.sleep("1h")
+    return first, await app.aio.step(note, "second"), context.attempt, context.task_result.id
+
+
+@task
+def go_on_after_a_step():
+    try:
+        app.step(note, "first")
+    except OutOfStock:
+        app.step(note, "second")
+
+
+@task
+def later():
+    note("try")
+    if len(done) == 1:
+        raise ritornello.Later("5m")
+
+
+@task
+def chain():
+    ids = [record.enqueue("next").id for _ in range(2)]
+    note("chain")
+    return ids
+
+
+@task
+async def chain_async():
+    ids = [(await record.aenqueue("next")).id for _ in range(2)]
+    note("chain")
+    return ids
+
+
+@task(takes_context=True)
+def hang_once(context, folder):
+    if context.attempt == 1:
+        Path(folder, "pid").write_text(str(os.getpid()))
+        Path(folder, "hangs").touch()
+        time.sleep(300)
+    return context.attempt

@@ -1,0 +1,370 @@
+"""The backend for `django.tasks`."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from datetime import UTC, datetime, timedelta
+from importlib.metadata import version
+from types import SimpleNamespace
+
+import pytest
+
+from ritornello.errors import RunParked
+from tests.sdk.django.projects import MANAGE, environment, manage, sqlite
+
+BACKEND = "ritornello.django.tasks.Backend"
+
+pytestmark = pytest.mark.skipif(version("django").startswith("5."), reason="needs Django 6")
+
+
+def backend(**more):
+    return {"default": {"BACKEND": BACKEND, "QUEUES": ["default", "bulk mail"], **more}}
+
+
+@pytest.fixture
+def tasks(shop):
+    """The module with the tasks, and our backend in `TASKS`."""
+    from django.test import override_settings
+
+    definitions = shop.app._definitions  # noqa: SLF001 - other tests share the app
+    before = dict(definitions)
+    with override_settings(TASKS=backend()):
+        from tests.sdk.django.project.shop import tasks
+
+        tasks.done.clear()
+        tasks.broken.clear()
+        yield tasks
+    definitions.clear()
+    definitions.update(before)
+
+
+@pytest.fixture
+def worker(shop, tasks, ritornello_server):  # noqa: ARG001
+    with ritornello_server.run(shop.app) as running:
+        yield running
+
+
+@pytest.fixture
+def signals(tasks):  # noqa: ARG001
+    from django.tasks import signals
+
+    got = []
+
+    def receive(signal, task_result, **_):
+        name = next(name for name, one in vars(signals).items() if one is signal)
+        got.append((name, task_result.status))
+
+    every = signals.task_enqueued, signals.task_started, signals.task_finished
+    for one in every:
+        one.connect(receive)
+    yield got
+    for one in every:
+        one.disconnect(receive)
+
+
+def after(worker, result, time=0):
+    worker.advance(time)
+    result.refresh()
+    return result
+
+
+def unpark(server, theme="tasks.default"):
+    with server.sync_client() as client:
+        assert client.unpark_all(theme) == 1
+
+
+def soon(server, **time):
+    now = datetime.fromtimestamp(server.clock_driver.server.now_ms / 1000, UTC)
+    return now + timedelta(**time)
+
+
+@pytest.mark.parametrize("name", ["write", "write_async"])
+def test_a_task_runs_at_its_time(name, shop, tasks, worker, signals, ritornello_server):
+    at = soon(ritornello_server, hours=1)
+    task = getattr(tasks, name).using(queue_name="bulk mail", priority=-7, run_after=at)
+    result = task.enqueue("rent")
+    assert len(result.id) < 64
+    assert after(worker, result, "59m").status == "READY"
+    assert (result.attempts, result.started_at) == (0, None)
+
+    assert after(worker, result, "2m").status == "SUCCESSFUL"
+    assert shop.Entry.objects.get(pk=result.return_value).text == "rent"
+    assert result.enqueued_at < at <= result.started_at == result.last_attempted_at
+    assert result.started_at <= result.finished_at
+    assert (result.attempts, result.errors, result.args) == (1, [], ["rent"])
+    assert task.get_result(result.id) == result
+    assert signals == [
+        ("task_enqueued", "READY"),
+        ("task_started", "RUNNING"),
+        ("task_finished", "SUCCESSFUL"),
+    ]
+
+
+async def test_async_code_enqueues_and_reads(shop, tasks, ritornello_server):
+    async with ritornello_server.run(shop.app.aio) as worker:
+        result = await tasks.echo.aenqueue((1, b"x"), key={1: None}, task=2**70)
+        await worker.advance(0)
+        found = await tasks.echo.aget_result(result.id)
+    assert found.return_value == [[[1, "x"]], {"key": {"1": None}, "task": 2**70}]
+
+
+def test_higher_priorities_go_first_among_all_tasks_of_a_queue(
+    shop, tasks, worker, ritornello_server
+):
+    with ritornello_server.sync_client() as client:
+        client.set_policy("tasks.default", max_active=1)
+        client.pause_theme("tasks.default")
+        tasks.record.using(priority=-100).enqueue("last")
+        tasks.record.enqueue("third")
+        tasks.write.enqueue("second")
+        tasks.record.using(priority=100).enqueue("first")
+        client.resume_theme("tasks.default")
+    worker.advance(0)
+    assert tasks.done == ["first", "second", "third", "last"]
+    assert shop.Entry.objects.count() == 1
+
+
+@pytest.mark.parametrize(("name", "theme"), [("write", "tasks"), ("write_async", "async_tasks")])
+def test_an_exception_fails_a_task_until_it_is_unparked(
+    name, theme, tasks, worker, signals, ritornello_server, caplog
+):
+    tasks.broken.add("tea")
+    result = after(worker, getattr(tasks, name).enqueue("tea"), "1d")
+    assert (result.status, result.attempts, tasks.done) == ("FAILED", 1, ["tea"])
+    (error,) = result.errors
+    assert error.exception_class is tasks.OutOfStock
+    assert "raise OutOfStock(text)" in error.traceback
+    assert result.finished_at is not None
+    assert ("task_finished", "FAILED") in signals
+    (logged,) = [one for one in caplog.records if one.name == "django.tasks" and one.exc_info]
+    assert logged.exc_info[0] is tasks.OutOfStock
+
+    tasks.broken.clear()
+    unpark(ritornello_server, f"{theme}.default")
+    after(worker, result)
+    assert (result.status, result.attempts, result.errors) == ("SUCCESSFUL", 2, [error])
+    assert result.started_at < result.last_attempted_at
+
+
+@pytest.mark.parametrize(("how", "kind"), [("exit", SystemExit), ("a set", TypeError)])
+def test_other_faults_fail_a_task_too(how, kind, tasks, worker):
+    result = after(worker, tasks.misbehave.enqueue(how), "1d")
+    assert (result.status, tasks.done) == ("FAILED", [how])
+    assert [one.exception_class for one in result.errors] == [kind]
+
+
+def test_a_receiver_that_fails_does_not_repeat_a_task(tasks, worker):
+    from django.tasks.signals import task_finished
+
+    def fail(**_):
+        raise RuntimeError
+
+    task_finished.connect(fail)
+    try:
+        assert after(worker, tasks.record.enqueue("tea"), "1h").status == "SUCCESSFUL"
+    finally:
+        task_finished.disconnect(fail)
+    assert tasks.done == ["tea"]
+
+
+@pytest.mark.parametrize("name", ["with_steps", "with_async_steps"])
+def test_a_task_uses_steps(name, tasks, worker, signals):
+    worker.kill()
+    result = getattr(tasks, name).enqueue()
+    assert after(worker, result, "1m").status == "RUNNING"
+    assert after(worker, result, "1h").return_value == ["first", "second", 1, result.id]
+    assert tasks.done == ["first", "second"]
+    assert len(signals) == 3
+
+
+def test_an_unparked_task_continues_with_the_step_that_failed(tasks, worker, ritornello_server):
+    tasks.broken.add("second")
+    result = after(worker, tasks.with_steps.enqueue(), "1d")
+    assert [one.exception_class for one in result.errors] == [tasks.OutOfStock]
+    tasks.broken.clear()
+    unpark(ritornello_server)
+    assert after(worker, result).status == "SUCCESSFUL"
+    assert tasks.done == ["first", "second", "second"]
+
+
+def test_a_task_that_goes_on_after_a_failed_step_fails(tasks, worker):
+    tasks.broken.add("first")
+    result = after(worker, tasks.go_on_after_a_step.enqueue(), "1d")
+    assert (result.status, tasks.done) == ("FAILED", ["first"])
+    (error,) = result.errors
+    assert error.exception_class is RunParked
+    assert "OutOfStock: first" in error.traceback
+
+
+def test_a_task_can_continue_later(tasks, worker):
+    result = after(worker, tasks.later.enqueue(), "6m")
+    assert (result.status, result.errors, tasks.done) == ("SUCCESSFUL", [], ["try", "try"])
+
+
+@pytest.mark.slow
+def test_a_sleep_of_asyncio_does_not_repeat_a_task(tasks, worker):
+    # In a test, other functions leave their worker for a sleep of over a second.
+    assert after(worker, tasks.write_async.enqueue("tea", 1.5), "1m").status == "SUCCESSFUL"
+    assert tasks.done == ["tea"]
+
+
+@pytest.mark.parametrize(("name", "theme"), [("chain", "tasks"), ("chain_async", "async_tasks")])
+def test_a_task_that_runs_again_does_not_enqueue_again(
+    name, theme, tasks, worker, ritornello_server
+):
+    tasks.broken.add("chain")
+    result = after(worker, getattr(tasks, name).enqueue())
+    tasks.broken.clear()
+    unpark(ritornello_server, f"{theme}.default")
+    ids = after(worker, result).return_value
+    assert [tasks.record.get_result(one).return_value for one in ids] == ["next", "next"]
+    assert sorted(tasks.done) == ["chain", "chain", "next", "next"]
+
+
+def test_in_a_durable_function_enqueue_is_a_step(shop, tasks, ritornello_server):
+    @shop.app.function
+    def remind():
+        id = tasks.record.enqueue("tea").id
+        shop.app.sleep("2d")  # longer than the task's key is kept
+        return id, tasks.record.enqueue("cake").id
+
+    with ritornello_server.run(shop.app) as worker:
+        _, last = remind.start().result()
+        worker.advance(0)
+        assert tasks.record.get_result(last).return_value == "cake"
+    assert tasks.done == ["tea", "cake"]
+
+
+def test_a_worker_with_other_code_leaves_a_task_to_later_workers(
+    tasks, worker, ritornello_server, monkeypatch
+):
+    task = tasks.record.using(run_after=soon(ritornello_server, seconds=1))
+    result = task.enqueue("tea")
+    with monkeypatch.context() as old:
+        old.delattr(tasks, "record")
+        worker.advance("1m")
+    with monkeypatch.context() as old:
+        old.setattr(task.func, "__code__", (lambda: None).__code__)
+        worker.advance("5m")
+    assert after(worker, result).status == "READY"
+    assert after(worker, result, "1h").return_value == "tea"
+    assert (result.attempts, result.errors) == (1, [])
+
+
+def test_only_modules_with_the_task_are_imported(tasks, tmp_path, monkeypatch):  # noqa: ARG001
+    from django.tasks.exceptions import InvalidTask
+
+    from ritornello.django.tasks.finding import find_task
+
+    package = tmp_path / "not_installed" / "deep"
+    package.mkdir(parents=True)
+    (package / "mails.py").write_text(
+        "from django.tasks import task\n@task(priority=1)\ndef hello(): ...\ndef plain(): ..."
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    for path in ("not_installed.deep.mails.plain", "this.s", "os.system", "", "x", "a/b.c", ".a.b"):
+        with pytest.raises(InvalidTask, match="has no task"):
+            find_task(path)
+    assert not {"not_installed", "this"} & sys.modules.keys()
+    try:
+        assert find_task("not_installed.deep.mails.hello").priority == 1
+    finally:
+        for one in [one for one in sys.modules if one.startswith("not_installed")]:
+            del sys.modules[one]
+
+
+def test_calls_that_cannot_work_are_refused(tasks, worker, signals):  # noqa: ARG001
+    from django.tasks import task
+    from django.tasks.exceptions import InvalidTask
+
+    with pytest.raises(TypeError, match="record: missing a required argument"):
+        tasks.record.enqueue()
+    with pytest.raises(TypeError, match="Unsupported type"):
+        tasks.record.enqueue(SimpleNamespace())
+    with pytest.raises(ValueError, match="Out of range float"):
+        tasks.record.enqueue(float("nan"))
+    with pytest.raises(InvalidTask, match="workers cannot find the task"):
+        task(tasks.note).enqueue("tea")
+    assert signals == []
+
+
+def test_results_that_do_not_exist(tasks, worker):
+    from django.tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
+
+    result = after(worker, tasks.record.enqueue("tea"))
+    with pytest.raises(TaskResultMismatch):
+        tasks.echo.get_result(result.id)
+    worker.advance("25h")
+    for id in (result.id, "", "1", 1, None, "record-" + "0" * 32):
+        with pytest.raises(TaskResultDoesNotExist):
+            tasks.record.get_result(id)
+
+
+def test_options_and_backends_without_a_list_of_queues(shop, tasks, ritornello_server):
+    from django.core.exceptions import ImproperlyConfigured
+    from django.test import override_settings
+
+    other = {"BACKEND": BACKEND, "QUEUES": [], "OPTIONS": {"keep": "7d"}}
+    with override_settings(TASKS={**backend(), "other": other}):
+        with ritornello_server.run(shop.app) as worker:
+            result = tasks.record.using(backend="other", queue_name="any").enqueue("tea")
+            assert after(worker, result, "6d").return_value == "tea"
+        for options, told in [({"KEEP": 1}, "no key 'KEEP'"), ({"keep": "x"}, "not a time")]:
+            with (
+                pytest.raises(ImproperlyConfigured, match=told),
+                override_settings(TASKS=backend(OPTIONS=options)),
+            ):
+                pass
+
+
+def test_a_check_of_open_runs_causes_no_effects(shop, tasks, worker, ritornello_server):
+    from ritornello.functions.checking import Checker
+
+    plain = tasks.record.using(run_after=soon(ritornello_server, hours=1)).enqueue("tea")
+    asleep = after(worker, tasks.with_steps.enqueue())
+    (definition,) = [one for one in shop.app.definitions if one.name == "tasks.default"]
+    with ritornello_server.sync_client() as client:
+        runs = [client.get(("tasks.default", one.id)) for one in (plain, asleep)]
+    assert Checker(definition).check(runs) == [None, None]
+    assert tasks.done == ["first"]
+
+
+@pytest.mark.slow
+def test_a_task_survives_a_killed_worker(ritornello_cluster, tmp_path):
+    settings = {
+        "TASKS": backend(OPTIONS={"pause": 0}),
+        "RITORNELLO": {"URL": ritornello_cluster(1).urls[0]},
+        "DATABASES": {"default": sqlite(tmp_path / "shop.db")},
+    }
+
+    def shell(code):
+        start = "import time; from tests.sdk.django.project.shop.tasks import hang_once\n"
+        found = manage("shell", "-v0", "-c", start + code, **settings)
+        assert found.returncode == 0, found.stderr
+        return found.stdout.strip()
+
+    def start_worker():
+        command = [*MANAGE, "ritornello", "run"]
+        return subprocess.Popen(command, env=environment(**settings))  # noqa: S603
+
+    assert manage("migrate", **settings).returncode == 0
+    with start_worker() as first:
+        try:
+            id = shell(f"print(hang_once.enqueue({str(tmp_path)!r}).id)")
+            while not (tmp_path / "hangs").exists():
+                assert first.poll() is None
+                time.sleep(0.05)
+            os.kill(int((tmp_path / "pid").read_text()), signal.SIGKILL)
+        finally:
+            first.kill()
+    with start_worker() as second:
+        try:
+            said = shell(
+                f"while not (found := hang_once.get_result({id!r})).is_finished: time.sleep(0.1)\n"
+                "print(found.return_value, len(set(found.worker_ids)))"
+            )
+        finally:
+            second.terminate()
+    assert said == "2 2"
