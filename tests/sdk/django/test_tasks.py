@@ -110,6 +110,37 @@ async def test_async_code_enqueues_and_reads(shop, tasks, ritornello_server):
     assert found.return_value == [[[1, "x"]], {"key": {"1": None}, "task": 2**70}]
 
 
+def test_a_task_runs_only_if_its_transaction_commits(tasks, worker, ritornello_server):
+    from django.db import transaction
+    from django.tasks.exceptions import TaskResultDoesNotExist
+
+    with transaction.atomic():
+        kept = tasks.record.using(run_after=soon(ritornello_server, hours=1)).enqueue("kept")
+        with transaction.atomic():
+            dropped = tasks.record.enqueue("dropped")
+            transaction.set_rollback(True)
+        assert tasks.record.get_result(kept.id) == kept
+    assert after(worker, kept, "59m").status == "READY"
+    assert after(worker, kept, "2m").status == "SUCCESSFUL"
+    assert tasks.done == ["kept"]
+    with pytest.raises(TaskResultDoesNotExist):
+        dropped.refresh()
+
+
+def test_large_arguments_and_results(shop, tasks, ritornello_server, tmp_path):
+    from ritornello.functions.world.stores import store_at
+
+    text = "x" * 1_100_000
+    shop.app._use(store_at(tmp_path))  # noqa: SLF001 - the shared app has no store
+    try:
+        with ritornello_server.run(shop.app) as worker:
+            result = tasks.record.using(run_after=soon(ritornello_server, seconds=1)).enqueue(text)
+            assert tasks.record.get_result(result.id) == result
+            assert after(worker, result, "1m").return_value == text
+    finally:
+        shop.app._use(None)  # noqa: SLF001
+
+
 def test_higher_priorities_go_first_among_all_tasks_of_a_queue(
     shop, tasks, worker, ritornello_server
 ):

@@ -16,14 +16,16 @@ from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
 from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
 from django.tasks.signals import task_enqueued
 
 from ritornello.django.conf import project_app
+from ritornello.django.outbox import Outbox, aliases, is_open
 from ritornello.django.tasks.finding import find_task
-from ritornello.django.tasks.reading import read_run
+from ritornello.django.tasks.reading import read_task
 from ritornello.django.tasks.records import Enqueued, Progress, as_json, result_of
 from ritornello.django.tasks.running import (
     check_arguments,
@@ -80,7 +82,7 @@ class Backend(BaseTaskBackend):
         definition = match and self.define().get(int(match["theme"], 16))
         if definition:
             with within(None), suppress(SessionNotFound):
-                return read_run(definition, id)
+                return read_task(definition, id)
         raise TaskResultDoesNotExist(result_id)
 
     def check(self, **_: object) -> list[checks.CheckMessage]:
@@ -175,7 +177,11 @@ class Backend(BaseTaskBackend):
             after=task.run_after.astimezone() if task.run_after else 0,
             priority=_USUAL_PRIORITY - enqueued.priority,
         )
-        starter.start(enqueued)
+        used = {one.alias for one in connections.all(initialized_only=True) if is_open(one)}
+        if alias := next((one for one in aliases() if one in used), None):
+            Outbox(alias).add(starter, enqueued)
+        else:
+            starter.start(enqueued)
         result = result_of(task, id, enqueued, TaskResultStatus.READY, Progress())
         task_enqueued.send(type(self), task_result=result)
 

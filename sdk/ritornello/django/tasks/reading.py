@@ -1,5 +1,6 @@
-"""Reads the state of a task from its run."""
+"""Reads the state of a task."""
 
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -8,6 +9,7 @@ from msgspec.structs import replace
 
 from ritornello.calls import session_of
 from ritornello.client import Client
+from ritornello.django.outbox import waiting
 from ritornello.django.tasks.finding import find_task
 from ritornello.django.tasks.records import (
     PROGRESS,
@@ -17,6 +19,7 @@ from ritornello.django.tasks.records import (
     Success,
     result_of,
 )
+from ritornello.errors import SessionNotFound
 from ritornello.functions.core.records import Call
 from ritornello.functions.definition import Definition
 from ritornello.functions.views.timeline import status_of
@@ -25,6 +28,7 @@ from ritornello.models import SessionView
 from ritornello.sync.front import run
 
 _PARKED = "ritornello.errors.RunParked"
+_REFUSED = "ritornello.errors.RitornelloError"
 
 
 async def read_progress(client: Any, id: str) -> Progress:  # noqa: ANN401 - of either front
@@ -38,8 +42,19 @@ def has_paused(view: SessionView) -> bool:
     return bool(view.history) and view.history[-1].cause == "requested"
 
 
-def read_run(definition: Definition, id: str) -> TaskResult:
-    """Read the task with this id from the cluster. Raises `SessionNotFound`."""
+def read_task(definition: Definition, id: str) -> TaskResult:
+    """Read a task from the cluster, or from an outbox. Raises `SessionNotFound`."""
+    with suppress(SessionNotFound):
+        return _read_run(definition, id)
+    row = waiting(definition.name, id)
+    if row is None:
+        return _read_run(definition, id)  # it may have just left the outbox
+    chunk, refusal = row
+    progress = Progress(failures=(Failure(_REFUSED, refusal),) if refusal else ())
+    return _read_call(definition, id, chunk, TaskResultStatus.READY, progress)
+
+
+def _read_run(definition: Definition, id: str) -> TaskResult:
     app = definition.app.sync
     client = app.client()
     view = run(Client.get(client, (definition.theme, id)))
@@ -60,10 +75,10 @@ def read_run(definition: Definition, id: str) -> TaskResult:
             trace = f"{status_of(view).trace}{_PARKED}: {view.history[-1].reason}\n"
             failures = (*progress.failures, Failure(_PARKED, trace))
             progress = replace(progress, failures=failures, finished=view.updated_ms)
-    return read_call(definition, id, view.chunks[0], status, progress)
+    return _read_call(definition, id, view.chunks[0], status, progress)
 
 
-def read_call(
+def _read_call(
     definition: Definition, id: str, chunk: bytes, status: TaskResultStatus, progress: Progress
 ) -> TaskResult:
     """Describe a task by the first chunk of its run."""

@@ -88,7 +88,9 @@ def later():
 
 @task
 def chain():
-    ids = [record.enqueue("next").id for _ in range(2)]
+    ids = [record.enqueue("next").id]
+    with transaction.atomic():
+        ids.append(record.enqueue("next").id)
     note("chain")
     return ids
 
