@@ -25,7 +25,7 @@ from ritornello.errors import RunParked, StepFailed
 log = logging.getLogger("shop")
 
 
-@pytest.fixture(params=["async", "def"])
+@pytest.fixture(params=["async", "async with steps in threads", "def"])
 def run_job(request, ritornello_server):
     """Run the function `job` once for each key. Returns the runs.
 
@@ -54,7 +54,8 @@ def run_job(request, ritornello_server):
         return runs
 
     async def with_tasks(work, keys, begin, hooks, options):
-        app, barrier = ritornello.App(hooks=hooks), asyncio.Barrier(len(keys))
+        app = ritornello.App(hooks=hooks, thread_steps=request.param != "async")
+        barrier = asyncio.Barrier(len(keys))
 
         async def meet():
             await barrier.wait()
@@ -75,7 +76,7 @@ def run_job(request, ritornello_server):
         return runs
 
     def run(work, *keys, begin=lambda: None, hooks=(), **options):
-        call = with_tasks if request.param == "async" else with_threads
+        call = with_threads if request.param == "def" else with_tasks
         found = call(work, keys, begin, hooks, options)
         return asyncio.run(found) if inspect.iscoroutine(found) else found
 
@@ -232,11 +233,13 @@ def test_sentry_gets_one_event_for_each_failure_with_its_own_user(run_job, event
     ]
 
 
+@pytest.mark.slow
 def test_sentry_gets_no_event_for_an_error_that_the_function_catches(run_job, events):
     run_job(fails_once, "a", hooks=[sentry.Reporting()], attempts=2)
     assert events == []
 
 
+@pytest.mark.slow
 async def test_sentry_gets_an_event_for_a_timeout(ritornello_server, events):
     app = ritornello.App(hooks=[sentry.Reporting()])
 
