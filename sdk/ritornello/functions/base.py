@@ -104,7 +104,7 @@ class AppBase:
             vars(view)["step"] = IN_THREADS
 
     def add_hooks(self, hooks: Hooks) -> None:
-        """Add hooks inside those that the app has. Do this before a worker starts."""
+        """Add hooks inside the earlier hooks of the app. Do this before a worker starts."""
         check_hooks(hooks)
         if hooks not in self.hooks:
             self.hooks.append(hooks)

@@ -34,7 +34,7 @@ class Hooks:
         app = ritornello.App(hooks=[Tenants()])
 
     The same hooks work for `def` and `async def` functions. A hook cannot swallow an error. An
-    error at the end of a hook is logged, and changes nothing else.
+    error at the end of a hook is only logged.
     """
 
     def carry(self) -> Mapping[str, str]:

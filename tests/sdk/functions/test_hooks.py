@@ -40,7 +40,7 @@ class Noting(ritornello.Hooks):
 
 @pytest.fixture(params=["async", "def"])
 def run_steps(request, ritornello_server):
-    """Run a function that does these steps, in which None is a sleep. Returns their results."""
+    """Run a function with these steps. None stands for a sleep. Returns their results."""
 
     def with_threads(hooks, *steps, **options):
         app = ritornello.sync.App(hooks=hooks)

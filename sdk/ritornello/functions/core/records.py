@@ -115,7 +115,7 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     last: Round | None = None
     failing: str = ""  # the last error of a schedule, from a failed round until one returns
     by_hand: bool = False  # whether somebody has asked a schedule to run now
-    context: dict[str, str] = {}  # what hooks have carried from the start
+    context: dict[str, str] = {}  # from `Hooks.carry`
 
     def with_context(self, context: dict[str, str]) -> "Call":
         """Return the call with this context instead of its own."""
