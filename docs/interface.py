@@ -21,6 +21,7 @@ MODULES = (
     "ritornello",
     "ritornello.sync",
     "ritornello.errors",
+    "ritornello.django",
     "ritornello.logs",
     "ritornello.otel",
     "ritornello.sentry",

@@ -36,6 +36,8 @@ def test_the_interface_matches_the_listing(pytestconfig: pytest.Config) -> None:
 def test_the_parsed_interface_matches_the_imported_module(module: str) -> None:
     imported = importlib.import_module(module)
     for one in things(module):
+        if (module, one.name) == ("ritornello.django", "app"):
+            continue  # it needs a project
         found = getattr(imported, one.name)
         for member in one.members:
             # Fields without a default are not attributes of their class.

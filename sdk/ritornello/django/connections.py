@@ -150,13 +150,13 @@ class _Kept:
 
     def __init__(self) -> None:
         self.connections: list[BaseDatabaseWrapper] = []
-        weakref.finalize(self, self._close_all, self.connections, os.getpid()).atexit = False
+        weakref.finalize(self, _close_all, self.connections, os.getpid()).atexit = False
 
-    @staticmethod
-    def _close_all(found: list[BaseDatabaseWrapper], pid: int) -> None:
-        if os.getpid() == pid:  # a fork frees the other threads' objects too
-            for one in found:
-                _close(one)
+
+def _close_all(found: list[BaseDatabaseWrapper], pid: int) -> None:
+    if os.getpid() == pid:  # a fork frees the other threads' objects too
+        for one in found:
+            _close(one)
 
 
 class _OrmThread(ThreadPoolExecutor):
@@ -180,7 +180,7 @@ class _OrmThread(ThreadPoolExecutor):
     def end(self) -> None:
         """Close the thread's connections after its last call, without waiting for that."""
         if self._is_used:
-            super().submit(lambda: [_close(one) for one in connections.all(initialized_only=True)])
+            super().submit(lambda: _close_all(connections.all(initialized_only=True), os.getpid()))
         self.shutdown(wait=False)
 
 

@@ -27,7 +27,7 @@ _MARK = "--- next ---"
 _SHELL_S = 200.0
 _BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _TITLE = re.compile(r"^## (.*)$", re.MULTILINE)
-_FILE = re.compile(r"# (\w+\.py)\n")
+_FILE = re.compile(r"# ([\w/]+\.py)(?: \(at its end\))?\n")
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +153,8 @@ def run_shell(
     for block in blocks:
         if block.file is not None:
             text = _changed(block.text, changes)
-            lines.append(f"cat > {block.file} << 'END OF FILE'\n{text}END OF FILE")
+            how = ">>" if text.startswith(f"# {block.file} (at its end)") else ">"
+            lines.append(f"cat {how} {block.file} << 'END OF FILE'\n{text}END OF FILE")
             continue
         if block.language == "python":
             lines.append(f"python - << 'END OF FILE'\n{_changed(block.text, changes)}END OF FILE")

@@ -57,6 +57,7 @@ FOLLOWED = (
     PAGES / "replay.md",
     PAGES / "agents.md",
     PAGES / "people.md",
+    PAGES / "django.md",
     PAGES / "fastapi.md",
     PAGES / "large-values.md",
     PAGES / "tutorial.md",

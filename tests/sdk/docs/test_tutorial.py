@@ -35,9 +35,10 @@ def blocks_of(page: Path) -> list[Block]:
         (PAGES / "tutorial.md", ROOT / "docs" / "http.md"),
         (PAGES / "people.md", PAGES / "large-values.md", PAGES / "agents.md"),
         (ROOT / "docs" / "runs.md", ROOT / "docs" / "history.md"),
+        (PAGES / "django.md",),
         (PAGES / "fastapi.md",),
     ],
-    ids=["functions", "sessions", "people", "runs", "fastapi"],
+    ids=["functions", "sessions", "people", "runs", "django", "fastapi"],
 )
 def test_pages_can_be_followed_with_one_server(
     pages: tuple[Path, ...], tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch

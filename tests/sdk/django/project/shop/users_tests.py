@@ -5,7 +5,7 @@ from asgiref.sync import sync_to_async
 from django.db import IntegrityError, connections, transaction
 from django.test import TestCase
 
-from ritornello.django import app
+from ritornello.django import app, start_on_commit
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
 from tests.sdk.django.project.shop.durable import book, write
@@ -16,8 +16,8 @@ from tests.sdk.django.project.shop.models import Entry
 def running(request, ritornello_server):
     request.getfixturevalue(request.param)
     assert not Entry.objects.exists()  # nothing is left of other tests
-    with ritornello_server.run(app):
-        yield
+    with ritornello_server.run(app) as found:
+        yield found
 
 
 def texts():
@@ -107,6 +107,30 @@ def across():
 def test_a_transaction_across_steps_is_refused_as_in_production():
     with pytest.raises(RunParked, match="into a step"):
         across.start().result()
+
+
+@transaction.atomic
+def order(text):
+    start_on_commit(book.options(key=text), text)
+    with transaction.atomic():
+        start_on_commit(book, "dropped")
+        transaction.set_rollback(True)
+
+
+@app.function
+def order_in_a_step():
+    app.step(order, "step")
+
+
+def test_the_outbox_starts_runs_of_the_test_and_of_steps(
+    running, django_capture_on_commit_callbacks
+):
+    with django_capture_on_commit_callbacks(execute=True):
+        order("test")
+    book.get("test").result()
+    order_in_a_step.start()
+    running.advance(0)
+    assert texts() == ["step", "test"]
 
 
 class WithoutPytest(TestCase):
