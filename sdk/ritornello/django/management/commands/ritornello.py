@@ -24,7 +24,7 @@ class Command(BaseCommand):
         """Take Django's options from any place. The others are those of `ritornello`."""
         parser = ArgumentParser(add_help=False, allow_abbrev=False)
         for option in ("--settings", "--pythonpath", "--verbosity", "-v"):
-            parser.add_argument(option)  # `manage.py` has used those that matter
+            parser.add_argument(option)  # `manage.py` has read the first two
         for flag in _FLAGS:
             parser.add_argument(flag, action="append_const", const=flag, dest="flags", default=[])
         own, others = parser.parse_known_args(argv[2:])

@@ -15,7 +15,7 @@ from tests.sdk.django.project.shop.models import Entry
 @pytest.fixture(params=["db", "transactional_db"])
 def running(request, ritornello_server):
     request.getfixturevalue(request.param)
-    assert not Entry.objects.exists()  # nothing is left of other tests
+    assert not Entry.objects.exists()  # other tests leave no rows
     with ritornello_server.run(app) as found:
         yield found
 
