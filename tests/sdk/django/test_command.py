@@ -11,10 +11,13 @@ from tests.sdk.django.projects import MANAGE, environment, manage, sqlite
 pytestmark = pytest.mark.slow
 
 EXTRA = """
+import logging
+
 from ritornello.django import app
 
 @app.aio.function
 async def version():
+    logging.getLogger("django").warning("from Django")
     return {}
 """
 
@@ -37,8 +40,8 @@ def wait_for(process, text):
     for line in process.stderr:
         lines.append(line)
         if text in line:
-            return
-    pytest.fail("".join(lines))
+            return "".join(lines)
+    return pytest.fail("".join(lines))
 
 
 @pytest.mark.usefixtures("shop")
@@ -68,10 +71,10 @@ def test_a_worker_that_reloads_outlives_a_bad_edit(tmp_path, ritornello_server):
     def version(): ...
 
     setting = {"URL": ritornello_server.url, "IMPORTS": ["extra"]}
-    with worker(tmp_path, "--reload", RITORNELLO=setting) as process, app.client():
+    with worker(tmp_path, "--reload", RITORNELLO=setting, DEBUG=True) as process, app.client():
         assert version.start().result(timeout=120) == 1
         module.write_text(EXTRA.format("(("))
-        wait_for(process, "waiting for a change")
+        assert wait_for(process, "waiting for a change").count("from Django") == 1
         module.write_text(EXTRA.format(222))
         assert version.start().result(timeout=120) == 222
 
