@@ -107,11 +107,13 @@ class Outbox:
     def _add(self, session: Session | Connection, row: Row) -> None:
         insert = self._table.insert()
         bind = session.get_bind(clause=insert) if isinstance(session, Session) else session
+        used = session.connection({"bind": bind}) if isinstance(session, Session) else session
+        here, there = self._place_of(used), self._place_of(self._engine)
         is_test = self._courier.is_test  # a test may have a database of its own
-        if not is_test and _place_of(bind.engine) != _place_of(self._engine):
+        if here != there and not is_test:
             raise ValueError(
-                f"the transaction is in {bind.engine.url}, but workers look for runs in "
-                f"{self._engine.url}: make an Outbox for each database"
+                f"the transaction is in {here}, but workers look for runs in {there}: make an "
+                "Outbox for each database and schema"
             )
         session.execute(insert, row._asdict())
         # A session that was given a connection may leave the commit to it. In SQLAlchemy's recipe
@@ -124,6 +126,15 @@ class Outbox:
             else:
                 event.listen(watched, "commit", self._commits)
         self._has_rows[watched] = True
+
+    def _place_of(self, bind: Engine | Connection) -> str:
+        """Where the table is, whatever the driver and the user are."""
+        url, schema = bind.engine.url, self._table.schema
+        schema = (bind.get_execution_options().get("schema_translate_map") or {}).get(
+            schema, schema
+        )
+        place = sql.URL.create(bind.dialect.name, None, None, url.host, url.port, url.database)
+        return f"{place} (schema {schema})" if schema else str(place)
 
     def _ended(self, session: Session, transaction: SessionTransaction) -> None:
         """Also called after a rollback. The relay then finds nothing."""
@@ -146,10 +157,6 @@ class Outbox:
             self._courier.relay_now(_Table(self._table, connection))
         else:
             self._courier.wake(is_early=True)
-
-
-def _place_of(engine: Engine) -> tuple[object, ...]:
-    return engine.dialect.name, engine.url.host, engine.url.port, engine.url.database
 
 
 def _table_in(metadata: sql.MetaData) -> sql.Table:

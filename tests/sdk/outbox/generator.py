@@ -109,7 +109,9 @@ def check(seed, cluster, postgres):
     Outbox(relaying, engine, metadata)
     executing, _ = _app(cluster.urls, seen)  # leaves the rows to the writers
     processes = multiprocessing.get_context("forkserver")
-    processes.set_forkserver_preload([__spec__.name, "psycopg", "sqlalchemy.dialects.postgresql"])
+    processes.set_forkserver_preload(
+        ["ritornello.sqlalchemy", "ritornello.testing", "psycopg", "sqlalchemy.dialects.postgresql"]
+    )
 
     def column(query):
         with engine.begin() as connection:

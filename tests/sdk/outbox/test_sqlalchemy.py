@@ -1,4 +1,5 @@
 import asyncio
+import multiprocessing
 from contextlib import suppress
 
 import pytest
@@ -40,12 +41,36 @@ def test_a_wrong_session_is_refused(shop):
     from sqlalchemy.ext.asyncio import AsyncSession
     from sqlalchemy.orm import Session
 
-    with pytest.raises(ValueError, match="an Outbox for each database"):
-        shop.outbox.start_on_commit(Session(create_engine("sqlite://")), shop.pay, 1)
+    tenant = shop.engine.execution_options(schema_translate_map={None: "ann"})
+    for engine in (create_engine("sqlite://"), tenant):
+        with Session(engine) as session, pytest.raises(ValueError, match="an Outbox for each"):
+            shop.outbox.start_on_commit(session, shop.pay, 1)
+        engine.dispose()
     with pytest.raises(TypeError, match=r"await outbox\.astart_on_commit"):
         shop.outbox.start_on_commit(AsyncSession(), shop.pay, 1)
     with pytest.raises(TypeError, match="call start_on_commit"):
         asyncio.run(shop.outbox.astart_on_commit(shop.session, shop.pay, 1))
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_process_has_its_own_relay(shop):
+    def commit(number):
+        with shop.transaction():
+            shop.start(shop.pay, number)
+        shop.settled()
+
+    def child():
+        shop.engine.dispose(close=False)
+        commit(2)
+
+    commit(1)  # the relay's thread exists now, and a fork does not copy it
+    process = multiprocessing.get_context("fork").Process(target=child)
+    process.start()
+    shop.outbox.close()
+    process.join()
+
+    assert (process.exitcode, shop.runs()) == (0, [1, 2])
 
 
 def test_in_a_test_the_run_exists_after_the_commit(shop, ritornello_server):
