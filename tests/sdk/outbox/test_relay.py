@@ -69,6 +69,7 @@ def test_a_run_starts_if_and_only_if_its_transaction_commits(shop):
     assert shop.settled() == ["first", "\0 ü"]
 
 
+@pytest.mark.slow
 def test_a_commit_does_not_wait_for_the_cluster(shop, ritornello_server):
     with ritornello_server.faults.refuse():
         with shop.transaction():
@@ -120,6 +121,7 @@ def test_a_late_relay_starts_nothing_again(shop, monkeypatch):
     assert shop.settled() == [1, 2]
 
 
+@pytest.mark.slow
 def test_options_and_the_trace_reach_the_run(opened):
     with opened(options=Options(trace=lambda: TRACE)) as shop:
         with shop.transaction():
@@ -152,6 +154,7 @@ def test_a_wrong_start_is_refused_before_it_writes(shop):
     assert (shop.rows(), shop.receipts()) == ([], [])
 
 
+@pytest.mark.slow
 def test_a_full_function_delays_only_its_own_runs(shop, caplog):
     shop.client.set_policy("pay", max_sessions=1)
     with shop.transaction():
@@ -167,6 +170,7 @@ def test_a_full_function_delays_only_its_own_runs(shop, caplog):
         assert shop.settled() == shop.runs("post") == [0, 1, 2]
 
 
+@pytest.mark.slow
 def test_a_failing_store_delays_only_the_run_and_its_group(opened, tmp_path, caplog):
     folder = tmp_path / "large"
     folder.mkdir()
@@ -202,6 +206,7 @@ def test_a_worker_starts_stored_rows_and_names_those_that_it_cannot_start(
     assert shop.client.get(("pay", "a")).group == "ann"
 
 
+@pytest.mark.slow
 def test_only_a_step_can_start_on_commit(shop, ritornello_server):
     def write():
         with shop.transaction():

@@ -15,6 +15,7 @@ def shop(ritornello_server, tmp_path):
         yield found
 
 
+@pytest.mark.slow
 def test_connections_and_scoped_sessions_start_runs(shop):
     from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
@@ -73,6 +74,7 @@ def test_a_forked_process_has_its_own_relay(shop):
     assert (process.exitcode, shop.runs()) == (0, [1, 2])
 
 
+@pytest.mark.slow
 def test_in_a_test_the_run_exists_after_the_commit(shop, ritornello_server):
     from sqlalchemy import create_engine
     from sqlalchemy.orm import Session
