@@ -278,7 +278,7 @@ class TransactionGuard(Hooks):
 
     @contextmanager
     def step(self, run: CurrentRun, name: str) -> Iterator[None]:  # noqa: ARG002
-        """Refuses the step if one of them is open, or if the step leaves one open."""
+        """Parks the run if a transaction is open before or after the step."""
         outer = _in_run.get()
         if _open_among(outer):
             raise Park(

@@ -56,7 +56,7 @@ class Table(Protocol):
         """The first rows of these functions by id, except lanes with a `retry_ms` in the future."""
 
     def stranger(self, functions: Sequence[str], before_ms: int) -> str | None:
-        """The function of any row that is this old, and is of none of these functions."""
+        """Find an older row whose function is not in the list, and return that function."""
 
     def name(self, proposal: Row) -> str:
         """The `start` of the row `NAME`. If the table has no such row, it gets the proposal."""

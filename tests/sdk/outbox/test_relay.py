@@ -1,4 +1,4 @@
-"""What holds for the outbox of each library."""
+"""The outbox, with each library and database."""
 
 import json
 import threading
