@@ -127,6 +127,7 @@ def test_a_task_runs_only_if_its_transaction_commits(tasks, worker, ritornello_s
         dropped.refresh()
 
 
+@pytest.mark.slow
 def test_large_arguments_and_results(shop, tasks, ritornello_server, tmp_path):
     from ritornello.functions.world.stores import store_at
 
@@ -179,6 +180,7 @@ def test_an_exception_fails_a_task_until_it_is_unparked(
     assert result.started_at < result.last_attempted_at
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("how", "kind"), [("exit", SystemExit), ("a set", TypeError)])
 def test_other_faults_fail_a_task_too(how, kind, tasks, worker):
     result = after(worker, tasks.misbehave.enqueue(how), "1d")
@@ -186,6 +188,7 @@ def test_other_faults_fail_a_task_too(how, kind, tasks, worker):
     assert [one.exception_class for one in result.errors] == [kind]
 
 
+@pytest.mark.slow
 def test_a_receiver_that_fails_does_not_repeat_a_task(tasks, worker):
     from django.tasks.signals import task_finished
 
@@ -210,6 +213,7 @@ def test_a_task_uses_steps(name, tasks, worker, signals):
     assert len(signals) == 3
 
 
+@pytest.mark.slow
 def test_an_unparked_task_continues_with_the_step_that_failed(tasks, worker, ritornello_server):
     tasks.broken.add("second")
     result = after(worker, tasks.with_steps.enqueue(), "1d")
@@ -220,6 +224,7 @@ def test_an_unparked_task_continues_with_the_step_that_failed(tasks, worker, rit
     assert tasks.done == ["first", "second", "second"]
 
 
+@pytest.mark.slow
 def test_a_task_that_goes_on_after_a_failed_step_fails(tasks, worker):
     tasks.broken.add("first")
     result = after(worker, tasks.go_on_after_a_step.enqueue(), "1d")
@@ -229,6 +234,7 @@ def test_a_task_that_goes_on_after_a_failed_step_fails(tasks, worker):
     assert "OutOfStock: first" in error.traceback
 
 
+@pytest.mark.slow
 def test_a_task_can_continue_later(tasks, worker):
     result = after(worker, tasks.later.enqueue(), "6m")
     assert (result.status, result.errors, tasks.done) == ("SUCCESSFUL", [], ["try", "try"])
@@ -241,6 +247,7 @@ def test_a_sleep_of_asyncio_does_not_repeat_a_task(tasks, worker):
     assert tasks.done == ["tea"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "theme"), [("chain", "tasks"), ("chain_async", "async_tasks")])
 def test_a_task_that_runs_again_does_not_enqueue_again(
     name, theme, tasks, worker, ritornello_server
@@ -254,6 +261,7 @@ def test_a_task_that_runs_again_does_not_enqueue_again(
     assert sorted(tasks.done) == ["chain", "chain", "next", "next"]
 
 
+@pytest.mark.slow
 def test_in_a_durable_function_enqueue_is_a_step(shop, tasks, ritornello_server):
     @shop.app.function
     def remind():
@@ -306,6 +314,7 @@ def test_only_modules_with_the_task_are_imported(tasks, tmp_path, monkeypatch): 
             del sys.modules[one]
 
 
+@pytest.mark.slow
 def test_calls_that_cannot_work_are_refused(tasks, worker, signals):  # noqa: ARG001
     from django.tasks import task
     from django.tasks.exceptions import InvalidTask
@@ -333,6 +342,7 @@ def test_results_that_do_not_exist(tasks, worker):
             tasks.record.get_result(id)
 
 
+@pytest.mark.slow
 def test_options_and_backends_without_a_list_of_queues(shop, tasks, ritornello_server):
     from django.core.exceptions import ImproperlyConfigured
     from django.test import override_settings

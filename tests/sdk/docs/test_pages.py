@@ -58,6 +58,7 @@ FOLLOWED = (
     PAGES / "agents.md",
     PAGES / "people.md",
     PAGES / "django.md",
+    PAGES / "django-tasks.md",
     PAGES / "fastapi.md",
     PAGES / "large-values.md",
     PAGES / "tutorial.md",

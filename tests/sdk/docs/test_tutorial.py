@@ -1,6 +1,7 @@
 """Follow pages one after another, as a new user would: in one shell, with one server."""
 
 import os
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -36,9 +37,13 @@ def blocks_of(page: Path) -> list[Block]:
         (PAGES / "people.md", PAGES / "large-values.md", PAGES / "agents.md"),
         (ROOT / "docs" / "runs.md", ROOT / "docs" / "history.md"),
         (PAGES / "django.md",),
+        pytest.param(
+            (PAGES / "django-tasks.md",),
+            marks=pytest.mark.skipif(version("django").startswith("5."), reason="needs Django 6"),
+        ),
         (PAGES / "fastapi.md",),
     ],
-    ids=["functions", "sessions", "people", "runs", "django", "fastapi"],
+    ids=["functions", "sessions", "people", "runs", "django", "django-tasks", "fastapi"],
 )
 def test_pages_can_be_followed_with_one_server(
     pages: tuple[Path, ...], tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch

@@ -1,4 +1,4 @@
-"""Tasks of Django 6. Only those that name `app` know of Ritornello."""
+"""Tasks of Django 6, with and without steps."""
 
 import asyncio
 import os
