@@ -9,6 +9,7 @@ from functools import lru_cache
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,99}")
 NAMED = 2**31  # the numbers of themes with a name begin here
+OUTBOX_THEME = "ritornello.outbox"  # its sessions are receipts of outboxes, not runs
 _KNOWN_MAX = 65_536
 
 _known: dict[int, str] = {}

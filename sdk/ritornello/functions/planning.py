@@ -28,6 +28,7 @@ from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.schedules import HAND_BACK_S, HANDED_BACK, KEY, Schedule
 from ritornello.lines import one_line
 from ritornello.models import SessionView, ThemePage, ThemeView
+from ritornello.names import OUTBOX_THEME, theme_number
 
 _log = logging.getLogger("ritornello.functions")
 
@@ -46,7 +47,7 @@ def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
     Due runs without a worker are logged as a warning. Sleeping runs are logged as information,
     because they may belong to another app.
     """
-    own = {one.theme for one in definitions}
+    own = {theme_number(OUTBOX_THEME), *(one.theme for one in definitions)}
 
     def told(answer: Future[ThemePage]) -> None:
         if answer.cancelled() or answer.exception() is not None:

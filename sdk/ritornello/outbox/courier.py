@@ -11,7 +11,8 @@ from ritornello.core.clock import now_s
 from ritornello.errors import ClientClosed, Forbidden
 from ritornello.functions.base import AppBase
 from ritornello.functions.hooks import Hooks
-from ritornello.outbox.relay import THEME, Relay, text_of
+from ritornello.names import OUTBOX_THEME
+from ritornello.outbox.relay import Relay, text_of
 from ritornello.outbox.rows import TABLE, Table
 
 _LOOK_S = 1.0
@@ -139,7 +140,7 @@ class Courier(Hooks):
 def _complain(relay: Relay, error: Exception) -> None:
     cure = ""
     if isinstance(error, Forbidden):
-        cure = f". The token needs the scope operate, and the theme {THEME}"
+        cure = f". The token needs the scope operate, and the theme {OUTBOX_THEME}"
     elif TABLE in text_of(error):
         cure = ". Has the migration for this table run?"
     relay.complain("", f"cannot start the runs in {TABLE} for now: {text_of(error)}{cure}")

@@ -34,11 +34,10 @@ from ritornello.functions.base import AppBase
 from ritornello.functions.core.records import Call
 from ritornello.functions.world.large import LARGE_BYTES
 from ritornello.models import SessionView
+from ritornello.names import OUTBOX_THEME
 from ritornello.outbox.rows import TABLE, Row, Table, name_row, start_in, wall_ms
 from ritornello.sync import Client
 from ritornello.sync.front import run
-
-THEME = "ritornello.outbox"  # of receipts
 
 _PAGE_ROWS = 100
 _PAGE_BYTES = 1 << 20
@@ -97,17 +96,17 @@ class Relay:
     def _receipt(self, client: Client) -> SessionView:
         key = self._table.name(name_row())
         try:
-            return client.get((THEME, key), timeout=_TIMEOUT_S)
+            return client.get((OUTBOX_THEME, key), timeout=_TIMEOUT_S)
         except SessionNotFound:
             client.new(
-                THEME,
+                OUTBOX_THEME,
                 b"[]",
                 key=key,
                 after="3650d",
                 on_conflict="return_existing",
                 timeout=_TIMEOUT_S,
             )
-        return client.get((THEME, key), timeout=_TIMEOUT_S)
+        return client.get((OUTBOX_THEME, key), timeout=_TIMEOUT_S)
 
     def _page(self, rows: list[Row]) -> list[tuple[Row, Fields]]:
         """The first rows that fit into a transaction, with their operations."""

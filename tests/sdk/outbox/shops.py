@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 import ritornello.sync
-from ritornello.outbox.relay import THEME
+from ritornello.names import OUTBOX_THEME
 
 
 class RolledBack(Exception):
@@ -51,7 +51,7 @@ class Shop:
         return self.runs(function)
 
     def receipts(self):
-        return [*self.client.list(THEME)]
+        return [*self.client.list(OUTBOX_THEME)]
 
 
 class AlchemyShop(Shop):

@@ -231,3 +231,16 @@ async def test_concurrent_steps_can_each_have_a_transaction(ritornello_server):
         with pytest.raises(RunParked, match="open before the step print"):
             await (await both.start()).result()
     await engine.dispose()
+
+
+def test_a_worker_does_not_take_the_receipt_for_a_run(shop, ritornello_server, caplog):
+    caplog.set_level("INFO", "ritornello")
+    with shop.transaction():
+        shop.start(shop.pay, 1)
+    shop.settled()
+    shop.client.new("renamed", after="1h")
+
+    with ritornello_server.run(shop.app):
+        until(lambda: "sleeping runs of" in caplog.text)
+
+    assert "sleeping runs of renamed (1): " in caplog.text
