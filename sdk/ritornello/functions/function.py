@@ -4,7 +4,6 @@ Apps with and without an event loop use the same coroutines. When a durable func
 calls become steps of its run.
 """
 
-import logging
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
@@ -15,7 +14,7 @@ from ritornello.errors import IdempotencyMismatch, WrongPhase
 from ritornello.fields import Seconds
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current, doing
-from ritornello.functions.hooks import can_carry, carried_by
+from ritornello.functions.hooks import carried_by
 from ritornello.functions.runs import Run, as_step, awaited, if_missing
 from ritornello.functions.schedules import KEY
 from ritornello.functions.starter import StartBase, Starter
@@ -33,8 +32,6 @@ R = TypeVar("R")
 # How long the cluster remembers a message, to drop repeated ones. It remembers up to a million.
 _REPEATED_S = 3_600
 _PAGE_CANCELLED = 500
-
-_log = logging.getLogger("ritornello.functions")
 
 
 class FunctionBase:
@@ -193,7 +190,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
 
         Calls with the same `idempotency_key` within 24 hours send only one message. Use this key
         for webhooks, which may arrive twice. Another message with that key raises
-        `IdempotencyMismatch`. With `start` and hooks that carry context, it only logs a warning.
+        `IdempotencyMismatch`. A run that such a call starts gets no context from `Hooks.carry`.
         """
         definition = self._definition
         if start is not None:
@@ -205,7 +202,9 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
 
         async def send() -> None:
             work = doing.get()
-            context = {} if call is None else carried_by(definition.hooks)
+            # The cluster would take a repeat with another context for another message.
+            carries = call is not None and idempotency_key is None
+            context = carried_by(definition.hooks) if carries else {}
             client = await self._app.opened()
             target = definition.theme, key
             large = self._app.large_of(definition)
@@ -226,15 +225,6 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
                         message,
                         start=first,
                         idempotency_key=idempotency_key,
-                    )
-                except IdempotencyMismatch:
-                    # The cluster cannot tell another context from another message.
-                    if call is None or not can_carry(definition.hooks):
-                        raise
-                    _log.warning(
-                        "the message %r to run %r of %s is dropped as a repeat: its "
-                        "idempotency key %r was used before",
-                        *(name, key, definition.name, idempotency_key),
                     )
                 except WrongPhase as error:
                     error.detail = f"the run {key} of {definition.name} has returned already"

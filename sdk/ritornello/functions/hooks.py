@@ -87,11 +87,6 @@ def check_hooks(hooks: object) -> None:
             raise TypeError(f"{what} has a `yield`, so it needs @contextlib.contextmanager")
 
 
-def can_carry(hooks: Iterable[Hooks]) -> bool:
-    """Whether one of the hooks has a `carry` of its own."""
-    return any(type(one).carry is not Hooks.carry for one in hooks)
-
-
 def carried_by(hooks: Iterable[Hooks]) -> dict[str, str]:
     """Collect the context for a new run. Raises TypeError, ValueError, and errors of the hooks."""
     context: dict[str, str] = {}

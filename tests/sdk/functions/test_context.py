@@ -69,20 +69,20 @@ async def test_the_context_outlasts_large_arguments_restarts_and_rewinds(
     assert seen == [("a", "1"), ("b", "1"), ("b", "1")]
 
 
-def test_a_repeated_message_is_dropped_although_its_context_differs(ritornello_server, caplog):
+def test_hooks_hide_neither_a_repeated_message_nor_a_reused_key(ritornello_server):
     app = ritornello.sync.App(hooks=[numbering()])
 
     @app.function
     def chat() -> list:
-        return [request(), app.receive("said"), app.receive("said", timeout="1h")]
+        context = dict(ritornello.current_run().context)
+        return [context, app.receive("said"), app.receive("said", timeout="1h")]
 
     with ritornello_server.run(app):
         for _ in range(2):
             chat.send("ann", "said", "hello", start=(), idempotency_key="hook-1")
         with pytest.raises(IdempotencyMismatch):
-            chat.send("ann", "said", "other", idempotency_key="hook-1")
-        assert chat.get("ann").result() == ["1", "hello", None]
-    assert "dropped as a repeat" in caplog.text
+            chat.send("ann", "said", "other", start=(), idempotency_key="hook-1")
+        assert chat.get("ann").result() == [{}, "hello", None]
 
 
 def test_a_time_in_the_context_does_not_change_how_steps_are_recognised(ritornello_server):
