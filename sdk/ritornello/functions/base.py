@@ -141,6 +141,10 @@ class AppBase:
             self._views.setdefault(is_async, view)
         return self._views[is_async]
 
+    def defines(self, definition: Definition) -> bool:
+        """Whether a function belongs to this app, in either style. Not for users."""
+        return definition.app in self._views.values()
+
     def _client_arguments(self) -> dict[str, Any]:
         return {
             "urls": self._urls,

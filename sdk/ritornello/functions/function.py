@@ -15,7 +15,7 @@ from ritornello.fields import Seconds
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current, doing
 from ritornello.functions.hooks import carried_by
-from ritornello.functions.runs import Run, as_step, awaited, if_missing
+from ritornello.functions.runs import Run, as_step, awaited, if_missing, watched
 from ritornello.functions.schedules import KEY
 from ritornello.functions.starter import StartBase, Starter
 from ritornello.functions.starting import First, Start, check_group, check_key, delay_of
@@ -62,7 +62,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         self._check_direct_call()
         found: Coroutine[Any, Any, R] = self.__wrapped__(*args, **kwargs)
         task = current.get()
-        return found if task is None else task.activation.awaitable(found, self.__name__)
+        return found if task is None else watched(task, self._app, found, self.__name__)
 
     @property
     def aio(self) -> "Function[P, R]":

@@ -56,10 +56,23 @@ def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutin
         task = current.get()
         if task is None:
             return method(*args, **kwargs)
-        whose = getattr(args[0], "__name__", "run")
-        return task.activation.awaitable(method(*args, **kwargs), f"{whose}.{method.__name__}")
+        owner: Any = args[0]
+        name = f"{getattr(owner, '__name__', 'run')}.{method.__name__}"
+        return watched(task, owner._app, method(*args, **kwargs), name)  # noqa: SLF001
 
     return call
+
+
+def watched(
+    task: Task,
+    app: Any,  # noqa: ANN401 - of either front
+    call: Coroutine[Any, Any, T],
+    name: str,
+) -> Coroutine[Any, Any, T]:
+    """Park the run unless it awaits the call. In a `def`, only calls to its own app count."""
+    definition = task.activation.definition
+    is_checked = definition.is_async or app.defines(definition)
+    return task.activation.awaitable(call, name) if is_checked else call
 
 
 class RunBase:

@@ -41,5 +41,6 @@ class Step(StepBase):
         if task is None:
             check_thread()
             return call(*args, **kwargs)
+        task.activation.pass_on(args)
         found: R = run(self._do(task, work))
         return found

@@ -36,8 +36,10 @@ def operation(
     @wraps(method)
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:  # noqa: ANN401 - of either front
         if (task := current.get()) is not None:
-            owner = "app" if kind == "App" else getattr(self, "__name__", None)
-            check_style(task, owner, method.__name__)
+            if kind == "App":
+                check_style(task, "app", method.__name__)
+            elif self._app.defines(task.activation.definition):  # programs start other apps' runs
+                check_style(task, getattr(self, "__name__", None), method.__name__)
         return run(method(self, *args, **kwargs))
 
     return call

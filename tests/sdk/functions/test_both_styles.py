@@ -239,6 +239,44 @@ def test_a_def_function_can_await_calls_in_its_own_event_loop(
         assert order.start().result() == "label!"
 
 
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # in the replay
+def test_a_step_can_await_calls_of_its_def_function(ritornello_server: LocalServer) -> None:
+    app = ritornello.sync.App()
+    own, other = app.aio.function(_double), ritornello.App().function(_double)
+
+    def run_all(calls: list) -> list[int]:
+        return [asyncio.run(one) for one in calls]
+
+    @app.function
+    def order() -> list[int]:
+        found = [app.step(asyncio.run, own(1)), *app.step(run_all, [other(2), other(3)])]
+        app.sleep("1d")
+        return found
+
+    with ritornello_server.run(app):
+        assert order.start().result() == [2, 4, 6]
+
+
+async def _double(number: int) -> int:
+    return 2 * number
+
+
+def test_an_async_function_can_start_runs_of_another_app_without_await(
+    ritornello_server: LocalServer,
+) -> None:
+    first, second = ritornello.sync.App(), ritornello.App()
+    one = shop(first)
+
+    @second.function
+    async def order() -> None:
+        one.label.start("!", key="order-1")
+        await second.sleep("1h")
+
+    with ritornello_server.run(first), ritornello_server.run(second.sync):
+        order.sync.start().result()
+        assert one.label.get("order-1").result() == "label!"
+
+
 def test_def_code_in_a_step_of_an_async_function_can_publish_and_start(
     ritornello_server: LocalServer,
 ) -> None:

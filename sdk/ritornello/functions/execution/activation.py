@@ -243,6 +243,9 @@ class Activation(ABC):
     def awaitable(self, call: C, name: str) -> C:
         """Remember a coroutine, to detect a missing `await`."""
 
+    def pass_on(self, args: tuple[Any, ...]) -> None:  # noqa: B027 - for threads
+        """Note the arguments of the next step, which may await calls of the function."""
+
     def check_caller(self) -> None:  # noqa: B027 - for threads
         """Raise RuntimeError if the caller must not begin an operation."""
 

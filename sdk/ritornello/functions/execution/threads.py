@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from inspect import CORO_CREATED, getcoroutinestate
+from inspect import CORO_CREATED, getcoroutinestate, iscoroutine
 from typing import Any, NoReturn, TypeVar
 
 from ritornello.errors import RitornelloError
@@ -84,6 +84,11 @@ class ThreadActivation(Activation):
     def awaitable(self, call: C, name: str) -> C:
         self._calls.append((call, name))
         return call
+
+    def pass_on(self, args: tuple[Any, ...]) -> None:
+        # As in `app.step(asyncio.run, pack(order))`. A replay never awaits that call.
+        if self._calls and any(map(iscoroutine, args)):
+            self._calls.clear()
 
     def is_alone(self) -> bool:
         if self._calls:
