@@ -3,8 +3,9 @@
 import asyncio
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from contextvars import Context
+from contextlib import contextmanager, suppress
+from contextvars import Context, ContextVar
+from copy import copy
 from dataclasses import dataclass
 from functools import cached_property, wraps
 from inspect import isasyncgenfunction, isawaitable
@@ -33,6 +34,8 @@ _URL = "http://cluster.invalid"  # only a name: the client never connects
 _ATTEMPTS_MAX = 1_000  # a run with more attempts is considered endless
 _STALLS_MAX = 60  # and so is one with more attempts in a row that write nothing
 _END_MS = 10**11  # a run that takes longer is stuck
+
+_attempted: ContextVar[str | None] = ContextVar("attempted", default=None)
 
 
 async def awaited(answer: Any) -> Any:
@@ -82,6 +85,26 @@ class Weather:
     is_old: bool = False  # whether the cluster has neither links nor times of messages
 
 
+class _Watching(ritornello.Hooks):
+    """With hooks, steps take another path through the code. They must behave the same."""
+
+    def __init__(self, wrong: list[str]) -> None:
+        self._wrong = wrong
+
+    @contextmanager
+    def attempt(self, run: ritornello.CurrentRun) -> Iterator[None]:
+        if _attempted.get() is not None:
+            self._wrong.append("an attempt has the context variables of another one")
+        _attempted.set(run.id)
+        yield
+
+    @contextmanager
+    def step(self, run: ritornello.CurrentRun, name: str) -> Iterator[None]:
+        if _attempted.get() != run.id:
+            self._wrong.append(f"the step {name} is outside the hooks of its attempt")
+        yield
+
+
 class Stage:
     """Subclasses define the functions of the app, and watch their workers."""
 
@@ -99,6 +122,8 @@ class Stage:
         self.writes = 0
         self.excuses: list[tuple[int, int]] = []  # periods in which runs could not act
         self.wrong: list[str] = []
+        if copy(random).random() < 0.5:  # a copy, so that seeds keep their programs
+            self.app.add_hooks(_Watching(self.wrong))
 
     @cached_property
     def definitions(self) -> dict[int, Definition]:
