@@ -5,6 +5,8 @@ from typing import Any
 import msgspec
 import pytest
 
+import ritornello.sync
+from ritornello.errors import RunParked
 from ritornello.functions.values.final import Raised
 
 LONG = "\x01" * 10_000_000
@@ -80,3 +82,16 @@ def test_an_error_whose_text_fails_can_be_recorded() -> None:
 def test_a_long_text_is_cut() -> None:
     found = recreated(error_with(ValueError, LONG, **{f"page_{n}": "a" * 60_000 for n in range(9)}))
     assert str(found) == f"{LONG[:65536]}... (10000000 bytes, cut here)"
+
+
+def test_an_error_with_invalid_unicode_is_final_too(ritornello_server) -> None:
+    app, attempts = ritornello.sync.App(), []
+
+    @app.function(final=ValueError)
+    def read() -> None:
+        attempts.append(1)
+        raise ValueError("no file \udcff")
+
+    with ritornello_server.run(app), pytest.raises(RunParked, match="no file"):
+        read.start().result()
+    assert attempts == [1]

@@ -257,6 +257,7 @@ class Attempt:
         failure = activation.order.failure
         step = "" if failure is None else failure.record.step or ""
         trace = "".join(format_exception(error))[-_TRACE_CHARS:]
+        trace = trace.encode(errors="backslashreplace").decode()  # as in the name of a file
         key = None if failure is None else failure.work.used_key
         trouble = Trouble(summary_of(error), trace, step, key)
         if trouble != activation.journal.trouble and activation.order.length < ROOM:
