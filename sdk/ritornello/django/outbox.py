@@ -10,6 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from ritornello.django.conf import project_app, setting
+from ritornello.django.sharing import is_testing
 from ritornello.functions.starter import Startable
 from ritornello.outbox.courier import Courier
 from ritornello.outbox.rows import NAME, Row, check_place, row_of, start_in
@@ -60,7 +61,7 @@ class Outbox:
         courier = courier_of(self._alias)
         if courier.is_test:
             courier.relay_now(_Table(self._alias))
-        else:
+        elif not is_testing():  # a thread would outlive the test, and keep its database in use
             courier.wake()
 
 

@@ -28,11 +28,16 @@ Execute = Callable[..., Any]
 _hosts: dict[str, "Host"] = {}  # by alias
 
 
+def is_testing() -> bool:
+    """Whether a test runner has called `setup_test_environment`."""
+    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    return hasattr(state, "saved_data")
+
+
 def notice(connection: BaseDatabaseWrapper, **_: object) -> None:
     """Receives `connection_created`, to find the connections of tests."""
-    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
-    if not hasattr(state, "saved_data") or isinstance(connection, Guest):
-        return  # no test runner has called `setup_test_environment`
+    if not is_testing() or isinstance(connection, Guest):
+        return
     host = _hosts.get(connection.alias)
     is_new = host is None or host.connection is not connection
     if is_new and threading.current_thread() is threading.main_thread():

@@ -1,11 +1,14 @@
 """Tests as users write them. `test_users_tests.py` runs them with pytest-django."""
 
+import threading
+
 import pytest
 from asgiref.sync import sync_to_async
 from django.db import IntegrityError, connections, transaction
 from django.test import TestCase
 
 from ritornello.django import app, start_on_commit
+from ritornello.django.models import OutboxRow
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
 from tests.sdk.django.project.shop.durable import book, write
@@ -131,6 +134,13 @@ def test_the_outbox_starts_runs_of_the_test_and_of_steps(
     order_in_a_step.start()
     running.advance(0)
     assert texts() == ["step", "test"]
+
+
+@pytest.mark.usefixtures("transactional_db")
+def test_without_the_test_kit_a_start_stays_in_the_outbox():
+    order("test")
+    assert [one.function for one in OutboxRow.objects.all()] == ["book"]
+    assert "ritornello-outbox" not in [one.name for one in threading.enumerate()]
 
 
 class WithoutPytest(TestCase):
