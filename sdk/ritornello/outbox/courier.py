@@ -143,7 +143,8 @@ def _complain(relay: Relay, error: Exception) -> None:
         cure = f". The token needs the scope operate, and the theme {OUTBOX_THEME}"
     elif TABLE in text_of(error):
         cure = ". Has the migration for this table run?"
-    relay.complain("", f"cannot start the runs in {TABLE} for now: {text_of(error)}{cure}")
+    text = f"cannot start the runs in {TABLE} for now: {text_of(error)}{cure}"
+    relay.complain(repr(type(error)), text)
 
 
 def _after_fork() -> None:

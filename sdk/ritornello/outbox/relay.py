@@ -26,6 +26,7 @@ from ritornello.errors import (
     LimitExceeded,
     RequestError,
     RevisionMismatch,
+    RitornelloError,
     SessionNotFound,
     TxnAborted,
 )
@@ -65,6 +66,10 @@ class Relay:
         while self._due(1):
             client = self._app.sync.client()
             receipt = self._receipt(client)
+            if receipt.phase == "parked":
+                raise RitornelloError(
+                    f"its receipt is parked. Run `ritornello sessions unpark {receipt.id}`"
+                )
             self._table.delete(msgspec.json.decode(receipt.chunks[0]))
             if page := self._page(self._due(count)):
                 count = self._send(client, receipt, page)

@@ -101,6 +101,25 @@ def test_a_row_that_outlives_its_run_and_all_keys_does_not_start_again(
     assert shop.settled() == []
 
 
+@pytest.mark.slow
+def test_a_parked_receipt_is_reported_with_the_cure(shop, caplog):
+    with shop.transaction():
+        shop.start(shop.pay, 1)
+    shop.settled()
+    (receipt,) = shop.receipts()
+    shop.client.take(receipt.id).park("by hand")
+
+    with relaying(shop):
+        shop.sql("ALTER TABLE ritornello_outbox RENAME TO away")  # this error must not hide it
+        until(lambda: "Has the migration" in caplog.text)
+        shop.sql("ALTER TABLE away RENAME TO ritornello_outbox")
+        with shop.transaction():
+            shop.start(shop.pay, 2)
+        until(lambda: f"ritornello sessions unpark {receipt.id}" in caplog.text)
+        shop.client.unpark(receipt.id)
+        assert shop.settled() == [1, 2]
+
+
 def test_a_late_relay_starts_nothing_again(shop, monkeypatch):
     page, calls = relay.Relay._page, count()  # noqa: SLF001
     is_late = threading.Event()
