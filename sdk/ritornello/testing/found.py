@@ -2,7 +2,8 @@
 
 import sys
 import warnings
-from importlib.metadata import entry_points
+from functools import cache
+from importlib.metadata import EntryPoints, entry_points
 from typing import Any
 
 GROUP = "ritornello.testing"
@@ -23,9 +24,14 @@ class ServerMissing(Exception):
         )
 
 
+@cache  # each search reads a file of every installed package
+def _entry_points(name: str) -> EntryPoints:
+    return entry_points(group=GROUP, name=name)
+
+
 def load(name: str) -> Any:  # noqa: ANN401 - the type is in another package
     """Load an entry point of the server. Raises `ServerMissing`."""
-    for one in entry_points(group=GROUP, name=name):
+    for one in _entry_points(name):
         with warnings.catch_warnings():
             # Compiled modules notice the classes of freezegun.
             warnings.filterwarnings("ignore", r"datetime\.\w+ size changed", RuntimeWarning)

@@ -149,7 +149,7 @@ def test_an_id_has_one_form(number: int) -> None:
         assert session_number(text.upper()) is None
 
 
-@given(st.text())
+@given(st.text("0123456789abcdefABCDEFx_+- \n\0٣"))
 def test_an_invalid_id_is_none(text: str) -> None:
     number = session_number(text)
     assert number is None or session_text(number) == text

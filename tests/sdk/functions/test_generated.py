@@ -140,7 +140,7 @@ RULES: dict[str, tuple[Any, Check, int]] = {
     "8: cancellation": (patch.object(Order, "_doom", lambda *_: None), oracle.check, 3),
     "9: leaving": (patch.object(Order, "_is_soon", lambda *_: True), oracle.check, 5),
     "10: stops": (patch.object(Activation, "_check_stay", lambda _: None), changed.check, 0),
-    "changed values": (patch.object(Known, "add_changed", lambda *_: None), changed.check, 0),
+    "changed values": (patch.object(Known, "add_changed", lambda *_: None), changed.check, 231),
     "arguments": (patch.object(steps, "arguments_of", lambda *_: Arguments({})), changed.check, 0),
     "keys": (patch.object(Work, "key", property(_random_key)), changed.check, 8),
 }

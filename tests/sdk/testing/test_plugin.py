@@ -127,16 +127,11 @@ def test_it(ritornello_server, ritornello_sync_client, then):
 
 # Makes pytest behave as if the server were not installed.
 WITHOUT_SERVER = """
-import importlib.metadata
 import pytest
 
 @pytest.fixture(autouse=True)
 def nothing_installed(monkeypatch):
-    found = importlib.metadata.entry_points
-    monkeypatch.setattr(
-        "ritornello.testing.found.entry_points",
-        lambda **given: () if given["group"] == "ritornello.testing" else found(**given),
-    )
+    monkeypatch.setattr("ritornello.testing.found._entry_points", lambda name: ())
 """
 
 
