@@ -68,10 +68,14 @@ CLIENTS = """
 import importlib, pkgutil
 import ritornello, ritornello.sync, ritornello_pytest
 
-for one in pkgutil.walk_packages(ritornello.__path__, "ritornello."):
-    libraries = {"django", "otel", "pydantic_ai", "sentry", "sqlalchemy"}
-    if {"__main__", *libraries}.isdisjoint(one.name.split(".")):
-        importlib.import_module(one.name)
+def import_all(package):
+    for one in pkgutil.iter_modules(package.__path__):
+        if one.name not in {"__main__", "django", "otel", "pydantic_ai", "sentry", "sqlalchemy"}:
+            module = importlib.import_module(f"{package.__name__}.{one.name}")
+            if one.ispkg:
+                import_all(module)
+
+import_all(ritornello)
 
 with ritornello.sync.Client(URL) as client:
     client.new("pack", "3 books", after=0)
