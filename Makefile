@@ -208,15 +208,20 @@ BENCHMARKS ?= peers failovers front_end client functions activations operators s
 # COMPILED=0 measures pure Python instead of the server of `make wheel` and the Docker image.
 COMPILED ?= 1
 .PHONY: bench
-bench: $(VENV)-bench/.installed ## Measure the figures of docs/performance.md (50 minutes)
+bench: $(VENV)-bench/.installed ## Measure the figures of docs/performance.md (an hour)
 	$(if $(filter 1 yes true,$(COMPILED)),HATCH_BUILD_HOOKS_ENABLE=1) \
 		$(VENV)-bench/bin/python -m pip install --no-deps --force-reinstall .
 	@status=0; \
 	for one in $(BENCHMARKS); do \
 		printf '\n# %s\n\n' $$one; \
-		$(VENV)-bench/bin/python -m benchmarks.$$one || status=$$?; \
+		$(VENV)-bench/bin/python -m benchmarks.$$one; \
+		case $$? in \
+			0) ;; \
+			3) echo "make: $$one missed a goal";; \
+			*) echo "make: $$one failed" >&2; status=1;; \
+		esac; \
 	done; \
-	exit $$status  # of the last benchmark that failed or missed its goal
+	exit $$status  # a missed goal is no error, because speed depends on the machine
 
 # Benchmarks need an optimised Python, so they have their own environment.
 $(VENV)-bench/.installed: pyproject.toml sdk/pyproject.toml benchmarks/function_peers/requirements.txt

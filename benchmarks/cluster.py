@@ -37,9 +37,7 @@ from benchmarks import stock
 from benchmarks.cluster_table import Goal, Row, Table, progress
 from benchmarks.cluster_trio import ChildError, Figures, Trio
 from benchmarks.machine import describe
-
-FAILED_STATUS = 1  # Python also exits with 1 after an exception
-MISSED_STATUS = 3
+from benchmarks.status import FAILED_STATUS, MISSED_STATUS
 
 BUSY_LOAD = 0.5  # above this load average from other programs, the figures are too low
 QUICK_SECONDS = 0.6
@@ -371,6 +369,8 @@ def main() -> int:
         print("\nMissed: " + "; ".join(f"{row.name}: {row.goal}" for row in missed))
     if options.quick:
         print("\nThese loads were short, so the figures are noisy.")
+    if any(row.name == CATCHING_UP for row in missed):
+        return FAILED_STATUS
     return MISSED_STATUS if missed else 0
 
 

@@ -26,9 +26,10 @@ from itertools import pairwise
 from pathlib import Path
 from statistics import median
 
-from benchmarks.front_end import MISSED_STATUS, READY_S, RunError, leader_of
+from benchmarks.front_end import READY_S, RunError, leader_of
 from benchmarks.front_end_client import Tally, WebSocketOperators
 from benchmarks.machine import describe
+from benchmarks.status import MISSED_STATUS
 from ritornello_api.dev import HOST, DevError, LocalCluster, LocalNode
 
 GOAL_MEDIAN_S = 0.7

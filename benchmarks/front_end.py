@@ -30,9 +30,9 @@ from benchmarks import programs
 from benchmarks.latencies import Latencies
 from benchmarks.machine import describe
 from benchmarks.markdown import head, row
+from benchmarks.status import MISSED_STATUS
 from ritornello_api.dev import HOST, LocalCluster, LocalNode
 
-MISSED_STATUS = 3
 READY_S = 60.0
 WARM_UP_S = 1.0
 

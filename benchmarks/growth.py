@@ -4,7 +4,7 @@ A single node without HTTP is filled, killed, and started again. Each session ha
 and 256 bytes of data. Every tenth session is a result that expires. Another tenth have one group
 each. Another caller writes all the time. Ten million sessions need about 20 minutes and 8 GiB.
 
-Exits with 1 if a turn of the event loop took longer than 100 ms.
+Exits with 3 if a turn of the event loop took longer than 100 ms.
 """
 
 import argparse
@@ -29,6 +29,7 @@ from benchmarks.cluster_node import settle
 from benchmarks.machine import describe
 from benchmarks.markdown import head, row
 from benchmarks.sizing import MIB, READY_MS, memory_mib
+from benchmarks.status import MISSED_STATUS
 from benchmarks.turns import Turn, Turns
 from ritornello_cluster import Node, NodeSettings
 from ritornello_cluster.memory import memory_bytes
@@ -218,7 +219,10 @@ def main() -> int:
         uvloop.run(step(options.step, options.directory, options.sessions))
     with tempfile.TemporaryDirectory(prefix="ritornello-bench-", dir=options.directory) as place:
         print(describe(Path(place)), flush=True)
-        return 0 if compare(Path(place), options.sessions) else 1
+        if compare(Path(place), options.sessions):
+            return 0
+    print(f"missed the goal: a turn took over {GOAL_MS} ms", file=sys.stderr)
+    return MISSED_STATUS
 
 
 if __name__ == "__main__":

@@ -23,6 +23,7 @@ import ritornello
 from benchmarks.machine import describe
 from benchmarks.markdown import head, row
 from benchmarks.programs import cpu_s
+from benchmarks.status import MISSED_STATUS
 from ritornello_api.dev import LocalCluster
 
 GOAL = 1.2
@@ -120,7 +121,8 @@ def main() -> None:
             if min(sizes) < ROOM_BYTES // 4:
                 sys.exit("a node has not kept a history")
     if not all(met):
-        sys.exit(f"a ratio is over {GOAL}")
+        print(f"missed the goal: a ratio is over {GOAL}", file=sys.stderr)
+        sys.exit(MISSED_STATUS)
 
 
 if __name__ == "__main__":

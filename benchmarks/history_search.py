@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from benchmarks.machine import describe
 from benchmarks.markdown import head, row
+from benchmarks.status import MISSED_STATUS
 from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.rows import (
     END_MAX,
@@ -188,7 +189,8 @@ def main() -> None:
             if figures[2] >= GOAL_MS:
                 missed.append(name)
     if missed:
-        sys.exit(f"over {GOAL_MS} ms: {'; '.join(missed)}")
+        print(f"missed the goal of {GOAL_MS} ms: {'; '.join(missed)}", file=sys.stderr)
+        sys.exit(MISSED_STATUS)
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ them, each over its own WebSocket. The consumers only answer pings, which count 
 2 s, because the leases are 8 s long. The memory of the whole process is read when all sessions are
 active, and again after some time with heartbeats.
 
-Exit status: 0 if the goal was met, 3 if it was missed, 1 if the run failed.
+Exit status: 0 if the goal was met, 3 if it was missed, 1 if a lease was lost or the run failed.
 """
 
 import argparse
@@ -20,9 +20,10 @@ import msgspec
 import uvloop
 from aiohttp import ClientSession, ClientWebSocketResponse, TCPConnector, WSMsgType
 
-from benchmarks.front_end import MISSED_STATUS, READY_S, RunError, cpu_s, read_proc
+from benchmarks.front_end import READY_S, RunError, cpu_s, read_proc
 from benchmarks.machine import describe
 from benchmarks.markdown import head, row
+from benchmarks.status import MISSED_STATUS
 from ritornello_api.dev import LocalCluster, LocalNode
 
 MIB = 1 << 20
@@ -125,9 +126,11 @@ async def measure(arguments: argparse.Namespace, node: LocalNode) -> int:
     print(row("Heartbeats", f"{beats / arguments.seconds:.0f}/s"))
     print(row("CPU", f"{used_s / arguments.seconds * 100:.0f} % of a core"))
     print(row("Lost leases", lost))
-    if max(held_bytes, after_bytes) <= GOAL_BYTES and not lost:
+    if lost:
+        raise RunError(f"{lost:,} leases were lost")
+    if max(held_bytes, after_bytes) <= GOAL_BYTES:
         return 0
-    print(f"missed the goal: {GOAL_BYTES / MIB:.0f} MiB, and no lease lost", file=sys.stderr)
+    print(f"missed the goal: {GOAL_BYTES / MIB:.0f} MiB", file=sys.stderr)
     return MISSED_STATUS
 
 

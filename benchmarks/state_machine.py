@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Self
 
 from benchmarks.machine import describe
+from benchmarks.status import MISSED_STATUS
 from ritornello_state import (
     Acquired,
     Applied,
@@ -399,7 +400,7 @@ def show(rows: list[Row]) -> None:
 
 
 def main() -> int:
-    """Run the benchmark, and print the table. Returns 1 if a goal was missed."""
+    """Run the benchmark, and print the table. Returns 3 if a goal was missed."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n", maxsplit=1)[0])
     parser.add_argument(
         "--sessions", type=int, default=1_000_000, help="stored sessions (1,000,000)"
@@ -431,7 +432,7 @@ def main() -> int:
         print("\nThe goals are for a million sessions, so they are only shown without --quick.")
         return 0
     show(rows)
-    return 1 if any(row.met is False for row in rows) else 0
+    return MISSED_STATUS if any(row.met is False for row in rows) else 0
 
 
 if __name__ == "__main__":
