@@ -1,192 +1,117 @@
 """Compares durable functions with other systems: `python -m benchmarks.functions`.
 
-A program (the *starter*) starts functions, and workers run them. A function is empty, or has three
-steps that do nothing. Each system is configured as its documentation recommends for work that must
-not be lost. All have the same number of worker processes, of concurrent functions in each, and of
-concurrent starts. The systems run in turns, each time with new servers and workers.
+A program (the *starter*) starts functions, and workers run them. Functions and steps do nothing.
+Each system is configured for speed, but so that it loses no work. All have the same number of
+worker processes and of concurrent starts. All but Restate, which pushes work to its workers, run
+that many functions at a time in each worker. The systems run in turns, each time with new servers
+and workers.
 
-The table has the functions per second if one core did all the work of the workers, the servers and
-the starter, and the time from a start until an idle worker runs the function. Both are medians of
-all rounds. Each round is also printed, to standard error, with the CPU seconds for 1,000 functions.
+The first table has the functions per second if one core did all the work of the workers, the
+servers and the starter. The second has the times of single runs in an idle system. Both have
+medians of all rounds, and a dash if a system is not measured with a load. The third has the goals.
+Each round is also printed, to standard error, with its CPU times.
 
 The servers run on this machine, with their data in a temporary directory, which should be on a real
-disk. Redis and PostgreSQL must be on PATH. If other programs use the machine, only the ratios are
-meaningful.
+disk. A system whose programs are not on PATH is skipped. If other programs use the machine, only
+the ratios are meaningful.
+
+Exit status: 0 if all goals were met, 3 if one was missed, 1 if the run failed.
 """
 
 import argparse
 import asyncio
-import json
 import shutil
 import signal
 import sys
 import tempfile
-from asyncio.subprocess import PIPE, Process
-from contextlib import AsyncExitStack
+from math import ceil
 from pathlib import Path
-from statistics import median
-from typing import Any, NamedTuple
 
-from benchmarks.function_peers.systems import SYSTEMS, Server, System
+from benchmarks.function_peers.loads import LOADS, Load, Unfinished
+from benchmarks.function_peers.measuring import Plan, measure
+from benchmarks.function_peers.report import Results, print_goals, print_tables
+from benchmarks.function_peers.system import System
+from benchmarks.function_peers.systems import SYSTEMS
 from benchmarks.machine import describe
-from benchmarks.markdown import head, row
-from benchmarks.programs import SystemFailed, cpu_s, last_words, running
-
-KINDS = {"plain": False, "3 steps": True}
-WARM_UP_S = 1.0
-ANSWER_TIMEOUT_S = 600.0
-
-_SETTLE_S = 0.2  # time for the last functions to be acknowledged
+from benchmarks.programs import SystemFailed
+from benchmarks.status import FAILED_STATUS, MISSED_STATUS
 
 
-class Figures(NamedTuple):
-    """The result of a system with one kind of function."""
-
-    rate: float  # functions per second
-    workers_s: float  # CPU time per 1,000 functions
-    servers_s: float
-    starter_s: float
-    repeated: float  # functions that ran more than once
-
-    @property
-    def per_core(self) -> float:
-        return 1000 / (self.workers_s + self.servers_s + self.starter_s)
-
-    def __str__(self) -> str:
-        said = (
-            f"{self.rate:>8,.0f} {self.per_core:>8,.0f} {self.workers_s:>8.2f} "
-            f"{self.servers_s:>8.2f} {self.starter_s:>8.2f}"
-        )
-        return f"{said}  repeated: {self.repeated:.0f}" if self.repeated else said
-
-
-class Found(NamedTuple):
-    """The results of a system in one round."""
-
-    figures: dict[str, Figures]
-    latencies_s: list[float]
+async def run(systems: list[System], loads: list[Load], plan: Plan, rounds: int) -> int:
+    """Measure all systems in turns, and print the tables. Returns the exit status."""
+    results: Results = {one.name: {} for one in systems}
+    has_failed = False
+    for number in range(rounds):
+        print(f"\nround {number + 1}", file=sys.stderr)
+        for system in systems:
+            found = results[system.name]
+            # To wait for the time limit again would take long, and show nothing new.
+            too_slow = [one for one in found if isinstance(found[one][0], Unfinished)]
+            due = [one for one in loads if one.name in system.loads and one not in too_slow]
+            try:
+                for load, result in (await measure(system, due, plan, number)).items():
+                    found.setdefault(load, []).append(result)
+            except SystemFailed as error:
+                print(error, file=sys.stderr)
+                has_failed = True
+    print_tables(results, loads)
+    is_met = print_goals(results, plan.limit_s)
+    if has_failed:
+        print("\nA system failed, so the tables lack some rounds.", file=sys.stderr)
+        return FAILED_STATUS
+    return 0 if is_met else MISSED_STATUS
 
 
-HEADS = f"{'':<44}{'/s':>8} {'per core':>8} {'workers':>8} {'servers':>8} {'starter':>8}"
+def named(text: str) -> list[System]:
+    """The system with exactly this name, or else all that have the text in their name."""
+    found = [one for one in SYSTEMS if text.lower() in one.name.lower()]
+    if not found:
+        names = "; ".join(one.name for one in SYSTEMS)
+        raise argparse.ArgumentTypeError(f"{text!r} matches none of: {names}")
+    return [one for one in found if one.name.lower() == text.lower()] or found
 
 
-async def ask(starter: Process, do: str, **plan: Any) -> Any:  # noqa: ANN401 - JSON
-    """Send a command to the starter, and return its answer."""
-    assert starter.stdin is not None and starter.stdout is not None  # noqa: S101, PT018 - for mypy
-    starter.stdin.write(json.dumps({"do": do, **plan}).encode() + b"\n")
-    line = await asyncio.wait_for(starter.stdout.readline(), ANSWER_TIMEOUT_S)
-    if not line:
-        raise SystemFailed("the starter exited unexpectedly")
-    return json.loads(line)
+def parse() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description="Compare durable functions with other systems.")
+    add, names = parser.add_argument, [one.name for one in LOADS]
+    add("--only", nargs="+", type=named, default=[SYSTEMS], help="systems, or parts of their names")
+    add("--loads", nargs="+", choices=names, default=names, help="(default: all)")
+    add("--rounds", type=int, default=3, help="best a multiple of 3 (default: 3)")
+    add("--seconds", type=float, default=3.0, help="duration of loads with many runs (default: 3)")
+    add("--scale", type=float, default=1.0, help="factor for steps, children and samples")
+    add("--limit", type=float, default=60.0, help="seconds for another system's run (default: 60)")
+    add("--processes", type=int, default=1, help="worker processes (default: 1)")
+    add("--directory", type=Path, help="directory for all data, on a real disk")
+    arguments = parser.parse_args()
+    for name in ("rounds", "seconds", "scale", "limit", "processes"):
+        if getattr(arguments, name) <= 0:
+            parser.error(f"--{name} must be above 0")
+    return arguments
 
 
-async def measure(system: System, directory: Path, arguments: argparse.Namespace) -> Found:
-    """Start a system and measure it."""
-    log = directory / "programs.log"
-    async with AsyncExitStack() as stack:
-        server: Server = await stack.enter_async_context(system.server(directory))
-        environment = {**server.environment, "FUNCTION_MARKS": str(directory / "marks")}
-        workers = [
-            (await stack.enter_async_context(running(command, log, environment))).pid
-            for command in system.workers(arguments.processes, arguments.concurrency)
-        ]
-        command = [sys.executable, "-m", "benchmarks.function_peers.starter", system.module]
-        starter = await stack.enter_async_context(
-            running(command, log, environment, stdin=PIPE, stdout=PIPE)
-        )
-        figures = {}
-        try:
-            for kind, steps in KINDS.items():
-                load = {"steps": steps, "at_a_time": arguments.concurrency}
-                await ask(starter, "load", seconds=WARM_UP_S, **load)
-                before = cpu_s(workers), cpu_s(server.processes)
-                answer = await ask(starter, "load", seconds=arguments.seconds, **load)
-                await asyncio.sleep(_SETTLE_S)
-                thousands = answer["done"] / 1000
-                figures[kind] = Figures(
-                    answer["done"] / answer["took_s"],
-                    (cpu_s(workers) - before[0]) / thousands,
-                    (cpu_s(server.processes) - before[1]) / thousands,
-                    answer["cpu_s"] / thousands,
-                    answer["repeated"],
-                )
-            return Found(figures, await ask(starter, "latencies", count=arguments.latencies))
-        except SystemFailed as error:
-            raise SystemFailed(f"{error}:\n{last_words(log)}") from error
-
-
-def summary(rounds: list[Found]) -> tuple[dict[str, Figures], float]:
-    """The medians of the figures by kind, and of the latency in ms."""
-    figures = {
-        kind: Figures(*map(median, zip(*(one.figures[kind] for one in rounds), strict=True)))
-        for kind in KINDS
-    }
-    return figures, median(one for found in rounds for one in found.latencies_s) * 1000
-
-
-def show(name: str, found: Found) -> None:
-    for kind, one in found.figures.items():
-        print(f"{name + ', ' + kind:<44}{one}", file=sys.stderr)
-    print(f"{'':<44}latency {median(found.latencies_s) * 1000:.1f} ms", file=sys.stderr)
-
-
-async def run(arguments: argparse.Namespace, directory: Path) -> None:
-    """Measure all systems in turns, and print a table."""
-    systems = [one for one in SYSTEMS if arguments.only.lower() in one.name.lower()]
+def main() -> int:
+    arguments = parse()
+    systems = [one for one in SYSTEMS if any(one in chosen for chosen in arguments.only)]
     for one in systems:
         if one.missing:
             print(f"Skipping {one.name}: {one.missing}", file=sys.stderr)
     systems = [one for one in systems if not one.missing]
-    if not systems:
-        return
-    found: dict[str, list[Found]] = {one.name: [] for one in systems}
-    for number in range(arguments.rounds):
-        print(f"\nround {number + 1}\n{HEADS}", file=sys.stderr)
-        for one in systems:
-            place = directory / f"{number}-{systems.index(one)}"
-            place.mkdir()
-            found[one.name].append(await measure(one, place, arguments))
-            show(one.name, found[one.name][-1])
-            shutil.rmtree(place, ignore_errors=True)
-    print(head("System", "Plain", "Three steps", "Start to begin, idle worker"))
-    for name, rounds in found.items():
-        figures, latency_ms = summary(rounds)
-        print(
-            row(name, *(f"{one.per_core:,.0f}" for one in figures.values()), f"{latency_ms:.0f} ms")
-        )
-
-
-def main() -> int:
-    about = "Compare durable functions with other systems."
-    parser = argparse.ArgumentParser(description=about)
-    parser.add_argument("--rounds", type=int, default=3, help="(default: 3)")
-    parser.add_argument(
-        "--seconds", type=float, default=5.0, help="duration of each load (default: 5)"
-    )
-    parser.add_argument("--processes", type=int, default=1, help="worker processes (default: 1)")
-    parser.add_argument(
-        "--concurrency", type=int, default=10, help="functions at a time per worker (default: 10)"
-    )
-    parser.add_argument(
-        "--latencies", type=int, default=10, help="number of latency samples (default: 10)"
-    )
-    parser.add_argument("--only", default="", help="only systems with this text in their name")
-    parser.add_argument("--directory", type=Path, help="directory for all data, on a real disk")
-    arguments = parser.parse_args()
+    loads = [
+        one._replace(size=ceil(one.size * arguments.scale))
+        for one in LOADS
+        if one.name in arguments.loads
+    ]
     directory = Path(tempfile.mkdtemp(prefix="ritornello-bench-", dir=arguments.directory))
     directory.chmod(0o711)  # PostgreSQL may run as another user
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop all programs, as with Ctrl-C
     print(describe(directory))
+    plan = Plan(directory, arguments.processes, arguments.seconds, arguments.limit)
     try:
-        asyncio.run(run(arguments, directory))
+        return asyncio.run(run(systems, loads, plan, arguments.rounds))
     except KeyboardInterrupt:
         return 130
-    except SystemFailed as error:
-        print(error, file=sys.stderr)
-        return 1
     finally:
         shutil.rmtree(directory, ignore_errors=True)
-    return 0
 
 
 if __name__ == "__main__":

@@ -1,13 +1,16 @@
-"""The commands of docs/performance.md exist, and the load generator speaks the current protocol."""
+"""The commands of docs/performance.md exist, and their loads work with the current code."""
 
 import re
 import shutil
+import subprocess
+import sys
 from importlib.util import find_spec
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
+from benchmarks.function_peers import loads, report
 from benchmarks.peers.__main__ import LOADS, compile_load, measure
 from benchmarks.peers.ritornello import Ritornello
 from ritornello.testing import LocalServer
@@ -37,3 +40,32 @@ def test_the_load_generator_completes_a_load(load: str, tmp_path: Path) -> None:
 
         burst = measure(compile_load(tmp_path), Local(tmp_path), load, callers=130, seconds=0.2)
     assert burst.rate > 0
+
+
+@pytest.mark.slow
+def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
+    tiny = ["--rounds=1", "--seconds=0.05", "--scale=0.003", f"--directory={tmp_path}"]
+    command = [sys.executable, "-m", "benchmarks.functions", "--only=Ritornello, 1 node", *tiny]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
+    assert done.returncode == 0, done.stderr
+    figures = re.findall(r"\| [\d,.]+ (?:m?s )?(?=\|)", done.stdout)
+    assert len(figures) == len(loads.LOADS), done.stdout
+
+
+@pytest.mark.parametrize(
+    ("name", "theirs", "said"),
+    [
+        ("plain", loads.Rate(1, loads.Cpu(2, 2, 2), 0), "| 6.00 | 5 | met |"),
+        ("plain", loads.Rate(1, loads.Cpu(1, 1, 1), 0), "| 3.00 | 5 | missed |"),
+        ("long", loads.Time(4), "| 2.00 | 1 | met |"),
+        ("long", loads.Time(1), "| 0.50 | 1 | missed |"),
+        ("fan-out", loads.Unfinished("slow"), "| over 30.0 | 1 | met |"),
+        ("wake-up", loads.Unfinished("slow"), "| - | 1 | unknown |"),
+    ],
+)
+def test_a_goal_needs_a_higher_rate_or_a_shorter_time(name, theirs, said, capsys) -> None:
+    (load,) = (one for one in loads.LOADS if one.name == name)
+    ours = loads.Rate(1, loads.Cpu(1, 0, 0), 0) if load.is_rate else loads.Time(2)
+    results = {report.OURS: {load: [ours]}, "Restate, 3 nodes": {load: [theirs]}}
+    assert report.print_goals(results, limit_s=60) == ("missed" not in said)
+    assert said in capsys.readouterr().out

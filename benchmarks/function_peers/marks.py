@@ -1,4 +1,4 @@
-"""Functions write a mark when they are done: the number of the function, and the time.
+"""Functions write a mark when they are done: their number or their result, and the time.
 
 A mark is appended to a file. Appending takes a microsecond, and costs the same for each system.
 """
@@ -6,9 +6,12 @@ A mark is appended to a file. Appending takes a microsecond, and costs the same 
 import os
 import struct
 import time
-from pathlib import Path
 
 VARIABLE = "FUNCTION_MARKS"  # environment variable with the path of the file
+
+# A function that waits for a message writes these marks too, and again in each replay.
+ENTERED = -1
+WAITS = -2
 
 _MARK = struct.Struct("=qd")
 _file = os.open(os.environ[VARIABLE], os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600)
@@ -26,5 +29,5 @@ def count() -> int:
 
 def read(since: int) -> list[tuple[int, float]]:
     """All marks except the first `since`, as (number, time)."""
-    found = Path(os.environ[VARIABLE]).read_bytes()[since * _MARK.size :]
+    found = os.pread(_file, (count() - since) * _MARK.size, since * _MARK.size)
     return list(_MARK.iter_unpack(found))

@@ -12,9 +12,11 @@ import json
 import random
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from types import ModuleType
+
+import uvloop
 
 from benchmarks.function_peers import marks
 
@@ -23,6 +25,14 @@ PATIENCE_S = 60.0  # longest time without a finished function
 
 _POLL_S = 0.001
 _AHEAD_S = 0.02  # a pause while far ahead; with a short one, polling would be most of the work
+_RUN_POLL_S = 0.01  # marks have their own time, so a slow poll does not change a figure
+_WAITER_S = 0.25  # time for a system to store that a function waits
+_SLEEPER_S = 2.0  # time for a function to leave its worker
+_MESSAGE = 7
+
+
+class Wrong(Exception):
+    """A run did not do what the load is meant to measure."""
 
 
 class Lost(Exception):
@@ -32,12 +42,20 @@ class Lost(Exception):
 class Starter:
     """Starts functions of one system, in threads, or in tasks if `start` is a coroutine."""
 
-    def __init__(self, start: Callable[..., Any], runner: asyncio.Runner) -> None:
-        self._start = start
+    def __init__(self, system: ModuleType, runner: asyncio.Runner) -> None:
+        self._system = system
+        self._start = system.start
         self._runner = runner
         self._numbers = itertools.count()
+        self._key = ""  # of the run that waits for a message
 
-    def load(self, *, steps: bool, seconds: float, at_a_time: int) -> dict[str, float]:
+    def plain(self, *, seconds: float, at_a_time: int) -> dict[str, float]:
+        return self._many(steps=False, seconds=seconds, at_a_time=at_a_time)
+
+    def stepped(self, *, seconds: float, at_a_time: int) -> dict[str, float]:
+        return self._many(steps=True, seconds=seconds, at_a_time=at_a_time)
+
+    def _many(self, *, steps: bool, seconds: float, at_a_time: int) -> dict[str, float]:
         """Start functions for `seconds`, and wait until all are done."""
         before, first = marks.count(), next(self._numbers) + 1
         cpu_s, begin_s = time.process_time(), time.monotonic()
@@ -81,17 +99,73 @@ class Starter:
             "cpu_s": cpu_s,
         }
 
-    def latencies(self, *, count: int) -> list[float]:
+    def starts(self, *, count: int, pause_s: float) -> list[float]:
         """Measure the time until an idle worker has run a function, in seconds."""
         found = []
         for _ in range(count):
-            time.sleep(random.random())  # a random moment between two polls of a worker
+            time.sleep(random.uniform(0, pause_s))
             before, begin_s = marks.count(), time.monotonic()
             starting = self._start(next(self._numbers), steps=False)
             if inspect.iscoroutine(starting):
                 self._runner.run(starting)
             found.append(_wait_for(1, before)[0][1] - begin_s)
         return found
+
+    def long(self, *, count: int) -> dict[str, float]:
+        """Measure the time from a start until the run has the results of all its steps."""
+        return self._timed(self._system.begin("long", count), sum(range(count)))
+
+    def fan_out(self, *, count: int) -> dict[str, float]:
+        """Measure the time from a start until the run has the results of all its children."""
+        return self._timed(self._system.begin("parent", count), sum(range(count)))
+
+    def messages(self, *, count: int) -> list[float]:
+        """Measure the time until a waiting function has a message, each time with a new run."""
+        found = []
+        for _ in range(count):
+            self._runner.run(self._let_wait("waiter", 0, _WAITER_S))
+            found.append(self._timed(self._system.send(self._key, _MESSAGE), _MESSAGE)["took_s"])
+        return found
+
+    def fall_asleep(self, *, count: int) -> None:
+        """Prepare `wake_up`: let a run do its steps, and leave its worker."""
+        self._runner.run(self._let_wait("sleeper", count, _SLEEPER_S))
+
+    def wake_up(self, *, count: int) -> dict[str, float]:
+        """Measure the time from a message until the run is replayed, and has the message."""
+        before = marks.count()
+        found = self._timed(self._system.send(self._key, _MESSAGE), sum(range(count)) + _MESSAGE)
+        if marks.ENTERED not in dict(marks.read(before)):
+            raise Wrong("the run had not left its worker, so it was not replayed")
+        return found
+
+    async def _let_wait(self, name: str, count: int, pause_s: float) -> None:
+        before = marks.count()
+        self._key = await self._system.begin(name, count)
+        await _first_mark(before, lambda number: number == marks.WAITS)
+        await asyncio.sleep(pause_s)
+
+    def _timed(self, request: Awaitable[object], expected: int) -> dict[str, float]:
+        """Measure the time from a request until a run has its result."""
+
+        async def timed() -> dict[str, float]:
+            before, cpu_s, begin_s = marks.count(), time.process_time(), time.monotonic()
+            await request
+            cpu_s = time.process_time() - cpu_s
+            result, end_s = await _first_mark(before, lambda number: number >= 0)
+            if result != expected:
+                raise Wrong(f"the result is {result}, but must be {expected}")
+            return {"took_s": end_s - begin_s, "cpu_s": cpu_s}
+
+        return self._runner.run(timed())
+
+
+async def _first_mark(before: int, is_wanted: Callable[[int], bool]) -> tuple[int, float]:
+    while True:
+        for number, time_s in marks.read(before):
+            if is_wanted(number):
+                return number, time_s
+        await asyncio.sleep(_RUN_POLL_S)
 
 
 def _wait_for(functions: int, before: int) -> list[tuple[int, float]]:
@@ -112,8 +186,8 @@ def _wait_for(functions: int, before: int) -> list[tuple[int, float]]:
 
 def main() -> None:
     module = importlib.import_module(sys.argv[1])
-    with asyncio.Runner() as runner:
-        starter = Starter(module.start, runner)
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        starter = Starter(module, runner)
         for line in sys.stdin:
             plan = json.loads(line)
             print(json.dumps(getattr(starter, plan.pop("do"))(**plan)), flush=True)

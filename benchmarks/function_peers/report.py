@@ -1,0 +1,84 @@
+"""The tables of the comparison, and its goals."""
+
+from statistics import median
+from typing import NamedTuple
+
+from benchmarks.function_peers.loads import Load, Result, Unfinished
+from benchmarks.markdown import head, row
+
+Results = dict[str, dict[Load, list[Result]]]  # system -> load -> the result of each round
+
+OURS = "Ritornello, 3 nodes"
+
+
+class Goal(NamedTuple):
+    other: str  # a system
+    load: str
+    ratio: float = 1.0  # how many times as fast `OURS` should be
+
+
+GOALS = (
+    Goal("Restate, 3 nodes", "plain", 5),
+    Goal("Restate, 3 nodes", "steps", 4),
+    *(
+        Goal("Restate, 3 nodes", load)
+        for load in ("plain-200", "steps-200", "message", "long", "wake-up", "fan-out")
+    ),
+    *(
+        Goal(f"Dramatiq, Redis {fsync}", load)
+        for fsync in ("always", "everysec")
+        for load in ("plain", "steps")
+    ),
+)
+
+
+def _figure(rounds: list[Result]) -> float | None:
+    """The median of the rounds that finished."""
+    figures = [one.figure for one in rounds if not isinstance(one, Unfinished)]
+    return median(figures) if figures else None
+
+
+def _cell(load: Load, rounds: list[Result]) -> str:
+    figure = _figure(rounds)
+    if figure is None:
+        return str(rounds[0]) if rounds else "-"
+    if load.is_rate:
+        return f"{figure:,.0f}"
+    if figure >= 1:
+        return f"{figure:.1f} s"
+    return f"{figure * 1000:.{1 if figure < 0.01 else 0}f} ms"
+
+
+def print_tables(results: Results, loads: list[Load]) -> None:
+    for title, columns in (
+        ("Runs per second and core", [one for one in loads if one.is_rate]),
+        ("Time", [one for one in loads if not one.is_rate]),
+    ):
+        if names := [name for name, found in results.items() if found.keys() & columns]:
+            print(head(title, *(one.heading for one in columns)))
+            for name in names:
+                print(row(name, *(_cell(one, results[name].get(one, [])) for one in columns)))
+
+
+def print_goals(results: Results, limit_s: float) -> bool:
+    """Print the goals for which both systems were measured. Returns whether none was missed."""
+    loads = {one.name: one for one in results.get(OURS, {})}
+    rows = []
+    for goal in GOALS:
+        load = loads.get(goal.load)
+        if load is None or load not in results.get(goal.other, {}):
+            continue
+        ours, theirs = (_figure(results[one][load]) for one in (OURS, goal.other))
+        if ours and theirs:
+            ratio = ours / theirs if load.is_rate else theirs / ours
+            said, verdict = f"{ratio:.2f}", "met" if ratio >= goal.ratio else "missed"
+        # An unfinished wake-up may not even have begun, so it gives no bound.
+        elif ours and limit_s / ours >= goal.ratio and load.command != "wake_up":
+            said, verdict = f"over {limit_s / ours:.1f}", "met"
+        else:
+            said, verdict = "-", "unknown"
+        rows.append((goal.other, load.heading, said, f"{goal.ratio:g}", verdict))
+    if rows:
+        print(head(f"{OURS}, against", "Load", "Times as fast", "Goal", "Verdict"))
+        print("\n".join(row(*one) for one in rows))
+    return all(verdict != "missed" for *_, verdict in rows)
