@@ -9,7 +9,7 @@ and workers.
 The first table has the functions per second if one core did all the work of the workers, the
 servers and the starter. The second has the times of single runs in an idle system. Both have
 medians of all rounds, and a dash if a system is not measured with a load. The third has the goals.
-Each round is also printed, to standard error, with its CPU times.
+Each round is also printed, to standard error, with its CPU times. Temporal has only one round.
 
 The servers run on this machine, with their data in a temporary directory, which should be on a real
 disk. A system whose programs are not on PATH is skipped. If other programs use the machine, only
@@ -44,6 +44,8 @@ async def run(systems: list[System], loads: list[Load], plan: Plan, rounds: int)
     for number in range(rounds):
         print(f"\nround {number + 1}", file=sys.stderr)
         for system in systems:
+            if system.is_slow and number > 0:
+                continue
             found = results[system.name]
             # To wait for the time limit again would take long, and show nothing new.
             too_slow = [one for one in found if isinstance(found[one][0], Unfinished)]

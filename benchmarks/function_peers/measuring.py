@@ -85,10 +85,11 @@ class Bench(NamedTuple):
     async def _single_run(self, load: Load) -> Time | Unfinished:
         limit_s = None if self.system.is_ours else self.plan.limit_s
         if load.command == "wake_up":
+            steps_s = limit_s and 3 * limit_s  # the steps are not what this load measures
             try:
-                await asyncio.wait_for(self.ask("fall_asleep", count=load.size), limit_s)
+                await asyncio.wait_for(self.ask("fall_asleep", count=load.size), steps_s)
             except TimeoutError:
-                return Unfinished(f"the steps take over {limit_s:g} s")
+                return Unfinished(f"the steps take over {steps_s:g} s")
         try:
             async with asyncio.timeout(limit_s):
                 answer, cpu = await self._with_cpu(load.command, count=load.size)

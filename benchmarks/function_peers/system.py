@@ -15,6 +15,7 @@ from ritornello_api.dev import HOST
 
 PEERS = "benchmarks.function_peers"
 
+_ALL_LOADS = tuple(one.name for one in LOADS)
 _SOURCES = {
     "redis-server": "apt-get install redis-server",
     "initdb": "apt-get install postgresql",
@@ -50,8 +51,9 @@ class System(NamedTuple):
     workers: Workers
     packages: tuple[str, ...] = ()  # required Python packages
     programs: tuple[str, ...] = ()  # required programs
-    loads: tuple[str, ...] = tuple(one.name for one in LOADS)
+    loads: tuple[str, ...] = _ALL_LOADS
     polls: bool = False  # whether an idle worker looks for work at intervals
+    is_slow: bool = False  # a round takes minutes, so it has only one
 
     @property
     def is_ours(self) -> bool:
