@@ -15,7 +15,7 @@ The servers run on this machine, with their data in a temporary directory, which
 disk. A system whose programs are not on PATH is skipped. If other programs use the machine, only
 the ratios are meaningful.
 
-Exit status: 0 if all goals were met, 3 if one was missed, 1 if the run failed.
+Exit status: 3 if a measured goal was missed, 1 if the run failed, and otherwise 0.
 """
 
 import argparse
@@ -57,7 +57,7 @@ async def run(systems: list[System], loads: list[Load], plan: Plan, rounds: int)
                 print(error, file=sys.stderr)
                 has_failed = True
     print_tables(results, loads)
-    is_met = print_goals(results, plan.limit_s)
+    is_met = print_goals(results)
     if has_failed:
         print("\nA system failed, so the tables lack some rounds.", file=sys.stderr)
         return FAILED_STATUS

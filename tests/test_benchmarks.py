@@ -59,7 +59,6 @@ def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
         ("plain", loads.Rate(1, loads.Cpu(1, 1, 1), 0), "| 3.00 | 5 | missed |"),
         ("long", loads.Time(4), "| 2.00 | 1 | met |"),
         ("long", loads.Time(1), "| 0.50 | 1 | missed |"),
-        ("fan-out", loads.Unfinished("slow"), "| over 30.0 | 1 | met |"),
         ("wake-up", loads.Unfinished("slow"), "| - | 1 | unknown |"),
     ],
 )
@@ -67,5 +66,5 @@ def test_a_goal_needs_a_higher_rate_or_a_shorter_time(name, theirs, said, capsys
     (load,) = (one for one in loads.LOADS if one.name == name)
     ours = loads.Rate(1, loads.Cpu(1, 0, 0), 0) if load.is_rate else loads.Time(2)
     results = {report.OURS: {load: [ours]}, "Restate, 3 nodes": {load: [theirs]}}
-    assert report.print_goals(results, limit_s=60) == ("missed" not in said)
+    assert report.print_goals(results) == ("missed" not in said)
     assert said in capsys.readouterr().out

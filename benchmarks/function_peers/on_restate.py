@@ -9,6 +9,7 @@
 Granian serves `app`. As a program, this module serves the sleeper with Hypercorn.
 """
 
+import gc
 import os
 from datetime import timedelta
 from functools import cache
@@ -21,6 +22,8 @@ from hypercorn.asyncio import serve
 from hypercorn.config import Config
 
 from benchmarks.function_peers.marks import ENTERED, VARIABLE, WAITS, leave
+
+gc.set_threshold(20_000)  # as `ritornello run` does for many runs at a time
 
 # Only the handler knows the id of its awakeable, so it leaves the id here for the starter.
 _AWAKEABLE = Path(os.environ[VARIABLE]).with_name("awakeable")

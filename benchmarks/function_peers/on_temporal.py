@@ -10,6 +10,7 @@
 """
 
 import asyncio
+import gc
 import os
 import sys
 from datetime import timedelta
@@ -22,6 +23,8 @@ from temporalio.client import Client
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from benchmarks.function_peers.marks import ENTERED, WAITS, leave
+
+gc.set_threshold(20_000)  # as `ritornello run` does for many runs at a time
 
 _QUEUE, _UNCACHED_QUEUE = "functions", "uncached"
 _CHILDREN_AT_A_TIME = 1_000  # a workflow may have at most 2,000 pending children

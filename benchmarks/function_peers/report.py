@@ -1,5 +1,6 @@
 """The tables of the comparison, and its goals."""
 
+from math import inf
 from statistics import median
 from typing import NamedTuple
 
@@ -33,15 +34,15 @@ GOALS = (
 
 
 def _figure(rounds: list[Result]) -> float | None:
-    """The median of the rounds that finished."""
-    figures = [one.figure for one in rounds if not isinstance(one, Unfinished)]
-    return median(figures) if figures else None
+    """The median of the rounds. None unless most of them have finished."""
+    figures = [inf if isinstance(one, Unfinished) else one.figure for one in rounds]
+    return median(figures) if figures and median(figures) < inf else None
 
 
 def _cell(load: Load, rounds: list[Result]) -> str:
     figure = _figure(rounds)
     if figure is None:
-        return str(rounds[0]) if rounds else "-"
+        return next((str(one) for one in rounds if isinstance(one, Unfinished)), "-")
     if load.is_rate:
         return f"{figure:,.0f}"
     if figure >= 1:
@@ -60,7 +61,7 @@ def print_tables(results: Results, loads: list[Load]) -> None:
                 print(row(name, *(_cell(one, results[name].get(one, [])) for one in columns)))
 
 
-def print_goals(results: Results, limit_s: float) -> bool:
+def print_goals(results: Results) -> bool:
     """Print the goals for which both systems were measured. Returns whether none was missed."""
     loads = {one.name: one for one in results.get(OURS, {})}
     rows = []
@@ -72,10 +73,7 @@ def print_goals(results: Results, limit_s: float) -> bool:
         if ours and theirs:
             ratio = ours / theirs if load.is_rate else theirs / ours
             said, verdict = f"{ratio:.2f}", "met" if ratio >= goal.ratio else "missed"
-        # An unfinished wake-up may not even have begun, so it gives no bound.
-        elif ours and limit_s / ours >= goal.ratio and load.command != "wake_up":
-            said, verdict = f"over {limit_s / ours:.1f}", "met"
-        else:
+        else:  # the other system may be slow, or hang because of its set-up
             said, verdict = "-", "unknown"
         rows.append((goal.other, load.heading, said, f"{goal.ratio:g}", verdict))
     if rows:
