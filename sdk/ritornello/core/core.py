@@ -323,6 +323,8 @@ class Core:
         call: Callable[[Any], object],
         argument: Any,  # noqa: ANN401 - of any type
         here: asyncio.AbstractEventLoop | None = None,
+        *,
+        is_urgent: bool = False,
     ) -> None:
         """Call a function in the core's thread. Raises `ClientClosed`.
 
@@ -335,7 +337,7 @@ class Core:
             if here is None:
                 mailbox.post(call, argument)
             else:
-                mailbox.post_soon(call, argument, here)
+                mailbox.post_soon(call, argument, here, is_urgent=is_urgent)
         except RuntimeError as error:
             raise ClientClosed("the client is closed") from error
 
@@ -351,6 +353,8 @@ class Core:
         if self._is_closed or mailbox.loop.is_closed():  # no next turn, or an error to raise
             mailbox.post(call, argument)
         else:
+            if mailbox.has_calls:  # several tasks go on, so their next requests can share a commit
+                self._thread.mailbox.gather()
             mailbox.post_soon(call, argument, self._thread.loop)
 
     def run(
@@ -393,8 +397,8 @@ class Core:
             raise ClientClosed("the client is closed")
         if home is None:
             self.post(self._ask, request, here)
-        else:  # at once: the work is repeated if the program dies before the request is sent
-            self.post(home.ask, request)
+        else:  # urgent: the work is repeated if the program dies before the request is sent
+            self.post(home.ask, request, here, is_urgent=True)
 
     def _ask(self, request: Request) -> None:
         self._main.start()

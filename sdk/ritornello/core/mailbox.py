@@ -10,15 +10,20 @@ import contextlib
 import logging
 from collections import deque
 from collections.abc import Callable
+from contextvars import Context
 from typing import Any
 
 _log = logging.getLogger("ritornello")
+
+GATHER_S = 0.005  # as long as a busy thread may keep the interpreter anyway
+# Tasks that got their answers together need different numbers of turns for their next requests.
+_GATHER_TURNS = 3
 
 
 class Mailbox:
     """Runs calls from any thread in an event loop."""
 
-    __slots__ = ("_calls", "_is_closed", "_is_woken", "_waker", "loop")
+    __slots__ = ("_calls", "_gathering", "_is_closed", "_is_woken", "_waker", "loop")
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -26,6 +31,16 @@ class Mailbox:
         self._is_woken = False
         self._is_closed = False
         self._waker: asyncio.AbstractEventLoop | None = None  # will call `_wake_late` soon
+        self._gathering: asyncio.TimerHandle | None = None  # will call `run_calls` soon
+
+    @property
+    def has_calls(self) -> bool:
+        return bool(self._calls)
+
+    def gather(self) -> None:
+        """Expect several calls, and run them together within `GATHER_S`. Called in the loop."""
+        if self._gathering is None:
+            self._gathering = self.loop.call_later(GATHER_S, self.run_calls)
 
     def post(self, call: Callable[[Any], object], argument: Any) -> None:  # noqa: ANN401 - of any type
         """Schedule a call in the loop. Raises RuntimeError if the loop is closed."""
@@ -41,19 +56,25 @@ class Mailbox:
         call: Callable[[Any], object],
         argument: Any,  # noqa: ANN401 - of any type
         here: asyncio.AbstractEventLoop,
+        *,
+        is_urgent: bool = False,
     ) -> None:
         """Like `post`, but wake the loop after this turn of `here`, the loop of the caller.
 
         So all tasks that post a call in this turn cause one wake-up. If one of them blocks `here`,
-        the call is late.
+        the call is late. An urgent call waits only after `gather`, which limits that delay.
         """
         one = (call, argument)
         self._calls.append(one)
         if self._is_closed:
             self._refuse(one)
-        elif not self._is_woken and self._waker is not here:
+        elif self._is_woken:
+            return
+        elif is_urgent and self._gathering is None:  # after `append`, or the timer could miss it
+            self._wake_for(one)
+        elif self._waker is not here:
             self._waker = here
-            here.call_soon(self._wake_late)
+            here.call_soon(self._wake_late, here, _GATHER_TURNS, context=Context())
 
     def _wake_for(self, one: tuple[Callable[..., object], Any]) -> None:
         try:
@@ -61,7 +82,10 @@ class Mailbox:
         except RuntimeError:
             self._refuse(one)
 
-    def _wake_late(self) -> None:
+    def _wake_late(self, here: asyncio.AbstractEventLoop, turns: int) -> None:
+        if turns and self._gathering is not None:
+            here.call_soon(self._wake_late, here, turns - 1)
+            return
         self._waker = None
         if not self._is_woken:
             self.wake()
@@ -98,6 +122,9 @@ class Mailbox:
     def run_calls(self) -> None:
         """Run all posted calls. Called in the loop."""
         self._is_woken = False  # reset this first, so that new calls wake the loop again
+        if self._gathering is not None:
+            self._gathering.cancel()
+            self._gathering = None
         calls = self._calls
         try:
             while calls:

@@ -18,6 +18,7 @@ class Loop:
 
     def __init__(self) -> None:
         self.woken = 0
+        self.call_later = Mock()
 
     def call_soon_threadsafe(self, _: object) -> None:
         self.woken += 1
@@ -48,6 +49,28 @@ async def test_an_urgent_call_takes_earlier_ones_along() -> None:
     assert loop.woken == 1
     mailbox.run_calls()
     assert done == [1, 2]
+
+
+async def test_gathered_calls_of_several_turns_cause_one_wake_up() -> None:
+    loop, here, done = Loop(), asyncio.get_running_loop(), list[int]()
+    mailbox = Mailbox(loop)
+    mailbox.gather()
+    for number in range(4):
+        assert loop.woken == 0
+        mailbox.post_soon(done.append, number, here, is_urgent=True)
+        await asyncio.sleep(0)
+    assert loop.woken == 1
+    mailbox.run_calls()
+    assert done == [0, 1, 2, 3]
+    mailbox.post_soon(done.append, 4, here, is_urgent=True)
+    assert loop.woken == 2, "no timer would run this call"
+
+
+async def test_a_gathered_call_is_run_although_its_caller_blocks() -> None:
+    mailbox, done = Mailbox(asyncio.get_running_loop()), asyncio.Future[int]()
+    mailbox.gather()
+    mailbox.post_soon(done.set_result, 1, Mock(), is_urgent=True)
+    assert await asyncio.wait_for(done, 20) == 1
 
 
 def test_a_mailbox_keeps_no_call_for_a_closed_loop() -> None:
