@@ -1,9 +1,12 @@
 """The double queue: new operations wait in the *intake*, sent batches in *confirm*.
 
 Operations collect in the intake while batches are in flight, and become the next batch. So there
-are fewer batches under load, and a single operation is sent at once. There are no timers and no
-delays: the intake is checked in each turn of the node (see `Replica.turn`), and a new operation
-asks for one.
+are fewer batches under load, and a single operation is sent at once. The intake is checked in each
+turn of the node (see `Replica.turn`), and a new operation asks for one.
+
+Callers that once fall into two batches would take turns for ever, with twice the commits. So a few
+operations that have missed a larger batch *linger* after its commit, until another operation
+arrives, or for `linger_ms`.
 
 A batch keeps its sequence number and its bytes until it is answered, even if it is sent again. So
 the state machine recognises a repeated batch. Batches of one node never overtake each other: after
@@ -25,7 +28,7 @@ from time import perf_counter
 from typing import Any, Final, Protocol
 
 from ritornello_cluster.consensus.guards import ALL_GUARDS, Guards
-from ritornello_cluster.consensus.host import Host
+from ritornello_cluster.consensus.host import Host, Timer
 from ritornello_cluster.failures import (
     NoLeader,
     NoRoom,
@@ -68,6 +71,8 @@ class QueueSettings:
     pipelined_batches: int = 4  # limit for batches in flight, while many operations wait
     pipeline_from_operations: int = 512  # with fewer waiting, only one batch is in flight
     batch_operations: int = 1024  # limit for a batch, if others are in flight
+    linger_below_operations: int = 32  # a larger batch is better applied during the next commit
+    linger_ms: int = 2  # the longest wait for the next operation
     resend_after_ms: int = bounded(
         3000,
         100,
@@ -205,6 +210,7 @@ class DoubleQueue:
         self._intake_weight = 0
         # Number of operations in the intake that are behind others (see the module's docstring).
         self._ordered = 0
+        self._lingering: Timer | None = None
         self._confirm: dict[int, Batch] = {}  # by sequence, oldest first
         self._uncommitted = 0  # number of batches in `_confirm` that are not committed
         self._sequence = 0
@@ -301,8 +307,14 @@ class DoubleQueue:
             self._ordered += 1
         if deadline_s < self._earliest_s:  # noqa: PLR1730 - faster than min()
             self._earliest_s = deadline_s
-        self._sender.need_turn()
+        self._send_soon()
         return waiting
+
+    def _send_soon(self) -> None:
+        if self._lingering is not None:
+            self._lingering.cancel()
+            self._lingering = None
+        self._sender.need_turn()
 
     def _refuse(self, callback: Callback, failure: Failure) -> None:
         self.failed[failure.code] += 1
@@ -448,7 +460,7 @@ class DoubleQueue:
         if not self._is_flowing and self._probe_s is None:
             self._start_stream()
         settings = self._settings
-        while self._intake and self._may_send:
+        while self._intake and self._lingering is None and self._may_send:
             if self._uncommitted and not (
                 self._uncommitted < settings.pipelined_batches
                 and len(self._intake) >= settings.pipeline_from_operations
@@ -673,8 +685,15 @@ class DoubleQueue:
                     batch.committed_s = perf_counter()
                     self._uncommitted -= 1
                     self._probe_s = None
+                    self._linger_after(batch)
                 return batch
         return None
+
+    def _linger_after(self, batch: Batch) -> None:
+        settings = self._settings
+        are_few = 0 < self._intake_weight < len(batch.waiting) < settings.linger_below_operations
+        if are_few and self._lingering is None:
+            self._lingering = self._host.call_later(settings.linger_ms / 1000, self._send_soon)
 
     def mark_uncommitted(self, batch: Batch) -> None:
         """Record that the result of a committed batch is unknown here, so it must be sent again."""

@@ -103,6 +103,33 @@ def test_operations_that_arrive_during_a_commit_share_the_next_batch() -> None:
     assert bench.answers == {}
 
 
+def after_a_commit(committed: int, waiting: int) -> Bench:
+    bench = Bench()
+    bench.submit(*range(committed))
+    bench.run()
+    bench.submit(*range(committed, committed + waiting))
+    bench.apply(bench.sent[0][0])
+    return bench
+
+
+def test_a_late_operation_joins_the_next_ones_of_a_larger_batch() -> None:
+    bench = after_a_commit(3, 1)
+    bench.submit(4, 5, 6)
+    bench.run()
+    assert bench.sizes == [3, 4]
+
+
+def test_a_late_operation_waits_for_2_ms_at_most() -> None:
+    bench = after_a_commit(3, 1)
+    bench.run(0.002)
+    assert bench.sizes == [3, 1]
+
+
+@pytest.mark.parametrize("sizes", [[1, 1], [32, 1]])
+def test_other_operations_do_not_linger(sizes: list[int]) -> None:
+    assert after_a_commit(*sizes).sizes == sizes
+
+
 def test_many_waiting_operations_make_several_batches() -> None:
     settings = QueueSettings(pipelined_batches=3, pipeline_from_operations=4, batch_operations=5)
     bench = Bench(settings)

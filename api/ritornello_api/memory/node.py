@@ -72,7 +72,8 @@ class MemoryNode:
             HistorySettings(),
         )
         self.machine.apply(1, encode_members(_MEMBERS))
-        self.queue = DoubleQueue(NODE_ID, self._started_ms, loop, self, QueueSettings())
+        at_once = QueueSettings(linger_below_operations=0)  # `_wait_until_idle` waits for no timer
+        self.queue = DoubleQueue(NODE_ID, self._started_ms, loop, self, at_once)
         self.queue.term = TERM
         self.queue.may_order = True
         self.reaper = Reaper(
