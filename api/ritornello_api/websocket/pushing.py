@@ -77,16 +77,21 @@ class Pusher:
     def push(self) -> None:
         """Ask for sessions if there is room, and credit that no other Acquire may use up."""
         waiting = self._waiting
-        if len(waiting) == _AHEAD or not all(one.asks for one in waiting):
-            return
         credit = self.credit - sum(one.count for one in waiting)
         if credit <= 0 or self._is_stopped or self._timer:
+            return
+        most = min(AT_ONCE, self._waiters.count_max)
+        for waiter in waiting:
+            if not waiter.asks:  # its next Acquire can use the new credit too
+                if self._has_room():
+                    waiter.count = min(waiter.count + credit, most)
+                return
+        if len(waiting) == _AHEAD:
             return
         if not self._has_room():
             self._later()
             return
-        count = min(credit, AT_ONCE, self._waiters.count_max)
-        waiter = self._waiters.ask(self.themes, count, self._consumer, self._found)
+        waiter = self._waiters.ask(self.themes, min(credit, most), self._consumer, self._found)
         if not waiter.is_over:
             self._waiting.append(waiter)
 

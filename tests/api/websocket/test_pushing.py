@@ -53,6 +53,16 @@ def test_unused_credit_is_for_later_sessions() -> None:
     assert pushed == ["1", "2", "3"]
 
 
+def test_credit_that_came_in_pieces_needs_one_acquire() -> None:
+    node, pusher, pushed = push(0)
+    for _ in range(3):
+        pusher.add_credit((THEME,), 1)
+    node.cluster.do(*(op.New(THEME, repeat_after_ms=0) for _ in range(5)))
+    node.commit_all()
+    assert pushed == ["1", "2", "3"]
+    assert node.submitted == 1
+
+
 def test_dropped_credit_is_not_used_again() -> None:
     node, pusher, pushed = push(10)
     pusher.add_credit((THEME,), 1)
