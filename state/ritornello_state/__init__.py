@@ -42,6 +42,7 @@ from ritornello_state.codec import (
     encode,
     encode_batch,
     encode_fields,
+    targets_of_send,
     themes_of_new,
 )
 from ritornello_state.deletions import Deleted
@@ -103,5 +104,6 @@ __all__ = [
     "encode_batch",
     "encode_fields",
     "load",
+    "targets_of_send",
     "themes_of_new",
 ]

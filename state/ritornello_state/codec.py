@@ -33,6 +33,9 @@ BATCH_VERSION: Final = 1
 
 # How `New` begins, with or without a `group`, if its theme has a name: these numbers have 32 bits
 _NEW: Final = re.compile(rb"[\x99\x9a]\x01\xce([\x80-\xff].{3})", re.DOTALL)
+# How `Send` begins if it names such a theme and a key, up to the key's length
+_SEND: Final = re.compile(rb"\x95\x19\x92\xce([\x80-\xff].{3})\xc4(.)", re.DOTALL)
+_SEARCHED_BYTES: Final = 16_384  # limits the work for data that looks like many operations
 
 # The deepest valid nesting: batch, operations, Idempotent, Txn, operation, settings, setting.
 _DEPTH_MAX: Final = 8
@@ -233,6 +236,14 @@ def themes_of_new(batch: bytes) -> list[int]:
     Finds only themes with a name. Data of a session can look like a new session.
     """
     return [int.from_bytes(one) for one in _NEW.findall(batch)]
+
+
+def targets_of_send(batch: bytes) -> list[tuple[int, bytes]]:
+    """Like `themes_of_new`, for the themes and keys of the first messages in a batch."""
+    return [
+        (int.from_bytes(one[1]), batch[one.end() : one.end() + ord(one[2])])
+        for one in _SEND.finditer(batch, 0, _SEARCHED_BYTES)
+    ]
 
 
 def _explain_prefix(data: bytes) -> UnsupportedVersion | Malformed:

@@ -180,7 +180,7 @@ class FakeCluster:
         now_ms = 1_000_000 + int(self.loop.time() * 1000)
         number = next(self._sequence)
         batch = encode_batch("all", 1, number, 1, [encode(Tick(now_ms)), *encoded])
-        applied = self.machine.apply(number + 1, batch)
+        applied = self.machine.apply(self.machine.applied_index + 1, batch)
         results: list[Result] = list(applied.results)[1:]
         for result, callback in zip(results, callbacks, strict=True):
             if callback is not None:

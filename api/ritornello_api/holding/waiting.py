@@ -7,8 +7,9 @@ empty. After an empty answer, or if there is no leader, the waiter goes back to 
 queue.
 
 If a new session is on its way to the log, the Acquire follows at once, so that both are committed
-together. If such an early Acquire gets nothing, perhaps because the session is not due yet, the
-next one for this theme is sent a second later at the earliest.
+together. The same holds for a message that wakes a session. If such an early Acquire gets nothing,
+perhaps because the session is not due yet, the next one for this theme is sent a second later at
+the earliest.
 
 The node always waits for the answer of an Acquire, even if the caller has given up, because the
 answer may contain sessions that must then be stored again.
@@ -23,10 +24,10 @@ from typing import Final
 from ritornello_api.gateway import Gateway
 from ritornello_api.words.answers import SessionView
 from ritornello_cluster.failures import NoLeader, Overloaded
-from ritornello_state import Applied, Failure, encode, themes_of_new
+from ritornello_state import Applied, Failure, Phase, encode, targets_of_send, themes_of_new
 from ritornello_state.errors import LimitExceeded
 from ritornello_state.limits import HOUR_MS
-from ritornello_state.operations import Acquire
+from ritornello_state.operations import Acquire, Target
 
 _CHECK_S: Final = 1.0  # interval of the check for due sessions that no batch has reported
 _IN_VAIN_S: Final = 1.0  # after an empty answer, a theme has no early Acquires for this time
@@ -155,15 +156,27 @@ class Waiters:
                 self._loop.call_soon(self._serve_expected)
             self._expected[theme] = self._expected.get(theme, 0) + 1
 
+    def expect_message(self, target: Target) -> None:
+        """Like `expect`, for a session that is about to get a message."""
+        if self._lines:
+            for theme in self._woken([target]):
+                self.expect(theme)
+
+    def _woken(self, targets: Iterable[Target]) -> list[int]:
+        """The themes of those sessions that a message makes due."""
+        found = map(self._gateway.outline, dict.fromkeys(targets))
+        return [one.theme for one in found if one is not None and one.phase is Phase.WAITING]
+
     def _serve_expected(self) -> None:
         expected, self._expected = self._expected, {}
         for theme, count in expected.items():
             self._serve(theme, count)
 
     def _on_logged(self, batch: bytes) -> None:
-        """Look for waiters for the sessions that a batch of another node creates."""
-        for theme, count in Counter(themes_of_new(batch)).items():
-            self._serve(theme, count)
+        """Look for waiters for the sessions that a batch of another node creates or wakes."""
+        if themes := themes_of_new(batch) + self._woken(targets_of_send(batch)):
+            for theme, count in Counter(themes).items():
+                self._serve(theme, count)
 
     def _refused(self, waiter: Waiter) -> Failure | None:
         """The failure if the waiter exceeds a limit of the cluster or of this node, else None."""

@@ -508,6 +508,10 @@ class Service:
         is_it = found and (epoch is None or self._gateway.epoch(found) == epoch)
         return found if is_it else target
 
+    def _send(self, request: ask.Send) -> None:
+        self._front.waiters.expect_message(request.target)
+        self._transact(request)
+
     def _transact(self, request: ask.TxnRequest | ask.Txn) -> None:
         """Do one operation, or all operations of a transaction."""
         operations = request.operations if isinstance(request, ask.Txn) else (request,)
@@ -778,7 +782,7 @@ class Service:
             ask.Publish: Service._change,
             ask.ResetFailures: Service._change,
             ask.Link: Service._link,
-            ask.Send: Service._transact,
+            ask.Send: Service._send,
             ask.Touch: Service._transact,
             ask.Unpark: Service._transact,
             ask.Take: Service._take,

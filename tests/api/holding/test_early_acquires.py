@@ -9,6 +9,7 @@ from ritornello_api.holding.waiting import Waiters
 from ritornello_state import encode, encode_batch, themes_of_new
 from ritornello_state import operations as op
 from tests.api.fakes import Answers, FakeCluster
+from tests.state.driver import LEVEL_7
 
 SHIP, BILL = theme_number("ship"), theme_number("bill")
 
@@ -16,6 +17,7 @@ SHIP, BILL = theme_number("ship"), theme_number("bill")
 class Setting:
     def __init__(self) -> None:
         self.cluster = FakeCluster()
+        self.cluster.machine.apply(1, LEVEL_7)
         self.node = self.cluster.node("a")
         self.waiters = Waiters(self.node, self.cluster.loop)
         self.answers = Answers()
@@ -59,6 +61,28 @@ def test_a_batch_of_another_node_is_followed_by_an_acquire(at: Setting) -> None:
     at.log(new())
     assert at.node.submitted == 1
     at.node.commit(new())
+    assert at.found == [["1"]]
+
+
+@pytest.mark.parametrize("is_here", [True, False])
+def test_a_session_is_handed_out_with_the_message_that_wakes_it(at: Setting, is_here: bool) -> None:
+    message = op.Send((SHIP, b"order\n1"), "paid")
+
+    def announce() -> None:
+        if is_here:
+            at.waiters.expect_message(message.target)
+            at.cluster.loop.advance(0)
+        else:
+            at.log(op.Idempotent(b"key", 1000, message))
+
+    announce()  # there is no such session
+    at.cluster.do(op.New(SHIP, b"order\n1"))
+    announce()  # it is active
+    assert at.node.submitted == 0
+    at.cluster.do(op.Await(1, at.node.epoch(1), 0, 60_000))
+    announce()
+    assert at.node.submitted == 1
+    at.node.commit(message)
     assert at.found == [["1"]]
 
 
