@@ -11,6 +11,7 @@ import click
 
 from ritornello import WorkerOptions
 from ritornello.cli.calling import Given
+from ritornello.cli.collector import fit_collector
 from ritornello.cli.cores import cores
 from ritornello.cli.dead_workers import take_over
 from ritornello.cli.finding import BrokenModuleError, NoAppError, find
@@ -111,6 +112,7 @@ def run(
         serve(health_bind, lambda: watch.health)
     watch.start(place.report if place and health_bind else None)
     reloader = Reloader() if reloads else None
+    fit_collector(concurrency)
     try:
         name, app = find(name)
     except NoAppError as error:

@@ -275,3 +275,15 @@ def test_the_log_and_sentry_name_the_run(program: Program, text: str) -> None:
         process.send_signal(signal.SIGTERM)
         wait_for_line(process, "^sent begin$")
         assert process.wait(LONG_S) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("own", "threshold"), [("", 20_000), ("gc.set_threshold(500)", 500)])
+def test_a_worker_with_many_runs_collects_garbage_less_often(
+    program: Program, own: str, threshold: int
+) -> None:
+    text = WITH_A_LOOP.replace("os.getpid()", "gc.get_threshold()[0]")
+    program.write(text, f"import gc\n{own}")
+    program.start("a", 0)
+    with program.run("--concurrency", 1000) as process:
+        assert int(wait_for_line(process, r"begun (\d+)")[1]) == threshold
