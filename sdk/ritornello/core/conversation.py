@@ -796,6 +796,8 @@ class Conversation:
         lease_s = _LEASE_S if view.lease_ms is None else view.lease_ms / 1000
         held = Held(self, view.id, view.epoch, view.revision, lease_s=lease_s, since_s=self._now())
         held.lasts_until(self._leases.ends_s(lease_s, view.deadline_ms))
+        if view.messages:
+            held.new_from = view.messages[-1].number + 1
         return self._held(held)
 
     def _held(self, held: Held) -> Held:
@@ -932,7 +934,9 @@ class Conversation:
                 self._credit.used()
                 self._pass_on(self._hold_view(message.session), message.session)
             case "message" if message.id in self.held:
-                self.held[message.id].note_mail()
+                held = self.held[message.id]
+                if message.number >= held.new_from:
+                    held.note_mail()
             case "lease_lost":
                 self._was_lost(message)
             case "draining":

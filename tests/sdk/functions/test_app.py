@@ -1020,6 +1020,20 @@ async def test_a_blocking_step_does_not_keep_back_the_records_of_other_runs(
     assert recorded == [1, 1]
 
 
+async def test_a_run_does_not_read_the_message_that_has_woken_it_again(app: ritornello.App) -> None:
+    @app.function
+    async def order() -> bool:
+        must_read = current.get().activation.world.has_mail
+        await app.receive("paid")
+        return must_read
+
+    async with working(app):
+        run = await order.start(key="a")
+        await until(app, run, lambda found: found.epoch > 0 and found.phase != "active")
+        await order.send("a", "paid")
+        assert await run.result() is False
+
+
 async def test_a_finished_run_is_freed_without_the_garbage_collector(app: ritornello.App) -> None:
     kept: list[weakref.ref[object]] = []
 
