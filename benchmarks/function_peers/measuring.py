@@ -22,7 +22,7 @@ _SETTLE_S = 0.2  # time for the last functions to be acknowledged
 
 
 class Plan(NamedTuple):
-    """What is the same for all systems and rounds."""
+    """Settings for all systems and rounds."""
 
     directory: Path
     processes: int  # of workers

@@ -62,7 +62,7 @@ def print_tables(results: Results, loads: list[Load]) -> None:
 
 
 def print_goals(results: Results) -> bool:
-    """Print the goals for which both systems were measured. Returns whether none was missed."""
+    """Print the goals for which both systems were measured. Returns False if one was missed."""
     loads = {one.name: one for one in results.get(OURS, {})}
     rows = []
     for goal in GOALS:
