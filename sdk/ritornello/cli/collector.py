@@ -5,12 +5,15 @@ objects would start one collection after the other, and none would find garbage.
 """
 
 import gc
+import sys
 
+_DEFAULT = 2_000 if sys.version_info >= (3, 13) else 700  # Python's own threshold
 _OBJECTS_PER_RUN = 100
 _OBJECTS_MAX = 20_000  # garbage may hold large buffers
 
 
 def fit_collector(concurrency: int) -> None:
-    """Call this before the program is imported, so that its own thresholds count instead."""
-    objects = min(_OBJECTS_PER_RUN * concurrency, _OBJECTS_MAX)
-    gc.set_threshold(max(gc.get_threshold()[0], objects))
+    """Raise the threshold, unless the program has set one, for example in Django's settings."""
+    threshold = gc.get_threshold()[0]
+    if threshold == _DEFAULT:
+        gc.set_threshold(max(threshold, min(_OBJECTS_PER_RUN * concurrency, _OBJECTS_MAX)))

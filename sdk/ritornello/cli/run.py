@@ -112,7 +112,6 @@ def run(
         serve(health_bind, lambda: watch.health)
     watch.start(place.report if place and health_bind else None)
     reloader = Reloader() if reloads else None
-    fit_collector(concurrency)
     try:
         name, app = find(name)
     except NoAppError as error:
@@ -131,6 +130,7 @@ def run(
         functions = ", ".join(one.name for one in app.definitions)
         tell(f"{name} runs {functions}; cluster: {', '.join(urls)}")
     show_log(label)
+    fit_collector(concurrency)
     options = WorkerOptions(concurrency=concurrency, grace_s=grace_s, failures_max=None)
     runs = Runs(app, options, label, watch)
     if sys.platform != "win32":
