@@ -3,7 +3,7 @@
 - They belong to a plain service: a workflow or an idempotency key would make the server store more.
 - Steps are coroutines, because the SDK runs other steps in threads.
 - A message resolves an awakeable. A workflow's promise would need a second invocation.
-- A parent starts all children, and awaits them one by one. That is faster than `restate.gather`.
+- A parent starts all children, and awaits them one by one, because `restate.gather` is slower.
 - The starter posts to the ingress with aiohttp, on connections that stay open.
 
 Granian serves `app`. As a program, this module serves the sleeper with Hypercorn.

@@ -3,8 +3,8 @@
 - Steps are activities, or local activities if `LOCAL_ACTIVITIES` is set. Local ones are much
   faster, but promise less than the steps of the other systems: their results are stored only when
   the workflow task ends, so a crash repeats steps that had finished.
-- Activities are coroutines, the loop is uvloop, and the sandbox is off. That saves a thread for
-  each activity, and an import of this module for each workflow.
+- Activities are coroutines on uvloop, so they need no threads.
+- The sandbox is off, because it would import this module for each workflow.
 - A workflow stays in its worker's cache while it waits. So a sleeper has a worker without a cache.
 - Workflows do not start eagerly, because that needs the starter and the worker in one process.
 """

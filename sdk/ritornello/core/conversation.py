@@ -797,7 +797,7 @@ class Conversation:
         held = Held(self, view.id, view.epoch, view.revision, lease_s=lease_s, since_s=self._now())
         held.lasts_until(self._leases.ends_s(lease_s, view.deadline_ms))
         if view.messages:
-            held.new_from = view.messages[-1].number + 1
+            held.next_message = view.messages[-1].number + 1
         return self._held(held)
 
     def _held(self, held: Held) -> Held:
@@ -935,7 +935,7 @@ class Conversation:
                 self._pass_on(self._hold_view(message.session), message.session)
             case "message" if message.id in self.held:
                 held = self.held[message.id]
-                if message.number >= held.new_from:
+                if message.number >= held.next_message:
                     held.note_mail()
             case "lease_lost":
                 self._was_lost(message)

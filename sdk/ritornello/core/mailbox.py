@@ -74,6 +74,7 @@ class Mailbox:
             self._wake_for(one)
         elif self._waker is not here:
             self._waker = here
+            # In the caller's context, these turns would count as activity of its function.
             here.call_soon(self._wake_late, here, _GATHER_TURNS, context=Context())
 
     def _wake_for(self, one: tuple[Callable[..., object], Any]) -> None:

@@ -225,7 +225,7 @@ class Held:
         "lease_s",
         "loss",
         "moved_s",
-        "new_from",
+        "next_message",
         "on_mail",
         "presumed_loss",
         "revision",
@@ -268,7 +268,7 @@ class Held:
         # Whether messages may have arrived since the user has last reset this. It is only reliable
         # if the server pushes messages: see `Credit.subscribe`.
         self.has_mail = False
-        self.new_from = 0  # messages with lower numbers came with the session
+        self.next_message = 0  # messages with lower numbers came with the session
         self.on_mail: Callable[[], None] | None = None  # called when `has_mail` is set
         self.is_resumed = True  # whether the current connection holds the session
         self.loss: LeaseLost | None = None  # why the session ended, if not by a verdict

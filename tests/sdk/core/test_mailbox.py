@@ -39,7 +39,7 @@ async def test_calls_of_several_tasks_cause_one_wake_up() -> None:
     assert done == [0, 1, 2]
 
 
-async def test_an_urgent_call_takes_earlier_ones_along() -> None:
+async def test_an_immediate_call_takes_earlier_ones_along() -> None:
     loop, done = Loop(), list[int]()
     mailbox = Mailbox(loop)
     mailbox.post_soon(done.append, 1, asyncio.get_running_loop())

@@ -1020,11 +1020,18 @@ async def test_a_blocking_step_does_not_keep_back_the_records_of_other_runs(
     assert recorded == [1, 1]
 
 
-async def test_a_run_does_not_read_the_message_that_has_woken_it_again(app: ritornello.App) -> None:
+async def test_a_woken_run_reads_only_later_messages(app: ritornello.App) -> None:
     @app.function
     async def order() -> bool:
-        must_read = current.get().activation.world.has_mail
+        world = current.get().activation.world
+        must_read = world.has_mail
         await app.receive("paid")
+
+        async def hear_of_another() -> None:
+            await order.send("a", "packed")
+            await until(app, run, lambda _: world.has_mail)
+
+        await app.step(hear_of_another)
         return must_read
 
     async with working(app):
