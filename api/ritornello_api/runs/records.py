@@ -31,6 +31,7 @@ class Call(Struct, frozen=True, omit_defaults=True):
     restarted: bool = False
     anew: str = ""
     amounts: dict[int, int] = {}
+    variants: dict[int, tuple[int, int]] = {}
     parent: str = ""
     last: Raw = NO_VALUE
     failing: str = ""
@@ -64,6 +65,7 @@ class Record(Struct, frozen=True, omit_defaults=True, gc=False):
     data: int = 0
     amounts: int = 0
     times: int = 1
+    variant: tuple[int, int, int] | None = None
     cluster: str | None = None
     value: Raw = NO_VALUE
     large: str = ""

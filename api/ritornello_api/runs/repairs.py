@@ -86,10 +86,14 @@ def _call(run: OpenRun) -> bytes:
     call, records = timeline.call, timeline.records
     forgotten = {one.forget for one in records if one.forget is not None}
     amounts = {_digest(one): one.amounts for one in reversed(records) if one.amounts}
+    variants = {
+        (_digest(one) ^ one.amounts) + one.variant[2]: one.variant[:2]
+        for one in reversed(records)
+        if one.variant
+    }
+    call = replace(call, amounts=amounts | call.amounts, variants=variants | call.variants)
     received = sorted({*call.received, *forgotten})
-    return _encode(
-        replace(call, received=received, anew=timeline.anew, amounts=amounts | call.amounts)
-    )
+    return _encode(replace(call, received=received, anew=timeline.anew))
 
 
 def _digest(step: Record) -> int:

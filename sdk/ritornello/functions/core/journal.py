@@ -79,6 +79,7 @@ class Journal:
     _steps: dict[str | None, list[Entry]] | None = None  # unnamed, by function
     _by_exact: dict[object, Record] | None = None
     _amounts: dict[int, int] | None = None
+    _variants: dict[int, tuple[int, int]] | None = None
 
     def __init__(self, chunks: Sequence[bytes]) -> None:
         """Decode the chunks of a run. Raises TypeError if they are not from a run."""
@@ -181,6 +182,32 @@ class Journal:
     def has_other_amounts(self, asked: Record) -> bool:
         """Whether this step was done with other decimal numbers before a rewind."""
         return bool(asked.amounts) and self.amounts.get(_digest(asked), 0) not in {0, asked.amounts}
+
+    @property
+    def variants(self) -> dict[int, tuple[int, int]]:
+        """The exact checksums of each variant of each step. Empty if the run was never rewound."""
+        if self._variants is None:
+            is_rewound = any(one.rewind is not None for one in self._records)
+            found = {
+                _variant_key(one, one.variant[2]): one.variant[:2]
+                for one in reversed(self._records if is_rewound else ())
+                if one.variant
+            }
+            self._variants = found | self.call.variants
+        return self._variants
+
+    def variant_of(self, asked: Record, checksums: tuple[int, int]) -> tuple[int, bool]:
+        """Number the values of a step among those that it has had before rewinds, from 0.
+
+        New values get the next number. So all attempts get the same one, even if their values
+        differ. Also returns whether values that may be new in each attempt were ignored.
+        """
+        number = 0
+        while self.variants and (was := self.variants.get(_variant_key(asked, number))):
+            if was[0] == checksums[0] or was[1] == checksums[1]:
+                return number, was[0] != checksums[0]
+            number += 1
+        return number, False
 
     def find(self, asked: Record) -> Entry | None:
         """Find the record of an operation. Raises `Diverged` if the record does not match."""
@@ -365,6 +392,10 @@ def call_key(record: Record) -> object:
 
 def _digest(record: Record) -> int:
     return crc32(msgspec.json.encode((call_key(record), record.times)))
+
+
+def _variant_key(record: Record, number: int) -> int:
+    return (_digest(record) ^ record.amounts) + number  # other amounts have their own keys
 
 
 def _change(found: Record, asked: Record) -> str:

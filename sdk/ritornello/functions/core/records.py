@@ -111,6 +111,7 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     restarted: bool = False
     anew: str = ""  # a random value, new for each restart
     amounts: dict[int, int] = {}  # of steps that a rewind to 0 has deleted: see `Journal.amounts`
+    variants: dict[int, tuple[int, int]] = {}  # of the same steps: see `Journal.variants`
     parent: str = ""  # id of the run that has started this one, in the same cluster
     last: Round | None = None
     failing: str = ""  # the last error of a schedule, from a failed round until one returns
@@ -159,6 +160,8 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     exact: int = 0  # like `data`, but with the ids and times that are new in each attempt
     amounts: int = 0  # a checksum of the decimal numbers among the arguments
     times: int = 1  # number among steps with the same function and arguments
+    # The two checksums of `values.exact`, and the number from `Journal.variant_of`
+    variant: tuple[int, int, int] | None = None
     cluster: str | None = None  # addresses of the cluster whose runs the step uses
     value: msgspec.Raw = NO_VALUE
     large: str = ""  # a reference to a large value, instead of `value`

@@ -51,8 +51,14 @@ from ritornello.functions.execution.tries import ONCE, PutOff, Tries
 from ritornello.functions.hooks import Around
 from ritornello.functions.values.arguments import Known
 from ritornello.functions.values.encoding import NotKept, encode
+from ritornello.functions.values.exact import exact_checksums
 from ritornello.functions.values.final import Raised, summary_of
-from ritornello.functions.values.mutations import Contents, changed_in, reachable_by
+from ritornello.functions.values.mutations import (
+    Contents,
+    changed_in,
+    reachable_by,
+    surroundings_in,
+)
 from ritornello.functions.world.interface import Interrupted, Refusal, World
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES, reference_in
 from ritornello.lines import one_line
@@ -67,6 +73,10 @@ _LOOK_S = 0.25  # how often a step that pauses looks whether it may still go on
 _OTHER_KEY = (
     "%s of run %s has other arguments than in its failed attempt, so it gets another key. To keep "
     "the key, give the step a name, with app.step.options(name=...)"
+)
+_SAME_KEY = (
+    "%s of run %s keeps its key after the rewind, although a new id, a time or the state of an "
+    "object differs. If such a value must count, let a step return it, and pass it as an argument"
 )
 _STOPPING = Store(0, "its worker is stopping", "shutdown")
 # From half of a run's 16 MiB on, the store gets so many results that 10,000 records still fit.
@@ -129,13 +139,28 @@ class Work(msgspec.Struct, eq=False):
     # For a step that starts runs: returns their function and keys, given the step's key
     starts: Callable[[str], tuple[Definition, list[str]]] | None = None
     before: dict[str, Contents] | None = None  # what the step may change, from when it began
+    values: tuple[Any, ...] = ()  # from `Arguments`
+    _is_doubtful: bool = False  # whether it keeps its key after a rewind, though values differ
     _key: str = ""
+
+    def compare(self) -> None:
+        """Add the `variant` to the record. Call this before the step can change its arguments."""
+        record, activation = self.record, self.activation
+        if record.name is None and record.variant is None and (self.values or self.before):
+            around = surroundings_in(self.before or {})
+            function = activation.definition.call
+            checksums = exact_checksums(self.values, around, activation.known, function)
+            number, self._is_doubtful = activation.journal.variant_of(record, checksums)
+            self.record = replace(record, variant=(*checksums, number))
 
     @property
     def key(self) -> str:
         """An idempotency key, which stays the same even if the step moves in the code."""
         if not self._key:
+            self.compare()
             self._key = self._new_key()
+            if self._is_doubtful:
+                _log.warning(_SAME_KEY, self.record, self.activation.world.view.id)
             trouble, mine = self.activation.journal.trouble, self.used_key
             was = trouble.key if trouble and trouble.step == self.record.step else None
             if was and mine and was[:2] == mine[:2] and was != mine:
@@ -156,6 +181,8 @@ class Work(msgspec.Struct, eq=False):
         parts: tuple[object, ...] = view.created_ms, journal.call.at, journal.anew, step
         if record.name is None and journal.has_other_amounts(record):
             parts = (*parts, record.amounts)
+        if record.variant and record.variant[2]:
+            parts = (*parts, "variant", record.variant[2])
         return f"{view.id}-{blake2b(msgspec.json.encode(parts), digest_size=10).hexdigest()}"
 
 
@@ -512,6 +539,8 @@ class Activation(ABC):
         work.record = step.record
         if type(work.call) is partial:
             work.before = reachable_by(work.call)
+        if work.values or work.before:
+            work.compare()
         begun_s = time.monotonic()
         token = doing.set(work)
         try:

@@ -60,8 +60,8 @@ def step_of(
         raise Park(f"two steps have the name {name!r}: give each step of a run its own name")
     else:
         activation.names.add(name)
-    record = Record(n, task.path, step, args.checksums, name, *args[1:], cluster=cluster)
-    work = Work(activation, call, tries, type_of_answer(call))
+    record = Record(n, task.path, step, args.checksums, name, *args[1:4], cluster=cluster)
+    work = Work(activation, call, tries, type_of_answer(call), values=args.values)
     return Wait(For.STEP, task, record, is_spared=task.is_undoing(), work=work)
 
 
@@ -85,6 +85,8 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
         reachable = work.before or reachable_by(work.call)
         for name, was in step.event.changed.items():
             call = msgspec.json.encode((call_key(step.event), step.event.amounts, was))
+            if step.event.variant and step.event.variant[2]:
+                call += b"%d" % step.event.variant[2]
             activation.known.add_changed(reachable.get(name, []), call)
     return _result_of(activation, step, work.kind, activation.definition.final)
 
@@ -176,7 +178,7 @@ async def receive(task: Task, wait: Wait, timeout: Seconds | None) -> Received |
 async def await_runs(task: Task, step: str, args: Arguments, awaited: Awaited) -> Any:  # noqa: ANN401 - any JSON
     """Wait for other runs. The journal has the outcome as a step."""
     activation, n = task.activation, task.count()
-    record = Record(n, task.path, step, args.checksums, None, *args[1:], cluster=awaited.cluster)
+    record = Record(n, task.path, step, args.checksums, None, *args[1:4], cluster=awaited.cluster)
     # With `undo` alone, a child may be the step that undoes others after an error.
     is_strict = activation.definition.cancels_children or activation.deadline_ms is not None
     is_spared = task.is_undoing() and (task.undoes or not is_strict)

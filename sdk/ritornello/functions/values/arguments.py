@@ -31,7 +31,7 @@ import msgspec
 from ritornello.functions.values.mutations import Contents, contents_of
 from ritornello.functions.values.readers import write
 
-_MADE = re.compile(
+MADE = re.compile(
     r"(?<![0-9A-Za-z])(?:\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?)?"  # dates and times
     r"|\d\d:\d\d(?::\d\d(?:\.\d+)?)?"
     r"|[0-9A-Fa-f]{8}-(?:[0-9A-Fa-f]{4}-){3}[0-9A-Fa-f]{12}"  # UUIDs
@@ -42,7 +42,7 @@ _MADE = re.compile(
 _DECIMAL = re.compile(r"(?<![\d.])(?<!\d:)\d{1,8}\.\d+")
 _LONG_FLOAT = re.compile(r"\d{9,}\.\d+|\d+\.\d{9,}(?:e-\d+)?")  # a time, or chance
 _FLOAT_CHARS = 18  # their usual length, with which keys stay as in earlier releases
-_DIGIT = re.compile(r"\d")  # a quick test: every match of `_MADE` contains a digit
+_DIGIT = re.compile(r"\d")  # a quick test: every match of `MADE` contains a digit
 _DEPTH_MAX = 4
 _SMALL = 10**8  # smaller numbers are never treated as times
 _TEXT_CHARS = 1000  # longer texts are cut, because searching them for ids is slow
@@ -65,6 +65,12 @@ class Known:
     def add(self, answer: bytes | msgspec.Raw) -> None:
         """Add the JSON of a run's arguments, of a step's result or of a message."""
         self._unread.append(answer)
+
+    def __contains__(self, found: str) -> bool:
+        """Whether the run has got this id, time or token."""
+        while self._unread:
+            self._found.update(MADE.findall(bytes(self._unread.pop()).decode()))
+        return found in self._found
 
     def add_changed(self, contents: Contents, call: bytes) -> None:
         """Add a value that a step has changed, in this activation or in an earlier one.
@@ -90,14 +96,19 @@ class Known:
     def text_of(self, value: Any) -> str:  # noqa: ANN401 - of any type
         """Return a value as JSON. If steps have changed a part of it, name their calls instead."""
         for one, _ in contents_of(value) if self._changed else ():
-            if (changed := self._changed.get(id(one))) is not None:
-                return f"{type(value).__qualname__} x{changed[1]:x}"  # unlike an id or a time
+            if name := self.name_of(one):
+                return f"{type(value).__qualname__} {name}"
         return _json_of(value)
+
+    def name_of(self, value: object) -> str:
+        """Name the calls of the steps that have changed a value. Empty if there are none."""
+        changed = self._changed.get(id(value))
+        return "" if changed is None else f"x{changed[1]:x}"  # unlike an id or a time
 
     def end_of(self, text: str) -> int:
         """Find where to cut a long text, so that its new ids and times do not move the cut."""
         end = _TEXT_CHARS
-        for match in _MADE.finditer(text, 0, 2 * _TEXT_CHARS):
+        for match in MADE.finditer(text, 0, 2 * _TEXT_CHARS):
             if match.start() >= end:
                 break
             if self._known_or_not(match) == "?":
@@ -110,13 +121,10 @@ class Known:
     def without_new(self, text: str, end: int = _TEXT_CHARS) -> str:
         """Shorten a text, and put "?" in place of each id and time that is new to the run."""
         text = text[:end]
-        return text if _DIGIT.search(text) is None else _MADE.sub(self._known_or_not, text)
+        return text if _DIGIT.search(text) is None else MADE.sub(self._known_or_not, text)
 
     def _known_or_not(self, match: re.Match[str]) -> str:
-        while self._unread:
-            self._found.update(_MADE.findall(bytes(self._unread.pop()).decode()))
-        found = match[0]
-        return found if found in self._found else "?"
+        return match[0] if match[0] in self else "?"
 
 
 class Arguments(NamedTuple):
@@ -126,6 +134,7 @@ class Arguments(NamedTuple):
     data: int = 0  # checksum of all values without new ids and times; 0 if not needed
     exact: int = 0  # checksum of all values with new ids and times
     amounts: int = 0  # checksum of the numbers that look like prices; 0 if there are none
+    values: tuple[Any, ...] = ()  # the values themselves, unless `checksums` covers them
 
 
 def arguments_of(
@@ -146,7 +155,8 @@ def arguments_of(
         text = _with_sorted_sets(text, values)
         end = known.end_of(text)
     data, exact = _sorted_checksum(known.without_new(text, end)), _sorted_checksum(text)
-    return Arguments(found, data, exact, _amounts_in(text) if "." in text else 0)
+    amounts = _amounts_in(text) if "." in text else 0
+    return Arguments(found, data, exact, amounts, (args, kwargs, captured))
 
 
 def _with_sorted_sets(text: str, values: tuple[Any, ...]) -> str:

@@ -27,7 +27,7 @@ def contents_of(value: Any) -> Contents:  # noqa: ANN401 - of any type
     while left and room > 0:
         one = left.pop()
         try:
-            if (items := _items_of(one)) is None:
+            if (items := items_of(one)) is None:
                 continue
             listed = [*islice(items, room)]
         except Exception:  # noqa: BLE001 - of any class, and it must not fail a step that is done
@@ -38,7 +38,8 @@ def contents_of(value: Any) -> Contents:  # noqa: ANN401 - of any type
     return found
 
 
-def _items_of(value: Any) -> Iterable[Any] | None:  # noqa: ANN401 - of any type
+def items_of(value: Any) -> Iterable[Any] | None:  # noqa: ANN401 - of any type
+    """Return the items or fields of a container. None for other values."""
     kind: Any = type(value)  # `isinstance` would evaluate a lazy object
     if issubclass(kind, dict):
         return chain.from_iterable(dict.items(value))
@@ -90,6 +91,19 @@ def _values_of(step: "partial[Any]") -> Iterator[tuple[object, Any]]:
                 yield f".{name}", cell.cell_contents
             except ValueError:  # the variable has no value yet
                 continue
+
+
+def surroundings_in(reachable: dict[str, Contents]) -> list[Any]:
+    """List the plain items of a step's object and closure, from the result of `reachable_by`."""
+    return [
+        one
+        for name, contents in reachable.items()
+        if name == "self" or name.startswith(".")
+        for container, items in contents
+        if not issubclass(type(container), set | frozenset)  # each process has its own order
+        for one in items
+        if type(one) in _LEAVES
+    ]
 
 
 def changed_in(before: dict[str, Contents]) -> tuple[str, ...]:

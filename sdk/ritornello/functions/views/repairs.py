@@ -95,8 +95,8 @@ def _call_after(view: SessionView, rewind: Record) -> bytes:
     """Return the call that replaces the journal for a rewind to 0."""
     journal = Journal([*view.chunks, msgspec.json.encode(rewind)])
     taken = sorted(journal.taken)
-    call = replace(journal.call, received=taken, anew=journal.anew, amounts=journal.amounts)
-    return msgspec.json.encode(call)
+    call = replace(journal.call, received=taken, anew=journal.anew)
+    return msgspec.json.encode(replace(call, amounts=journal.amounts, variants=journal.variants))
 
 
 def entries_before(view: SessionView, step: str) -> int:
