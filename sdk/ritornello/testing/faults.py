@@ -16,11 +16,12 @@ from typing import Self
 # Background requests of the client
 _OWN = frozenset({"heartbeat", "resume", "credit"})
 
-_PUSHES = ("hello", "session", "lease_lost", "draining")
+_PUSHES = ("hello", "session", "message", "lease_lost", "draining")
 _KNOWN = frozenset(
     {
         *("new", "append", "replace", "remove", "store", "touch", "park", "unpark", "txn"),
         *("take", "acquire", "get", "resume", "credit", "heartbeat", "finish", "send"),
+        *("link", "publish", "reset_failures", "name", "emit", "follow"),
         *("policy", "pause", "transfer", "limits"),  # over HTTP
         *_PUSHES,
     }
@@ -98,6 +99,9 @@ class Faults:
     `of` selects operations by their names in docs/protocol.md (`"append"`, or several), or pushes
     (`"session"`, `"lease_lost"`). Over HTTP the name is the last part of the path, or `new`, `get`,
     `remove`. Without `of`, a fault affects the next answers to your own calls.
+
+    In a function, `"new"` also selects the `txn` that starts one child, and `"get"` the `link`
+    that reads children.
     """
 
     def __init__(self, cut: Callable[[], object]) -> None:
@@ -187,16 +191,16 @@ class Faults:
                     return True
             return False
 
-    def apply(self, operation: str, *, is_push: bool = False) -> list[Fault]:
+    def apply(self, *names: str, is_push: bool = False) -> list[Fault]:
         """Return the faults that affect an answer, and count the answer for each of them.
 
-        Not for users.
+        `names` are all names that select the answer. Not for users.
         """
         with self._lock:
             applied = [
                 one
                 for one in self._standing
-                if one.kind != REFUSE and one.is_of(operation, is_push=is_push)
+                if one.kind != REFUSE and any(one.is_of(name, is_push=is_push) for name in names)
             ]
             for fault in applied:
                 fault.happened += 1

@@ -234,7 +234,7 @@ class _Conversation:
         self._request = request
         self._here = here
         self._there = there
-        self._asked: dict[int, str] = {}  # pending operations, by `seq`
+        self._asked: dict[int, tuple[str, ...]] = {}  # the names of pending requests, by `seq`
         # Frames for the client, with the time when each is due.
         self._line: asyncio.Queue[tuple[float, WSMessage]] = asyncio.Queue()
 
@@ -280,7 +280,7 @@ class _Conversation:
             message = await self._here.receive()
             if message.type in {WSMsgType.BINARY, WSMsgType.TEXT}:
                 for one in _decoded(message):
-                    self._asked[one.get("seq", 0)] = str(one.get("op", ""))
+                    self._asked[one.get("seq", 0)] = _names(one)
             elif (end := _end(message)) is not None:
                 return end
             with contextlib.suppress(ConnectionError):  # `_read_there` handles the lost connection
@@ -326,11 +326,11 @@ class _Conversation:
         for one in decoded:
             self._seen.note(one)
             push = one.get("push")
-            name = self._asked.pop(one.get("seq", 0), "") if push is None else str(push)
+            names = self._asked.pop(one.get("seq", 0), ("",)) if push is None else (str(push),)
             if not self._faults.is_any:
                 kept.append(one)
                 continue
-            of_this = self._faults.apply(name, is_push=push is not None)
+            of_this = self._faults.apply(*names, is_push=push is not None)
             applied += of_this
             if _has(of_this, WITHHOLD):
                 withheld += 1
@@ -426,6 +426,19 @@ def _encoded(like: WSMessage, said: list[dict[str, Any]]) -> WSMessage:
     if like.type is WSMsgType.BINARY:
         return like._replace(data=msgspec.msgpack.encode(said))
     return like._replace(data=msgspec.json.encode(said).decode())
+
+
+def _names(request: dict[str, Any]) -> tuple[str, ...]:
+    """Return the names that select a request: its operation, and those that it stands for.
+
+    Other transactions are only a `txn`, so they do not use up a fault that is meant for a call.
+    """
+    match request:
+        case {"op": "txn", "operations": [{"op": "new"}, {"op": "link"}]}:
+            return "txn", "new"  # a function starts a child
+        case {"op": "link"}:
+            return "link", "get"  # a function reads how far its children are
+    return (str(request.get("op", "")),)
 
 
 def _http_operation(request: web.BaseRequest) -> str:

@@ -316,3 +316,55 @@ def test_events_arrive_at_once(local_client: ritornello.sync.Client) -> None:
 def test_a_fault_of_an_unknown_operation_is_refused() -> None:
     with pytest.raises(ValueError, match="appendd"):
         Faults(lambda: None).drop(of=("append", "appendd"))
+
+
+# Functions
+
+
+@pytest.mark.parametrize("of", ["new", "txn", "link"])
+async def test_a_lost_answer_starts_no_second_child(local: LocalServer, of: str) -> None:
+    app, faults, started = ritornello.App(), [], []
+
+    @app.function
+    async def child() -> str:
+        started.append(ritornello.current_run().id)
+        return "packed"
+
+    @app.function
+    async def parent() -> str:
+        if not faults:
+            faults.append(local.faults.drop(of=of))
+        return await (await child.start()).result()
+
+    async with local.run(app):
+        assert await (await parent.start()).result() == "packed"
+    assert (faults[0].happened, len(set(started))) == (1, 1)
+
+
+def test_get_affects_the_request_with_which_a_parent_reads_its_children(
+    local: LocalServer,
+) -> None:
+    app = ritornello.sync.App()
+
+    @app.function
+    def child() -> None: ...
+
+    @app.function
+    def parent() -> None:
+        child.start().result()
+
+    links, gets, both = (local.faults.delay(0, of=of) for of in ("link", "get", ("get", "link")))
+    with local.run(app):
+        parent.start().result()
+    assert links.happened > 0
+    assert gets.happened == both.happened
+
+
+def test_a_transaction_does_not_use_up_a_fault_of_its_operations(
+    local: LocalServer, local_client: ritornello.sync.Client
+) -> None:
+    with local.faults.drop(of="new") as fault:
+        txn = local_client.txn()
+        txn.new(THEME, after=0)
+        txn.commit()
+    assert fault.happened == 0
