@@ -1,10 +1,14 @@
 """Times as people write them: seconds, `"1h30m"`, `"2 days"`, a timedelta, or a date."""
 
+import logging
 import re
 import time
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 from math import inf, isfinite
+
+_log = logging.getLogger("ritornello")
 
 _UNITS_S = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
 _UNIT = r"(ms|s(?:ec(?:ond)?s?)?|m(?:in(?:ute)?s?)?|h(?:ours?)?|d(?:ays?)?|w(?:eeks?)?)"
@@ -81,10 +85,7 @@ def _read_text(text: str, name: str, also: str) -> float | datetime:
         end = part.end()
     if parts and end == len(plain):
         if _MONTHS.match(text):
-            raise ValueError(
-                f"{name} is {text!r}: does M mean months or minutes? Write minutes as 6m, and "
-                "months in days, as 180d"
-            )
+            _warn_of_months(text, name)
         return sum(parts)
     date = text.strip().upper()
     for one in (date, _ONE_DIGIT.sub(r"0\g<0>", date)):
@@ -95,4 +96,15 @@ def _read_text(text: str, name: str, also: str) -> float | datetime:
     raise ValueError(
         f"{name} is {text!r}, which is not a time: write seconds, such as 90 or 1.5, or 5m, "
         f"1h30m, 3d{also}"
+    )
+
+
+@lru_cache  # so that a loop or a replay does not repeat the warning
+def _warn_of_months(text: str, name: str) -> None:
+    # Not `warnings.warn`: under `-W error` it raises, and open runs would fail.
+    _log.warning(
+        "%s is %r: M is read as minutes, not as months. Write minutes as 6m, and months in days, "
+        "as 180d",
+        name,
+        text,
     )

@@ -105,7 +105,6 @@ def test_control_characters_in_data_are_not_printed(shell: Shell, theme: int) ->
         (("sessions", "unpark"), 2, "pass either a name or --parked"),
         (("sessions", "unpark", "1", "--reason", "a"), 2, "need --parked"),
         (("sessions", "remove", "--parked", "7", "--older-than", "2020-01-01"), 2, "is a date"),
-        (("sessions", "remove", "--parked", "7", "--older-than", "6M"), 2, "months or minutes"),
         (("sessions", "list", "-1"), 2, "No such option"),
         (("new", "5000000000"), 2, "theme is 5000000000"),
         (("new", "7", "--after", "-1"), 2, "the time is -1; it must be 0 or more"),
