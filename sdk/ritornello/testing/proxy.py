@@ -438,7 +438,8 @@ def _names(request: dict[str, Any]) -> tuple[str, ...]:
             return "txn", "new"  # a function starts a child
         case {"op": "link"}:
             return "link", "get"  # a function reads how far its children are
-    return (str(request.get("op", "")),)
+        case _:
+            return (str(request.get("op", "")),)
 
 
 def _http_operation(request: web.BaseRequest) -> str:
