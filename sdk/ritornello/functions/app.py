@@ -123,7 +123,8 @@ class App(AppBase):
         `cancel_children` does the same, and first cancels the runs that the run has started.
 
         A run that has not ended by its `deadline` gets `Cancelled`, and is then parked. With
-        `in_order`, the runs of each `group` go one at a time, in the order of their starts.
+        `in_order`, the runs of each `group` go one at a time, in the order of their starts. Such a
+        run is removed after its deadline, because it would block its group if it were parked.
         """
 
         def define(call: Callable[..., Any]) -> Function[..., Any]:

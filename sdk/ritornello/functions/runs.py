@@ -115,7 +115,10 @@ class RunBase:
 
     @property
     def _gone(self) -> str:
-        return f"{self!r} {self._definition.missing}"
+        definition = self._definition
+        may_be_late = definition.deadline_s is not None and definition.defaults.get("in_order")
+        late = "has missed its deadline, " if may_be_late else ""
+        return f"{self!r} {late}{definition.missing}"
 
     async def _wait(self, timeout: Seconds | None, value: str = "") -> Linked | SessionView:
         """Wait until the run has ended or has the value. After the timeout, returns its view."""

@@ -1,7 +1,9 @@
 """Many runs at once."""
 
 import asyncio
+from typing import Any
 
+import aiohttp
 import pytest
 
 import ritornello
@@ -188,3 +190,55 @@ def test_all_runs_are_cancelled_without_an_event_loop(ritornello_server: LocalSe
 
     ship.start_many([()] * 3)
     assert (ship.cancel_all(), ship.cancel_all()) == (3, 0)
+
+
+async def test_a_late_run_does_not_block_its_group(
+    app: ritornello.App, ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    undone: list[str] = []
+
+    @app.function(in_order=True, deadline="1h")
+    async def apply(time: str) -> str:
+        try:
+            await app.sleep(time)
+        except ritornello.Cancelled:
+            await app.step(undone.append, time)
+            raise
+        return time
+
+    async with ritornello_server.run(app) as running:
+        late = [await apply.start(one, group="ann") for one in ("2h", "3h")]  # one never begins
+        await running.advance("30m")
+        last = await apply.start("1m", group="ann")
+        assert await last.result() == "1m"
+        for one in late:
+            with pytest.raises(SessionNotFound, match="has missed its deadline"):
+                await one.result()
+    assert undone == ["2h", "3h"]
+    assert caplog.text.count("is removed, so that its group goes on: it has not ended") == 2
+    async with aiohttp.ClientSession() as http, asyncio.timeout(60):
+        ended: list[dict[str, Any]] = []
+        while len(ended) < 3:
+            async with http.get(f"{ritornello_server.url}/v1/runs?ended=true") as response:
+                ended = (await response.json())["runs"]
+    error = "TimeoutError: it has not ended within its deadline of 1h"
+    assert [one.get("error") for one in ended] == [None, error, error]
+
+
+@pytest.mark.parametrize("cause", ["failure", "failed undoing", "no order"])
+def test_other_runs_with_a_deadline_are_parked(ritornello_server: LocalServer, cause: str) -> None:
+    app = ritornello.sync.App()
+
+    @app.function(in_order=cause != "no order", deadline="1h", attempts=1)
+    def apply() -> None:
+        try:
+            app.step(int, "x" if cause == "failure" else "1")
+            app.sleep("2h")
+        except ritornello.Cancelled:
+            app.step(int, "x" if cause == "failed undoing" else "1")
+            raise
+
+    with ritornello_server.run(app) as running:
+        runs = [apply.start(group="ann"), apply.start(group="ann")]
+        running.advance("1d")
+        assert [one.status().phase == "parked" for one in runs] == [True, cause == "no order"]

@@ -315,3 +315,125 @@ async def test_a_worker_that_cannot_undo_does_not_go_on(ritornello_server: Local
         await ship.send("a", "ritornello.cancel")
         with pytest.raises(RunParked, match="has no undo=True"):
             await run.result()
+
+
+def _park() -> None:
+    raise ritornello.Park("no such address")
+
+
+_CAUSES = [
+    *("park", "final", "error", "park in step", "error in step", "final in step"),
+    *("lost result of step", "lost result", "deadline", "parked child", "timeout"),
+]
+
+
+@pytest.mark.parametrize(
+    ("cause", "option"), [*((one, "cancel_children") for one in _CAUSES), ("park", "undo")]
+)
+def test_a_parked_run_is_cancelled_whatever_has_parked_it(
+    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture, cause: str, option: str
+) -> None:
+    app = ritornello.sync.App()
+    undone: list[str] = []
+
+    @app.function
+    def child(*, parks: bool = False) -> None:
+        app.step(_park) if parks else app.sleep("30d")
+
+    ways = {
+        "park": _park,
+        "final": lambda: {}["x"],
+        "error": lambda: int("x"),
+        "park in step": lambda: app.step(_park),
+        "error in step": lambda: app.step(int, "x"),
+        "final in step": lambda: app.step({}.pop, "x"),
+        "lost result of step": lambda: app.step(lambda: object()),  # noqa: PLW0108
+        "lost result": object,
+        "deadline": lambda: app.sleep("2d"),
+        "parked child": lambda: child.start(parks=True).result(),
+        "timeout": lambda: child.start().result(timeout=0),
+    }
+
+    @app.function(attempts=2, final=KeyError, deadline="1d", **{option: True})
+    def parent() -> Any:
+        try:
+            child.start(key="a")
+            return ways[cause]()
+        except Cancelled:
+            app.step(undone.append, "undone")
+            raise
+
+    with ritornello_server.run(app) as running, ritornello_server.sync_client() as client:
+        run = parent.start()
+        with pytest.raises(RunParked):
+            run.result()
+        run.cancel()
+        running.advance(0)
+        assert not [*client.list("parent")]
+        assert bool([*client.list("child")]) == (option == "undo")
+    assert len(undone) + caplog.text.count("was cancelled without undoing its steps") == 1
+
+
+@pytest.mark.parametrize("cause", ["error", "missing await", "arguments"])
+async def test_a_parked_run_with_an_event_loop_is_cancelled(
+    ritornello_server: LocalServer, cause: str
+) -> None:
+    app = ritornello.App()
+
+    @app.function
+    async def child() -> None:
+        await app.sleep("30d")
+
+    @app.function(attempts=2, cancel_children=True)
+    async def parent(number: int) -> None:
+        await asyncio.gather(child.start(), child.start())
+        if cause == "error":
+            raise ValueError(number)
+        app.step(print)
+
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        args = b'["x"]' if cause == "arguments" else b"[1]"
+        await client.new("parent", b'{"function":"parent","args":%b}' % args, key="a", after=0)
+        run = await parent.get("a")
+        with pytest.raises(RunParked):
+            await run.result()
+        await run.cancel()
+        await running.advance(0)
+        assert not [one async for one in client.list()]
+
+
+@pytest.mark.parametrize("cause", ["handler", "step", "park in step", "changed code", "early"])
+async def test_a_cancelled_run_is_parked_if_a_repair_lets_it_undo(
+    ritornello_server: LocalServer, cause: str
+) -> None:
+    app = ritornello.App()
+    broken = {cause} - {"changed code", "early"}
+
+    def refund() -> str:
+        if "park in step" in broken:
+            _park()
+        assert "step" not in broken
+        return "refunded"
+
+    @app.function(undo=True, attempts=1, final=KeyError)
+    async def book() -> str:
+        assert "early" not in broken
+        await app.step(repr if "changed code" in broken else str, "charge")
+        try:
+            await (app.step({}.pop, "x") if "step" in cause else app.sleep("30d"))
+        except (Cancelled, KeyError):
+            assert "handler" not in broken
+            return await app.step(refund)
+        return "booked"
+
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        run = await book.start()
+        await running.advance(0)
+        broken.add(cause)
+        for _ in range(2):
+            await run.cancel()
+            with pytest.raises(RunParked):
+                await run.result()
+        broken.clear()
+        await client.unpark(run.id)
+        assert await run.result() == "refunded"

@@ -108,6 +108,9 @@ class Attempt:
             assert ending.failure is not None  # noqa: S101 - for mypy
             if world.loss is None:
                 self._error = ending.failure
+                gives_up = ending.next is Next.VERDICT or self._was_parked
+                if gives_up and await self._misses_cancel():
+                    return await self._remove_cancelled(summary_of(ending.failure))
                 await self._fail(ending, ending.failure)
             raise ending.failure  # noqa: TRY301 - for the worker, which counts failures
         except BaseException as error:
@@ -179,6 +182,9 @@ class Attempt:
         if outcome.is_told and all(one.name != CANCEL for one in activation.messages):
             outcome = outcome._replace(overdue=self._overdue(activation))
         ending = ending_of(outcome, self._circumstances())
+        parks_as_overdue = outcome.overdue and ending.verdict == Park(outcome.overdue)
+        if parks_as_overdue and self._is_late(activation) and await self._blocks_group():
+            return Ending(Next.VERDICT, await self._leave_group(activation, outcome.overdue))
         if outcome.overdue and ending.next is Next.NEXT_TIME and ending.reason == outcome.overdue:
             _log.error("%s waits for its next scheduled time: %s", self._run, ending.reason)
         if outcome.leaves is not None and outcome.leaves.cause == "failed":
@@ -189,15 +195,34 @@ class Attempt:
             await world.append([Record(0)])  # so that the scheduled run does not count as missed
         return ending
 
+    def _is_late(self, activation: Activation) -> bool:
+        return activation.deadline_ms is not None and activation.deadline_ms <= activation.clock_ms
+
     def _overdue(self, activation: Activation) -> str:
-        deadline_s, deadline_ms = self._definition.deadline_s, activation.deadline_ms
-        if (
-            deadline_s is not None
-            and deadline_ms is not None
-            and deadline_ms <= activation.clock_ms
-        ):
+        deadline_s = self._definition.deadline_s
+        if deadline_s is not None and self._is_late(activation):
             return f"it has not ended within its deadline of {time_text(deadline_s)}"
         return "it has undone its steps at an earlier deadline: rewind it to before that"
+
+    async def _blocks_group(self) -> bool:
+        """Whether the later runs of the group wait for this one. An operator may have set that."""
+        if not self._world.view.group:
+            return False
+        definition = self._definition
+        with suppress(RitornelloError):
+            theme = await Client.theme(await definition.app.opened(), definition.theme)
+            return bool(theme.policy.in_order)
+        return bool(definition.defaults.get("in_order"))
+
+    async def _leave_group(self, activation: Activation, reason: str) -> Verdict:
+        """Remove a late run. If it were parked, the later runs would miss their deadlines too."""
+        error = TimeoutError(reason)
+        await self._record_failure(activation, error)
+        if not self._world.view.history:  # the history reads errors only of runs that were stored
+            return Store(0, reason)
+        self._error = error
+        _log.error("%s is removed, so that its group goes on: %s", self._run, reason)
+        return Remove()
 
     async def _has_cancel(self) -> bool:
         """Whether a message asks the function to undo its steps."""
@@ -206,6 +231,37 @@ class Attempt:
             return False
         messages = await activation.read_messages() if self._world.has_mail else activation.messages
         return is_cancel_in((*self._world.view.messages, *messages), activation.journal.taken)
+
+    @property
+    def _was_parked(self) -> bool:
+        history = self._world.view.history
+        return bool(history) and history[-1].cause == "parked"
+
+    async def _misses_cancel(self) -> bool:
+        """Whether the run is cancelled, but its function has stopped before it could be told.
+
+        This is false if a step has failed, or if the code does not fit the journal. Then a repair
+        lets the function undo its steps.
+        """
+        activation = self.activation
+        if activation is None or not await self._has_cancel():
+            return False
+        order = activation.order
+        if order.is_told or order.failure is not None or order.is_replaying:
+            return False
+        # A `Park` of a step has a traceback. The worker's own, as for a lost result, has none.
+        return order.end is None or (isinstance(order.end, Park) and not order.end.__traceback__)
+
+    async def _remove_cancelled(self, reason: str) -> Verdict:
+        """End a cancelled run that would otherwise be parked after each cancellation."""
+        if self.activation is not None and self._definition.cancels_children:
+            await self.activation.children.cancel([])
+        _log.warning(
+            "%s was cancelled without undoing its steps, because it stops before its next one: %s",
+            self._run,
+            one_line(reason),
+        )
+        return Remove()
 
     async def _end(self, ending: Ending) -> Verdict | None:
         """Do what was decided. Returns the verdict, unless it is given already."""
@@ -223,6 +279,8 @@ class Attempt:
             verdict = await self._pause_group(verdict)
         if isinstance(verdict, Park) and ending.failure is None:
             self._error = verdict
+            if await self._misses_cancel():
+                return await self._remove_cancelled(verdict.reason)
             _log.error("%s is parked: %s", self._run, one_line(verdict.reason))
         return verdict
 
