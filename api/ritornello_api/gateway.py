@@ -328,6 +328,11 @@ class Gateway:
         return self._node.machine
 
     @property
+    def level(self) -> int:
+        """The level that the cluster has reached, as far as this node knows."""
+        return self._machine.level
+
+    @property
     def knows_claims(self) -> bool:
         """Whether all nodes of the cluster know the operations `Claim` and `Behind`."""
         return self._machine.members is not None  # a cluster has a list of them from level 2 on

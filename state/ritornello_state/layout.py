@@ -13,6 +13,8 @@ from ritornello_state.members import (
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
     LINKS_LEVEL,
+    MARKERS_LEVEL,
+    Members,
 )
 from ritornello_state.policy import OLDER_RANGES, UNORDERED_RANGES, Defaults, Policy
 from ritornello_state.records import (
@@ -149,6 +151,12 @@ def version_at(level: int) -> int:
     if level >= DEFAULTS_LEVEL:
         return DEFAULTS_VERSION
     return FUNCTIONS_VERSION if level >= FUNCTIONS_LEVEL else LAYOUT_VERSION
+
+
+def level_of_newest(members: Members | None) -> int:
+    """The level of a state with the newest layout. Two levels share it, so the members decide."""
+    has_risen = members is not None and members.level >= MARKERS_LEVEL
+    return MARKERS_LEVEL if has_risen else DECLARATIONS_LEVEL
 
 
 def meta(values: tuple[Any, ...]) -> Item:

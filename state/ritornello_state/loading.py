@@ -37,7 +37,6 @@ from ritornello_state.limits import (
 from ritornello_state.links import ON_VALUE
 from ritornello_state.machine import StateMachine
 from ritornello_state.members import (
-    DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
     LIMITS_LEVEL,
@@ -226,7 +225,7 @@ class Loader:
             elif fields[0] == LINKS_VERSION:
                 found.level = LINKS_LEVEL
             elif fields[0] == DECLARATIONS_VERSION:
-                found.level = DECLARATIONS_LEVEL
+                found.level = layout.level_of_newest(found.members)
             self._meta = item
             return
         tables = self._tables

@@ -322,6 +322,8 @@ class StateMachine:
             tables.level = LIMITS_LEVEL
         if members.level >= DEFAULTS_LEVEL:
             tables.level = max(tables.level, min(members.level, DECLARATIONS_LEVEL))
+        if tables.level >= DECLARATIONS_LEVEL:
+            tables.level = layout.level_of_newest(members)
         self._select_operations()
         return Applied(index, ())
 
@@ -470,6 +472,12 @@ class StateMachine:
     def knows_declarations(self) -> bool:
         """Whether the cluster supports workers, their declarations, and the history."""
         return self._tables.level >= DECLARATIONS_LEVEL
+
+    @property
+    def level(self) -> int:
+        """The level that the cluster has reached, as far as this node has applied the log."""
+        members = self._tables.members
+        return max(self.least_level, 1 if members is None else members.level)
 
     @property
     def least_level(self) -> int:

@@ -115,6 +115,7 @@ class Connection:
                 requests_in_flight=self._settings.websocket_requests_in_flight,
                 unread_bytes=self._settings.websocket_send_buffer_bytes,
                 knows=self._known(),
+                level=self._service.told_level,
             )
         )
         if self._front.health.is_draining:  # the node began to stop during the handshake

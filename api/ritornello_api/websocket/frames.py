@@ -75,6 +75,14 @@ class Hello(Struct, kw_only=True):
     requests_in_flight: int  # number of unanswered requests above which the server stops reading
     unread_bytes: int  # size of unread sessions above which the server stops reading
     knows: list[str]  # supported features that the first version did not have
+    level: int  # the cluster's level
+
+
+class LevelPush(Struct, kw_only=True):
+    """Pushed before the consumer gets a session, if the level has changed since it was told."""
+
+    push: Literal["level"] = "level"
+    level: int
 
 
 class SessionPush(Struct, kw_only=True):
@@ -112,7 +120,7 @@ class DrainingPush(Struct, kw_only=True):
     within_ms: int
 
 
-Push = Hello | SessionPush | LeaseLostPush | MessagePush | DrainingPush
+Push = Hello | LevelPush | SessionPush | LeaseLostPush | MessagePush | DrainingPush
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,6 +34,7 @@ from ritornello_api.websocket.frames import (
     ErrorAnswer,
     InvalidRequest,
     LeaseLostPush,
+    LevelPush,
     MessagePush,
     NotResumed,
     Resumed,
@@ -111,6 +112,7 @@ class Service:
         self._cancelled: dict[int, int] = {}  # epochs of schedules: see `_note_cancel`
         self._is_draining = False
         self._knows_messages = False  # whether the client accepts pushed messages
+        self.told_level = front.gateway.level  # what the client knows of the cluster's level
         self.in_flight = 0  # requests whose answers are not sent yet
         # Whether the theme of a session is being read, to check that a change is allowed.
         # Meanwhile, the connection handles no other requests, which would overtake the checked one.
@@ -247,6 +249,10 @@ class Service:
         self, sessions: Iterable[Held], answer: Callable[[], object], *, is_known: bool = False
     ) -> None:
         """Answer with sessions, then report the sessions that the consumer has already lost."""
+        level = self._gateway.level
+        if level != self.told_level:  # it decides what a worker may write into these sessions
+            self.told_level = level
+            self._out.push(LevelPush(level=level))
         missed = self._consumer.hold(sessions, is_known=is_known)
         answer()
         self._consumer.report_lost(missed)

@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any
 
 from ritornello import limits
-from ritornello.core import frames, naming
+from ritornello.core import frames, levels, naming
 from ritornello.core.credit import Credit
 from ritornello.core.frames import Message, Result
 from ritornello.core.leases import Leases
@@ -93,6 +93,7 @@ class Conversation:
         "is_awaited",
         "is_connected",
         "is_draining",
+        "level",
         "node",
         "on_connected",
         "on_session",
@@ -125,6 +126,7 @@ class Conversation:
         self._must_reconnect = False  # heartbeats may renew sessions that the client gave up
         self._begun_s = 0.0  # when this connection began
         self.node = ""  # the current or last node
+        self.level = levels.FIRST_LEVEL  # the cluster has reached at least this level
         self.trouble = ""  # why there is no connection
         self._connections = 0  # opened so far
         self._turns = Turns(self)
@@ -922,6 +924,7 @@ class Conversation:
         match message.push:
             case "hello":
                 self.node = message.node
+                self.level = levels.level_in(message)  # a restored cluster may have a lower one
                 spare = limits.IN_FLIGHT_SPARE
                 self._window = max(message.requests_in_flight - spare, 1)
                 self._frame_bytes = message.frame_bytes or limits.FRAME_BYTES
@@ -939,6 +942,8 @@ class Conversation:
                     held.note_mail()
             case "lease_lost":
                 self._was_lost(message)
+            case "level":
+                self.level = message.level
             case "draining":
                 self.is_draining = True
                 self._wake()

@@ -111,6 +111,11 @@ class Intake:
         """How long the core's thread has not checked this connection."""
         return now_s() - self._link.timed_s
 
+    def note_level(self, level: int) -> None:
+        """Note that the cluster has reached a level. Call this in the core's thread."""
+        conversation = self._link.conversation
+        conversation.level = max(conversation.level, level)
+
     def subscribe(self, themes: Iterable[int], slots: int, *, messages: bool = False) -> None:
         """Accept sessions of these themes, up to `slots` at a time."""
         self._core.post(self._subscribe, (tuple(themes), slots, messages))

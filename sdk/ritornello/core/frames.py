@@ -63,6 +63,7 @@ class Message(Struct, kw_only=True):
     requests_in_flight: int = 0
     unread_bytes: int = 0
     knows: tuple[str, ...] = ()
+    level: int = 0
     cause: str = ""
     within_ms: int = 0
 

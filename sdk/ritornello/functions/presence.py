@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from ritornello import rest
 from ritornello.core.core import Core, Intake
+from ritornello.core.levels import DECLARATIONS_LEVEL
 from ritornello.core.rest import Ask
 from ritornello.errors import ClientClosed, DeadlineExceeded, NotConnected, RitornelloError
 from ritornello.functions.declaration import declaration_of
@@ -188,6 +189,9 @@ class Presence:
 
     def _adopt(self, answer: _Answer) -> _Answer:
         self._renew_s = answer.renew_ms / 1000
+        intake = self._worker.intake
+        if intake is not None:  # servers that end at this level do not say when they reach it
+            intake.note_level(DECLARATIONS_LEVEL)
         for name in self._definitions:
             planned = answer.schedules.get(name)
             if planned is None:

@@ -239,6 +239,7 @@ def test_a_single_answer_is_not_in_a_list() -> None:
         requests_in_flight=3,
         unread_bytes=4,
         knows=[],
+        level=1,
     )
     (frame,) = CODECS[JSON].encode([hello], 1000)
     assert frame.startswith(b'{"push":"hello","node":"n"')

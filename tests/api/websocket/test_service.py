@@ -18,6 +18,7 @@ from ritornello_api.websocket.frames import FRAME_REQUESTS_MAX, JSON
 from ritornello_api.words import requests as ask
 from ritornello_cluster.failures import TimedOut
 from ritornello_state import Failure, Operation, Phase, encode
+from ritornello_state.members import LEVEL
 from ritornello_state.operations import Heartbeat, SetLimits, SetPolicy, Touch
 from tests.api.security.files import entry
 from tests.api.servers import HTTP, Running, server, until, with_tokens
@@ -68,6 +69,7 @@ async def test_hello_names_the_node_and_its_limits(node: Running, protocol: str)
             "requests_in_flight": settings.websocket_requests_in_flight,
             "unread_bytes": settings.websocket_send_buffer_bytes,
             "knows": ["heard", "was", "functions", "links"],
+            "level": LEVEL,
         }
 
 

@@ -34,6 +34,7 @@ class ClusterWorld(World):
         self.worker = worker.name  # empty after the first record: later ones are of the same one
         self._worker = worker
         self._held = session.core_held
+        self.level = self._held.home.level
         self._behind_ms = self.view.updated_ms - now_s() * 1000
         self._is_older = False  # whether the server lacks what level 6 has brought
         self._can_link = self._can_reset = True

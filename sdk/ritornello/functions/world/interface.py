@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple
 
 from ritornello.core.frames import Linked
+from ritornello.core.levels import NEWEST_LEVEL
 from ritornello.errors import BadRequest, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
 from ritornello.functions.core.failures import failures_in_a_row
@@ -39,6 +40,9 @@ class World(ABC):
     pace = Pace()
     worker = ""  # the worker's name, for records
     is_test = False  # whether time passes only between activations
+    # The cluster had reached at least this level when the worker got the run. It can be rolled back
+    # to any release with its level, so the run must get no record that such workers refuse.
+    level: int = NEWEST_LEVEL
 
     def __init__(self, view: SessionView) -> None:
         self.view = view  # the run as it was when the worker got it

@@ -1,0 +1,19 @@
+"""The levels of a cluster that matter to clients: see "Levels" in docs/operations.md."""
+
+from ritornello.core.frames import Message
+
+FIRST_LEVEL = 1
+FUNCTIONS_LEVEL = 3
+LINKS_LEVEL = 6  # from here on, workers may write the marker of format 6 of runs
+DECLARATIONS_LEVEL = 7
+MARKERS_LEVEL = 8  # from here on, workers may write markers of format 9 of runs
+NEWEST_LEVEL = MARKERS_LEVEL
+
+
+def level_in(hello: Message) -> int:
+    """The cluster's level. Older servers do not send it, so their features give a lower bound."""
+    if hello.level:
+        return hello.level
+    if "links" in hello.knows:
+        return LINKS_LEVEL
+    return FUNCTIONS_LEVEL if "functions" in hello.knows else FIRST_LEVEL
