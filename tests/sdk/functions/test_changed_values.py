@@ -1,10 +1,13 @@
 """Values that differ after a rewind, and values that steps change."""
 
+import asyncio
+import copy
 import os
 import random
 import subprocess
 import sys
 import time
+import warnings
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -21,6 +24,7 @@ import ritornello
 import ritornello.sync
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
+from tests.sdk.functions.working import working
 
 
 @dataclass
@@ -168,3 +172,161 @@ def test_sets_are_the_same_value_in_each_process() -> None:
         for seed in "12"
     )
     assert one == other
+
+
+# Steps that change their arguments
+
+
+def add_tax(order: dict[str, Any]) -> dict[str, Any]:
+    order["total"] += 19
+    return order
+
+
+def tax_in_place(order: dict[str, Any]) -> None:
+    order["total"] += 19
+
+
+COPIES: dict[str, Callable[[dict[str, Any]], object]] = {
+    "dict": dict,
+    "deep": copy.deepcopy,
+    "more": lambda order: {**order, "note": "fragile"},
+    "inside": lambda order: {"orders": [dict(order)]},
+    "result": dict,
+}
+
+
+@pytest.mark.parametrize("how", COPIES)
+def test_a_copy_of_a_changed_value_keeps_its_key(ritornello_server: LocalServer, how: str) -> None:
+    app, keys = ritornello.sync.App(), []
+
+    def charge(_: object) -> None:
+        keys.append(ritornello.step_key())
+        if len(keys) == 1:
+            raise ConnectionError
+
+    @app.function
+    def pay(order: dict[str, Any]) -> None:
+        for _ in range(2):
+            if how == "result":
+                order = app.step(add_tax, order)
+            else:
+                app.step(tax_in_place, order)
+        app.step(charge, COPIES[how](order))
+
+    with ritornello_server.run(app), warnings.catch_warnings(record=True):
+        pay.start({"id": 1, "total": 100}).result()
+    assert keys[0] == keys[1]
+
+
+async def test_a_replay_that_loses_a_change_warns_once(
+    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    app, tried = ritornello.App(ritornello_server.url), set()
+
+    @app.function
+    async def pay(order: dict[str, Any]) -> Any:
+        await app.step(tax_in_place, order)
+        if order["id"] not in tried:
+            tried.add(order["id"])
+            raise ritornello.Later(0)
+        return order["total"]
+
+    async with working(app):
+        for id in range(2):
+            await (await pay.start({"id": id, "total": 100})).result()
+    assert caplog.text.count("the step tax_in_place of pay changes its argument 1") == 1
+    assert "Let the step return the new value" in caplog.text
+
+
+def test_a_test_without_a_replay_shows_the_changes_that_matter(
+    ritornello_server: LocalServer,
+) -> None:
+    app, shared = ritornello.sync.App(), list[int]()
+
+    def helper(order: dict[str, Any]) -> None:
+        app.step(tax_in_place, order=order)
+
+    @app.function
+    def harmless(order: dict[str, Any], others: list[dict[str, Any]]) -> Any:
+        order = app.step(add_tax, order)
+        app.step(tax_in_place, dict(order))
+        app.step(shared.append, 1)
+        for one in others:
+            app.step(tax_in_place, one)
+        return order["total"], shared
+
+    @app.function
+    def harmful(one: dict[str, Any], other: dict[str, Any], items: list[int]) -> Any:
+        helper(one)
+        app.step(lambda: add_tax(other))
+        app.step(items.append, 1)
+        return one, other, items
+
+    order = {"total": 100}
+    with ritornello_server.run(app), warnings.catch_warnings(record=True) as shown:
+        harmless.start(order, [order, order]).result()
+        harmful.start(order, order, []).result()
+    changed = [str(one.message).split(" changes ")[1].split(".")[0] for one in shown]
+    assert changed == ["its argument order", "the variable other", "its object"]
+    assert {one.filename for one in shown} == {__file__}
+
+
+async def test_changes_in_tasks_are_shown_too(ritornello_server: LocalServer) -> None:
+    app = ritornello.App()
+
+    @app.function
+    async def cured(order: dict[str, Any]) -> Any:
+        try:
+            order = await app.step(add_tax, order)
+        except ValueError:
+            return order
+        return await asyncio.gather(app.step(add_tax, order))
+
+    @app.function
+    async def ignores(order: dict[str, Any]) -> Any:
+        await app.step(add_tax, order)
+        return order
+
+    @app.function
+    async def spreads(orders: list[dict[str, Any]]) -> Any:
+        await asyncio.gather(*(app.step(tax_in_place, one) for one in orders))
+        return orders
+
+    order = {"total": 100}
+    with warnings.catch_warnings(record=True) as shown:
+        async with ritornello_server.run(app):
+            await (await cured.start(order)).result()
+            await (await ignores.start(order)).result()
+            await (await spreads.start([order, order])).result()
+    named = [str(one.message).split(" changes ")[0] for one in shown]
+    assert named == ["the step add_tax of ignores", "the step tax_in_place of spreads"]
+
+
+@pytest.mark.usefixtures("recwarn")
+@pytest.mark.parametrize("passed", [dict, lambda order: order])
+def test_a_changed_value_is_told_apart_after_a_rewind(
+    ritornello_server: LocalServer,
+    caplog: pytest.LogCaptureFixture,
+    passed: Callable[[Any], object],
+) -> None:
+    app, keys, tries = ritornello.sync.App(), list[str](), [("ab", 19), ("ab", 20), ("ba", 19)]
+
+    def tax(order: dict[str, Any]) -> None:
+        order["total"] += tries[len(keys)][1]
+
+    @app.function
+    def pay() -> None:
+        order = {"accounts": [*tries[len(keys)][0]], "total": 100}
+        app.step(tax, order)
+        app.step(lambda _: keys.append(ritornello.step_key()), passed(order))
+        raise ritornello.Park("look")
+
+    with ritornello_server.run(app):
+        run = pay.start()
+        for number in range(3):
+            if number:
+                run.rewind(0)
+            with pytest.raises(RunParked):
+                run.result()
+    assert keys[0] == keys[1] != keys[2]
+    assert "<lambda> of run 1 keeps its key after the rewind" in caplog.text

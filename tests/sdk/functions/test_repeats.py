@@ -51,6 +51,7 @@ class Provider:
 # Keys
 
 
+@pytest.mark.usefixtures("recwarn")
 @pytest.mark.parametrize("how", ["argument", "closure", "method", "part", "time"])
 def test_a_key_does_not_depend_on_what_earlier_steps_changed(
     ritornello_server: LocalServer, how: str
@@ -82,6 +83,7 @@ def test_a_key_does_not_depend_on_what_earlier_steps_changed(
     assert first == again != second
 
 
+@pytest.mark.usefixtures("recwarn")
 def test_a_changed_value_keeps_its_key_if_the_steps_change_their_order(
     ritornello_server: LocalServer,
 ) -> None:
@@ -101,6 +103,7 @@ def test_a_changed_value_keeps_its_key_if_the_steps_change_their_order(
     assert first == again != second
 
 
+@pytest.mark.usefixtures("recwarn")
 def test_after_a_rewind_a_changed_value_gets_another_key_only_if_it_is_corrected(
     ritornello_server: LocalServer,
 ) -> None:

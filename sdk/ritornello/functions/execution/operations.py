@@ -22,11 +22,13 @@ from ritornello.functions.core.records import Call, Record
 from ritornello.functions.core.waits import For, State, Wait
 from ritornello.functions.execution.activation import Activation, Task, Work, not_stored
 from ritornello.functions.execution.children import Awaited
+from ritornello.functions.execution.losses import warn_of_loss
 from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.values.arguments import Arguments
+from ritornello.functions.values.copies import edits_in
 from ritornello.functions.values.encoding import check_kind, decode, type_of_answer
 from ritornello.functions.values.kinds import fault_of
-from ritornello.functions.values.mutations import reachable_by
+from ritornello.functions.values.mutations import Contents, is_argument, reachable_by
 from ritornello.functions.world.large import reference_in
 from ritornello.times import seconds_of
 from ritornello.verdicts import Park
@@ -82,13 +84,23 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
             work.context = copy_context()
         await activation.wait(step)
     if step.event is not None and step.event.changed and type(work.call) is partial:
-        reachable = work.before or reachable_by(work.call)
-        for name, was in step.event.changed.items():
-            call = msgspec.json.encode((call_key(step.event), step.event.amounts, was))
-            if step.event.variant and step.event.variant[2]:
-                call += b"%d" % step.event.variant[2]
-            activation.known.add_changed(reachable.get(name, []), call)
+        _note_changes(work, step.event, work.before or reachable_by(work.call))
     return _result_of(activation, step, work.kind, activation.definition.final)
+
+
+def _note_changes(work: Work, event: Record, reachable: dict[str, Contents]) -> None:
+    """Keep what a step has changed out of later keys, and warn if a replay loses it."""
+    activation, is_replayed = work.activation, work.before is None
+    for name, was in event.changed.items():
+        contents = reachable.get(name, [])
+        call = msgspec.json.encode((call_key(event), event.amounts, was))
+        if event.variant and event.variant[2]:
+            call += b"%d" % event.variant[2]
+        activation.known.add_changed(contents, call)
+        if not is_replayed and is_argument(name):
+            activation.known.edits += edits_in(contents, bytes(event.value))
+        if is_replayed or activation.world.is_test:
+            warn_of_loss(activation, event, name, contents)
 
 
 def _event_of(activation: Activation, wait: Wait) -> Record:

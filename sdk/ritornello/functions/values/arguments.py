@@ -12,7 +12,8 @@ Mutable values, such as dicts, may differ, because a step may have changed them.
 equal the arguments of another recorded step, the function has probably called its steps in a
 different order than before. Then the attempt fails: see `Journal.find`.
 
-A step's key depends on mutable values too, unless a step has changed them: see `mutations`.
+A step's key depends on mutable values too, unless a step has changed them: see `mutations`, and
+`copies`. After a rewind, the checksums of `exact` count too.
 """
 
 import re
@@ -28,6 +29,7 @@ from zlib import crc32
 
 import msgspec
 
+from ritornello.functions.values.copies import Edit, as_in_replay
 from ritornello.functions.values.mutations import Contents, contents_of
 from ritornello.functions.values.readers import write
 
@@ -59,6 +61,7 @@ class Known:
     def __init__(self) -> None:
         # Values that steps have changed, by id, each with a checksum of those steps' calls
         self._changed: dict[int, tuple[object, int]] = {}
+        self.edits: list[Edit] = []
         self._unread: list[bytes | msgspec.Raw] = []
         self._found: set[str] = set()
 
@@ -150,6 +153,8 @@ def arguments_of(
     if is_whole:
         return Arguments(found)
     values = (*args, *kwargs.values(), *captured)
+    if known.edits:
+        values = as_in_replay(values, known.edits, known.name_of)
     text, end = ",".join(map(known.text_of, values)), _TEXT_CHARS
     if len(text) > end:
         text = _with_sorted_sets(text, values)

@@ -20,6 +20,7 @@ from typing import Any
 from zlib import crc32
 
 from ritornello.functions.values.arguments import MADE, Known
+from ritornello.functions.values.copies import as_in_replay
 from ritornello.functions.values.mutations import items_of
 from ritornello.functions.values.readers import write
 
@@ -35,10 +36,11 @@ def exact_checksums(
 ) -> tuple[int, int]:
     """Compute the checksums of a step's `values`: with all that may be new, and without it.
 
-    `around` has what the step can reach in other ways. That may be a cache or a client.
+    `around` has what the step can reach in other ways, such as a cache or a client.
     """
     everything = _Writer(None).text_of((values, around))
-    text = _Writer(known).text_of(values)
+    replayed = as_in_replay(values, known.edits, known.name_of, -1) if known.edits else values
+    text = _Writer(known).text_of(replayed)
     return _checksum(everything), _checksum(MADE.sub(partial(_masked, known, function), text))
 
 

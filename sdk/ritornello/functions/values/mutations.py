@@ -93,12 +93,17 @@ def _values_of(step: "partial[Any]") -> Iterator[tuple[object, Any]]:
                 continue
 
 
+def is_argument(name: str) -> bool:
+    """Whether a name from `reachable_by` is neither the step's object nor a variable."""
+    return name != "self" and not name.startswith(".")
+
+
 def surroundings_in(reachable: dict[str, Contents]) -> list[Any]:
     """List the plain items of a step's object and closure, from the result of `reachable_by`."""
     return [
         one
         for name, contents in reachable.items()
-        if name == "self" or name.startswith(".")
+        if not is_argument(name)
         for container, items in contents
         if not issubclass(type(container), set | frozenset)  # each process has its own order
         for one in items
