@@ -3,8 +3,11 @@
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from datetime import UTC, datetime
 from functools import partial
+from random import random
 from typing import Any, Literal, ParamSpec, TypeVar, overload
+from uuid import UUID, uuid4
 
 from ritornello.client import Client
 from ritornello.core.requests import Slot
@@ -27,6 +30,7 @@ from ritornello.functions.messages import receive
 from ritornello.functions.runs import Run, as_step, check_name, step_for
 from ritornello.functions.schedules import Plans
 from ritornello.functions.steps import Step
+from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import Final
 from ritornello.functions.values.readers import write
@@ -195,6 +199,24 @@ class App(AppBase):
         step = step_for(task, task.activation.definition.app, "app.publish", publish, (name,))
         return task.activation.awaitable(operations.do(step), "app.publish")
 
+    def now(self) -> Coroutine[Any, Any, datetime]:
+        """Return the cluster's time, in UTC. In a function, this is a step.
+
+        So each replay gets the same time. Outside of a run, it is the time of this machine. In a
+        test, it is always the time of the test's clock.
+        """
+        if current.get() is None and doing.get() is None:
+            return _recorded("app.now", partial(_own_time, self.definitions))
+        return _recorded("app.now", _cluster_time)
+
+    def uuid(self) -> Coroutine[Any, Any, UUID]:
+        """Return a random UUID. In a function, this is a step, so each replay gets the same."""
+        return _recorded("app.uuid", uuid4)
+
+    def random(self) -> Coroutine[Any, Any, float]:
+        """Like `random.random`. In a function, this is a step, so each replay gets the same."""
+        return _recorded("app.random", random)
+
     def ask(
         self, text: str, choices: Iterable[str] = ("yes", "no"), timeout: Seconds | None = None
     ) -> Coroutine[Any, Any, str | None]:
@@ -260,6 +282,34 @@ class App(AppBase):
 
     async def _pause(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
+
+
+def _recorded(name: str, make: Callable[[], R]) -> Coroutine[Any, Any, R]:
+    """Make a value. In a function, that is a step with this name."""
+    task = current.get()
+    if task is not None:
+        step = operations.step_of(task, name, Arguments({}), make)
+        return task.activation.awaitable(operations.do(step), name)
+    if doing.get() is None:
+        check_thread()
+
+    async def fresh() -> R:
+        return make()
+
+    return fresh()
+
+
+def _cluster_time() -> datetime:
+    work = doing.get()
+    assert work is not None  # noqa: S101 - for mypy
+    return datetime.fromtimestamp(work.activation.world.now_ms / 1000, UTC)
+
+
+def _own_time(definitions: list[Definition]) -> datetime:
+    """The time outside of a run. Only the app's functions know the clock of a test."""
+    if not definitions:
+        return datetime.now(UTC)
+    return datetime.fromtimestamp(definitions[0].now_ms / 1000, UTC)
 
 
 async def _ask(

@@ -133,6 +133,9 @@ class App(AppBase):
     sleep = operation(waiting.App.sleep)
     receive = operation(waiting.App.receive)
     publish = operation(waiting.App.publish)
+    now = operation(waiting.App.now)
+    uuid = operation(waiting.App.uuid)
+    random = operation(waiting.App.random)
     ask = operation(waiting.App.ask)
     clean_large_values = blocking(waiting.App.clean_large_values)
 

@@ -4,8 +4,9 @@ This file is never run.
 """
 
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Literal, assert_type
+from uuid import UUID
 
 import ritornello
 import ritornello.sync
@@ -195,6 +196,9 @@ async def ship(address: str, *, express: bool = False) -> bytes:
     label = await app.step(label_for, address)
     assert_type(label, bytes)
     assert_type(await app.step(len, label), int)
+    assert_type(await app.now(), datetime)
+    assert_type(await app.uuid(), UUID)
+    assert_type(await app.random(), float)
     await app.sleep("2h")
     return label if express else b""
 
@@ -221,6 +225,9 @@ sync_app = ritornello.sync.App()
 @sync_app.function
 def pack(order: str, count: int = 1) -> int:
     assert_type(sync_app.step(len, order), int)
+    assert_type(sync_app.now(), datetime)
+    assert_type(sync_app.uuid(), UUID)
+    assert_type(sync_app.random(), float)
     sync_app.sleep(timedelta(hours=2))
     return count
 

@@ -7,10 +7,13 @@ text, numbers, lists and so on. In plain data, a tuple becomes a list, and a mem
 """
 
 import inspect
+import uuid
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from functools import partial
-from types import NoneType
+from types import FunctionType, NoneType
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 from weakref import WeakKeyDictionary
 
@@ -25,6 +28,12 @@ _answers: WeakKeyDictionary[Callable[..., Any], Any] = WeakKeyDictionary()
 
 # If a value of these types can be written, it is the same when it is read back.
 _SAFE = {NoneType, bool, str}
+
+# The standard library has no annotations. Class methods, such as `now`, return their class too.
+_STANDARD: dict[Any, type] = {
+    **{one: one for one in (date, datetime, time, timedelta, Decimal, uuid.UUID)},
+    **{one: uuid.UUID for name, one in vars(uuid).items() if name.removeprefix("uuid").isdigit()},
+}
 
 
 class NotKept(TypeError):
@@ -111,6 +120,8 @@ def type_of_answer(call: Callable[..., Any]) -> Any:  # noqa: ANN401 - any type
 
 
 def _type_of_answer(call: Callable[..., Any]) -> Any:  # noqa: ANN401 - any type
+    if (standard := _standard_type_of(call)) is not None:
+        return standard
     call = inspect.unwrap(call)
     if not hasattr(call, "__annotations__"):
         call = type(call).__call__
@@ -123,6 +134,11 @@ def _type_of_answer(call: Callable[..., Any]) -> Any:  # noqa: ANN401 - any type
     return Any if isinstance(found, TypeVar) else found
 
 
+def _standard_type_of(call: Callable[..., Any]) -> type | None:
+    maker = getattr(call, "__self__", call)
+    return _STANDARD.get(maker) if type(maker) in {type, FunctionType} else None
+
+
 def _within(call: Callable[..., Any]) -> Callable[..., Any]:
     while isinstance(call, partial):
         call = call.func
@@ -132,4 +148,7 @@ def _within(call: Callable[..., Any]) -> Callable[..., Any]:
 def name_of(call: Callable[..., Any]) -> str:
     """Return the name of a function, also of a `partial` or callable object."""
     call = _within(call)
-    return getattr(call, "__name__", None) or type(call).__name__
+    name = getattr(call, "__name__", None) or type(call).__name__
+    # Earlier releases would read such a result as text. They refuse a step with another name.
+    standard = _standard_type_of(call)
+    return name if standard is None else f"{standard.__name__.lower()}.{name}"
