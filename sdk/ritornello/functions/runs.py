@@ -31,7 +31,7 @@ from ritornello.functions.views.kept import forget_steps, read_steps, theme_of_s
 from ritornello.functions.views.repairs import Repair, forgetting, repair, rewinding
 from ritornello.functions.views.timeline import RunView, StepView, parked_error, status_of
 from ritornello.functions.world.large import reference_in
-from ritornello.functions.world.others import ask_to_cancel, linked_of, remove
+from ritornello.functions.world.others import ask_to_cancel, linked_of, remove, remove_open
 from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.lines import one_line
 from ritornello.models import SessionView
@@ -268,21 +268,31 @@ class Run(RunBase, Generic[R]):
         gets `Cancelled`. Use `result` to wait for the end. If the run has returned, `WrongPhase` is
         raised, and the result is kept. With `force`, the run ends at once, and undoes nothing.
 
-        In a function, it is no error if the run has returned or is gone.
+        In a function, it is no error if the run has returned or is gone. The result of a child is
+        kept, unless you pass `force`, or until the function starts another run with its key.
         """
-        harmless = () if current.get() is None else (SessionNotFound, WrongPhase)
+        task = current.get()
+        harmless = () if task is None else (SessionNotFound, WrongPhase)
+        children = None if task is None else task.activation.children
+        keeps_result = children is not None and self in children.started and not force
 
         async def cancel() -> None:
-            with suppress(*harmless), if_missing(self._gone):
-                client = await self._app.opened()
-                if self._definition.can_undo and not force:
+            client = await self._app.opened()
+            if self._definition.can_undo and not force:
+                with suppress(*harmless), if_missing(self._gone):
                     await ask_to_cancel(client, self.id)
+                return
+            with suppress(*harmless), if_missing(self._gone):
+                if not keeps_result:
+                    await remove(client, self.id)
+                elif not await remove_open(client, self.id):
                     return
-                await remove(client, self.id)
             if self._definition.keeps_steps:
                 await forget_steps(client, theme_of_steps(self._definition.name), self.id)
 
         await self._change("cancel", cancel)
+        if children is not None and keeps_result and self.key and not self._definition.can_undo:
+            children.cancelled[self._app.addresses, self._definition.name, self.key] = self
 
     @awaited
     async def status(self) -> RunView:

@@ -7,14 +7,14 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from ritornello.client import Client
-from ritornello.errors import BadRequest, Forbidden, LimitExceeded, TxnAborted
+from ritornello.errors import BadRequest, Forbidden, LimitExceeded, SessionNotFound, TxnAborted
 from ritornello.fields import Seconds
 from ritornello.functions.core.records import Call
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Task, Work, current
 from ritornello.functions.execution.operations import do
 from ritornello.functions.hooks import carried_by
-from ritornello.functions.runs import step_for
+from ritornello.functions.runs import Run, step_for
 from ritornello.functions.schedules import KEY
 from ritornello.models import Created
 from ritornello.times import seconds_of
@@ -107,6 +107,7 @@ class Start:
 
         async def start() -> Any:  # noqa: ANN401 - an id, or a list of them
             work: Work = step.work
+            await self._free_keys(task, firsts)
             keys = keys_of(work.key)[1]
             found = await self._create(
                 [one._replace(key=key) for one, key in zip(firsts, keys, strict=True)]
@@ -135,12 +136,21 @@ class Start:
         self._adopt(task, runs, is_spared=task.undoes)
         return runs
 
+    async def _free_keys(self, task: Task, firsts: list[First]) -> None:
+        """Delete the results of cancelled children whose keys the function uses again."""
+        cancelled = task.activation.children.cancelled
+        for one in firsts if cancelled else ():
+            run = cancelled.get((self._app.addresses, self._definition.name, one.key))
+            if run is not None:
+                with suppress(SessionNotFound):
+                    await Run.cancel(run, force=True)
+
     def _adopt(self, task: Task, runs: list[Any], *, is_spared: bool) -> None:
         started = task.activation.children.started
         for run in runs:
             run.created = run.created and run not in started
-            if run.created:  # those that undo a cancellation must not be cancelled
-                started[run] = None if is_spared else self._definition
+            # Those that undo a cancellation must not be cancelled.
+            started.setdefault(run, self._definition if run.created and not is_spared else None)
 
     async def _create(self, firsts: list[First]) -> list[tuple[str, bool]]:
         """Returns the id of each run, and whether this call or its parent has created the run."""

@@ -375,3 +375,51 @@ async def test_a_parent_can_have_many_children(
     async with working(app):
         assert await (await spread.start()).result(timeout=1800)
     assert len(activations) < 20
+
+
+@pytest.mark.parametrize("undo", [False, True])
+async def test_the_winner_keeps_its_result_when_all_children_are_cancelled(
+    app: ritornello.App, ritornello_server: LocalServer, *, undo: bool
+) -> None:
+    @app.function(undo=undo, keep_steps=True)
+    async def quote(time: str) -> str:
+        await app.sleep(time)
+        return time
+
+    @app.function(attempts=1)
+    async def race() -> str:
+        runs = await quote.start_many({one: (one,) for one in ("2h", "1h", "3h")})
+        winner = await anext(app.as_completed(runs))
+        for one in runs:
+            await one.cancel()
+        return await winner.result()
+
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        running.kill()
+        assert await (await race.start()).result() == "1h"
+        assert [one.key async for one in client.list("quote")] == ["1h"]
+        assert await (await quote.get("1h")).steps()
+
+
+@pytest.mark.parametrize("way", ["force", "same key", "no child"])
+def test_a_function_can_still_delete_a_result(ritornello_server: LocalServer, way: str) -> None:
+    app = ritornello.sync.App()
+
+    @app.function
+    def double(number: int) -> int:
+        return 2 * number
+
+    @app.function(attempts=1)
+    def parent() -> int:
+        run = double.get("a") if way == "no child" else double.start(1, key="a")
+        run.cancel(force=way == "force")
+        return (double.start(2, key="a") if way == "same key" else run).result()
+
+    with ritornello_server.run(app) as running:
+        running.kill()
+        double.start(1, key="a").result()
+        if way == "same key":
+            assert parent.start().result() == 4
+        else:
+            with pytest.raises(RunParked, match="was cancelled"):
+                parent.start().result()

@@ -19,6 +19,7 @@ from ritornello.functions.core.records import CANCEL
 from ritornello.models import SessionView
 
 _PAGE = 500
+_CHANGED = (LeaseLost, RevisionMismatch, WrongPhase)  # the run has changed since it was read
 
 
 async def read_all(asked: Sequence[tuple[Client, str]]) -> list[SessionView | None]:
@@ -78,6 +79,22 @@ async def remove(client: Client, id: str) -> None:
             pass  # another worker has just taken the run: try again
 
 
+async def remove_open(client: Client, id: str) -> bool:
+    """Remove a run unless it has returned. Returns whether it was removed."""
+    while (view := await Client.get(client, id)).phase != "done":
+        with suppress(*_CHANGED):
+            await client.ask(_removal_of(view))
+            return True
+    return False
+
+
+def _removal_of(view: SessionView) -> Fields:
+    """The conditions protect the result of a run that has returned since it was read."""
+    if view.phase == "active":
+        return {"op": "remove", "id": view.id, "epoch": view.epoch}
+    return {"op": "remove", "id": view.id, "if_revision": view.revision}
+
+
 async def ask_to_cancel(client: Client, id: str) -> None:
     """Ask a run to undo its steps. Raises `WrongPhase` if the run has returned."""
     try:
@@ -111,15 +128,13 @@ async def cancel_these(client: Client, found: Sequence[SessionView], *, asks: bo
                 await ask_to_cancel(client, one.id)
                 count += 1
         return count
-    changes: list[Fields] = [{"op": "remove", "id": one.id} for one in found]
-    for one, change in zip(found, changes, strict=True):
-        if one.phase == "active":
-            change["epoch"] = one.epoch
+    changes = [_removal_of(one) for one in found]
     for one, answer in zip(found, await client.ask_all(changes), strict=True):
         with suppress(SessionNotFound):
-            if isinstance(answer, WrongPhase | LeaseLost):  # a worker has taken the run meanwhile
-                await remove(client, one.id)
+            if isinstance(answer, _CHANGED):
+                count += await remove_open(client, one.id)
             elif isinstance(answer, RitornelloError):
                 raise answer
-            count += 1
+            else:
+                count += 1
     return count
