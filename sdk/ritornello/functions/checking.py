@@ -19,7 +19,7 @@ from typing import Any, NoReturn
 from ritornello.functions.core.ending import Outcome
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.core.records import Record
-from ritornello.functions.core.waits import Pace, Wait
+from ritornello.functions.core.waits import Asleep, Pace, Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation, current
 from ritornello.functions.execution.attempt import Activate, function_of
@@ -128,7 +128,7 @@ class Checker:
 def _obstacle(activation: Activation, outcome: Outcome) -> Obstacle | None:
     """Tell why a run cannot continue after its replay."""
     definition, end = activation.definition, activation.order.end
-    if isinstance(end, Store):
+    if isinstance(end, Store | Asleep):
         return _UNREACHED if activation.journal.unasked and end is _GOES_ON else None
     if end is not None:
         return Obstacle(end.what if isinstance(end, Diverged) else str(end), is_certain=True)

@@ -8,20 +8,6 @@ import pytest
 
 import ritornello
 from ritornello import Cancelled
-from ritornello.functions.core.journal import Journal
-from ritornello.functions.core.order import Order
-from ritornello.functions.core.records import Record
-from ritornello.functions.core.waits import (
-    Begin,
-    Branch,
-    Decision,
-    For,
-    Give,
-    Outside,
-    Pace,
-    Wait,
-    Write,
-)
 from ritornello.testing import LocalServer
 
 
@@ -108,22 +94,6 @@ async def test_an_old_message_does_not_overtake_a_cancellation_in_a_replay(
         await begun.wait()
         await run.cancel()
         assert await run.result() == "released"
-
-
-def test_a_deadline_is_written_before_an_error_cancels_its_timer() -> None:
-    order, main = Order(Journal([b'{"function": "ship"}']), Pace(), 0, 0), Branch()
-    timer = Wait(For.TIMER, main, length_ms=100_000, alarm=main.alarm("timeout"))
-    slow, failing = (Wait(For.STEP, main, Record(n, step="pack")) for n in (1, 2))
-    for one in (timer, slow, failing):
-        order.ask(one, 0)
-
-    def decide(now_ms: int) -> Decision:
-        return order.decide(now_ms, lambda: (Outside.NOTHING, ""))
-
-    assert decide(0) == Begin([slow, failing])
-    order.failed(failing, ConnectionError(), 0)
-    assert decide(60_000) == Write([Record(0, deadlines=(("", "0 timeout", 1, 100_000),))])
-    assert decide(60_000) == Give(failing)
 
 
 @pytest.mark.parametrize("kills", [False, True])

@@ -14,6 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from ritornello.functions import steps
+from ritornello.functions.core import leaving
 from ritornello.functions.core.journal import Entry, Journal
 from ritornello.functions.core.order import Order
 from ritornello.functions.core.unwritten import Item, Unwritten
@@ -138,7 +139,7 @@ RULES: dict[str, tuple[Any, Check, int]] = {
     "6: failure": (patch.object(Branch, "failure", _NO_FAILURE), oracle.check, 0),
     "7: timeouts": (_around(Unwritten, "add", _timeouts_are_written), oracle.check, 79),
     "8: cancellation": (patch.object(Order, "_doom", lambda *_: None), oracle.check, 3),
-    "9: leaving": (patch.object(Order, "_is_soon", lambda *_: True), oracle.check, 5),
+    "9: leaving": (patch.object(leaving, "_is_soon", lambda *_: True), oracle.check, 5),
     "10: stops": (patch.object(Activation, "_check_stay", lambda _: None), changed.check, 0),
     "changed values": (patch.object(Known, "add_changed", lambda *_: None), changed.check, 231),
     "arguments": (patch.object(steps, "arguments_of", lambda *_: Arguments({})), changed.check, 0),

@@ -151,7 +151,7 @@ async def test_a_ticking_task_neither_keeps_the_worker_nor_fills_the_journal(
     seconds: float,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("ritornello.functions.core.order._TICKS_MAX", 3)
+    monkeypatch.setattr("ritornello.functions.core.leaving._TICKS_MAX", 3)
 
     async def tick() -> None:
         while True:  # noqa: ASYNC110 - as a heartbeat does

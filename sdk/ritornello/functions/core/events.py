@@ -13,6 +13,11 @@ Event = tuple[int, int, Wait]
 _MESSAGE = -1  # the number of each message's event: at equal times, messages come first
 
 
+def earliest(*times_ms: int | None) -> int | None:
+    """The earliest of the times that are not None."""
+    return min((one for one in times_ms if one is not None), default=None)
+
+
 class Events:
     """The events that tasks wait for. Each operation takes logarithmic time."""
 

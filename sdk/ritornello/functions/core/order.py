@@ -18,35 +18,45 @@ sometimes paused. The rules:
    happened before its call.
 4. The deadline of a timer is written once an event or another wait has followed it.
 5. A replay gives the first recorded event that a task waits for. New operations wait until the
-   function has called all recorded ones. Otherwise, the code has changed.
+   function has called all recorded ones. Otherwise, the code has changed: see `fitting`.
 6. If a step fails, no other one begins, and those in progress end before the function gets the
    error. The task that gets it, and its parents, cannot begin anything new.
 7. Timeouts and errors of other runs are not written if they only lead to the end of the attempt.
    So the next attempt waits again.
 8. A cancellation is an event. After it, each operation that is not spared raises `Cancelled`, once
    the steps in progress have ended.
-9. The run leaves its worker when no step runs and no event is due soon. If a task waits for
-   something that is no event, the run first stays for a while, and comes back after delays that
-   double. So does a run in which only a loop of timers goes on beside a long wait.
+9. The run leaves its worker when no step runs and no event is due soon: see `leaving`.
 10. If the run must leave its worker, no step begins, and those in progress end first. A step that
     has ended is recorded, unless the function has cancelled it and gone on.
+
+`states` has the table of a wait's states. `tests/sdk/functions/transcripts` shows each rule.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from enum import auto
-from heapq import heappop, heappush
 from itertools import islice
 from math import inf
 
 from msgspec.structs import replace
 
 from ritornello.functions.core.choices import Choices
-from ritornello.functions.core.events import Event, Events
+from ritornello.functions.core.events import Event, earliest
+from ritornello.functions.core.fitting import (
+    Admit,
+    Fit,
+    Stuck,
+    Way,
+    after_uncalled,
+    after_uncancelled,
+)
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.core.journal import Diverged, Entry, Journal
+from ritornello.functions.core.leaving import Lull, extra_ticks, stay_or_leave
 from ritornello.functions.core.records import CANCEL, FORMAT, Record
+from ritornello.functions.core.states import Waits
 from ritornello.functions.core.unwritten import Item, Unwritten
 from ritornello.functions.core.waits import (
+    Asleep,
     Begin,
     Branch,
     Decision,
@@ -54,8 +64,8 @@ from ritornello.functions.core.waits import (
     For,
     Give,
     Idle,
+    Inspect,
     Look,
-    Outside,
     Pace,
     PassOn,
     State,
@@ -70,19 +80,9 @@ ROOM = 10_000  # chunks that every cluster allows; an empty record tests if this
 _MORE_ROOM = 1_000
 _REPORTS_MAX = 200  # notes that only people read must not fill the journal
 _THREAD_MS = 1_000
-_LATE_MS = 10_000  # in a replay, the function may cancel a step this much later than before
-_GLANCE_MS = 100  # tasks that wait for I/O can go on without any event
 _POLL_MIN_MS, _POLL_MAX_MS = 10, 1_000  # duration of a round in a loop of short waits for messages
 _ASK_MIN_MS, _ASK_MAX_MS = 50, 30_000  # between two questions about a run in another cluster
-_BACK_MIN_MS = 1_000
-_TICKS_MAX = 1_000  # timers of one loop without another event, before the run slows them down
-_TICK_MAX_MS = 3_600_000
-_RECORDS_PER_MS = 5  # that a worker replays, on a slow machine
-_SLEEP_MAX_MS = 365 * 86_400_000  # longer sleeps continue in another activation
 _STOP = Stop()
-
-Inspect = Callable[[], tuple[Outside, str]]
-"""Tells what the function's tasks wait for besides events, and at which line."""
 
 
 class Phase(Choices):
@@ -99,49 +99,37 @@ class Order:
 
     __slots__ = (
         "_begun_ms",
-        "_cleaning",
         "_cut_off",
         "_deferred",
-        "_doomed",
         "_dropped",
         "_empty_polls",
-        "_events",
-        "_failed",
+        "_has_tasks",
         "_held_ms",
         "_is_cancelled",
         "_is_past",
+        "_is_stale",
         "_last_ms",
-        "_listening",
+        "_leaving",
         "_looked",
         "_moved_ms",
-        "_new",
         "_number",
         "_pace",
         "_passed",
         "_poll_ms",
         "_received",
-        "_recorded",
         "_room",
-        "_running",
-        "_starting",
-        "_threads",
         "_ticks",
         "_turn",
         "_unlooked",
-        "_unnoted",
         "_untold",
         "_unwritten",
         "_waits",
-        "ahead_ms",
         "can_undo",
         "cancel_ms",
         "end",
         "failure",
-        "has_tasks",
-        "is_stale",
         "is_told",
         "journal",
-        "leaving",
         "length",
         "needs_all_messages",
         "phase",
@@ -165,23 +153,11 @@ class Order:
         self.end: End | None = None
         self.failure: Wait | None = None  # the first failed step whose error the function has got
         self.unawaited: BaseException | None = None  # of a step; counts if the function returns
-        # Set by the driver:
-        self.has_tasks = False  # whether the function has started a task
-        self.is_stale = False  # whether the cluster has announced a message that is not read yet
-        self.leaving: Store | None = None  # the verdict, if the run must leave its worker
-        self.ahead_ms = 0  # in a test, how far the times are ahead of the cluster's frozen clock
-        # The waits that are not over, and some of them by their state:
-        self._waits: dict[Wait, None] = {}
-        self._new: dict[Wait, None] = {}
-        self._recorded: list[tuple[int, int, Wait]] = []  # a heap, by turn
-        self._starting: dict[Wait, None] = {}
-        self._running: dict[Wait, None] = {}  # with the steps that have ended
-        self._failed: dict[Wait, int] = {}  # with the time of the failure
-        self._cleaning: set[Wait] = set()  # cancelled steps that have not ended
+        self._has_tasks = False  # whether the function has started a task
+        self._leaving: Store | None = None  # the verdict, if the run must leave its worker
+        self._waits = Waits()
         self._dropped: list[Wait] = []  # cancelled steps whose tasks wait, the first one last
         self._cut_off: list[Wait] = []  # cancelled after they began, and not written yet
-        self._threads: dict[Wait, None] = {}
-        self._events = Events()
         self._number = 0
         self._begun_ms = self._moved_ms = now_ms  # `_moved_ms`: the function's last call or event
         self._ticks = 0  # timers since the last other event
@@ -195,7 +171,7 @@ class Order:
         self.seen = 0  # number of the next message
         self.needs_all_messages = False  # whether the run must not end if it has unseen messages
         self._received: dict[object, SessionMessage] = {}  # in earlier activations, by number
-        self._listening = 0  # number of waits for messages and runs
+        self._is_stale = False  # whether the cluster has announced a message that is not read yet
         self._unlooked: list[Wait] = []  # new waits for runs
         self._looked = now_ms, -1  # the last `Look`, as an event's time and number
         self._poll_ms: int | None = None  # when to ask again about runs in other clusters
@@ -205,8 +181,7 @@ class Order:
         self.cancel_ms = deadline_ms
         self.is_told = False  # whether an operation has raised `Cancelled`
         self._is_cancelled = False  # whether the cancellation has had its turn
-        self._doomed: dict[Wait, None] = {}
-        self._untold: list[Wait] = []  # those of them that no `PassOn` has named
+        self._untold: list[Wait] = []  # doomed waits that no `PassOn` has named
         # Writing
         self.length = journal.length
         self._room = ROOM
@@ -214,7 +189,6 @@ class Order:
             self._room += _MORE_ROOM
         self._last_ms = journal.last.at or created_ms  # of the run's last record
         self._unwritten = Unwritten()
-        self._unnoted: dict[Wait, None] = {}  # waits whose beginning or deadline is not written
 
     # What the function does
 
@@ -222,44 +196,38 @@ class Order:
         """Add a wait. Raises `Diverged`."""
         self._number += 1
         wait.number, wait.asked_ms = self._number, now_ms
-        if wait.length_ms is not None:
-            wait.until_ms = now_ms - self.ahead_ms + wait.length_ms
-        if wait.kind is For.THREAD:
-            wait.state = State.RUNNING
-            self._threads[wait] = None
-        elif wait.kind is For.TIMER:
+        entry = None
+        if wait.kind is For.TIMER:
             entry = self.journal.timers.get(wait.alarm)  # type: ignore[arg-type] # it has one
-            if entry is None:
-                self._await(wait)
-            else:
-                self._replay(wait, entry)
-        else:
+        elif wait.kind is not For.THREAD:
             self._moved_ms = now_ms
-            entry = self.journal.find(wait.record) if self.journal.length else None
-            if entry is None and wait.record.name is not None:
-                entry = self._adopt(wait.record)
-            if entry is not None:
-                self._is_past = False
-                self._replay(wait, entry)
-            elif wait.branch.failure is not None:
-                self.stop(_noted(*wait.branch.failure))
-            else:
-                self._new[wait] = None
-        self._waits[wait] = None
+            entry = self._find(wait.record)
+        self._waits.add(wait)
+        if entry is not None:
+            self._replay(wait, entry)
+        elif wait.kind is For.TIMER:
+            self._await(wait)
+        elif wait.kind is For.THREAD:
+            self._waits.move(wait, State.IN_THREAD)
+        elif wait.branch.failure is not None:
+            self.stop(_noted(*wait.branch.failure))
+
+    def task_begun(self) -> None:
+        """Note that the function has started a task."""
+        self._has_tasks = True
 
     def drop(self, wait: Wait, now_ms: int) -> None:
         """Remove a wait that the function has cancelled. If its step runs, `failed` must follow."""
         state = wait.state
-        if state is State.OVER:
+        if state is State.OVER or state is State.CLEANING:
             return
-        self._remove(wait)
-        if wait.kind is For.MESSAGE and state is State.RECORDED and self.phase is Phase.OPEN:
-            self._put_back(wait, now_ms)
-        if wait.kind is not For.STEP or state in {State.RECORDED, State.DOOMED}:
+        self._waits.move(wait, State.CLEANING if state is State.RUNNING else State.OVER)
+        if self.phase is not Phase.OPEN or state is State.DOOMED:
             return
-        if state is State.RUNNING:
-            self._cleaning.add(wait)
-        if self.phase is Phase.OPEN and self.failure is None:
+        if state is State.RECORDED:
+            if wait.kind is For.MESSAGE:
+                self._put_back(wait, now_ms)
+        elif wait.kind is For.STEP and self.failure is None:
             # The step may have had its effect in any attempt, so no later step may get its key.
             if state is State.NEW:
                 self._count(wait)
@@ -308,7 +276,7 @@ class Order:
     @property
     def is_replaying(self) -> bool:
         """Whether the function is known to be behind its journal."""
-        return self.journal.unasked > 0 or self._first_recorded() is not None
+        return self.journal.unasked > 0 or self._waits.first_recorded() is not None
 
     @property
     def is_new(self) -> bool:
@@ -321,48 +289,66 @@ class Order:
         """Note that the function has ended."""
         if self.phase is not Phase.OPEN:
             return
-        if not self._waits and not self._unwritten.items and not self.journal.unasked:
-            self.phase = Phase.CLOSING if self._cleaning else Phase.OVER
+        waits, unwritten = self._waits, self._unwritten
+        if not waits.open and not unwritten.items and not self.journal.unasked:
+            self.phase = Phase.CLOSING if waits.cleaning else Phase.OVER
             return
-        if not has_failed and (self._new or self.journal.unasked):
-            missing = self.journal.missing() if self.journal.unasked else None
-            # After a failed step, the function may well have taken another path.
-            if missing is not None and not self.journal.failed:
-                self.stop(missing)
-                return
-            self._admit([one for one in self._new if one.kind is For.STEP])
+        if not has_failed and not self._admit_last():
+            return
         if has_failed or self.failure is not None:
-            self._starting.clear()
-        elif self._starting and self.cancel_ms is not None and self.cancel_ms <= self._moved_ms:
+            self._bar_steps()
+        elif waits.starting and self.cancel_ms is not None and self.cancel_ms <= self._moved_ms:
             self._cancel()
         if self.phase is Phase.OPEN:
             self.phase = Phase.CLOSING
-        self._unnoted.clear()
-        if self._starting or len(self._unwritten.items) == self._unwritten.firm:
-            return
+        waits.unnoted.clear()
+        if not waits.starting and len(unwritten.items) > unwritten.firm:
+            self._drop_unwritten(has_failed=has_failed)
+
+    def _admit_last(self) -> bool:
+        """Admit the steps that the function has not awaited. False if its code has changed."""
+        missing = self.journal.missing() if self.journal.unasked else None
+        # After a failed step, the function may well have taken another path.
+        if missing is not None and not self.journal.failed:
+            self.stop(missing)
+            return False
+        self._admit([one for one in self._waits.new if one.kind is For.STEP])
+        return True
+
+    def _drop_unwritten(self, *, has_failed: bool) -> None:
+        """Rule 7: drop the events that have only led to the end of the attempt."""
         dropped = self._unwritten.drop_last()
         self.needs_all_messages = any(one.record.receive is not None for one in dropped)
-        if has_failed and self.failure is None:  # otherwise, no timeout was the cause
+        if not has_failed:
+            return
+        if self.failure is None:  # otherwise, no timeout was the cause
             ended = [one.alarm or one.timeout for one in dropped]
             deadlines = self.journal.deadlines
             anew = [(*one, 0) for one in ended if one and deadlines.get(one) and _is_timeout(one)]
             if anew:
                 self._unwritten.add(Item(Record(0, deadlines=tuple(anew)), is_firm=True))
-        if has_failed:  # rule 10: the next attempt may not cancel them
-            for one in self._cut_off:
-                if one.event is not None:
-                    self._unwritten.add(Item(one.event, is_firm=True))
+        for one in self._cut_off:  # rule 10: the next attempt may not cancel them
+            if one.event is not None:
+                self._unwritten.add(Item(one.event, is_firm=True))
 
     def stop(self, end: End, *, at_once: bool = False) -> None:
         """End the activation early. Unless `at_once`, the steps in progress are recorded first."""
         if self.phase in {Phase.OPEN, Phase.CLOSING}:
             self.phase, self.end = Phase.STOPPING, end
             self._held_ms = None
-            self._unnoted.clear()
+            self._waits.unnoted.clear()
         if at_once and self.phase is not Phase.OVER:
             self.phase, self.end = Phase.OVER, end
 
     # What happens
+
+    def must_leave(self, verdict: Store) -> None:
+        """Rule 10: the run must leave its worker."""
+        self._leaving = verdict
+
+    def announced(self) -> None:
+        """Note that the run has a message that `heard` has not got yet."""
+        self._is_stale = True
 
     def heard(self, messages: Iterable[SessionMessage], now_ms: int) -> None:
         """Add new messages, oldest first."""
@@ -376,7 +362,7 @@ class Order:
             earliest_ms = self._looked[0] if self._looked[1] >= 0 else 0
             time_ms = min(one.at_ms or earliest_ms, now_ms)
             if one.name != CANCEL:
-                self._events.add_message(one, time_ms)
+                self._waits.events.add_message(one, time_ms)
             elif self.can_undo and (self.cancel_ms is None or time_ms < self.cancel_ms):
                 self.cancel_ms = time_ms
 
@@ -393,38 +379,34 @@ class Order:
     def ended(self, wait: Wait, event: Record, time_ms: int) -> None:
         """Note the end of a step, of a thread, or of the runs that a task waits for."""
         self._number += 1
+        wait.event = event
         if wait.state is State.WAITING:
-            wait.event = event
-            self._events.add(time_ms, self._number, wait)
+            self._waits.events.add(time_ms, self._number, wait)
         elif wait.state is State.RUNNING:
-            wait.state, wait.event = State.ENDED, event
-            if wait.kind is For.STEP:
-                self._events.steps.append((time_ms, self._number, wait))
-        else:
-            wait.event = event
-            self._cleaning.discard(wait)
+            self._waits.move(wait, State.ENDED)
+            self._waits.events.steps.append((time_ms, self._number, wait))
+        elif wait.state is State.CLEANING:
+            self._waits.move(wait, State.OVER)
 
     def failed(self, wait: Wait, error: BaseException, now_ms: int) -> None:
         """Note that a step has raised an error that is not final."""
         if wait.state is State.RUNNING:
-            wait.state, wait.error = State.FAILED, error
-            del self._running[wait]
-            self._failed[wait] = now_ms
-        else:
-            self._cleaning.discard(wait)
+            wait.error, wait.failed_ms = error, now_ms
+            self._waits.move(wait, State.FAILED)
+        elif wait.state is State.CLEANING:
+            self._waits.move(wait, State.OVER)
 
     def may_repeat(self, step: Wait, now_ms: int) -> bool:
         """Whether a step may make another attempt. If not, it counts as if it had not begun."""
+        if step.state is State.CLEANING:
+            self._waits.move(step, State.OVER)
         if step.state is not State.RUNNING:
-            self._cleaning.discard(step)
             return False
         is_cancelled = self.cancel_ms is not None and self.cancel_ms <= now_ms
         is_doomed = is_cancelled and not step.is_spared and self.phase is Phase.OPEN
-        if self.leaving is None and (not is_doomed or self.is_replaying):
+        if self._leaving is None and (not is_doomed or self.is_replaying):
             return True
-        del self._running[step]
-        step.state = State.STARTING
-        self._starting[step] = None
+        self._waits.move(step, State.STARTING)
         if self._is_cancelled:
             self._doom(step)
         return False
@@ -435,7 +417,7 @@ class Order:
         """Let a new step begin, if no rule has anything to say. The function has only one task."""
         journal = self.journal
         if (
-            self._waits
+            self._waits.open
             or journal.unasked
             or journal.has_doubts
             or self._deferred
@@ -443,7 +425,7 @@ class Order:
             or self.can_undo
             or self.cancel_ms is not None
             or self.failure is not None
-            or self.leaving is not None
+            or self._leaving is not None
             or self.phase is not Phase.OPEN
             or self.length + 1 >= self._room
             or step.record.name is not None
@@ -451,17 +433,17 @@ class Order:
             return False
         self._turn, self._ticks = inf, 0
         self._count(step)
-        step.state = State.RUNNING
-        self._waits[step] = self._running[step] = None
+        self._waits.add_running(step)
         return True
 
     def end_alone(self, step: Wait, event: Record, now_ms: int) -> bool:
         """Give the step its event, if the driver only has to append that first."""
-        is_plain = len(self._waits) == 1 and not self._unwritten.items and not step.is_repeatable
+        is_alone = len(self._waits.open) == 1 and not self._unwritten.items
+        is_plain = is_alone and not step.is_repeatable
         if not is_plain or step.state is not State.RUNNING or self.phase is not Phase.OPEN:
             return False
-        del self._waits[step], self._running[step]
-        step.state, step.event = State.OVER, event
+        self._waits.remove_running(step)
+        step.event = event
         self.length += 1
         self._moved_ms = self._last_ms = now_ms
         self._empty_polls.clear()
@@ -478,7 +460,7 @@ class Order:
         while decision is None:  # None: something has changed, so decide again
             if self.phase is not Phase.OPEN:
                 decision = self._wind_up(now_ms)
-            elif self._cleaning:
+            elif self._waits.cleaning:
                 decision = Idle()
             elif self._dropped:
                 decision = Give(self._dropped.pop())
@@ -487,8 +469,8 @@ class Order:
         return decision
 
     def _go_on(self, now_ms: int, inspect: Inspect) -> Decision | None:
-        recorded = self._first_recorded() if self._recorded else None
-        if not self._threads:
+        recorded = self._waits.first_recorded()
+        if not self._waits.threads:
             self._held_ms = None
         elif (decision := self._after_threads(recorded, now_ms)) is not None:
             return decision
@@ -496,9 +478,8 @@ class Order:
             assert recorded.event is not None  # noqa: S101 - for mypy
             if isinstance(recorded.event.cancelled, int):  # the function must cancel it again
                 return self._stuck(now_ms, inspect, recorded.event)
-            turn = heappop(self._recorded)[0]
             if recorded.kind is not For.TIMER:  # it may be recorded late: see `_stuck`
-                self._turn = max(self._turn, turn)
+                self._turn = max(self._turn, recorded.turn)
             return self._give(recorded, now_ms)
         if self.journal.unasked and not self._is_past:
             return self._stuck(now_ms, inspect, None)
@@ -506,9 +487,9 @@ class Order:
             for one in self._deferred:
                 self._unwritten.add(one)
             self._deferred.clear()
-        if self._new:
-            self._admit([*self._new])
-            if self._recorded or self.phase is not Phase.OPEN:
+        if self._waits.new:
+            self._admit([*self._waits.new])
+            if self._waits.first_recorded() is not None or self.phase is not Phase.OPEN:
                 return None
         return self._live(now_ms, inspect)
 
@@ -520,52 +501,71 @@ class Order:
             self._held_ms = now_ms
         until_ms = self._held_ms + _THREAD_MS
         # The first thread may wait for what the function does with the result of another one.
-        for one in islice(self._threads, 1 if now_ms < until_ms else None):
-            if one.state is State.ENDED:
+        for one in islice(self._waits.threads, 1 if now_ms < until_ms else None):
+            if one.event is not None:
                 self._passed += 1
-                self._remove(one)
+                self._waits.move(one, State.OVER)
                 return Give(one)
         if self.is_replaying and until_ms <= now_ms:
             until_ms = self._held_ms + self._pace.patience_ms
-        event = None if recorded else self._events.first()
+        event = None if recorded else self._waits.events.first()
         if event and event[2].alarm and _is_timeout(event[2].alarm) and event[0] > self._held_ms:
             until_ms = min(until_ms, event[0])
         return Idle(until_ms) if now_ms < until_ms else None
 
     def _live(self, now_ms: int, inspect: Inspect) -> Decision | None:
         """Decide when the replay is over."""
+        waits = self._waits
         polls = self._poll_ms is not None and self._poll_ms <= now_ms
-        if self._unlooked or polls or (self.is_stale and (self._listening or self.can_undo)):
+        if self._unlooked or polls or (self._is_stale and (waits.listening or self.can_undo)):
             return self._look(reads=False, polls=polls)
-        event = self._events.first()
-        cancel_ms = None if self._is_cancelled else self.cancel_ms
-        is_cancelled = cancel_ms is not None and cancel_ms <= now_ms
-        if cancel_ms is not None and is_cancelled and not self._precedes(event, cancel_ms):
+        event = waits.events.first()
+        cancel_ms = self._coming_cancel_ms
+        if cancel_ms is not None and cancel_ms <= now_ms and not self._precedes(event, cancel_ms):
             self._cancel()
             return None
-        if self._doomed and not self._running and not self._failed:
+        if waits.doomed and not waits.running and not waits.failed:
             return self._tell(now_ms)
         due = event if event is not None and event[0] <= now_ms else None
-        if self._starting and not self._failed:
-            step = next(iter(self._starting))
-            may_begin = due is None or not (is_cancelled or due[:2] < (step.asked_ms, step.number))
-            if may_begin and (decision := self._begin()) is not None:
-                return decision
+        if self._is_turn_of_steps(due, now_ms) and (decision := self._begin()) is not None:
+            return decision
         if due is not None:
             return self._happen(due, now_ms)
+        return self._rest(event, now_ms, inspect)
+
+    @property
+    def _coming_cancel_ms(self) -> int | None:
+        """The time of the cancellation, until it has had its turn."""
+        return None if self._is_cancelled else self.cancel_ms
+
+    def _is_turn_of_steps(self, due: Event | None, now_ms: int) -> bool:
+        """Rule 3: whether a step may begin, because nothing has happened before its call."""
+        waits = self._waits
+        if not waits.starting or waits.failed:
+            return False
+        if due is None:
+            return True
+        step, cancel_ms = next(iter(waits.starting)), self._coming_cancel_ms
+        is_cancelled = cancel_ms is not None and cancel_ms <= now_ms
+        return not is_cancelled and due[:2] >= (step.asked_ms, step.number)
+
+    def _rest(self, event: Event | None, now_ms: int, inspect: Inspect) -> Decision | None:
+        """Decide when no event is due, and no step can begin."""
+        waits = self._waits
         if self._unwritten.firm:
             return self._write()
-        until_ms = _first(event and event[0], cancel_ms, self._poll_ms)
-        if self._failed:
-            return self._fail(now_ms, until_ms)
-        if any(one.kind is For.MESSAGE for one in self._unnoted):
+        next_ms = earliest(event and event[0], self._coming_cancel_ms, self._poll_ms)
+        if waits.failed:
+            return self._fail(now_ms, next_ms)
+        if any(one.kind is For.MESSAGE for one in waits.unnoted):
             return self._write()
-        if self._running or self._is_soon(event, now_ms):
-            return Idle(until_ms)
-        return self._leave(now_ms, until_ms, inspect)
+        if waits.running:
+            return Idle(next_ms)
+        times_ms = now_ms, next_ms, self._moved_ms, self._last_ms
+        return self._leave(Lull(waits.open, event, *times_ms, self.length, self._ticks), inspect)
 
     def _look(self, *, reads: bool, polls: bool = False) -> Look:
-        waits, self._unlooked, self.is_stale = self._unlooked, [], False
+        waits, self._unlooked, self._is_stale = self._unlooked, [], False
         if polls:
             self._poll_ms = None
         return Look(waits, reads, polls)
@@ -576,18 +576,18 @@ class Order:
         """Rule 1: give an event whose time has come."""
         _, number, wait = due
         is_deadline = number == wait.number
-        if is_deadline and self._listening and due[:2] > self._looked:
+        if is_deadline and self._waits.listening and due[:2] > self._looked:
             # The announcement of an earlier message may be late.
             return self._look(reads=True, polls=wait.kind is For.RUN)
         item = self._event_of(wait)
         if item is not None:
-            if self._threads:
+            if self._waits.threads:
                 item.record = replace(item.record, threads=self._passed + 1)
             self._unwritten.add(item)
         if item is not None and wait.record.name is None and wait.kind is not For.TIMER:
             self._turn = inf
         give = self._give(wait, now_ms)
-        is_last = wait.kind is For.STEP and not wait.is_repeatable and not self._events.steps
+        is_last = wait.kind is For.STEP and not wait.is_repeatable and not self._waits.events.steps
         if is_last and self.phase is Phase.OPEN:  # the function may block or crash next
             give.records = self._write().records
         return give
@@ -596,20 +596,20 @@ class Order:
         """Set the event of a wait, and return what to write."""
         record = wait.record
         if wait.kind is For.STEP:
-            self._events.steps.popleft()
+            self._waits.events.steps.popleft()
             return Item(wait.event or record, is_firm=True)
         if wait.kind is For.TIMER:
-            return Item(record, is_newer=len(self._waits) > 1, alarm=wait.alarm)
+            return Item(record, is_newer=len(self._waits.open) > 1, alarm=wait.alarm)
         if wait.kind is For.SLEEP:
             wait.event = record
-            return Item(record) if self.has_tasks or len(self._waits) > 1 else None
+            return Item(record) if self._has_tasks or len(self._waits.open) > 1 else None
         if wait.kind is For.RUN:
             is_late = wait.event is None
             event = wait.event = wait.event or wait.late
             has_error = event.error is not None
             is_firm = not has_error and not is_late
             return Item(event, is_firm, has_error, timeout=wait.alarm if is_late else None)
-        number = self._events.take_message(wait)
+        number = self._waits.events.take_message(wait)
         wait.event = replace(record, message=number)
         if number is not None:
             self.journal.taken.add(number)
@@ -618,15 +618,15 @@ class Order:
         return Item(wait.event, is_firm=number is not None)
 
     def _give(self, wait: Wait, now_ms: int) -> Give:
-        self._remove(wait)
+        self._waits.move(wait, State.OVER)
         if wait.kind is For.TIMER:
             self._ticks += 1
         else:
             self._moved_ms, self._ticks = now_ms, 0
         if wait.event is not None and wait.event.cancelled == "run":
             self.is_told = True
-        if self._unnoted:
-            for one in reversed(self._unnoted):
+        if self._waits.unnoted:
+            for one in reversed(self._waits.unnoted):
                 if one.is_followed:
                     break
                 one.is_followed = True
@@ -634,18 +634,18 @@ class Order:
 
     def _fail(self, now_ms: int, until_ms: int | None) -> Decision | None:
         """Rule 6: give the error of a step."""
-        wait, failed_ms = next(iter(self._failed.items()))
+        wait = next(iter(self._waits.failed))
         # A step may go on until the function cancels it.
-        limit_ms = failed_ms + self._pace.patience_ms
-        if self._running and now_ms < limit_ms:
-            return Idle(_first(until_ms, limit_ms))
+        limit_ms = wait.failed_ms + self._pace.patience_ms
+        if self._waits.running and now_ms < limit_ms:
+            return Idle(earliest(until_ms, limit_ms))
         # Rule 4: the results of these steps follow the timers that the error will cancel.
-        if self._running and self._unnoted and (write := self._write()).records:
+        if self._waits.running and self._waits.unnoted and (write := self._write()).records:
             return write
         error = wait.error
         assert error is not None  # noqa: S101 - for mypy
         if isinstance(error, Park | Later):  # these are for the worker, not for the function
-            if not self._running:
+            if not self._waits.running:
                 self.stop(error)
                 return None
             self.unawaited = error  # the function may have to cancel the other steps
@@ -655,7 +655,7 @@ class Order:
             branch.failure = branch.failure or (wait.record.step or "", error)
             branch = branch.parent
         task, n = wait.record.task, wait.record.n
-        if n and self.has_tasks and (task, n) not in self.journal.failed:
+        if n and self._has_tasks and (task, n) not in self.journal.failed:
             self.note(Record(0, task, of=n, failed=True))
         return self._give(wait, now_ms)
 
@@ -669,28 +669,28 @@ class Order:
     def _cancel(self) -> None:
         """Rule 8: the cancellation has its turn."""
         self._is_cancelled = True
-        for one in [*self._waits]:
+        for one in [*self._waits.open]:
             if one.state in {State.WAITING, State.STARTING}:
                 self._doom(one)
         # Otherwise the next record is of an operation that raises `Cancelled`.
-        if not self.journal.is_cancelled and (self._running or self._failed or not self._doomed):
+        if not self.journal.is_cancelled and (
+            self._waits.running or self._waits.failed or not self._waits.doomed
+        ):
             self.note(Record(0, cancelled="run"))
 
     def _doom(self, wait: Wait) -> None:
         if wait.is_spared:
             return
-        self._remove(wait)
+        self._waits.move(wait, State.DOOMED)
         if wait.kind is For.STEP and wait.record.name is None:
             self.journal.release(wait.record)
-        wait.state = State.DOOMED
-        self._waits[wait] = self._doomed[wait] = None
         self._untold.append(wait)
 
     def _tell(self, now_ms: int) -> Decision:
         if self._untold:
             waits, self._untold = self._untold, []
             return PassOn(waits)
-        wait = next(iter(self._doomed))
+        wait = next(iter(self._waits.doomed))
         wait.event = replace(wait.record, cancelled="run")
         self._unwritten.add(Item(wait.event))
         return self._give(wait, now_ms)
@@ -701,7 +701,6 @@ class Order:
         """Let operations without a record begin, unless the code does not fit the journal."""
         try:
             for wait in waits:
-                del self._new[wait]
                 self._admit_one(wait)
                 if self._is_cancelled and wait.state is not State.RECORDED:
                     self._doom(wait)
@@ -723,8 +722,7 @@ class Order:
             self._turn = inf
         if wait.kind is For.STEP:
             self._count(wait)
-            wait.state = State.STARTING
-            self._starting[wait] = None
+            self._waits.move(wait, State.STARTING)
             return
         if wait.kind is For.SLEEP:
             wait.record = replace(record, sleep=wait.until_ms)
@@ -734,7 +732,7 @@ class Order:
             if wait.length_ms is not None and wait.length_ms <= self._pace.poll_ms:
                 self._slow_down(wait, wait.length_ms)
             else:
-                self._unnoted[wait] = None
+                self._waits.unnoted[wait] = None
         self._await(wait)
 
     def _count(self, step: Wait) -> None:
@@ -747,81 +745,72 @@ class Order:
         wait.is_poll = True
         rounds = self._empty_polls.get(wait.record.receive, 0)
         if rounds and rounds == max(self._empty_polls.values()):  # this call begins a new round
-            if self.leaving is not None and not self._running:
-                self.stop(self.leaving)
+            if self._leaving is not None and not self._waits.running:
+                self.stop(self._leaving)
             wait.length_ms = max(length_ms, min(_POLL_MIN_MS << min(rounds, 10), _POLL_MAX_MS))
 
     def _await(self, wait: Wait, *, is_noted: bool = False) -> None:
         """Wait for a new event. `is_noted`: `until_ms` is from the journal."""
-        wait.state = State.WAITING
+        self._waits.move(wait, State.WAITING)
         if wait.alarm is not None and wait.until_ms is not None:
             noted_ms = self.journal.deadlines.get(wait.alarm)
             if noted_ms:
                 wait.until_ms, is_noted = noted_ms, True
             else:
-                self._unnoted[wait] = None
+                self._waits.unnoted[wait] = None
         if wait.until_ms is not None:
             time_ms = wait.until_ms if is_noted else wait.asked_ms + (wait.length_ms or 0)
-            self._events.add(time_ms, wait.number, wait)
-        if wait.kind is For.MESSAGE:
-            self._listening += 1
-            self._events.add_receiver(wait)
-        elif wait.kind is For.RUN:
-            self._listening += 1
+            self._waits.events.add(time_ms, wait.number, wait)
+        if wait.kind is For.RUN:
             self._unlooked.append(wait)
 
     def _begin(self) -> Decision | None:
         """Rule 3: begin the steps that the journal has room for. None if all must wait."""
         if self._unwritten.is_needed:
             return self._write()
-        if self.leaving is not None:  # rule 10
-            if self._running or self._cleaning:
+        if self._leaving is not None:  # rule 10
+            if self._waits.running or self._waits.cleaning:
                 return None
             if (write := self._write()).records:
                 return write
-            self.stop(self.leaving)
+            self.stop(self._leaving)
             return Idle(0)
-        room = self._room - 1 - self.length - len(self._running)
+        room = self._room - 1 - self.length - len(self._waits.running)
         if room <= 0:
-            if self._running:
+            if self._waits.running:
                 return None
             self.length += 1
             self._room += _MORE_ROOM
-            return Write([Record(0)], next(iter(self._starting)))
-        steps = [*islice(self._starting, room)]
+            return Write([Record(0)], next(iter(self._waits.starting)))
+        steps = [*islice(self._waits.starting, room)]
         for one in steps:
-            del self._starting[one]
-            one.state = State.RUNNING
-            self._running[one] = None
+            self._waits.move(one, State.RUNNING)
         return Begin(steps)
 
-    def _remove(self, wait: Wait) -> None:
-        state, wait.state = wait.state, State.OVER
-        self._waits.pop(wait, None)
-        if wait.kind is For.THREAD:
-            del self._threads[wait]
-        elif state is State.ENDED or state is State.RUNNING:
-            del self._running[wait]
-        elif state is State.WAITING:
-            self._unnoted.pop(wait, None)
-            if wait.kind in {For.MESSAGE, For.RUN}:
-                self._listening -= 1
-                self._events.remove_receiver(wait)
-        elif state is not State.RECORDED:
-            for waits in (self._new, self._starting, self._doomed, self._failed):
-                waits.pop(wait, None)
+    def _bar_steps(self) -> None:
+        for one in [*self._waits.starting]:
+            self._waits.move(one, State.BARRED)
 
     # The replay
+
+    def _find(self, asked: Record) -> Entry | None:
+        """Find the record of an operation."""
+        entry = self.journal.find(asked) if self.journal.length else None
+        if entry is None and asked.name is not None:
+            entry = self._adopt(asked)
+        if entry is not None:
+            self._is_past = False
+        return entry
 
     def _replay(self, wait: Wait, entry: Entry) -> None:
         """Let a wait get its recorded event, or go on waiting until its recorded deadline."""
         if entry.is_over:
-            wait.state, wait.event = State.RECORDED, entry.record
-            heappush(self._recorded, (entry.turn, wait.number, wait))
+            wait.event = entry.record
+            self._waits.replay(wait, entry.turn)
             return
         if wait.kind is For.SLEEP:
             wait.record = replace(wait.record, sleep=entry.record.sleep)
-            if not self.has_tasks:  # its end has no record, so named steps may have followed it
+            if not self._has_tasks:  # its end has no record, so named steps may have followed it
                 self._turn = max(self._turn, entry.turn)
         wait.until_ms = entry.record.sleep or entry.record.until
         self._await(wait, is_noted=True)
@@ -836,14 +825,8 @@ class Order:
         message = self._received.pop(wait.event and wait.event.message, None)
         if message is not None:
             self.journal.taken.discard(message.number)
-            self._events.add_message(message, min(message.at_ms, now_ms))
+            self._waits.events.add_message(message, min(message.at_ms, now_ms))
             self.note(Record(0, wait.record.task, of=wait.record.n, message=message.number))
-
-    def _first_recorded(self) -> Wait | None:
-        recorded = self._recorded
-        while recorded and recorded[0][2].state is not State.RECORDED:
-            heappop(recorded)
-        return recorded[0][2] if recorded else None
 
     def _adopt(self, asked: Record, *, everywhere: bool = False) -> Entry | None:
         """Find the record of a step that was recorded before it had a name."""
@@ -859,82 +842,43 @@ class Order:
 
         `cancelled` is the next record, if it is of a step that the function has cancelled.
         """
-        if (step := self._events.first_step()) is not None:
+        if (step := self._waits.events.first_step()) is not None:
             return self._happen(step, now_ms)
         if self._unwritten.firm:
             return self._write()
         # Earlier releases did not record timers, so these take their time once more.
-        timers = [
-            one for one in self._waits if one.kind is For.TIMER and one.state is State.WAITING
-        ]
+        timers = [one for one in self._waits.of(For.TIMER) if one.state is State.WAITING]
         timer = min(timers, key=_end_of, default=None)
         timer_ms = None if timer is None else _end_of(timer)
         if timer is not None and _end_of(timer) <= now_ms:
             if cancelled is None:  # or its record would come after the step that it cancels
                 self._deferred.append(Item(timer.record, alarm=timer.alarm))
             return self._give(timer, now_ms)
-        if self._failed:
+        if self._waits.failed:
             return self._fail(now_ms, timer_ms)
-        if self._starting and (decision := self._begin()) is not None:
+        if self._waits.starting and (decision := self._begin()) is not None:
             return decision
-        if self._running:
+        if self._waits.running:
             return Idle(timer_ms)
-        if cancelled is not None:
-            return self._until_cancelled(now_ms, timer_ms, cancelled, inspect)
-        return self._unrecorded(now_ms, timer_ms, inspect)
+        replay = Stuck(self.journal, self._waits, self._has_tasks, now_ms, self._moved_ms, timer_ms)
+        if cancelled is None:
+            return self._take(after_uncalled(replay, self._pace, inspect), now_ms)
+        return self._take(after_uncancelled(replay, cancelled, inspect), now_ms)
 
-    def _until_cancelled(
-        self, now_ms: int, timer_ms: int | None, record: Record, inspect: Inspect
-    ) -> Decision | None:
-        after_ms = record.cancelled if isinstance(record.cancelled, int) else 0
-        limit_ms = self._moved_ms + after_ms + _LATE_MS
-        named = [one for one in self._new if one.record.name is not None]
-        if named and timer_ms is None and inspect()[0] is not Outside.ANYTHING:
-            self._admit(named)
-        elif now_ms < limit_ms:
-            return Idle(_first(timer_ms, limit_ms))
-        else:
-            when = f"after {after_ms} ms in an earlier attempt"
-            self.stop(Diverged(f"{record} was cancelled {when}, but not in this one"))
-        return None
-
-    def _unrecorded(self, now_ms: int, timer_ms: int | None, inspect: Inspect) -> Decision | None:
-        """Wait for tasks that may still reach their records. Then judge the new operations."""
-        new = [*self._new]
-        repeated = [one for one in new if (one.record.task, one.record.n) in self.journal.failed]
-        if repeated:
-            self._admit(repeated)
-            return None
-        others = [one for one in self._waits if one.kind is not For.TIMER]
-        if not others:  # it is busy with code that has no records
-            return Idle(timer_ms)
-        named = [one for one in new if one.record.name is not None]
-        # The end of a sleep has no record if nothing could overtake it, or in release 0.1.0.
-        sleeps = [one for one in others if one.kind is For.SLEEP and one.state is State.WAITING]
-        sleep = min(sleeps, key=lambda one: one.until_ms or 0, default=None)
-        left_ms = inf if sleep is None else (sleep.until_ms or 0) - now_ms
-        limit_ms = self._moved_ms + self._pace.patience_ms
-        outside, line = inspect() if self.has_tasks else (Outside.NOTHING, "")
-        if self.has_tasks and now_ms < limit_ms:
-            least = Outside.ANYTHING if named or left_ms <= 0 else Outside.LOCK
-            if outside >= least or (timer_ms is not None and timer_ms < limit_ms):
-                return Idle(_first(timer_ms, now_ms + _GLANCE_MS))
-        if named:
-            self._admit(named)
-        elif new and self.journal.missing(new[0].record) is None:
-            self._is_past = True
-        elif sleep is not None and left_ms <= 0:
-            sleep.event = sleep.record
-            return self._give(sleep, now_ms)
-        elif sleep is not None and left_ms <= self._pace.sleep_ms:  # this clock may be behind
-            return Idle(sleep.until_ms)
-        elif sleep is not None and len(sleeps) == len(others):
-            self.stop(Store(min(left_ms + self.ahead_ms, _SLEEP_MAX_MS) / 1000, "it sleeps"))
-        elif (missing := self.journal.missing(new[0].record if new else None)) is not None:
-            advice = f"a task waits too long at {line}, or else the code has changed"
-            self.stop(Diverged(missing.what, advice) if line else missing)
-        else:
-            self._is_past = True
+    def _take(self, way: Way, now_ms: int) -> Decision | None:
+        """Go on with a replay that was stuck."""
+        match way:
+            case Idle():
+                return way
+            case Give(sleep):
+                sleep.event = sleep.record
+                return self._give(sleep, now_ms)
+            case Admit(waits):
+                self._admit(waits)
+            case Fit.SO_FAR:
+                self._is_past = True
+            case _:
+                self.stop(way)
         return None
 
     # Writing and leaving
@@ -942,21 +886,21 @@ class Order:
     def _write(self, *, leaves: bool = False) -> Write:
         """Rules 3 and 4: write the events, then the waits that have begun."""
         unwritten, deadlines = self._unwritten, []
-        if self._unnoted and not (self.journal.unasked and not self._is_past):
+        if self._waits.unnoted and not (self.journal.unasked and not self._is_past):
             deadlines = self._note_waits(leaves=leaves)
         records, is_newer = unwritten.take()
         self._cut_off.clear()
         if deadlines:
             last = records.pop() if records else Record(0)
             records.append(replace(last, deadlines=(*last.deadlines, *deadlines)))
-        if self._listening and records:
-            runs = [one.text for one in self._waits if one.kind is For.RUN]
+        if self._waits.listening and records:
+            runs = [one.text for one in self._waits.of(For.RUN)]
             if runs:
                 awaits = runs[0] + f" and {len(runs) - 1:,} more" * (len(runs) > 1)
                 records[-1] = replace(records[-1], awaits=awaits)
-        if leaves and records and any(map(self._idle_ticks, self._waits)):
+        if leaves and records and any(extra_ticks(one, self._ticks) for one in self._waits.open):
             records[-1] = replace(records[-1], line="a loop of timers, which is slowed down")
-        if (is_newer or (leaves and self._has_timers())) and not self.journal.is_marked:
+        if (is_newer or (leaves and self._waits.of(For.TIMER))) and not self.journal.is_marked:
             self.journal.is_marked = True
             records.insert(0, FORMAT)
         if records:
@@ -970,118 +914,68 @@ class Order:
         # Otherwise only steps and timers have begun, and they begin together in the next attempt.
         is_needed = (
             leaves
-            or next(iter(self._unnoted)).is_followed
-            or len(self._waits) > len(self._unnoted) + len(self._starting)
-            or any(one.kind is not For.TIMER for one in self._unnoted)
+            or next(iter(self._waits.unnoted)).is_followed
+            or len(self._waits.open) > len(self._waits.unnoted) + len(self._waits.starting)
+            or any(one.kind is not For.TIMER for one in self._waits.unnoted)
         )
         if not is_needed:
             return []
         deadlines = []
-        for one in self._unnoted:
+        for one in self._waits.unnoted:
             if one.alarm is None:
                 record = Record(one.record.n, one.record.task, wait=one.record.receive)
                 self._unwritten.add(Item(replace(record, until=one.until_ms)))
             else:
                 self.journal.deadlines[one.alarm] = one.until_ms or 0
                 deadlines.append((*one.alarm, one.until_ms or 0))
-        self._unnoted.clear()
+        self._waits.unnoted.clear()
         return deadlines
 
-    def _has_timers(self) -> bool:
-        return any(one.kind is For.TIMER for one in self._waits)
-
-    def _is_soon(self, event: Event | None, now_ms: int) -> bool:
-        """Whether the next event is worth staying for."""
-        if event is None:
-            return False
-        time_ms, _, wait = event
-        if self._idle_ticks(wait):
-            return False
-        stay_ms = self._pace.timer_ms if wait.kind is For.TIMER else self._pace.sleep_ms
-        return wait.is_poll or (wait.kind in {For.TIMER, For.SLEEP} and time_ms - now_ms <= stay_ms)
-
-    def _idle_ticks(self, wait: Wait) -> int:
-        """By how many rounds a loop of timers has exceeded its limit.
-
-        Such a loop would keep the worker for ever, or fill the journal.
-        """
-        if wait.kind is not For.TIMER or wait.alarm is None:
-            return 0
-        return max(min(self._ticks, wait.alarm[2] - 1) - _TICKS_MAX, 0)
-
-    def _leave(self, now_ms: int, until_ms: int | None, inspect: Inspect) -> Decision | None:
-        """Rule 9: no step runs, and nothing is due soon."""
-        pace, waits = self._pace, self._waits
-        is_durable = any(one.kind in {For.SLEEP, For.MESSAGE, For.RUN} for one in waits)
-        is_near = until_ms is None or until_ms - now_ms <= pace.lone_timer_ms
-        if any(one.is_poll for one in waits) or (not is_durable and (is_near or not waits)):
-            return Idle(until_ms)
-        busy_ms = self._moved_ms + min(self.length // _RECORDS_PER_MS, pace.child_ms)
-        if now_ms < busy_ms and any(one.kind is For.RUN for one in waits):
-            return Idle(_first(until_ms, busy_ms))
-        outside, line = inspect()
-        back_ms = None
-        if outside is not Outside.NOTHING:
-            if not is_durable:  # nothing says that the function can begin again from the top
-                return Idle(until_ms)
-            idle_ms = max(self._moved_ms - self._last_ms, 0)
-            stay_ms = pace.outside_ms
-            if outside is Outside.LOCK:
-                stay_ms = min(idle_ms // 4, pace.lock_ms) if pace.comes_back else pace.lock_ms
-            if now_ms < self._moved_ms + stay_ms:
-                return Idle(_first(until_ms, self._moved_ms + stay_ms, now_ms + 10 * _GLANCE_MS))
-            if pace.comes_back:
-                back_ms = now_ms + max(now_ms - self._last_ms, _BACK_MIN_MS)
-            if idle_ms >= _BACK_MIN_MS and line != self.journal.last.line and self.report():
-                self.journal.last = Record(0, line=line)
-                return Write([self.journal.last])
+    def _leave(self, run: Lull, inspect: Inspect) -> Decision | None:
+        """Rule 9: leave, if that is worth it."""
+        leave = stay_or_leave(run, self._pace, inspect)
+        if isinstance(leave, Idle):
+            return leave
+        if leave.line and leave.line != self.journal.last.line and self.report():
+            self.journal.last = Record(0, line=leave.line)
+            return Write([self.journal.last])
         if self.failure is not None and self.failure.error is not None:
             self.stop(self.failure.error)  # repeat the step soon, not after the wait
             return None
         if (write := self._write(leaves=True)).records:
             return write
-        cancel_ms = None if self._is_cancelled else self.cancel_ms
-        times_ms = [self._due_ms(one, now_ms) if is_durable else one.until_ms for one in waits]
-        due_ms = _first(*times_ms, cancel_ms, self._poll_ms, back_ms)
-        after_s = None
-        if due_ms is not None:
-            after_s = min(max(due_ms - now_ms + self.ahead_ms, 0), _SLEEP_MAX_MS) / 1000
-        wakes = self._listening or (self.can_undo and not self._is_cancelled)
-        self.stop(Store(after_s, "it sleeps", seen=self.seen if wakes else None))
+        due_ms = earliest(leave.due_ms, self._coming_cancel_ms, self._poll_ms)
+        wakes = self._waits.listening or (self.can_undo and not self._is_cancelled)
+        self.stop(Asleep(due_ms, self.seen if wakes else None))
         return None
-
-    def _due_ms(self, wait: Wait, now_ms: int) -> int | None:
-        """When a run that leaves must come back for a wait."""
-        rounds = self._idle_ticks(wait)
-        if not rounds:
-            return wait.until_ms
-        return max(wait.until_ms or 0, now_ms + min(_BACK_MIN_MS << min(rounds, 20), _TICK_MAX_MS))
 
     def _wind_up(self, now_ms: int) -> Decision | None:
         """Let the last steps end, and record them."""
         if self.phase is Phase.OVER:
             self._forget()
             return _STOP
-        if (step := self._events.first_step()) is not None:
+        if (step := self._waits.events.first_step()) is not None:
             decision = self._happen(step, now_ms)
             return decision if self.phase is Phase.CLOSING else None
         if self._unwritten.firm:
-            if not self._starting:
+            if not self._waits.starting:
                 self._unwritten.drop_last()
             return self._write()
         if self.phase is Phase.STOPPING:
             if self._held_ms is None:
                 self._held_ms = now_ms
-            if self._running and now_ms < self._held_ms + self._pace.patience_ms:
+            if self._waits.running and now_ms < self._held_ms + self._pace.patience_ms:
                 return Idle(self._held_ms + self._pace.patience_ms)
-        elif self._starting and not self._failed and (begin := self._begin()) is not None:
+        elif (
+            self._waits.starting and not self._waits.failed and (begin := self._begin()) is not None
+        ):
             return begin
-        elif self._running or self._cleaning:
+        elif self._waits.running or self._waits.cleaning:
             return Idle()
-        elif self._failed:
-            self._starting.clear()
+        elif self._waits.failed:
+            self._bar_steps()
             if self.failure is None:
-                self.unawaited = next(iter(self._failed)).error
+                self.unawaited = next(iter(self._waits.failed)).error
             return self._fail(now_ms, None)
         self.phase = Phase.OVER
         self._forget()
@@ -1089,20 +983,13 @@ class Order:
 
     def _forget(self) -> None:
         """Drop the references to waits, so that the run's data is freed at once."""
-        if not self._number and not self._waits:
+        if not self._number and not self._waits.open:
             return
-        for one in [*self._waits]:
-            self._remove(one)
-        self._recorded.clear()
+        self._waits.clear()
         self._dropped.clear()
         self._cut_off.clear()
         self._unlooked.clear()
         self._untold.clear()
-        self._events.clear()
-
-
-def _first(*times_ms: int | None) -> int | None:
-    return min((one for one in times_ms if one is not None), default=None)
 
 
 def _end_of(timer: Wait) -> int:

@@ -1,5 +1,6 @@
 """What a function waits for, and what `Order` decides about it."""
 
+from collections.abc import Callable
 from enum import IntEnum, auto
 from typing import Any, NamedTuple
 
@@ -48,16 +49,19 @@ class For(Choices):
 
 
 class State(Choices):
-    """How far a wait has come."""
+    """How far a wait has come. `states` has the table of their changes."""
 
     NEW = auto()  # it has no record, so it must wait for the end of the replay
     RECORDED = auto()  # it gets its recorded event, in the recorded order
     WAITING = auto()  # for its event to happen
     STARTING = auto()  # the step waits for earlier events and writes
     RUNNING = auto()
-    ENDED = auto()  # the step or thread waits for its turn
+    ENDED = auto()  # the step waits for its turn
     FAILED = auto()  # the step waits for the other steps to end
     DOOMED = auto()  # it gets `Cancelled` when no step runs
+    BARRED = auto()  # the step will not begin in this attempt
+    CLEANING = auto()  # the function has cancelled the step, which has not ended yet
+    IN_THREAD = auto()  # if it has an event, the thread has ended and waits for its turn
     OVER = auto()  # it has its event, or the function has cancelled it
 
 
@@ -77,14 +81,16 @@ class Wait(Struct, eq=False):
     late: Record = _NOTHING  # the event of a wait for runs after its timeout
     text: str = ""  # names these runs for people
     is_repeatable: bool = False  # whether the step does no harm if it is done twice
+    until_ms: int | None = None  # its deadline; `Order` replaces it with a recorded one
     # For the code that executes the function:
     work: Any = None
     future: Any = None
     # Set by `Order`:
     state: State = State.NEW
     number: int = 0  # decides between equal times
+    turn: int = 0  # the position of its recorded event
     asked_ms: int = 0
-    until_ms: int | None = None  # its deadline
+    failed_ms: int = 0
     is_poll: bool = False  # a wait for a message that is too short to leave the worker
     is_followed: bool = False  # whether the function has got an event since it began
     event: Record | None = None
@@ -97,6 +103,10 @@ class Outside(IntEnum):
     NOTHING = 0
     LOCK = 1  # a lock, event or queue, which other runs may share
     ANYTHING = 2
+
+
+Inspect = Callable[[], tuple[Outside, str]]
+"""Tells what the function's tasks wait for besides events, and at which line."""
 
 
 class Pace(NamedTuple):
@@ -114,7 +124,14 @@ class Pace(NamedTuple):
     comes_back: bool = True  # whether a run that left a lock or I/O tries it again later
 
 
-End = BaseException | Store
+class Asleep(NamedTuple):
+    """The run leaves its worker to wait."""
+
+    due_ms: int | None
+    seen: int | None = None  # if set, a message with this number or a later one wakes it
+
+
+End = BaseException | Store | Asleep
 """Why an activation ends before its function does."""
 
 

@@ -32,6 +32,7 @@ from ritornello.functions.core.journal import Diverged, Journal, call_key
 from ritornello.functions.core.order import Order, Phase
 from ritornello.functions.core.records import ENDED, NO_VALUE, Call, Record
 from ritornello.functions.core.waits import (
+    Asleep,
     Begin,
     Branch,
     Decision,
@@ -78,6 +79,7 @@ _SAME_KEY = (
     "%s of run %s keeps its key after the rewind, although a new id, a time or the state of an "
     "object differs. If such a value must count, let a step return it, and pass it as an argument"
 )
+_SLEEP_MAX_MS = 365 * 86_400_000  # longer sleeps continue in another activation
 _STOPPING = Store(0, "its worker is stopping", "shutdown")
 # From half of a run's 16 MiB on, the store gets so many results that 10,000 records still fit.
 _CROWDED_BYTES, _SMALL_BYTES = 8 << 20, 500
@@ -332,6 +334,8 @@ class Activation(ABC):
         if raised is None and order.end is None and self.anew is None and not order.unawaited:
             return RETURNED
         end, is_cancelled = order.end, isinstance(raised, Cancelled)
+        if isinstance(end, Asleep):
+            end = self._store_until(end)
         if isinstance(raised, BaseExceptionGroup):
             cancels, others = raised.split(Cancelled)
             if cancels is not None:
@@ -348,6 +352,12 @@ class Activation(ABC):
             self.anew is not None,
             order.is_told,
         )
+
+    def _store_until(self, asleep: Asleep) -> Store:
+        after_s = None
+        if asleep.due_ms is not None:
+            after_s = min(max(asleep.due_ms - self.world.now_ms, 0), _SLEEP_MAX_MS) / 1000
+        return Store(after_s, "it sleeps", seen=asleep.seen)
 
     def know(self, call: Call) -> None:
         """Tell steps apart by the ids and times in a call, but not by those in its context."""
@@ -392,10 +402,7 @@ class Activation(ABC):
     def clock_ms(self) -> int:
         """The time for `Order`, which also runs in a test."""
         world = self.world
-        if not world.is_test:
-            return world.now_ms
-        ahead_ms = self.order.ahead_ms = world.ahead_ms
-        return world.now_ms + ahead_ms
+        return world.now_ms + world.ahead_ms if world.is_test else world.now_ms
 
     def stop(self, end: End) -> NoReturn:
         """End the activation before its function returns."""
@@ -409,6 +416,8 @@ class Activation(ABC):
         if order.phase is Phase.OPEN and (self.anew is None or sys.exception() is not None):
             try:
                 self._known_ms = self.clock_ms
+                if wait.length_ms is not None:
+                    wait.until_ms = self.world.now_ms + wait.length_ms
                 order.ask(wait, self._known_ms)
             except Diverged as error:
                 order.stop(error.with_traceback(None))
@@ -458,7 +467,7 @@ class Activation(ABC):
     def _decide(self) -> Decision:
         order = self.order
         if self._reads or self.world.has_mail:
-            order.is_stale = True
+            order.announced()
         now_ms, self._known_ms = self._known_ms or self.clock_ms, 0
         self._check_stay()
         return order.decide(now_ms, self._inspect)
@@ -467,9 +476,9 @@ class Activation(ABC):
         """Tell `Order` if the run must leave its worker."""
         timeout_s = self.definition.timeout_s
         if self.world.is_stopping:
-            self.order.leaving = _STOPPING
+            self.order.must_leave(_STOPPING)
         elif timeout_s is not None and self.clock_ms - self._begun_ms >= 1000 * timeout_s:
-            self.order.leaving = Store(None, f"not done within {timeout_s:g} s", "failed")
+            self.order.must_leave(Store(None, f"not done within {timeout_s:g} s", "failed"))
 
     async def _perform(self, decision: Decision) -> None:
         """Do what `Order` has decided."""
@@ -747,7 +756,7 @@ class Activation(ABC):
             for one in await self._add_messages(found):
                 if one.name == ENDED:
                     self.children.noticed(one)
-                    self.order.is_stale = True
+                    self.order.announced()
         finally:
             self._reads -= 1
 

@@ -300,7 +300,7 @@ class TaskActivation(Activation):
             child, how["context"] = Task(self, parent), copy_context()
             how["context"].run(current.set, child)
             number = crc32(f"{self.world.view.id} {child.path}".encode())
-        self.order.has_tasks = True
+        self.order.task_begun()
         self.expect_anything()
         task = make(number, **how)
         self._tasks[task] = None
@@ -335,6 +335,7 @@ class TaskActivation(Activation):
         if kind == "sleep":
             wait.future = call[1]
             self._sleeping.add(wait.future)
+        wait.until_ms = self.world.now_ms + length_ms
         self.order.ask(wait, self.clock_ms)
         self._waiting[wait] = None
         return wait.work

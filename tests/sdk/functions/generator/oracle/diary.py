@@ -11,9 +11,9 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 
-from ritornello.functions.core.order import Inspect, Order
+from ritornello.functions.core.order import Order
 from ritornello.functions.core.records import Record
-from ritornello.functions.core.waits import Decision, For, Give, State, Wait
+from ritornello.functions.core.waits import Decision, For, Give, Inspect, State, Wait
 from tests.sdk.functions.generator.clock import Clock
 
 

@@ -1,0 +1,133 @@
+"""Has the code changed? `Order` asks when a replay is stuck, and no step runs.
+
+A replay is stuck if the journal has more, but no task waits for it. The first row that fits counts.
+
+    The function                                       The replay
+    calls a step that has failed before                does it: others may have waited for its end
+    has only timers, or no wait                        waits: it is in code that has no records
+    has a task in a lock, in I/O or in a timer         waits a while for that task
+    calls a new step with a name                       does it: such steps can be anywhere
+    calls an operation before its task's records       goes on: the operation has no record yet
+    sleeps                                             ends the sleep when its time has come
+    has not called a recorded operation                fails: the code has changed
+"""
+
+from enum import auto
+from typing import NamedTuple
+
+from ritornello.functions.core.choices import Choices
+from ritornello.functions.core.events import earliest
+from ritornello.functions.core.journal import Diverged, Journal
+from ritornello.functions.core.records import Record
+from ritornello.functions.core.states import Waits
+from ritornello.functions.core.waits import (
+    Asleep,
+    For,
+    Give,
+    Idle,
+    Inspect,
+    Outside,
+    Pace,
+    State,
+    Wait,
+)
+
+_LATE_MS = 10_000  # the function may cancel a step this much later than before
+_GLANCE_MS = 100  # tasks that wait for I/O can go on without any event
+
+
+class Stuck(NamedTuple):
+    """A replay that cannot give its next record."""
+
+    journal: Journal
+    waits: Waits
+    has_tasks: bool
+    now_ms: int
+    moved_ms: int  # of the function's last call or event, without timers
+    timer_ms: int | None  # the end of the next timer
+
+
+class Admit(NamedTuple):
+    """Let these new operations begin."""
+
+    waits: list[Wait]
+
+
+class Fit(Choices):
+    """The code fits the journal."""
+
+    SO_FAR = auto()  # new operations may come before the recorded ones
+
+
+Way = Admit | Fit | Give | Idle | Asleep | Diverged
+
+
+def after_uncalled(replay: Stuck, pace: Pace, inspect: Inspect) -> Way:
+    """Decide by the table above."""
+    journal, new = replay.journal, [*replay.waits.new]
+    if repeated := [one for one in new if (one.record.task, one.record.n) in journal.failed]:
+        return Admit(repeated)
+    others = [one for one in replay.waits.open if one.kind is not For.TIMER]
+    if not others:
+        return Idle(replay.timer_ms)
+    named = _named(replay.waits)
+    sleep = _first_sleep(others)
+    is_due = sleep is not None and (sleep.until_ms or 0) <= replay.now_ms
+    outside, line = inspect() if replay.has_tasks else (Outside.NOTHING, "")
+    if _may_go_on(replay, pace, outside, has_way=bool(named) or is_due):
+        return Idle(earliest(replay.timer_ms, replay.now_ms + _GLANCE_MS))
+    if named:
+        return Admit(named)
+    missing = journal.missing(new[0].record if new else None)
+    if new and missing is None:
+        return Fit.SO_FAR
+    if sleep is not None and (way := _after_sleep(sleep, others, replay.now_ms, pace)) is not None:
+        return way
+    if missing is None:
+        return Fit.SO_FAR
+    advice = f"a task waits too long at {line}, or else the code has changed"
+    return Diverged(missing.what, advice) if line else missing
+
+
+def after_uncancelled(replay: Stuck, record: Record, inspect: Inspect) -> Way:
+    """Decide if the next record is of a step that the function had cancelled, and has not now."""
+    after_ms = record.cancelled if isinstance(record.cancelled, int) else 0
+    limit_ms = replay.moved_ms + after_ms + _LATE_MS
+    named = _named(replay.waits)
+    if named and replay.timer_ms is None and inspect()[0] is not Outside.ANYTHING:
+        return Admit(named)
+    if replay.now_ms < limit_ms:
+        return Idle(earliest(replay.timer_ms, limit_ms))
+    when = f"after {after_ms} ms in an earlier attempt"
+    return Diverged(f"{record} was cancelled {when}, but not in this one")
+
+
+def _named(waits: Waits) -> list[Wait]:
+    return [one for one in waits.new if one.record.name is not None]
+
+
+def _may_go_on(replay: Stuck, pace: Pace, outside: Outside, *, has_way: bool) -> bool:
+    """Whether a task may still reach its records. With another way, a lock is no reason to wait."""
+    limit_ms = replay.moved_ms + pace.patience_ms
+    if not replay.has_tasks or replay.now_ms >= limit_ms:
+        return False
+    has_timer = replay.timer_ms is not None and replay.timer_ms < limit_ms
+    return has_timer or outside >= (Outside.ANYTHING if has_way else Outside.LOCK)
+
+
+def _is_sleeping(wait: Wait) -> bool:
+    return wait.kind is For.SLEEP and wait.state is State.WAITING
+
+
+def _first_sleep(waits: list[Wait]) -> Wait | None:
+    return min(filter(_is_sleeping, waits), key=lambda one: one.until_ms or 0, default=None)
+
+
+def _after_sleep(sleep: Wait, waits: list[Wait], now_ms: int, pace: Pace) -> Way | None:
+    """The end of a sleep has no record if nothing could overtake it, or in release 0.1.0."""
+    left_ms = (sleep.until_ms or 0) - now_ms
+    if left_ms <= 0:
+        return Give(sleep)
+    if left_ms <= pace.sleep_ms:  # this clock may be behind
+        return Idle(sleep.until_ms)
+    return Asleep(sleep.until_ms) if all(map(_is_sleeping, waits)) else None

@@ -1,0 +1,110 @@
+"""When does a run leave its worker? `Order` asks when no step runs, and no event is due.
+
+Sleeps, and waits for messages and other runs, are *durable*. The times are fields of `Pace`.
+
+    The function waits for       and some task for    The run
+    an event that is due soon                         stays
+    a short poll for a message                        stays
+    a timer within a minute                           stays, unless it has a durable wait
+    other runs                                        stays as long as a replay would take
+    durable waits or timers      nothing else         leaves until its next deadline
+    durable waits                a lock or I/O        stays a while, leaves, and comes back
+    no durable wait              a lock or I/O        stays
+
+No event tells a run that its lock is free. So it comes back after delays that double. So does a
+run in which only a loop of timers goes on.
+"""
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+from ritornello.functions.core.events import Event, earliest
+from ritornello.functions.core.waits import For, Idle, Inspect, Outside, Pace, Wait
+
+_DURABLE = frozenset((For.SLEEP, For.MESSAGE, For.RUN))
+_GLANCE_MS = 1_000  # tasks that wait for a lock or for I/O can go on without any event
+_BACK_MIN_MS = 1_000
+_TICKS_MAX = 1_000  # timers of one loop without another event, before the run slows them down
+_TICK_MAX_MS = 3_600_000
+_RECORDS_PER_MS = 5  # that a worker replays, on a slow machine
+
+
+class Lull(NamedTuple):
+    """A run that has nothing to do now."""
+
+    waits: Collection[Wait]
+    event: Event | None  # the next one
+    now_ms: int
+    next_ms: int | None  # when to decide again at the latest
+    moved_ms: int  # of the function's last call or event, without timers
+    written_ms: int  # of the run's last record
+    records: int
+    ticks: int  # timers since the last other event
+
+
+class Leave(NamedTuple):
+    """The run leaves its worker."""
+
+    due_ms: int | None  # when it must come back for its waits
+    line: str = ""  # where a task has long waited for a lock or for I/O
+
+
+def stay_or_leave(run: Lull, pace: Pace, inspect: Inspect) -> Idle | Leave:
+    """Decide by the table above."""
+    is_durable = any(one.kind in _DURABLE for one in run.waits)
+    is_near = run.next_ms is None or run.next_ms - run.now_ms <= pace.lone_timer_ms
+    if not run.waits or _is_soon(run, pace) or (is_near and not is_durable):
+        return Idle(run.next_ms)
+    busy_ms = run.moved_ms + min(run.records // _RECORDS_PER_MS, pace.child_ms)
+    if run.now_ms < busy_ms and any(one.kind is For.RUN for one in run.waits):
+        return Idle(earliest(run.next_ms, busy_ms))
+    outside, line = inspect()
+    due_ms = earliest(*(_due_ms(one, run) if is_durable else one.until_ms for one in run.waits))
+    if outside is Outside.NOTHING:
+        return Leave(due_ms)
+    if not is_durable:  # nothing says that the function can begin again from the top
+        return Idle(run.next_ms)
+    return _beside(outside, run, pace, Leave(due_ms, line))
+
+
+def _is_soon(run: Lull, pace: Pace) -> bool:
+    """Whether the next event is worth staying for."""
+    if any(one.is_poll for one in run.waits):
+        return True
+    if run.event is None:
+        return False
+    time_ms, _, wait = run.event
+    if wait.kind is For.TIMER:
+        return time_ms - run.now_ms <= pace.timer_ms and not extra_ticks(wait, run.ticks)
+    return wait.kind is For.SLEEP and time_ms - run.now_ms <= pace.sleep_ms
+
+
+def _beside(outside: Outside, run: Lull, pace: Pace, leave: Leave) -> Idle | Leave:
+    """Decide for a run in which a task waits for a lock or for I/O."""
+    idle_ms = max(run.moved_ms - run.written_ms, 0)
+    stay_ms = pace.outside_ms
+    if outside is Outside.LOCK:
+        stay_ms = min(idle_ms // 4, pace.lock_ms) if pace.comes_back else pace.lock_ms
+    if run.now_ms < run.moved_ms + stay_ms:
+        return Idle(earliest(run.next_ms, run.moved_ms + stay_ms, run.now_ms + _GLANCE_MS))
+    back_ms = run.now_ms + max(run.now_ms - run.written_ms, _BACK_MIN_MS)
+    due_ms = earliest(leave.due_ms, back_ms if pace.comes_back else None)
+    return Leave(due_ms, leave.line if idle_ms >= _BACK_MIN_MS else "")
+
+
+def extra_ticks(wait: Wait, ticks: int) -> int:
+    """By how many rounds a loop of timers has exceeded its limit.
+
+    Such a loop would keep the worker for ever, or fill the journal.
+    """
+    if wait.kind is not For.TIMER or wait.alarm is None:
+        return 0
+    return max(min(ticks, wait.alarm[2] - 1) - _TICKS_MAX, 0)
+
+
+def _due_ms(wait: Wait, run: Lull) -> int | None:
+    rounds = extra_ticks(wait, run.ticks)
+    if not rounds:
+        return wait.until_ms
+    delay_ms = min(_BACK_MIN_MS << min(rounds, 20), _TICK_MAX_MS)
+    return max(wait.until_ms or 0, run.now_ms + delay_ms)
