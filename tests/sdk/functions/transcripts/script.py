@@ -1,0 +1,203 @@
+"""Plays the function and the driver of an `Order`, as a transcript says."""
+
+import msgspec
+
+from ritornello.functions.core.journal import Diverged, Journal
+from ritornello.functions.core.order import Order
+from ritornello.functions.core.records import CANCEL, Record, encoded
+from ritornello.functions.core.waits import (
+    Asleep,
+    Begin,
+    Branch,
+    For,
+    Give,
+    Idle,
+    Look,
+    Outside,
+    Pace,
+    PassOn,
+    Wait,
+    Write,
+)
+from ritornello.models import SessionMessage
+from ritornello.times import duration_of
+from ritornello.verdicts import Store
+
+
+def played(text: str) -> str:
+    """Return a transcript with the output that it has today."""
+    script, lines, is_output = Script(), [], False
+    for line in text.splitlines():
+        if line.startswith("> "):
+            command, *words = line[2:].split()
+            options = dict(one.split("=") for one in words if "=" in one)
+            getattr(script, command)(*(one for one in words if "=" not in one), **options)
+            lines += [line, *script.output]
+            script.output, is_output = [], True
+        elif not line or not is_output:
+            lines.append(line)
+            is_output = False
+    return "\n".join(lines) + "\n"
+
+
+def _ms(time: str) -> int:
+    return round(1000 * duration_of(time, "time"))
+
+
+def _time(time_ms: int | None) -> str:
+    return "something happens" if time_ms is None else f"{time_ms / 1000:g}s"
+
+
+class Script:
+    """The clock begins at 0, and moves only with `after`."""
+
+    def __init__(self) -> None:
+        self.output: list[str] = []
+
+    # The run
+
+    def run(self, undo: str = "no", deadline: str | None = None) -> None:
+        """Start a run, and its first activation."""
+        self._now_ms = 0
+        self._chunks = [b'{"function":"ship"}']
+        self._messages: list[SessionMessage] = []
+        self._how = {"can_undo": undo == "yes", "deadline_ms": deadline and _ms(deadline)}
+        self.replay()
+
+    def replay(self) -> None:
+        """Begin another activation, with the records that are written."""
+        self._order = Order(Journal(self._chunks), Pace(), self._now_ms, 0, **self._how)
+        self._order.heard(self._messages, self._now_ms)
+        self._tasks = {"main": Branch()}
+        self._waits: dict[str, Wait] = {}
+        self._outside = Outside.NOTHING
+
+    def after(self, time: str) -> None:
+        self._now_ms += _ms(time)
+
+    def message(self, name: str) -> None:
+        number = len(self._messages)
+        self._messages.append(
+            SessionMessage(number=number, name=name, data=b"", at_ms=self._now_ms)
+        )
+        self._order.announced()
+
+    def cancel(self) -> None:
+        self.message(CANCEL)
+
+    def stopping(self) -> None:
+        self._order.must_leave(Store(0, "its worker is stopping"))
+
+    # The function
+
+    def step(self, name: str, task: str = "main", undoes: str = "no") -> None:
+        branch, record = self._operation(task, step=name)
+        self._ask(name, Wait(For.STEP, branch, record, is_spared=undoes == "yes"))
+
+    def sleep(self, name: str, time: str, task: str = "main") -> None:
+        self._ask(name, Wait(For.SLEEP, *self._operation(task, sleep=0), _ms(time)))
+
+    def receive(self, name: str, timeout: str | None = None, task: str = "main") -> None:
+        branch, record = self._operation(task, receive=name)
+        length_ms = None if timeout is None else _ms(timeout)
+        self._ask(name, Wait(For.MESSAGE, branch, record, length_ms, names=(name,)))
+
+    def timer(self, kind: str, time: str, task: str = "main") -> None:
+        """`asyncio.sleep` or `asyncio.timeout`."""
+        branch = self._task(task)
+        alarm = branch.alarm(kind)
+        self._ask(kind, Wait(For.TIMER, branch, length_ms=_ms(time), is_spared=True, alarm=alarm))
+
+    def thread(self, name: str, task: str = "main") -> None:
+        self._ask(name, Wait(For.THREAD, self._task(task), is_spared=True))
+
+    def outside(self, kind: str) -> None:
+        """From now on, a task waits for a `lock`, for `anything` or for `nothing`."""
+        self._outside = Outside[kind.upper()]
+
+    def drop(self, name: str) -> None:
+        """The function cancels a wait."""
+        self._order.drop(self._waits[name], self._now_ms)
+        self._order.holds(self._waits[name])
+
+    def close(self, how: str) -> None:
+        """The function has `returned` or `failed`."""
+        self._order.close(has_failed=how == "failed")
+
+    def _task(self, name: str) -> Branch:
+        if name not in self._tasks:
+            self._tasks[name] = Branch(self._tasks["main"])
+            self._order.task_begun()
+        return self._tasks[name]
+
+    def _operation(self, task: str, **fields: object) -> tuple[Branch, Record]:
+        branch = self._task(task)
+        branch.asked += 1
+        return branch, Record(branch.asked, branch.path, **fields)
+
+    def _ask(self, name: str, wait: Wait) -> None:
+        self._waits[name], wait.text = wait, name
+        if wait.length_ms is not None:
+            wait.until_ms = self._now_ms + wait.length_ms
+        try:
+            self._order.ask(wait, self._now_ms)
+        except Diverged as error:
+            self._order.stop(error)
+
+    # Steps and threads
+
+    def ends(self, name: str) -> None:
+        wait = self._waits[name]
+        self._order.ended(wait, wait.record, self._now_ms)
+
+    def fails(self, name: str) -> None:
+        self._order.failed(self._waits[name], ConnectionError(name), self._now_ms)
+
+    # The driver
+
+    def decide(self) -> None:
+        """Carry out decisions, up to one that the function or a step must answer."""
+        order = self._order
+        while True:
+            match order.decide(self._now_ms, lambda: (self._outside, "shop.py:12")):
+                case Write(records):
+                    self._write(records)
+                case Look():
+                    order.heard(self._messages[order.seen :], self._now_ms)
+                    order.looked(self._now_ms, has_read=True, has_polled=False)
+                case PassOn():
+                    pass
+                case decision:
+                    self._write(getattr(decision, "records", None) or [])
+                    self.output.append(self._said(decision))
+                    return
+
+    def _write(self, records: list[Record]) -> None:
+        self._chunks += [encoded(one, self._now_ms, "") for one in records]
+        self.output += [f"write {encoded(one, 0, '').decode()}" for one in records]
+
+    def _said(self, decision: object) -> str:
+        match decision, self._order.end:
+            case Give(wait), _:
+                return f"give {wait.text}{_outcome(wait)}"
+            case Begin(steps), _:
+                return f"begin {', '.join(one.text for one in steps)}"
+            case Idle(until_ms), _:
+                return f"idle until {_time(until_ms)}"
+            case _, Asleep(due_ms, seen):
+                return f"leave until {_time(due_ms)}" + ", or a message comes" * (
+                    seen is not None and due_ms is not None
+                )
+            case _, Store(reason=reason):
+                return f"leave: {reason}"
+            case _, end:
+                return "stop" if end is None else f"fail: {getattr(end, 'what', repr(end))}"
+
+
+def _outcome(wait: Wait) -> str:
+    if wait.event is None:
+        return "" if wait.error is None else f": {wait.error!r}"
+    if wait.event.cancelled == "run":
+        return ": Cancelled"
+    message = wait.event.message
+    return "" if message is msgspec.UNSET else f": message {message}"
