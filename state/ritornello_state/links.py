@@ -11,6 +11,7 @@ A generation is the parent's revision when the first of its links was made. Repl
 revision, so no generation comes back.
 """
 
+import re
 from typing import Final
 
 from ritornello_state.ordered import OrderedInts
@@ -21,6 +22,9 @@ from ritornello_state.shards import Shards
 NO_NOTICE: Final = 0
 ON_END: Final = 1
 ON_VALUE: Final = 2
+
+# The key that a function makes for a child: its own id, a checksum, and perhaps a number.
+_GENERATED_KEY: Final = re.compile(rb"([0-9a-f]{1,16})-[0-9a-f]{20}(?:-[0-9]+)?")
 
 
 class Links:
@@ -56,6 +60,12 @@ class Links:
         """Whether a parent needs the result of this session."""
         links = self.by_child.get(child_id)
         return links is not None and any(self.counts(one) for one in links.values())
+
+    def holds_key(self, child_id: int, key: bytes | None) -> bool:
+        """Whether a parent has generated this key, and its link to the child counts."""
+        found = None if key is None else _GENERATED_KEY.fullmatch(key)
+        link = None if found is None else self.get(child_id, int(found[1], 16))
+        return link is not None and self.counts(link)
 
     def add(self, link: SessionLink) -> None:
         """Add a link. The two sessions must not have one."""

@@ -38,7 +38,7 @@ from ritornello_state.limits import (
     Limits,
 )
 from ritornello_state.links import Links
-from ritornello_state.members import LIMITS_LEVEL, LINKS_LEVEL, Members
+from ritornello_state.members import LIMITS_LEVEL, LINKS_LEVEL, MARKERS_LEVEL, Members
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, POLICY_RANGES, Policy
 from ritornello_state.records import (
@@ -268,6 +268,14 @@ class Tables:
             self.resize(session, -len(session.key))
             session.key = None
 
+    def expire_key(self, session: Session) -> None:
+        """Like `free_key`, when `keep` is over. A key that a parent has generated stays.
+
+        The parent may have died before it has recorded the start. It then finds its child by key.
+        """
+        if self.level < MARKERS_LEVEL or not self.links.holds_key(session.session_id, session.key):
+            self.free_key(session)
+
     def _count(self, session: Session) -> None:
         theme = session.theme
         self.unpacked[session.session_id] = session
@@ -417,7 +425,7 @@ class Tables:
         _TICK.check(DONE, DONE)
         if session.mark != self.ledger.mark:
             self.ledger.will_change(session)
-        self.free_key(session)
+        self.expire_key(session)
         session.due_ms = HELD_MS
         self.sleeping.add(session.place)
 
@@ -561,7 +569,7 @@ class Tables:
                 _TICK.check(DONE, NOTHING)
                 self.drop(child)
                 theme_id = child.theme.theme_id
-                events.append((_REMOVED, child.session_id, theme_id, None, child.revision))
+                events.append((_REMOVED, child.session_id, theme_id, child.key, child.revision))
             link = self.links.first_ended()
         self.links.is_behind = link is not None
         return events

@@ -149,7 +149,9 @@ TRANSITIONS: Final[tuple[Transition, ...]] = (
     Transition(PARKED, Act.REMOVE, _PRODUCER, NOTHING),
     Transition(DONE, Act.REMOVE, _PRODUCER, NOTHING),
     Transition(DONE, Act.TICK, _CLUSTER, NOTHING, "keep has expired, and not linked"),
-    Transition(DONE, Act.TICK, _CLUSTER, DONE, "keep has expired, but linked: it loses its key"),
+    Transition(
+        DONE, Act.TICK, _CLUSTER, DONE, "keep has expired, but linked: it loses a chosen key"
+    ),
     Transition(STORED, Act.SEND, _PRODUCER, STORED),
     Transition(READY, Act.SEND, _PRODUCER, READY),
     Transition(ACTIVE, Act.SEND, _PRODUCER, ACTIVE),

@@ -423,3 +423,32 @@ def test_a_function_can_still_delete_a_result(ritornello_server: LocalServer, wa
         else:
             with pytest.raises(RunParked, match="was cancelled"):
                 parent.start().result()
+
+
+@pytest.mark.parametrize("keep", ["1s"])
+def test_a_child_that_has_ended_before_its_start_is_recorded_is_started_once(
+    ritornello_server: LocalServer, keep: object
+) -> None:
+    app = ritornello.sync.App()
+    done: list[int] = []
+
+    @app.function(keep=keep)
+    def child(number: int) -> int:
+        done.append(number)
+        return number
+
+    @app.function
+    def parent() -> list[object]:
+        app.step(str, "first")
+        runs = [child.start(1), *child.start_many([(2,), (3,)])]
+        app.sleep("30d")
+        return [*app.results(runs)]
+
+    with ritornello_server.run(app) as running, ritornello_server.sync_client() as client:
+        run = parent.start()
+        running.advance("2d")
+        run.rewind(to=1)  # as if its worker had died before the records
+        assert run.result() == [1, 2, 3]
+        running.advance(1)
+        assert not [*client.list("child")]
+    assert sorted(done) == [1, 2, 3]
