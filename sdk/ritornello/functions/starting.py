@@ -149,7 +149,7 @@ class Start:
         started = task.activation.children.started
         for run in runs:
             run.created = run.created and run not in started
-            # Those that undo a cancellation must not be cancelled.
+            # Runs that undo a cancellation must not be cancelled.
             started.setdefault(run, self._definition if run.created and not is_spared else None)
 
     async def _create(self, firsts: list[First]) -> list[tuple[str, bool]]:

@@ -71,9 +71,9 @@ class Children:
         self._world = world
         self._app = app
         self._order = order
-        # Runs that the function has started. Those without a definition are not cancelled with it.
+        # Runs that the function has started. A run without a definition is not cancelled with it.
         self.started: dict[Any, Definition | None] = {}
-        # Those that it has cancelled, by cluster, function and key. A result may hold the key.
+        # Children that it has cancelled, by cluster, function and key. A result may hold the key.
         self.cancelled: dict[tuple[str, str, str | None], Any] = {}
         self._passed_on: set[Any] = set()
         self.ended: dict[Any, Linked] = {}  # runs that `as_completed` has just returned
