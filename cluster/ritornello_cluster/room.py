@@ -18,10 +18,20 @@ from ritornello_cluster.storage.space import Shortage
 from ritornello_state.codec import decode
 from ritornello_state.errors import Refused
 from ritornello_state.limits import MIB
-from ritornello_state.operations import Append, Idempotent, Link, New, Publish, Replace, Send, Txn
+from ritornello_state.operations import (
+    Append,
+    Idempotent,
+    Link,
+    New,
+    Publish,
+    Replace,
+    Send,
+    SetValues,
+    Txn,
+)
 
 _NEW_SESSIONS = frozenset((New.code, Send.code))
-_CHANGES = frozenset((Append.code, Replace.code, Link.code, Publish.code))
+_CHANGES = frozenset((Append.code, Replace.code, Link.code, Publish.code, SetValues.code))
 
 
 def refusal_for(voters: Sequence[str], conditions: Mapping[str, Condition]) -> NoRoom | None:

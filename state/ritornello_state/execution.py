@@ -113,6 +113,8 @@ _REMOVED: Final = EventKind.REMOVED
 _DONE: Final = EventKind.DONE
 _MESSAGE: Final = EventKind.MESSAGE
 _PUBLISHED: Final = EventKind.PUBLISHED
+
+_VALUE_SHAPES: Final = ((str, bytes), (str, type(None)))
 _PAUSES: Final = {Cause.REQUESTED, Cause.PARKED, Cause.REPEATED, Cause.PAUSES_GROUP}
 _STORE_CAUSES: Final = {int(one): one for one in Cause if one not in {Cause.PARKED, Cause.REPEATED}}
 _RELEASE_CAUSES: Final = {
@@ -765,26 +767,51 @@ class Executor:
     def publish(self, operation: tuple[Any, ...]) -> int:
         _, target, epoch, name, data = operation
         _check_name(name)
+        return self._set_values(self._find(target, epoch, _PUBLISH, None), epoch, {name: data})
+
+    def set_values(self, operation: tuple[Any, ...]) -> int:
+        _, target, epoch, pairs = operation
+        for pair in pairs:
+            if type(pair) is not tuple or tuple(map(type, pair)) not in _VALUE_SHAPES:
+                raise Refused(Malformed("a value is a name, and bytes or None"))
+            _check_name(pair[0])
+        return self._set_values(self._find(target, epoch, _REPLACE, None), epoch, dict(pairs))
+
+    def _set_values(
+        self, session: Session, epoch: int | None, wanted: dict[str, bytes | None]
+    ) -> int:
         tables = self._tables
-        session = self._find(target, epoch, _PUBLISH, None)
         values = tables.values_of(session.session_id)
-        earlier, value = values.get(name), Value(session.session_id, name, data, tables.now_ms)
-        growth_bytes = value.size_bytes - (0 if earlier is None else earlier.size_bytes)
-        if len(data) > tables.limits.chunk_bytes:
-            _exceeded("chunk_bytes", len(data), tables.limits.chunk_bytes)
-        if earlier is None and len(values) >= SESSION_VALUES_MAX:
-            _exceeded("session_values", len(values) + 1, SESSION_VALUES_MAX)
+        old: list[Value] = []
+        new: list[Value] = []
+        for name, data in wanted.items():
+            if data is not None and len(data) > tables.limits.chunk_bytes:
+                _exceeded("chunk_bytes", len(data), tables.limits.chunk_bytes)
+            if name in values:
+                if values[name].data == data:
+                    continue  # a repeated request keeps the first time
+                old.append(values[name])
+            if data is not None:
+                new.append(Value(session.session_id, name, data, tables.now_ms))
+        count = len(values) - len(old) + len(new)
+        if count > SESSION_VALUES_MAX:
+            _exceeded("session_values", count, SESSION_VALUES_MAX)
+        growth_bytes = sum([one.size_bytes for one in new]) - sum([one.size_bytes for one in old])
         session_bytes = self._limited_bytes(session) + growth_bytes
         if growth_bytes > 0 and session_bytes > tables.limits.session_bytes:
             _exceeded("session_bytes", session_bytes, tables.limits.session_bytes)
         self._check_state(growth_bytes)
-        self._renew(session)
+        if session.phase is ACTIVE:
+            self._renew(session)
+        elif session.mark != self._ledger.mark:
+            self._ledger.will_change(session)
         if tables.unused:
             tables.mark_used(session, epoch)
-        if earlier is None or earlier.data != data:  # a repeated request keeps the first time
-            if earlier is not None:
-                tables.discard(earlier)
+        for value in old:
+            tables.discard(value)
+        for value in new:
             tables.add(value)
+        if growth_bytes:
             tables.resize(session, growth_bytes)
         self._emit(_PUBLISHED, session)
         self._notify_parents(session, ON_VALUE)

@@ -79,6 +79,7 @@ from ritornello_state.operations import (
     SetDefaults,
     SetLimits,
     SetPolicy,
+    SetValues,
     Store,
     Tick,
     Touch,
@@ -191,6 +192,7 @@ class StateMachine:
             Await: executor.await_message,
             Link: executor.link,
             Publish: executor.publish,
+            SetValues: executor.set_values,
             ResetFailures: executor.reset_failures,
         }
         repeatable: dict[type[Operation], Handler] = {

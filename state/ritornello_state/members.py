@@ -17,7 +17,7 @@ LIMITS_LEVEL: Final = 4
 DEFAULTS_LEVEL: Final = 5  # adds defaults of policies and pauses of groups; its nodes relay output
 LINKS_LEVEL: Final = 6  # adds links, published values, times of messages, and `in_order`
 DECLARATIONS_LEVEL: Final = 7  # adds workers, their declarations, and the history
-MARKERS_LEVEL: Final = 8  # workers may write markers of format 9 of runs; no new layout
+MARKERS_LEVEL: Final = 8  # adds `SetValues`; workers may write markers of format 9 of runs
 
 _NAME: Final = "members"
 _PREFIX: Final = b"\x95\xa7members"

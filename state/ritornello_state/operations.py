@@ -537,6 +537,20 @@ class Abandon(Operation):
     if_revision: int | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class SetValues(Operation):
+    """Set named values of a session, or delete those whose data is None.
+
+    It is allowed wherever `Replace` is. Returns the revision, which stays the same.
+    """
+
+    code: ClassVar[int] = 39
+    since: ClassVar[int] = 8
+    target: Target
+    epoch: int | None
+    values: tuple[tuple[str, bytes | None], ...] = ()
+
+
 OPERATIONS: tuple[type[Operation], ...] = (
     New,
     Append,
@@ -576,6 +590,7 @@ OPERATIONS: tuple[type[Operation], ...] = (
     ForgetFunction,
     DeleteHistory,
     Abandon,
+    SetValues,
 )
 OPERATION_BY_CODE = {operation.code: operation for operation in OPERATIONS}
 # Operations whose last field was added later. This field is encoded only if it is not empty.

@@ -23,6 +23,7 @@ from ritornello_state.members import (
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
     LINKS_LEVEL,
+    MARKERS_LEVEL,
     Listed,
     Members,
     encode_members,
@@ -55,6 +56,7 @@ from ritornello_state.operations import (
 from ritornello_state.records import ANSWERS, CHECK, META, WINDOW
 
 # After this log entry, a cluster accepts all operations.
+LEVEL_8 = encode_members(Members("c", MARKERS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 LEVEL_7 = encode_members(
     Members("c", DECLARATIONS_LEVEL, (Listed("node-1", "", 1, is_voter=True),))
 )
@@ -223,6 +225,7 @@ def rich_batches() -> list[bytes]:
         DeleteHistory(REMOVED_ID, 3_600_000),
         SetPolicy(9, (("history", 2),)),
     )
+    driver.apply_bytes(LEVEL_8)
     driver.advance(1000)
     return driver.batches
 

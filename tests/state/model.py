@@ -100,6 +100,7 @@ from ritornello_state.operations import (
     SetDefaults,
     SetLimits,
     SetPolicy,
+    SetValues,
     Store,
     Target,
     Tick,
@@ -140,6 +141,7 @@ IN_TXN = (
     Await,
     Link,
     Publish,
+    SetValues,
     ResetFailures,
 )
 OF_LEVEL_7 = (Declare, Renew, Leave, ForgetFunction, DeleteHistory, Abandon)
@@ -319,6 +321,7 @@ class Model:
         self.knows_defaults = False
         self.knows_links = False
         self.knows_declarations = False
+        self.knows_markers = False
         self.created_in_txn: set[int] = set()
         self.is_in_txn = False
         # Set for each batch:
@@ -869,14 +872,28 @@ class Model:
                 parent.notices.add(self._deliver(parent, NOTICE, b"%x" % child.session_id))
 
     def do_Publish(self, operation: Publish) -> Result:  # noqa: N802
-        name, data, limits = operation.name, operation.data, self.limits
-        if not 0 < len(name) <= NAME_CHARS_MAX:
-            _raise_exceeded("name_chars", len(name), NAME_CHARS_MAX)
-        session = self._find_allowed(operation, operation.epoch, Act.PUBLISH, None)
-        _check_limit("chunk_bytes", len(data), limits.chunk_bytes)
+        session = self._set_values(operation, Act.PUBLISH, {operation.name: operation.data})
+        self._move(Phase.ACTIVE, Act.PUBLISH, session)
+        return session.revision
+
+    def do_SetValues(self, operation: SetValues) -> Result:  # noqa: N802
+        return self._set_values(operation, Act.REPLACE, dict(operation.values)).revision
+
+    def _set_values(
+        self, operation: Publish | SetValues, act: Act, values: dict[str, bytes | None]
+    ) -> ModelSession:
+        limits = self.limits
+        for name in values:
+            if not 0 < len(name) <= NAME_CHARS_MAX:
+                _raise_exceeded("name_chars", len(name), NAME_CHARS_MAX)
+        session = self._find_allowed(operation, operation.epoch, act, None)
         new = copy.deepcopy(session)
-        if name not in new.values or new.values[name][1] != data:
-            new.values[name] = self.now_ms, data
+        for name, data in values.items():
+            _check_limit("chunk_bytes", len(data or b""), limits.chunk_bytes)
+            if data is None:
+                new.values.pop(name, None)
+            elif name not in new.values or new.values[name][1] != data:
+                new.values[name] = self.now_ms, data
         if new.size_bytes > session.size_bytes:
             _check_limit("session_bytes", new.limited_bytes, limits.session_bytes)
             total_bytes = self.size_bytes - session.size_bytes + new.size_bytes
@@ -886,8 +903,7 @@ class Model:
         session.values = new.values
         self._emit(EventKind.PUBLISHED, session)
         self._notify(session, of_value=True)
-        self._move(Phase.ACTIVE, Act.PUBLISH, session)
-        return session.revision
+        return session
 
     def do_ResetFailures(self, operation: ResetFailures) -> Result:  # noqa: N802
         session = self._find_allowed(operation, operation.epoch, Act.RESET_FAILURES, None)
@@ -1307,6 +1323,7 @@ class Model:
         | Await
         | Link
         | Publish
+        | SetValues
         | ResetFailures,
         epoch: int | None,
         act: Act,

@@ -7,7 +7,7 @@ from typing import Any
 from ritornello_state import Deleted, Limits, Operation, Phase, Result, limits, operations
 from ritornello_state.declaring import hash_of
 from ritornello_state.errors import NameConflict
-from ritornello_state.members import DECLARATIONS_LEVEL
+from ritornello_state.members import DECLARATIONS_LEVEL, MARKERS_LEVEL
 from ritornello_state.policy import History
 from ritornello_state.records import (
     CANCEL,
@@ -48,6 +48,8 @@ class DeclaringModel(Model):
         self.workers: dict[bytes, ModelWorker] = {}
 
     def _is_known(self, operation: Operation) -> bool:
+        if operation.since >= MARKERS_LEVEL:
+            return self.knows_markers
         if operation.since >= DECLARATIONS_LEVEL:
             return self.knows_declarations
         return super()._is_known(operation)

@@ -62,7 +62,7 @@ from ritornello_state.records import (
 )
 from ritornello_state.results import unpack_result
 from tests.state.disk import Disk
-from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7
+from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8
 from tests.state.model import (
     Asked,
     Expected,
@@ -411,7 +411,9 @@ class Run:
             case RaiseLevel():
                 model = self.model
                 steps = model.knows_functions + model.knows_defaults + model.knows_links
-                self._apply_everywhere((LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7)[steps])
+                steps += model.knows_declarations
+                self._apply_everywhere((LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8)[steps])
+                model.knows_markers = model.knows_declarations
                 model.knows_declarations = model.knows_links
                 model.knows_links = model.knows_defaults
                 model.knows_defaults = model.knows_functions

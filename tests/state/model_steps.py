@@ -54,6 +54,7 @@ from ritornello_state.operations import (
     SetDefaults,
     SetLimits,
     SetPolicy,
+    SetValues,
     Store,
     Target,
     Tick,
@@ -198,6 +199,7 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     NameTheme: 1,
     Link: 16,
     Publish: 5,
+    SetValues: 4,
     ResetFailures: 3,
     op.Declare: 8,
     op.Renew: 2,
@@ -210,7 +212,7 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
 
 _ON_SESSION = (
     *(Append, Replace, Remove, Store, AcquireSession, Touch, Claim, Park, Unpark),
-    *(Finish, Send, Await, Link, Publish, ResetFailures),
+    *(Finish, Send, Await, Link, Publish, SetValues, ResetFailures),
 )
 
 # The operations that usually succeed in each phase, so that most attempts have an effect.
@@ -219,7 +221,7 @@ _USUAL_OPERATIONS: dict[Phase, tuple[type[Operation], ...]] = {
     Phase.READY: (AcquireSession, Append, Replace, Remove, Store, New, Send, Link),
     Phase.ACTIVE: (
         *(Append, Replace, Touch, Claim, Remove, Store, Store, Store, Store, Park),
-        *(Finish, Send, Await, Await, Link, Publish, ResetFailures),
+        *(Finish, Send, Await, Await, Link, Publish, SetValues, ResetFailures),
     ),
     Phase.PARKED: (Unpark, Unpark, Remove, Send, Link),
     Phase.WAITING: (AcquireSession, Append, Replace, Remove, Store, Store, New, New, Send, Link),
@@ -265,7 +267,7 @@ class Writer:
 
     def step(self) -> Step:
         model = self.model
-        if not model.knows_declarations and self.chance(10 if model.knows_functions else 5):
+        if not model.knows_markers and self.chance(10 if model.knows_functions else 5):
             return RaiseLevel()
         kinds = (
             (self.batch, 70),
@@ -633,6 +635,9 @@ class Writer:
                 return Link(target, self._children(), notify, self.mostly("", 30, self._name()))
             case "ResetFailures":
                 return ResetFailures(target, epoch)
+            case "SetValues":
+                values = {self._name(): self.random.choice((None, self._data())) for _ in range(2)}
+                return SetValues(target, epoch, tuple(values.items()))
             case "Publish":
                 return Publish(target, epoch, self._name(), self._data())
             case "Await":

@@ -105,6 +105,7 @@ from ritornello_state.operations import (
     SetDefaults,
     SetLimits,
     SetPolicy,
+    SetValues,
     Store,
     Tick,
     Touch,
@@ -211,6 +212,9 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "Abandon-absent": Abandon(1, None),
     "Abandon-present": Abandon(1, 2, 3),
     "Abandon-by-key": Abandon(KEY, 2),
+    "SetValues-absent": SetValues(1, None),
+    "SetValues-present": SetValues(1, 2, (("url", b"data"), ("gone", None))),
+    "SetValues-by-key": SetValues(KEY, 2),
 }
 
 BATCH_SAMPLES: dict[str, tuple[str, int, int, int, tuple[Operation, ...]]] = {

@@ -55,6 +55,7 @@ from ritornello_state.operations import (
     SetDefaults,
     SetLimits,
     SetPolicy,
+    SetValues,
     Store,
     Tick,
     Touch,
@@ -211,6 +212,7 @@ VALID: tuple[Operation, ...] = (
     ForgetFunction(RICH_THEME),
     DeleteHistory(REMOVED_ID, 1000),
     Abandon(ACTIVE_ID, 1, 1),
+    SetValues(CONSUMED_ID, 1, (("url", None), ("other", b"data"))),
 )
 
 

@@ -167,9 +167,10 @@ def test_operations_with_an_epoch_need_an_active_session() -> None:
 
 
 def test_every_operation_with_an_epoch_has_a_row() -> None:
-    """Abandon uses the rows of Remove."""
+    """Abandon uses the rows of Remove, and SetValues those of Replace."""
     named = {one.__name__ for one in OPERATIONS if "epoch" in field_names(one)}
-    assert {row.act.value for row in TRANSITIONS if row.actor is OPERATOR} == named - {"Abandon"}
+    named -= {"Abandon", "SetValues"}
+    assert {row.act.value for row in TRANSITIONS if row.actor is OPERATOR} == named
 
 
 def test_rows_for_the_same_operation_have_different_conditions() -> None:

@@ -249,6 +249,12 @@ def _to_known(word: str) -> tuple[int, str]:
     return int(theme), hash_of(_to_bytes(body))
 
 
+def _to_value(word: str) -> tuple[str, bytes | None]:
+    """`url:here` sets a value, and `url` deletes it."""
+    name, colon, data = word.partition(":")
+    return name, _to_bytes(data) if colon else None
+
+
 _WORD_TO_FIELD: dict[str, Callable[[str], object]] = {
     "active": to_int,
     "known": lambda word: tuple(map(_to_known, word.split(","))),
@@ -284,6 +290,7 @@ _WORD_TO_FIELD: dict[str, Callable[[str], object]] = {
     "trace": _to_bytes,
     "until_used": to_int,
     "value": _to_text,
+    "values": lambda word: tuple(map(_to_value, word.split(","))),
     "was": lambda word: tuple(map(_to_bytes, word.split(","))),
     "places": _to_places,
 }

@@ -222,6 +222,7 @@ _EXAMPLES: dict[Any, Any] = {
     ask.Send: {"name": "paid", "text": "999"},
     ask.Link: {"to": ["2f", {"theme": "invoice", "key": "order-1"}], "notice": True},
     ask.Publish: {"epoch": 2, "name": "label", "text": "7"},
+    ask.SetValues: {"values": {"label": "Nw==", "weight": None}},
     ask.ResetFailures: {"epoch": 2},
     ask.Touch: {"epoch": 2},
     ask.Park: {"epoch": 2, "reason": "the address does not exist"},

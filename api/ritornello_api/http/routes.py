@@ -101,6 +101,7 @@ _VERBS: tuple[tuple[str, Handler, type[ask.Request], Any, tuple[int, ...]], ...]
     ("send", sessions.send, ask.Send, SentAnswer, _STORING),
     ("link", sessions.link, ask.Link, LinkedAnswer, _STORING),
     ("publish", sessions.publish, ask.Publish, RevisionAnswer, _STORING),
+    ("set_values", sessions.set_values, ask.SetValues, RevisionAnswer, _STORING),
     ("reset_failures", sessions.reset_failures, ask.ResetFailures, RevisionAnswer, _STORING),
     ("touch", sessions.touch, ask.Touch, RevisionAnswer, _STORING),
     ("park", sessions.park, ask.Park, RevisionAnswer, _SESSION),

@@ -199,6 +199,11 @@ async def publish(call: Call) -> web.Response:
     return await _change(call, ask.Publish)
 
 
+async def set_values(call: Call) -> web.Response:
+    """Set or delete named values of a session, for a repair."""
+    return await _change(call, ask.SetValues)
+
+
 async def reset_failures(call: Call) -> web.Response:
     """Count the failures of an active session from 0 again, because its work has made progress."""
     return await _change(call, ask.ResetFailures)

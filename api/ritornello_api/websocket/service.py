@@ -462,6 +462,7 @@ class Service:
         | ask.Finish
         | ask.Park
         | ask.Publish
+        | ask.SetValues
         | ask.ResetFailures,
     ) -> None:
         """Do one operation of a session's holder: the most frequent case, with the fewest steps."""
@@ -786,6 +787,7 @@ class Service:
             ask.Finish: Service._change,
             ask.Park: Service._change,
             ask.Publish: Service._change,
+            ask.SetValues: Service._change,
             ask.ResetFailures: Service._change,
             ask.Link: Service._link,
             ask.Send: Service._send,

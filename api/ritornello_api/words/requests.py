@@ -402,6 +402,17 @@ class Publish(Showing, tag="publish", kw_only=True):
         return target, self.epoch, self.name, _chunk(self.data, self.text)
 
 
+class SetValues(Showing, tag="set_values", kw_only=True):
+    """Set named values of a session, or delete those that are null."""
+
+    becomes: ClassVar[type[Operation]] = op.SetValues
+    epoch: Epoch | None = None
+    values: dict[ValueName, bytes | None]
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        return target, self.epoch, tuple(self.values.items())
+
+
 class ResetFailures(Showing, tag="reset_failures", kw_only=True):
     """Count the failures of a session that you hold from 0 again."""
 
@@ -480,6 +491,7 @@ TxnRequest = (
     | Take
     | Link
     | Publish
+    | SetValues
     | ResetFailures
 )
 

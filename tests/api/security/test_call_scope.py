@@ -67,6 +67,7 @@ async def test_over_a_websocket_a_caller_only_reads(guarded: Running) -> None:
         "take": {"id": "1"},
         "unpark": {"id": "1"},
         "heartbeat": {},
+        "set_values": {**held, "values": {}},
         "reset_failures": held,
         **dict.fromkeys(("append", "replace", "remove", "store", "finish", "park", "touch"), held),
     }
