@@ -62,6 +62,12 @@ test-slow: $(STAMP) ## Run the tests that need more CPU time, and rolling upgrad
 	$(BIN)/python -m pytest -n auto -m "$(USUAL) and not compiled and slow"
 	$(BIN)/python -m pytest -m "$(USUAL) and alone" tests/crash
 
+# Without ALL=1, it leaves out tests whose code is the same today, and slow tests of pages.
+ALL ?=
+.PHONY: test-earlier
+test-earlier: $(STAMP) ## Run the public tests of earlier releases against today's code (needs git)
+	$(BIN)/python -m tests.earlier $(if $(filter 1 yes true,$(ALL)),--all)
+
 .PHONY: test-release
 test-release: ## Run everything, on each version of Python, before a version is raised (hours)
 	.ci/release

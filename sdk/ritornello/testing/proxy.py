@@ -429,7 +429,7 @@ def _encoded(like: WSMessage, said: list[dict[str, Any]]) -> WSMessage:
 
 
 def _names(request: dict[str, Any]) -> tuple[str, ...]:
-    """Return the names that select a request: its operation, and those that it stands for.
+    """Return the names that select a request: its operation, and any that it replaces.
 
     Other transactions are only a `txn`, so they do not use up a fault that is meant for a call.
     """

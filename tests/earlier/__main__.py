@@ -1,0 +1,82 @@
+"""Runs the public tests of earlier releases against today's code: `make test-earlier`.
+
+`names.py` says which tests are public, and `exceptions.toml` which of them must fail. A test that
+several releases have with the same code belongs to the oldest of them.
+"""
+
+import argparse
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tests.earlier.names import Tests
+from tests.earlier.plugin import function_of
+from tests.earlier.releases import RELEASES, ROOT, listed
+from tests.earlier.trees import extract, public_tests, run, use_todays_product
+from tests.earlier.verdict import problems, unlisted
+
+PUBLIC_MIN = 800  # test functions of 0.6.0; with fewer, the rule has stopped working
+
+Seen = set[tuple[str, str, frozenset[str]]]
+
+
+def check(
+    release: str, root: Path, today: Tests, seen: Seen, said: argparse.Namespace
+) -> list[str]:
+    """Run the tests of one release, and return what is wrong."""
+    extract(release, root)
+    source = Tests(root)
+    exceptions, by_chance = listed(release, "tests"), listed(release, "by_chance")
+    public = public_tests(source, root)
+    own, wanted = set(), set()
+    for file, name in public:
+        code, reads_files = source.code(file, name), source.reads_files(file, name)
+        if (file, name, code) in seen and not reads_files:
+            continue
+        seen.add((file, name, code))
+        test = f"{file}::{name}"
+        own.add(test)
+        if reads_files:
+            # The slow ones follow whole pages. 0.6.0 has no marks, so ask today's test too.
+            is_for_ci = not (source.is_slow(file, name) or today.is_slow(file, name))
+        else:
+            is_for_ci = code != today.code(file, name)  # otherwise it runs anyway
+        if said.words in test and test not in by_chance and (said.all or is_for_ci):
+            wanted.add(test)
+    print(f"{release}: {len(public)} public tests, of which {len(wanted)} run", flush=True)  # noqa: T201
+
+    found = [
+        f"{test} is listed, but is no public test of this release, or belongs to an older one"
+        for test in sorted(exceptions | by_chance)
+        if function_of(test) not in own
+    ]
+    if len(public) < PUBLIC_MIN:
+        found.append(f"only {len(public)} tests are public")
+    if wanted:
+        use_todays_product(source, root)
+        results = run(root, wanted, "--numprocesses=3", "--tb=no", *said.options)
+        # A released test cannot be mended if it fails on a busy machine. So it gets a second
+        # chance, alone. This also shows only the tracebacks that matter.
+        if failed := unlisted(results, exceptions):
+            print("Once more:", *failed, sep="\n  ", flush=True)  # noqa: T201
+            results |= run(root, failed, "--numprocesses=1", "--tb=short")
+        found += problems(wanted, results, exceptions)
+    return [f"{release} {one}" for one in found]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m tests.earlier", description=__doc__)
+    parser.add_argument("--all", action="store_true", help="also unchanged tests, and slow pages")
+    parser.add_argument("-k", dest="words", default="", help="only tests with this in their name")
+    parser.add_argument("options", nargs="*", help="for pytest, after --")
+    said = parser.parse_args()
+    today, seen, found = Tests(ROOT), Seen(), []
+    for release in RELEASES:
+        with TemporaryDirectory(prefix=f"ritornello-{release}-") as root:
+            found += check(release, Path(root).resolve(), today, seen, said)
+    if found:
+        sys.exit("\n".join([*found, "Mend the code, or see tests/earlier/exceptions.toml."]))
+
+
+if __name__ == "__main__":
+    main()
