@@ -197,7 +197,8 @@ async def _repair(
     def checked_plan(run: OpenRun) -> Operations:
         if wanted not in {None, run.session.revision}:
             raise refusal(409, "run_changed", "the run has changed since you read it")
-        return plan(run)
+        has_level = call.front.gateway.level >= ask.SetValues.becomes.since
+        return [one for one in plan(run) if has_level or not isinstance(one, ask.SetValues)]
 
     key = idempotency_key(call, name, target, fields)
     if key is not None:

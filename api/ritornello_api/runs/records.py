@@ -71,6 +71,7 @@ class Record(Struct, frozen=True, omit_defaults=True, gc=False):
     large: str = ""
     error: Raised | None = None
     lost: str = ""
+    published: tuple[tuple[str, str | None], ...] = ()
     cancelled: Time | Literal["run"] | None = None
     sleep: Time | None = None
     wait: str | None = None

@@ -4,7 +4,7 @@ The transaction fails if the run has changed since it was read. Rewinding and fo
 same bytes as `ritornello.functions.views.repairs`.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from zlib import crc32
 
 import msgspec
@@ -33,6 +33,7 @@ class _Repair:
     reason: str
     goes_on: bool
     call: bytes = b""  # if set, replaces the whole journal first
+    values: dict[str, bytes | None] = field(default_factory=dict)  # published ones, to set back
 
     def operations(self, run: OpenRun) -> Operations:
         session = run.session
@@ -52,7 +53,10 @@ class _Repair:
         elif self.goes_on:
             found.append(ask.Store(id=id, repeat_after=0))
         found[0].if_revision = session.revision
-        return [*found]
+        if not self.values:
+            return [*found]
+        # After the first operation, the run is not parked, and its worker still has it.
+        return [found[0], ask.SetValues(id=id, epoch=epoch, values=self.values), *found[1:]]
 
 
 def rewind(run: OpenRun, to: int | str) -> Operations:
@@ -76,8 +80,27 @@ def _rewinding(run: OpenRun, to: int) -> _Repair:
     entries = run.timeline.entries
     if to > len(entries):
         raise bad_request(f"`to` is {to}; rewind to a number from 0 to {len(entries)}")
-    record = Record(rewind=max((one.end for one in entries[:to]), default=0))
-    return _Repair((record,), f"rewound to step {to}", goes_on=True, call=b"" if to else _call(run))
+    count = max((one.end for one in entries[:to]), default=0)
+    return _Repair(
+        (Record(rewind=count),),
+        f"rewound to step {to}",
+        goes_on=True,
+        call=b"" if to else _call(run),
+        values=_values_after(run, count),
+    )
+
+
+def _values_after(run: OpenRun, count: int) -> dict[str, bytes | None]:
+    """The values that were published after `count` records, as they were before. None: gone."""
+    earlier: dict[str, bytes | None] = {}
+    changed: dict[str, bytes | None] = {}
+    for position, one in run.timeline.publishing.items():
+        for name, text in one.published:
+            if position <= count:
+                earlier[name] = None if text is None else text.encode()
+            else:
+                changed[name] = earlier.get(name)
+    return changed
 
 
 def _call(run: OpenRun) -> bytes:
@@ -118,7 +141,8 @@ def forget(run: OpenRun, number: int, *, unparks: bool) -> Operations:
         ):
             found = _rewinding(run, before)
             goes_on = unparks or not is_parked
-            return _Repair((*found.records, record), reason, goes_on, found.call).operations(run)
+            records = *found.records, record
+            return _Repair(records, reason, goes_on, found.call, found.values).operations(run)
     goes_on = unparks and is_parked
     if number in timeline.received and not goes_on:
         return []

@@ -53,6 +53,7 @@ class Timeline:
     records: list[Record] = field(default_factory=list)  # also those that a rewind has dropped
     entries: list[Entry] = field(default_factory=list)
     received: set[int] = field(default_factory=set)  # numbers of received and dropped messages
+    publishing: dict[int, Record] = field(default_factory=dict)  # by position, from 1
     unknown_count: int = 0
     trouble: Record | None = None  # the note of the last failure
     slow: dict[str, str] = field(default_factory=dict)  # slow steps in progress, by task
@@ -120,6 +121,8 @@ async def read(chunks: Sequence[bytes], turns: Turns) -> Timeline | None:
     places: dict[tuple[str, int], Entry] = {}
     for position, one in merge(kept, lasting, key=itemgetter(0)):
         worker = one.worker or worker
+        if one.published:
+            made.publishing[position] = one
         unknown = chunks[position] if kind_of(one) is Kind.UNKNOWN else None
         made.take(places, Entry(one, one, position, worker, unknown=unknown))
         await turns.spend()

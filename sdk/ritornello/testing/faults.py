@@ -21,7 +21,7 @@ _KNOWN = frozenset(
     {
         *("new", "append", "replace", "remove", "store", "touch", "park", "unpark", "txn"),
         *("take", "acquire", "get", "resume", "credit", "heartbeat", "finish", "send"),
-        *("link", "publish", "reset_failures", "name", "emit", "follow"),
+        *("link", "publish", "set_values", "reset_failures", "name", "emit", "follow"),
         *("policy", "pause", "transfer", "limits"),  # over HTTP
         *_PUSHES,
     }

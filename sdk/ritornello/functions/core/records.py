@@ -170,6 +170,8 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     kind: str = ""  # the annotated type, if the value is lost
     changed: dict[str, int] = {}  # arguments and variables, with checksums from before the step
     existed: tuple[str, ...] = ()  # runs that the step was to start, but which existed already
+    # The values that the step has published, for rewinds: the name, and the JSON unless it is long
+    published: tuple[tuple[str, str | None], ...] = ()
     # The ms until the function cancelled the step, or "run" if the operation raised `Cancelled`
     cancelled: int | Literal["run"] | None = None
     sleep: int | None = None  # end of the sleep, in ms since 1970

@@ -68,6 +68,7 @@ from ritornello.signals import may_be_ctrl_c
 from ritornello.verdicts import Park, Store
 
 _PACKAGE = str(Path(__file__).parents[2])
+_NOTED_BYTES = 256  # longer published values would fill the journal
 _NOTABLE_S = 0.1
 _REPORTED_MAX = 5  # slow steps that a run shows at a time
 _LOOK_S = 0.25  # how often a step that pauses looks whether it may still go on
@@ -292,6 +293,10 @@ class Activation(ABC):
     async def publish(self, name: str, data: bytes) -> None:
         """Set a named value of the run."""
         await self.world.publish(name, data)
+        if (work := doing.get()) is not None:  # so that a rewind can take the value back
+            published = dict(work.record.published)
+            published[name] = data.decode() if len(data) <= _NOTED_BYTES else None
+            work.record = replace(work.record, published=tuple(published.items()))
 
     def _inspect(self) -> tuple[Outside, str]:
         return Outside.NOTHING, ""

@@ -317,10 +317,11 @@ class Attempt:
         trace = "".join(format_exception(error))[-_TRACE_CHARS:]
         trace = trace.encode(errors="backslashreplace").decode()  # as in the name of a file
         key = None if failure is None else failure.work.used_key
+        published = () if failure is None else failure.work.record.published
         trouble = Trouble(summary_of(error), trace, step, key)
         if trouble != activation.journal.trouble and activation.order.length < ROOM:
             with suppress(RitornelloError, TypeError):
-                await self._world.append([Record(0, trouble=trouble)])
+                await self._world.append([Record(0, published=published, trouble=trouble)])
 
     def _log_interruption(self, error: BaseException) -> None:
         loss = self._world.loss

@@ -8,7 +8,7 @@ A rewind to 0 deletes all records, so it also helps if the journal is full.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from ritornello.client import Client
 from ritornello.errors import (
+    BadRequest,
     LeaseLost,
     LimitExceeded,
     RevisionMismatch,
@@ -27,7 +28,7 @@ from ritornello.errors import (
 from ritornello.fields import Fields, Target, reason_of
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.questions import ASK, question_of
-from ritornello.functions.core.records import Record
+from ritornello.functions.core.records import Record, apply_rewinds, decoded
 from ritornello.functions.values.messages import read_message
 from ritornello.functions.views.timeline import StepView, Timeline
 from ritornello.models import SessionView
@@ -46,6 +47,7 @@ class Repair:
     goes_on: bool
     forgotten: tuple[StepView, ...] = ()  # entries of the timeline that a rewind drops
     call: bytes = b""  # if set, replaces the whole journal before the records are added
+    values: dict[str, bytes | None] = field(default_factory=dict)  # published ones, to set back
 
     def operations(self, view: SessionView) -> list[Fields]:
         """Build the transaction, which fails if the run has changed since it was read."""
@@ -68,6 +70,8 @@ class Repair:
         elif self.goes_on:
             changes.append({"op": "store", **session, "repeat_after": 0.0})
         changes[0]["if_revision"] = view.revision
+        if self.values:  # at this place, the run is not parked, and its worker still has it
+            changes.insert(1, {"op": "set_values", **session, "values": self.values})
         return changes
 
 
@@ -81,14 +85,29 @@ def rewinding(view: SessionView, to: int) -> Repair:
     if not 0 <= to <= count:
         steps = "1 step" if count == 1 else f"{count} steps"
         raise ValueError(f"the run has {steps}: rewind to a number from 0 to {count}")
-    record = Record(rewind=max((one.end for one in timeline.entries[:to]), default=0))
+    kept = max((one.end for one in timeline.entries[:to]), default=0)
+    record = Record(rewind=kept)
     return Repair(
         (record,),
         f"rewound to step {to}",
         goes_on=True,
         forgotten=tuple(timeline.steps(view)[to:]),
         call=b"" if to else _call_after(view, record),
+        values=_values_after(view, kept),
     )
+
+
+def _values_after(view: SessionView, count: int) -> dict[str, bytes | None]:
+    """The values that were published after `count` records, as they were before. None: gone."""
+    earlier: dict[str, bytes | None] = {}
+    changed: dict[str, bytes | None] = {}
+    for position, one in apply_rewinds(decoded(view.chunks)[1]):
+        for name, text in one.published:
+            if position < count:
+                earlier[name] = None if text is None else text.encode()
+            else:
+                changed[name] = earlier.get(name)
+    return changed
 
 
 def _call_after(view: SessionView, rewind: Record) -> bytes:
@@ -136,7 +155,8 @@ def forgetting(view: SessionView, message: int, *, unparks: bool) -> Repair | No
         if entry.last.message == message or _has_asked(entry.last, question):
             found = rewinding(view, number)
             goes_on = unparks or not is_parked
-            return Repair((*found.records, record), reason, goes_on, found.forgotten, found.call)
+            records = *found.records, record
+            return Repair(records, reason, goes_on, found.forgotten, found.call, found.values)
     goes_on = unparks and is_parked
     if message in timeline.received and not goes_on:
         return None
@@ -185,9 +205,13 @@ async def repair_all(
         {"op": "txn", "operations": one.operations(view)} for view, one in repairs
     ]
     count = 0
-    for (view, _), answer in zip(repairs, await client.ask_all(changes), strict=True):
+    for (view, one), answer in zip(repairs, await client.ask_all(changes), strict=True):
         error = answer.cause if isinstance(answer, TxnAborted) else answer
         if isinstance(error, _QUICKER):
+            continue
+        if isinstance(error, BadRequest) and one.values:  # below level 8, the values stay
+            plain = Repair(one.records, one.reason, one.goes_on, call=one.call)
+            count += await repair_all(client, [(view, plain)])
             continue
         if isinstance(error, LimitExceeded) and error.limit in _FULL:
             name = view.key or view.id
