@@ -621,7 +621,7 @@ class Executor:
         tables.resize(session, growth_bytes)
         self._settle(session, _FINISH)
         if not keep_ms:
-            tables.free_key(session)
+            tables.expire_key(session)
         return session.revision
 
     def send(self, operation: tuple[Any, ...]) -> Sent:

@@ -21,7 +21,7 @@ def expired(level: int, key: bytes, keep_ms: int) -> Driver:
     return driver
 
 
-@pytest.mark.parametrize("keep_ms", [500])
+@pytest.mark.parametrize("keep_ms", [0, 500])
 @pytest.mark.parametrize(
     ("level", "key", "stays"),
     [

@@ -425,7 +425,7 @@ def test_a_function_can_still_delete_a_result(ritornello_server: LocalServer, wa
                 parent.start().result()
 
 
-@pytest.mark.parametrize("keep", ["1s"])
+@pytest.mark.parametrize("keep", [0, "1s"])
 def test_a_child_that_has_ended_before_its_start_is_recorded_is_started_once(
     ritornello_server: LocalServer, keep: object
 ) -> None:
