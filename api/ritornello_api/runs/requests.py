@@ -12,7 +12,7 @@ from ritornello_api.http.calls import Call
 from ritornello_api.runs.values import DEPTH_MAX, is_too_deep
 from ritornello_api.words import requests as ask
 from ritornello_api.words.problems import bad_request, refusal
-from ritornello_api.words.times import duration_ms, utc_date
+from ritornello_api.words.times import duration_ms, may_mean_months, utc_date
 from ritornello_state.limits import DAY_MS, PRIORITY_DEFAULT, TIME_MAX_MS
 
 S = TypeVar("S", bound=Struct)
@@ -165,5 +165,6 @@ def _time_ms(text: str, now_ms: int) -> int | None:
     zoned = re.sub(r"(:[0-9.]+) ([0-9]{2}(:?[0-9]{2})?)$", r"\1+\2", text)
     if (date := utc_date(re.sub("(?i) ?utc$", "Z", zoned))) is not None:
         return round(date.timestamp() * 1000)
-    ago_ms = duration_ms(re.sub("(?i)^-| ago$", "", text))
+    ago = re.sub("(?i)^-| ago$", "", text)
+    ago_ms = None if may_mean_months(ago) else duration_ms(ago)
     return None if ago_ms is None else now_ms - ago_ms

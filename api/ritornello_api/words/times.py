@@ -5,13 +5,11 @@ import time
 from contextlib import suppress
 from datetime import UTC, datetime
 
-from ritornello_api.words.problems import bad_request
-
 _UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
-_UNIT = r"ms|s(ec(ond)?s?)?|min(ute)?s?|h(ours?)?|d(ays?)?|w(eeks?)?"
+_UNIT = r"ms|s(ec(ond)?s?)?|m(in(ute)?s?)?|h(ours?)?|d(ays?)?|w(eeks?)?"
 _UNIT = re.sub("[a-z]", lambda found: f"[{found[0]}{found[0].upper()}]", _UNIT)  # in any case
 _NUMBER = r"([0-9]{1,9}(\.[0-9]{1,9})?|\.[0-9]{1,9})"
-_PART = rf"{_NUMBER} *({_UNIT}|m) *"
+_PART = rf"{_NUMBER} *({_UNIT}) *"
 DURATION_PATTERN = rf"^({_NUMBER}|({_PART}){{1,6}})$"
 _DAY = r"[0-9]{4}-(0[1-9]|1[0-2])-(0[1-9]|[12][0-9]|3[01])"
 _HOUR = r"([01][0-9]|2[0-3]):[0-5][0-9]"
@@ -24,19 +22,19 @@ _MISREAD = re.compile(r"[0-9-]{8,10}([T ][0-9]{1,2}(:?[0-9]{2})?[.,]|[+][0-9:]+$
 
 
 def duration_ms(text: str) -> int | None:
-    """Parse a duration; None if it is invalid. Raises `Refusal` if it is ambiguous."""
+    """Parse a duration; None if it is invalid."""
     plain = " ".join(text.lower().split())
     if not re.fullmatch(DURATION_PATTERN[1:-1], plain):
         return None
-    if _MONTHS.match(text):
-        raise bad_request(
-            f"in {text[:40]!a}, does M mean months or minutes? Write minutes as 6m, and months in "
-            "days, as 180d"
-        )
     if plain[-1].isdigit():
         return round(float(plain) * 1000)
     parts = re.findall(r"([0-9.]+) *(ms|[a-z])", plain)
     return round(sum(float(number) * _UNITS_MS[unit] for number, unit in parts))
+
+
+def may_mean_months(text: str) -> bool:
+    """Whether a duration begins with a number and `M`, which is read as minutes."""
+    return _MONTHS.match(text) is not None
 
 
 def until_ms(text: str) -> float | None:

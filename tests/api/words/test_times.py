@@ -10,7 +10,6 @@ from ritornello.times import seconds_of
 from ritornello_api.security import TokensError
 from ritornello_api.security.command import new_token_command
 from ritornello_api.security.tokens_file import parse_tokens
-from ritornello_api.words.problems import Refusal
 from ritornello_api.words.times import until_ms
 from tests.api.security.files import entry
 
@@ -40,6 +39,8 @@ def expiry(value: str) -> datetime:
         "5\N{NO-BREAK SPACE}min",
         "1H30M",
         "5M30S",
+        "6M",
+        "1 M 2d",
     ],
 )
 def test_client_and_server_read_the_same_durations(text: str) -> None:
@@ -48,12 +49,6 @@ def test_client_and_server_read_the_same_durations(text: str) -> None:
     except ValueError:
         expected = None
     assert until_ms(text) == expected
-
-
-@pytest.mark.parametrize("text", ["6M", "1 M 2d"])
-def test_the_server_refuses_what_could_be_months(text: str) -> None:
-    with pytest.raises(Refusal, match="months or minutes"):
-        until_ms(text)
 
 
 @pytest.mark.parametrize(
