@@ -24,6 +24,7 @@ CREATED_MS = 4_102_444_800_000  # of each run, because step keys depend on it
 MESSAGES = {
     "race": [("paid", "1"), ("packed", "2")],
     "undo": [("ritornello.cancel", "")],
+    "interrupted": [("ritornello.cancel", "")],
     "question": [("ritornello.answer.0", '{"choice":"yes","by":"anna","request":"9c1f"}')],
     "late": [("paid", "1")],
     "news": [("packed", "2")],
@@ -65,6 +66,8 @@ class Shop:
             self.calls += [self.undo, self.question]
         if hasattr(app, "results"):
             self.calls += [self.late, self.news]
+        if hasattr(app, "now"):
+            self.calls.append(self.interrupted)
 
     def define(self, call: Function, ended: Callable[[str], Awaitable[None]] | None = None) -> Any:
         """Define a function that calls `ended` before it returns."""
@@ -75,7 +78,7 @@ class Shop:
                 await ended(call.__name__)
             return found
 
-        how = {"undo": True} if call == self.undo else {}
+        how = {"undo": True} if call in {self.undo, self.interrupted} else {}
         return self.app.function(name=call.__name__, attempts=2, keep="1000d", **how)(function)
 
     # Steps
@@ -159,6 +162,17 @@ class Shop:
         except ritornello.Cancelled:
             found.append(await self.app.step(self.work))
         return found
+
+    async def interrupted(self) -> list[Any]:
+        async def listen() -> None:
+            await asyncio.wait_for(self.app.receive("never"), 86_400)
+
+        listener = asyncio.create_task(listen())
+        try:
+            await asyncio.Event().wait()
+        except ritornello.Cancelled:
+            listener.cancel()
+        return [await self.app.step.options(always=True)(self.work)]
 
     async def question(self) -> list[Any]:
         return [await self.app.ask("Sign?"), await self.app.step(self.work)]

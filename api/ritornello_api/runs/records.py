@@ -85,6 +85,7 @@ class Record(Struct, frozen=True, omit_defaults=True, gc=False):
     forget: int | None = None
     anew: str = ""
     trouble: Trouble | None = None
+    failures: tuple[int, int] | None = None
     begun: str = ""
     line: str = ""
     awaits: str = ""
@@ -108,8 +109,8 @@ class Kind(Enum):
     UNKNOWN = auto()
 
 
-MARKER = Record(0, line="format 6")
-_MARKER = b'{"n":"format 6"}'
+MARKER = Record(0, line="format")
+_MARKERS = (b'{"n":"format 6"}', b'{"n":"format 9"}')
 _UNKNOWN = Record()
 
 _calls = msgspec.json.Decoder(Call)
@@ -134,7 +135,7 @@ def call_of(chunk: bytes) -> Call | None:
 
 def record_of(chunk: bytes) -> Record:
     """Decode a record. An invalid one has the kind `UNKNOWN`."""
-    return MARKER if chunk == _MARKER else decoded(_records, chunk) or _UNKNOWN
+    return MARKER if chunk in _MARKERS else decoded(_records, chunk) or _UNKNOWN
 
 
 def json_of(data: bytes) -> Raw | None:

@@ -94,8 +94,10 @@ class OpenRun:
         session = self.session
         history, attempts = session.history, session.attempts - (session.phase == "active")
         is_parked = session.phase == "parked" and bool(history) and history[-1].cause == "parked"
-        count = int(is_parked)
+        count, noted = int(is_parked), self.timeline.failures
         for one in reversed(history[:-1] if is_parked else history):
+            if noted and one.cause == "requested" and one.reason in {"", "it sleeps"}:
+                return noted[0] + min(count, max(attempts - noted[1], 0) + 1)
             if one.cause in _PAUSES:
                 return count
             count += one.times * (one.cause != "shutdown")

@@ -56,6 +56,7 @@ class Timeline:
     publishing: dict[int, Record] = field(default_factory=dict)  # by position, from 1
     unknown_count: int = 0
     trouble: Record | None = None  # the note of the last failure
+    failures: tuple[int, int] | None = None  # before the run waited again, and that attempt
     slow: dict[str, str] = field(default_factory=dict)  # slow steps in progress, by task
     worker: str = ""  # the last known one
     awaits: str = ""  # the other runs that the function waits for
@@ -75,6 +76,7 @@ class Timeline:
                 if one.trouble is not None:
                     self.trouble = one
                 self.anew = one.anew or self.anew
+                self.failures = one.failures or self.failures
             case Kind.FORGET:
                 self.received.add(one.forget or 0)
             case Kind.PUT_BACK:

@@ -22,9 +22,9 @@ from ritornello.functions.ends import Ends, results_of
 from ritornello.functions.execution import asking, operations
 from ritornello.functions.execution.activation import Activation, current, doing
 from ritornello.functions.execution.attempt import Attempt
+from ritornello.functions.execution.elsewhere import check_thread, refuse_elsewhere
 from ritornello.functions.execution.loop import WatchedLoop
 from ritornello.functions.execution.tasks import TaskActivation
-from ritornello.functions.execution.threads import check_thread
 from ritornello.functions.function import Function
 from ritornello.functions.messages import receive
 from ritornello.functions.runs import Run, as_step, check_name, step_for
@@ -148,6 +148,7 @@ class App(AppBase):
         """
         task = current.get()
         if task is None:
+            refuse_elsewhere()
             return self._pause(seconds_of(time, "time"))
         return task.activation.awaitable(operations.sleep(task, time), "app.sleep")
 

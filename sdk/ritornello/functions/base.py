@@ -18,6 +18,7 @@ from ritornello.functions.defaults import defaults_of
 from ritornello.functions.definition import Definition, History
 from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import current, doing
+from ritornello.functions.execution.elsewhere import refuse_elsewhere, watch_threads
 from ritornello.functions.execution.threaded import release_threads
 from ritornello.functions.hooks import Around, Hooks, check_hooks
 from ritornello.functions.planning import log_unserved_runs, send_limits, send_limits_again
@@ -252,6 +253,8 @@ class AppBase:
         returns the same value for a name.
         """
         caller = doing.get() or current.get()
+        if caller is None:
+            refuse_elsewhere()
         return caller is None or caller.activation.order.patched(name)
 
     def emit(self, chunk: Any) -> None:  # noqa: ANN401 - any value
@@ -263,8 +266,10 @@ class AppBase:
         """
         found = chunk_of(chunk)
         caller = doing.get() or current.get()
+        if caller is None:
+            refuse_elsewhere()
         # Between steps, an earlier activation may have sent it.
-        if caller is not None and (caller is doing.get() or caller.activation.order.is_new):
+        elif caller is doing.get() or caller.activation.order.is_new:
             caller.activation.world.emit(found)
 
     def restart(self, *args: Any, **kwargs: Any) -> NoReturn:  # noqa: ANN401 - of any function
@@ -379,6 +384,7 @@ class WorkerShell(Generic[A]):
     async def _begin(self, worker: Stoppable, app: AppBase) -> None:
         """`app` has the style of the caller."""
         self._worker = worker
+        watch_threads()
         self._around = Around(self._app.hooks, lambda one: one.worker())
         self._around.enter()
         client = self._client = await app.opened()

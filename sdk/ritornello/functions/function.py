@@ -14,6 +14,7 @@ from ritornello.errors import IdempotencyMismatch, WrongPhase
 from ritornello.fields import Seconds
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current, doing
+from ritornello.functions.execution.elsewhere import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
 from ritornello.functions.runs import Run, as_step, awaited, if_missing, watched
 from ritornello.functions.schedules import KEY
@@ -199,6 +200,8 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         call = None if start is None else definition.call_with(start, {})
 
         is_step = current.get() is not None
+        if not is_step and idempotency_key is None:
+            refuse_elsewhere()
 
         async def send() -> None:
             work = doing.get()

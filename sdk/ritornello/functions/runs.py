@@ -322,9 +322,10 @@ class Run(RunBase, Generic[R]):
         With `to=0`, the run starts from the top. If a worker has the run, the worker is told to
         stop. A parked run is unparked.
 
-        The steps after `to` are done again, with the same `step_key`. Messages that were received
-        after `to` are received again. Runs that the function has started, and messages that it has
-        sent, are not started or sent again, as long as the cluster remembers them.
+        The steps after `to` are done again, with the same `step_key` unless their arguments differ.
+        Messages that were received after `to` are received again. Runs that the function has
+        started, and messages that it has sent, are not started or sent again, as long as the
+        cluster remembers them.
 
         Raises ValueError if there is no such entry, and `WrongPhase` if the run has returned.
         """

@@ -12,6 +12,7 @@ from ritornello.fields import Seconds
 from ritornello.functions.core.records import Call
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Task, Work, current
+from ritornello.functions.execution.elsewhere import refuse_elsewhere
 from ritornello.functions.execution.operations import do
 from ritornello.functions.hooks import carried_by
 from ritornello.functions.runs import Run, step_for
@@ -96,6 +97,8 @@ class Start:
     ) -> list[Any]:
         task = current.get()
         if task is None:
+            if any(one.key is None for one in firsts):  # with a key, a replay finds the run
+                refuse_elsewhere()
             found = await self._create(firsts)
             return [
                 make(id, one.key, created=it) for one, (id, it) in zip(firsts, found, strict=True)

@@ -9,6 +9,7 @@ from typing import Any, ParamSpec, Self, TypeVar, overload
 
 from ritornello.fields import Seconds
 from ritornello.functions.execution.activation import Task, current
+from ritornello.functions.execution.elsewhere import refuse_elsewhere
 from ritornello.functions.execution.operations import do, step_of
 from ritornello.functions.execution.threaded import InThread, may_block
 from ritornello.functions.execution.tries import ONCE, Tries
@@ -60,6 +61,7 @@ class StepBase:
         pause: Seconds = 1,
         timeout: Seconds | None = None,
         thread: bool | None = None,
+        always: bool = False,
     ) -> Self:
         """Give a step a name or a thread, or limit how often and how long it is tried.
 
@@ -84,13 +86,18 @@ class StepBase:
 
         In an `async def` function, `thread=True` does a `def` step in a thread, so that it blocks
         no other run. `False` does it on the event loop. The default is the app's `thread_steps`.
+
+        With `always`, the step is done even if the run is cancelled. Use it for a clean-up in
+        `finally` or `__aexit__`: if the block has had no error, the step would raise `Cancelled`.
         """
         if name is not None and not isinstance(name, str):
             raise TypeError(f"the name of a step must be text, not {type(name).__name__}")
         if name == "":
             raise ValueError("the name of a step must not be empty")
         in_thread = is_on(thread, "thread", default=self._tries.in_thread)
-        return type(self)(name, Tries.of(attempts, pause, timeout)._replace(in_thread=in_thread))
+        always = is_on(always, "always", default=False)
+        tries = Tries.of(attempts, pause, timeout)._replace(in_thread=in_thread, always=always)
+        return type(self)(name, tries)
 
 
 class Step(StepBase):
@@ -122,6 +129,7 @@ class Step(StepBase):
         if tries.timeout_s is not None:
             tries.check(work, name_of(work))
         if task is None:
+            refuse_elsewhere()
             return _simply(work, tries)
         return task.activation.awaitable(self._do(task, work), "app.step")
 

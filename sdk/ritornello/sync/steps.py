@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import ParamSpec, TypeVar
 
 from ritornello.functions.execution.activation import current
-from ritornello.functions.execution.threads import check_thread
+from ritornello.functions.execution.elsewhere import check_thread
 from ritornello.functions.steps import StepBase, bind_call
 from ritornello.functions.values.encoding import name_of
 from ritornello.sync.front import run

@@ -19,10 +19,14 @@ from ritornello.functions.core.journal import Entry, Journal
 from ritornello.functions.core.order import Order
 from ritornello.functions.core.unwritten import Item, Unwritten
 from ritornello.functions.core.waits import Branch, For, Wait
+from ritornello.functions.execution import numbering
 from ritornello.functions.execution.activation import Activation, Work
+from ritornello.functions.execution.cancelling import Cancellation
 from ritornello.functions.execution.loop import WatchedLoop
 from ritornello.functions.execution.tasks import TaskActivation
+from ritornello.functions.execution.timers import Timers
 from ritornello.functions.values.arguments import Arguments, Known
+from tests.sdk.functions.generator import endings
 from tests.sdk.functions.generator.changed import trials as changed
 from tests.sdk.functions.generator.changed.programs import Part
 from tests.sdk.functions.generator.clock import Wrong
@@ -48,8 +52,16 @@ def test_a_run_does_what_plain_asyncio_does() -> None:
     _try(oracle.check, range(100))
 
 
+def test_a_run_ends_with_all_its_steps_done_or_undone() -> None:
+    _try(endings.check, range(40))
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("check", [changed.check, oracle.check], ids=["changed", "oracle"])
+@pytest.mark.parametrize(
+    "check",
+    [changed.check, oracle.check, endings.check],
+    ids=lambda it: it.__module__.split(".")[4],
+)
 def test_more_seeds(check: Check) -> None:
     _try(check, range(100, 400))
 
@@ -100,8 +112,8 @@ def _steps_come_first(real: Any, order: Order, wait: Wait, now_ms: int) -> None:
         wait.asked_ms = 0
 
 
-def _no_deadlines(real: Any, order: Order, *, leaves: bool) -> list[object]:
-    real(order, leaves=leaves)
+def _no_deadlines(real: Any, unwritten: Unwritten, *, leaves: bool) -> list[object]:
+    real(unwritten, leaves=leaves)
     return []
 
 
@@ -123,27 +135,37 @@ _NO_FAILURE = property(lambda _: None, lambda *_: None)
 
 # Each has a seed that finds it. If a change moves that seed, the test only takes longer.
 RULES: dict[str, tuple[Any, Check, int]] = {
-    "1: times": (_around(Order, "heard", _messages_come_when_read), oracle.check, 58),
-    "2: cancelled steps": (_around(Order, "drop", _cancelled_steps_end_at_once), oracle.check, 118),
+    "1: times": (_around(Order, "heard", _messages_come_when_read), oracle.check, 12),
+    "2: cancelled steps": (_around(Order, "drop", _cancelled_steps_end_at_once), oracle.check, 34),
     "2: threads": (
         patch.object(TaskActivation, "start_thread", lambda *it: it[2]),
         oracle.check,
-        13,
+        7,
     ),
-    "2: rest": (patch.object(WatchedLoop, "rest", _ten_rounds), oracle.check, 7),
-    "3: write first": (_around(Unwritten, "add", _steps_need_no_write), oracle.check, 272),
+    "2: rest": (patch.object(WatchedLoop, "rest", _ten_rounds), oracle.check, 21),
+    "3: write first": (_around(Unwritten, "add", _steps_need_no_write), oracle.check, 79),
     "3: events first": (_around(Order, "ask", _steps_come_first), oracle.check, 25),
-    "4: deadlines": (_around(Order, "_note_waits", _no_deadlines), oracle.check, 16),
+    "4: deadlines": (_around(Unwritten, "_note_waits", _no_deadlines), oracle.check, 6),
     "5: order": (_around(Order, "_replay", _records_have_no_order), oracle.check, 4),
-    "5: changed code": (patch.object(Journal, "missing", lambda *_: None), _moved_step, 2),
+    "5: changed code": (patch.object(Journal, "missing", lambda *_: None), _moved_step, 7),
     "6: failure": (patch.object(Branch, "failure", _NO_FAILURE), oracle.check, 0),
-    "7: timeouts": (_around(Unwritten, "add", _timeouts_are_written), oracle.check, 79),
-    "8: cancellation": (patch.object(Order, "_doom", lambda *_: None), oracle.check, 3),
+    "6: unread": (patch.object(TaskActivation, "unread", lambda _: None), endings.check, 155),
+    "7: timeouts": (_around(Unwritten, "add", _timeouts_are_written), oracle.check, 65),
+    "8: cancellation": (patch.object(Order, "_doom", lambda *_: None), oracle.check, 12),
+    "8: other waits": (patch.object(Order, "_to_interrupt", lambda *_: None), endings.check, 10),
+    "8: other tasks": (patch.object(Order, "has_undoing", lambda *_: False), endings.check, 14),
+    "8: cancelled tasks": (
+        patch.object(Cancellation, "_cancel", lambda _, __, cancel, msg=None: cancel(msg)),
+        endings.check,
+        115,
+    ),
     "9: leaving": (patch.object(leaving, "_is_soon", lambda *_: True), oracle.check, 5),
     "10: stops": (patch.object(Activation, "_check_stay", lambda _: None), changed.check, 0),
+    "as_completed": (patch.object(numbering, "maker_of", lambda it: ("", it)), oracle.check, 7),
+    "absolute times": (patch.object(Timers, "_origin_of", lambda *_: None), oracle.check, 21),
     "changed values": (patch.object(Known, "add_changed", lambda *_: None), changed.check, 231),
     "arguments": (patch.object(steps, "arguments_of", lambda *_: Arguments({})), changed.check, 0),
-    "keys": (patch.object(Work, "key", property(_random_key)), changed.check, 8),
+    "keys": (patch.object(Work, "key", property(_random_key)), changed.check, 3),
 }
 
 

@@ -368,7 +368,7 @@ async def test_a_cancellation_cannot_be_overlooked(
         await run.cancel()
         with pytest.raises(SessionNotFound):
             await run.result()
-    assert done == ["undone"] * (way != "wait")
+    assert done == ["undone"]
 
 
 async def test_a_run_leaves_a_shared_lock_and_comes_back(

@@ -4,7 +4,6 @@ import asyncio
 import json
 import threading
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import pytest
@@ -157,6 +156,7 @@ async def test_a_task_factory_can_be_added_while_the_worker_runs(
 
     async with ritornello_server.run(app):
         loop = asyncio.get_running_loop()
-        loop.set_task_factory(partial(loop.get_task_factory()))  # as tracing libraries wrap it
+        assert loop.get_task_factory() is None
+        loop.set_task_factory(lambda loop, work, **how: asyncio.Task(work, loop=loop, **how))
         assert await (await count.start()).result() == [1, 2]
     assert not [one for one in caplog.records if one.name == "asyncio"]

@@ -3,12 +3,22 @@
 from ritornello.models import Cause, Policy
 
 PAUSES = frozenset(("requested", "parked"))  # causes in the history that end a series of failures
+SLEEPS = "it sleeps"  # the reason of a run that waits; none if a message can wake it
 
 
-def failures_in_a_row(history: tuple[Cause, ...], attempts: int) -> int:
-    """Count the failures in a row, including the current attempt."""
+def failures_in_a_row(
+    history: tuple[Cause, ...], attempts: int, noted: tuple[int, int] | None = None
+) -> int:
+    """Count the failures in a row, including the current attempt.
+
+    A run that waits again has made no progress. So its journal has `noted` the earlier failures.
+    """
     times = 1
     for one in reversed(history):
+        if noted and one.cause == "requested" and one.reason in {SLEEPS, ""}:
+            before, attempt = noted
+            # If the worker has died after the note, the history has the earlier failures too.
+            return before + min(times, max(attempts - attempt, 0) + 1)
         if one.cause in PAUSES:
             return times
         if one.cause != "shutdown":

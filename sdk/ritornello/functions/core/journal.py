@@ -7,7 +7,6 @@ from zlib import crc32
 import msgspec
 
 from ritornello.functions.core.records import (
-    FORMAT,
     Alarm,
     Kind,
     Place,
@@ -15,6 +14,8 @@ from ritornello.functions.core.records import (
     Trouble,
     apply_rewinds,
     decoded,
+    format_of,
+    is_progress,
     kind_of,
 )
 from ritornello.functions.values.arguments import UNKNOWN
@@ -62,6 +63,7 @@ class Journal:
     failed: set[Place] = set()  # noqa: RUF012 - steps that failed before later records were written
     claimed: set[Place] = set()  # noqa: RUF012 - recorded without a name, but now have one
     owners: dict[str, Place] = {}  # noqa: RUF012 - claimed in earlier attempts, by name
+    outside: list[Entry] = []  # noqa: RUF012 - interrupted waits that are no operations
     _places: dict[Place, Entry] = {}  # noqa: RUF012
     _named: dict[str, Entry] = {}  # noqa: RUF012
     _ahead: list[Entry] = []  # noqa: RUF012 - named steps in order, without the last asked ones
@@ -73,7 +75,10 @@ class Journal:
     trouble: Trouble | None = None  # error of the last failed attempt
     failing = ""  # the step of `trouble`, if it has not ended since
     reports = 0  # notes that only people read
-    is_marked = False  # whether workers of earlier releases refuse the run
+    failures: tuple[int, int] | None = None  # as in `Record`
+    format = 0  # of its newest marker
+    wait_for = ""  # as in `Record`
+    is_overlooked = False  # as in `Record`
     is_cancelled = False  # whether the run's cancellation has had its turn
     has_doubts = False  # whether `check` may refuse an operation after the replay
     _steps: dict[str | None, list[Entry]] | None = None  # unnamed, by function
@@ -96,7 +101,7 @@ class Journal:
         if self._records:
             self.large, self.failed, self.claimed = set(), set(), set()
             self.timers, self.owners, self._places, self._named = {}, {}, {}, {}
-            self._ahead, self._unasked_named = [], {}
+            self.outside, self._ahead, self._unasked_named = [], [], {}
             self._mistaken, self._taken_over = set(), set()
             for _, one in apply_rewinds(self._records):
                 self._read(one)
@@ -112,6 +117,7 @@ class Journal:
             self.deadlines[task, label, number] = until_ms
         self._turns += 1
         self.is_cancelled |= one.cancelled == "run"
+        self.wait_for = self.wait_for or one.wait_for
         kind = kind_of(one)
         if kind is Kind.STEP and one.name is not None:
             entry = self._named[one.name] = Entry(one, self._turns, is_over=True)
@@ -126,6 +132,8 @@ class Journal:
             elif isinstance(one.message, int):
                 self.taken.add(one.message)
             self._places[place] = Entry(one, self._turns, is_over)
+            if one.outside:
+                self.outside.append(self._places[place])
         else:
             self._read_note(kind, one)
         if one.step == self.failing:
@@ -151,7 +159,9 @@ class Journal:
                     self.failed.add(place)
                 if one.unpatched:
                     self.patches[one.unpatched] = False
-                self.is_marked |= one is FORMAT
+                self.format = max(self.format, format_of(one))
+                self.failures = one.failures or self.failures
+                self.is_overlooked |= one.overlooked
                 self.reports += bool(one.begun or one.line)
                 self.anew = one.anew or self.anew
                 if one.trouble is not None:
@@ -161,6 +171,16 @@ class Journal:
     def has_begun(self) -> bool:
         """Whether a scheduled run is more than its planned call."""
         return bool(self.length) or self.call.restarted
+
+    @property
+    def has_timed_out(self) -> bool:
+        """Whether a timeout has failed an attempt since the last progress, and began anew."""
+        for one in reversed(self._records):
+            if any(not time_ms for *_, time_ms in one.deadlines):
+                return True
+            if is_progress(one):
+                break
+        return False
 
     @property
     def left(self) -> list[int]:
@@ -218,7 +238,9 @@ class Journal:
                 self._unasked_named[entry.record.step].pop(asked.name, None)
             return entry
         entry = self._places.get((asked.task, asked.n or 0))
-        if entry is not None:
+        if entry is not None and entry.record.outside:  # a shared lock may be free this time
+            self._ask(entry)
+        elif entry is not None:
             change = _change(entry.record, asked)
             if change:
                 is_same = str(entry.record) == str(asked)

@@ -9,7 +9,8 @@ Sleeps, and waits for messages and other runs, are *durable*. The times are fiel
     other runs                                        stays as long as a replay would take
     durable waits or timers      nothing else         leaves until its next deadline
     durable waits                a lock or I/O        stays a while, leaves, and comes back
-    no durable wait              a lock or I/O        stays
+    a long `asyncio.sleep`       a lock               does the same
+    anything else                a lock or I/O        stays
 
 No event tells a run that its lock is free. So it comes back after delays that double. So does a
 run in which only a loop of timers goes on.
@@ -19,7 +20,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from ritornello.functions.core.events import Event, earliest
-from ritornello.functions.core.waits import For, Idle, Inspect, Outside, Pace, Wait
+from ritornello.functions.core.waits import For, Idle, Inspect, Outside, Pace, Wait, is_timeout
 
 _DURABLE = frozenset((For.SLEEP, For.MESSAGE, For.RUN))
 _GLANCE_MS = 1_000  # tasks that wait for a lock or for I/O can go on without any event
@@ -62,7 +63,8 @@ def stay_or_leave(run: Lull, pace: Pace, inspect: Inspect) -> Idle | Leave:
     due_ms = earliest(*(_due_ms(one, run) if is_durable else one.until_ms for one in run.waits))
     if outside is Outside.NOTHING:
         return Leave(due_ms)
-    if not is_durable:  # nothing says that the function can begin again from the top
+    # Otherwise, nothing says that the function can begin again from the top.
+    if not is_durable and (outside is Outside.ANYTHING or not any(map(_is_nap, run.waits))):
         return Idle(run.next_ms)
     return _beside(outside, run, pace, Leave(due_ms, line))
 
@@ -77,6 +79,10 @@ def _is_soon(run: Lull, pace: Pace) -> bool:
     if wait.kind is For.TIMER:
         return time_ms - run.now_ms <= pace.timer_ms and not extra_ticks(wait, run.ticks)
     return wait.kind is For.SLEEP and time_ms - run.now_ms <= pace.sleep_ms
+
+
+def _is_nap(wait: Wait) -> bool:
+    return wait.kind is For.TIMER and wait.alarm is not None and not is_timeout(wait.alarm)
 
 
 def _beside(outside: Outside, run: Lull, pace: Pace, leave: Leave) -> Idle | Leave:

@@ -10,24 +10,28 @@ sometimes paused. The rules:
 
 1. Events come in the order of their times. But a wait with a timeout of its own takes a message or
    a result that is there, even a late one.
-2. A cancelled step ends before its task goes on, which comes before the next event. Threads give
-   their results in the order in which they began. They hold up events and each other for a second
-   at most, and no timeout.
+2. A cancelled step ends before its task goes on, which comes before the next event. If the step
+   returns, the task gets its result. Threads give their results in the order in which they began.
+   They hold up events and each other for a second at most, and no timeout.
 3. An event counts when it is given. It is written before a step begins or the run leaves. Results
    of steps are written before the last result is given. A step begins only after all that
    happened before its call.
-4. The deadline of a timer is written once an event or another wait has followed it.
+4. The deadline of a timer is written once an event or another wait has followed it. So is a
+   reading of the loop's clock.
 5. A replay gives the first recorded event that a task waits for. New operations wait until the
    function has called all recorded ones. Otherwise, the code has changed: see `fitting`.
 6. If a step fails, no other one begins, and those in progress end before the function gets the
-   error. The task that gets it, and its parents, cannot begin anything new.
+   error. The task that gets it, and its parents, cannot begin anything new. The attempt fails if
+   the function then only waits for a lock, or leaves the error unread.
 7. Timeouts and errors of other runs are not written if they only lead to the end of the attempt.
-   So the next attempt waits again.
+   So the next attempt waits again. That does not end a series of failures.
 8. A cancellation is an event. After it, each operation that is not spared raises `Cancelled`, once
-   the steps in progress have ended.
+   the steps in progress have ended. So does the first other wait of a task that has not got it.
+   The run ends when all its tasks have undone their steps.
 9. The run leaves its worker when no step runs and no event is due soon: see `leaving`.
 10. If the run must leave its worker, no step begins, and those in progress end first. A step that
     has ended is recorded, unless the function has cancelled it and gone on.
+11. The run gets no marker that workers of the cluster's level refuse. Rules that need one are off.
 
 `states` has the table of a wait's states. `tests/sdk/functions/transcripts` shows each rule.
 """
@@ -39,6 +43,7 @@ from math import inf
 
 from msgspec.structs import replace
 
+from ritornello.core.levels import LINKS_LEVEL, NEWEST_LEVEL
 from ritornello.functions.core.choices import Choices
 from ritornello.functions.core.events import Event, earliest
 from ritornello.functions.core.fitting import (
@@ -52,7 +57,7 @@ from ritornello.functions.core.fitting import (
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.core.journal import Diverged, Entry, Journal
 from ritornello.functions.core.leaving import Lull, extra_ticks, stay_or_leave
-from ritornello.functions.core.records import CANCEL, FORMAT, Record
+from ritornello.functions.core.records import CANCEL, IO, NEWEST_FORMAT, Alarm, Record
 from ritornello.functions.core.states import Waits
 from ritornello.functions.core.unwritten import Item, Unwritten
 from ritornello.functions.core.waits import (
@@ -60,18 +65,20 @@ from ritornello.functions.core.waits import (
     Begin,
     Branch,
     Decision,
+    Driver,
     End,
     For,
     Give,
     Idle,
-    Inspect,
     Look,
+    Outside,
     Pace,
     PassOn,
     State,
     Stop,
     Wait,
     Write,
+    is_timeout,
 )
 from ritornello.models import SessionMessage
 from ritornello.verdicts import Park, Store
@@ -80,6 +87,8 @@ ROOM = 10_000  # chunks that every cluster allows; an empty record tests if this
 _MORE_ROOM = 1_000
 _REPORTS_MAX = 200  # notes that only people read must not fill the journal
 _THREAD_MS = 1_000
+_IO_MS = 1_000  # after a cancellation, for I/O outside of steps
+_GLANCE_MS = 1_000  # tasks can go from one wait to another without any event
 _POLL_MIN_MS, _POLL_MAX_MS = 10, 1_000  # duration of a round in a loop of short waits for messages
 _ASK_MIN_MS, _ASK_MAX_MS = 50, 30_000  # between two questions about a run in another cluster
 _STOP = Stop()
@@ -99,6 +108,7 @@ class Order:
 
     __slots__ = (
         "_begun_ms",
+        "_created_ms",
         "_cut_off",
         "_deferred",
         "_dropped",
@@ -106,6 +116,7 @@ class Order:
         "_has_tasks",
         "_held_ms",
         "_is_cancelled",
+        "_is_passed_on",
         "_is_past",
         "_is_stale",
         "_last_ms",
@@ -146,6 +157,7 @@ class Order:
         *,
         can_undo: bool = False,
         deadline_ms: int | None = None,
+        level: int = NEWEST_LEVEL,
     ) -> None:
         self.journal = journal
         self._pace = pace
@@ -157,7 +169,7 @@ class Order:
         self._leaving: Store | None = None  # the verdict, if the run must leave its worker
         self._waits = Waits()
         self._dropped: list[Wait] = []  # cancelled steps whose tasks wait, the first one last
-        self._cut_off: list[Wait] = []  # cancelled after they began, and not written yet
+        self._cut_off: dict[Wait, Record] = {}  # cancelled after they began; with unwritten notes
         self._number = 0
         self._begun_ms = self._moved_ms = now_ms  # `_moved_ms`: the function's last call or event
         self._ticks = 0  # timers since the last other event
@@ -181,6 +193,7 @@ class Order:
         self.cancel_ms = deadline_ms
         self.is_told = False  # whether an operation has raised `Cancelled`
         self._is_cancelled = False  # whether the cancellation has had its turn
+        self._is_passed_on = False  # whether there was a `PassOn`
         self._untold: list[Wait] = []  # doomed waits that no `PassOn` has named
         # Writing
         self.length = journal.length
@@ -188,7 +201,8 @@ class Order:
         while self.length >= self._room:
             self._room += _MORE_ROOM
         self._last_ms = journal.last.at or created_ms  # of the run's last record
-        self._unwritten = Unwritten()
+        self._unwritten = Unwritten(journal, self._waits, level)
+        self._created_ms = created_ms
 
     # What the function does
 
@@ -216,6 +230,14 @@ class Order:
         """Note that the function has started a task."""
         self._has_tasks = True
 
+    def read_clock(self, alarm: Alarm, time_ms: int) -> None:
+        """Note a reading of the loop's clock. A timer may count from it, after a replay too."""
+        self._unwritten.add_reading(alarm, time_ms)
+
+    def chose(self, wait_for: str) -> None:
+        """Note how the run numbers the operations in `asyncio.wait_for`: see `Record`."""
+        self.journal.wait_for = self._unwritten.wait_for = wait_for
+
     def drop(self, wait: Wait, now_ms: int) -> None:
         """Remove a wait that the function has cancelled. If its step runs, `failed` must follow."""
         state = wait.state
@@ -232,9 +254,13 @@ class Order:
             if state is State.NEW:
                 self._count(wait)
             # A timeout that cancels this step may have begun long before it.
-            self.note(replace(wait.record, cancelled=now_ms - self._begun_ms))
+            note = replace(wait.record, cancelled=now_ms - self._begun_ms)
+            self.note(note)
             if state in {State.RUNNING, State.ENDED}:
-                self._cut_off.append(wait)
+                self._cut_off[wait] = note
+        elif wait.kind is For.RUN and self.failure is None and self._unwritten.level < LINKS_LEVEL:
+            # Workers of that level take this wait for a step, and let its timeout pass again.
+            self.note(replace(wait.record, cancelled=max(now_ms - self._created_ms, 0)))
 
     def holds(self, wait: Wait) -> bool:
         """Whether the task of a dropped wait must wait for a `Give`. In a replay, it must too."""
@@ -285,6 +311,29 @@ class Order:
         is_behind = not has_written and self.journal.has_named_after(self._turn)
         return not is_behind and not self.is_replaying
 
+    def has_undoing(self, driver: Driver) -> bool:
+        """Rule 8: whether the function must not be closed yet, although its main task has ended."""
+        if not self.is_told or self.phase is not Phase.OPEN:
+            return False
+        is_busy = any(map(_is_undoing, self._waits.open)) or self._to_interrupt(driver) is not None
+        return is_busy and self.use_format_9()
+
+    def use_format_9(self) -> bool:
+        """Rule 11: whether a rule that needs this marker applies now. If so, the run gets it.
+
+        It does not apply to records without the marker, because they were written without it.
+        """
+        is_old = self.is_replaying and self.journal.format < NEWEST_FORMAT
+        return not is_old and self._unwritten.mark()
+
+    def overlook(self) -> None:
+        """Run the function again, because it has missed the `Cancelled` in an `asyncio.wait`."""
+        has_gone_on = self.is_replaying or self._unwritten.firm
+        if not self.journal.is_overlooked and not has_gone_on and self.use_format_9():
+            self._unwritten.drop_last()
+            self._unwritten.add(Item(Record(0, overlooked=True), is_firm=True))
+            self.stop(Store(0, "it was cancelled"))
+
     def close(self, *, has_failed: bool) -> None:
         """Note that the function has ended."""
         if self.phase is not Phase.OPEN:
@@ -322,9 +371,9 @@ class Order:
         if not has_failed:
             return
         if self.failure is None:  # otherwise, no timeout was the cause
-            ended = [one.alarm or one.timeout for one in dropped]
+            ended = [alarm for one in dropped for alarm in (one.alarm, one.timeout)]
             deadlines = self.journal.deadlines
-            anew = [(*one, 0) for one in ended if one and deadlines.get(one) and _is_timeout(one)]
+            anew = [(*one, 0) for one in ended if one and deadlines.get(one) and is_timeout(one)]
             if anew:
                 self._unwritten.add(Item(Record(0, deadlines=tuple(anew)), is_firm=True))
         for one in self._cut_off:  # rule 10: the next attempt may not cancel them
@@ -387,6 +436,17 @@ class Order:
             self._waits.events.steps.append((time_ms, self._number, wait))
         elif wait.state is State.CLEANING:
             self._waits.move(wait, State.OVER)
+            self._catch(wait, replace(event, caught=True))
+
+    def _catch(self, step: Wait, event: Record) -> None:
+        """Rule 2: a cancelled step has returned."""
+        unwritten, note = self._unwritten, self._cut_off.get(step)
+        # Workers below level 6 have this rule too. They ignore timers, so they need no marker.
+        is_on = unwritten.may_mark or unwritten.level < LINKS_LEVEL
+        if is_on and note and self.phase is Phase.OPEN and unwritten.correct(note, event):
+            del self._cut_off[step]
+            step.event = event
+            unwritten.mark()
 
     def failed(self, wait: Wait, error: BaseException, now_ms: int) -> None:
         """Note that a step has raised an error that is not final."""
@@ -451,7 +511,7 @@ class Order:
 
     # Decisions
 
-    def decide(self, now_ms: int, inspect: Inspect) -> Decision:
+    def decide(self, now_ms: int, driver: Driver) -> Decision:
         """Decide what to do next. The function must be at rest."""
         if self.phase is Phase.OVER:
             self._forget()
@@ -463,26 +523,55 @@ class Order:
             elif self._waits.cleaning:
                 decision = Idle()
             elif self._dropped:
-                decision = Give(self._dropped.pop())
+                decision = self._release(self._dropped.pop(), now_ms)
             else:
-                decision = self._go_on(now_ms, inspect)
+                decision = self._go_on(now_ms, driver)
+                if type(decision) is Idle and not self._waits.running:
+                    decision = self._watch(decision, now_ms, driver)
         return decision
 
-    def _go_on(self, now_ms: int, inspect: Inspect) -> Decision | None:
+    def _release(self, step: Wait, now_ms: int) -> Give:
+        """Rule 2: let the task of a cancelled step go on."""
+        if step.event is None or not step.event.caught:
+            return Give(step)
+        give = self._give(step, now_ms)
+        if self._unwritten.firm:
+            give.records = self._write().records
+        return give
+
+    def _watch(self, idle: Idle, now_ms: int, driver: Driver) -> Idle | None:
+        """Rules 6 and 8: after an error or a cancellation, the function must not wait for ever."""
+        unread = driver.unread()
+        error = unread or (None if self.failure is None else self.failure.error)
+        if error is None and not self._is_cancelled:
+            return idle
+        patience_ms = inf if unread is None else self._pace.patience_ms
+        if error is not None and not self._waits.open and driver.outside()[0] is Outside.LOCK:
+            # No attempt can mend a final error, so give other runs time to free the lock.
+            patience_ms = self._pace.lock_ms if self.failure is None else 0
+        limit_ms = self._moved_ms + patience_ms
+        if error is not None and now_ms >= limit_ms:
+            self.stop(error)
+            return None
+        return Idle(earliest(idle.until_ms, int(min(limit_ms, now_ms + _GLANCE_MS))))
+
+    def _go_on(self, now_ms: int, driver: Driver) -> Decision | None:
         recorded = self._waits.first_recorded()
         if not self._waits.threads:
             self._held_ms = None
         elif (decision := self._after_threads(recorded, now_ms)) is not None:
             return decision
+        if self.journal.outside and self._interrupt_again(recorded, now_ms, driver):
+            return None
         if recorded is not None:
             assert recorded.event is not None  # noqa: S101 - for mypy
             if isinstance(recorded.event.cancelled, int):  # the function must cancel it again
-                return self._stuck(now_ms, inspect, recorded.event)
+                return self._stuck(now_ms, driver, recorded.event)
             if recorded.kind is not For.TIMER:  # it may be recorded late: see `_stuck`
                 self._turn = max(self._turn, recorded.turn)
             return self._give(recorded, now_ms)
         if self.journal.unasked and not self._is_past:
-            return self._stuck(now_ms, inspect, None)
+            return self._stuck(now_ms, driver, None)
         if self._deferred:
             for one in self._deferred:
                 self._unwritten.add(one)
@@ -491,7 +580,7 @@ class Order:
             self._admit([*self._waits.new])
             if self._waits.first_recorded() is not None or self.phase is not Phase.OPEN:
                 return None
-        return self._live(now_ms, inspect)
+        return self._live(now_ms, driver)
 
     def _after_threads(self, recorded: Wait | None, now_ms: int) -> Decision | None:
         """Rule 2. Returns None if an event may overtake the threads."""
@@ -509,11 +598,11 @@ class Order:
         if self.is_replaying and until_ms <= now_ms:
             until_ms = self._held_ms + self._pace.patience_ms
         event = None if recorded else self._waits.events.first()
-        if event and event[2].alarm and _is_timeout(event[2].alarm) and event[0] > self._held_ms:
+        if event and event[2].alarm and is_timeout(event[2].alarm) and event[0] > self._held_ms:
             until_ms = min(until_ms, event[0])
         return Idle(until_ms) if now_ms < until_ms else None
 
-    def _live(self, now_ms: int, inspect: Inspect) -> Decision | None:
+    def _live(self, now_ms: int, driver: Driver) -> Decision | None:
         """Decide when the replay is over."""
         waits = self._waits
         polls = self._poll_ms is not None and self._poll_ms <= now_ms
@@ -524,14 +613,14 @@ class Order:
         if cancel_ms is not None and cancel_ms <= now_ms and not self._precedes(event, cancel_ms):
             self._cancel()
             return None
-        if waits.doomed and not waits.running and not waits.failed:
-            return self._tell(now_ms)
+        if self._is_cancelled and (decision := self._reach(now_ms, driver)) is not None:
+            return decision
         due = event if event is not None and event[0] <= now_ms else None
         if self._is_turn_of_steps(due, now_ms) and (decision := self._begin()) is not None:
             return decision
         if due is not None:
             return self._happen(due, now_ms)
-        return self._rest(event, now_ms, inspect)
+        return self._rest(event, now_ms, driver)
 
     @property
     def _coming_cancel_ms(self) -> int | None:
@@ -549,7 +638,7 @@ class Order:
         is_cancelled = cancel_ms is not None and cancel_ms <= now_ms
         return not is_cancelled and due[:2] >= (step.asked_ms, step.number)
 
-    def _rest(self, event: Event | None, now_ms: int, inspect: Inspect) -> Decision | None:
+    def _rest(self, event: Event | None, now_ms: int, driver: Driver) -> Decision | None:
         """Decide when no event is due, and no step can begin."""
         waits = self._waits
         if self._unwritten.firm:
@@ -562,7 +651,7 @@ class Order:
         if waits.running:
             return Idle(next_ms)
         times_ms = now_ms, next_ms, self._moved_ms, self._last_ms
-        return self._leave(Lull(waits.open, event, *times_ms, self.length, self._ticks), inspect)
+        return self._leave(Lull(waits.open, event, *times_ms, self.length, self._ticks), driver)
 
     def _look(self, *, reads: bool, polls: bool = False) -> Look:
         waits, self._unlooked, self._is_stale = self._unlooked, [], False
@@ -599,7 +688,8 @@ class Order:
             self._waits.events.steps.popleft()
             return Item(wait.event or record, is_firm=True)
         if wait.kind is For.TIMER:
-            return Item(record, is_newer=len(self._waits.open) > 1, alarm=wait.alarm)
+            has_raced, origin = len(self._waits.open) > 1, wait.origin and wait.origin[0]
+            return Item(record, is_newer=has_raced, alarm=wait.alarm, timeout=origin)
         if wait.kind is For.SLEEP:
             wait.event = record
             return Item(record) if self._has_tasks or len(self._waits.open) > 1 else None
@@ -624,12 +714,8 @@ class Order:
         else:
             self._moved_ms, self._ticks = now_ms, 0
         if wait.event is not None and wait.event.cancelled == "run":
-            self.is_told = True
-        if self._waits.unnoted:
-            for one in reversed(self._waits.unnoted):
-                if one.is_followed:
-                    break
-                one.is_followed = True
+            self.is_told = wait.branch.is_told = True
+        self._unwritten.follow()
         return Give(wait)
 
     def _fail(self, now_ms: int, until_ms: int | None) -> Decision | None:
@@ -686,14 +772,49 @@ class Order:
             self.journal.release(wait.record)
         self._untold.append(wait)
 
-    def _tell(self, now_ms: int) -> Decision:
-        if self._untold:
-            waits, self._untold = self._untold, []
-            return PassOn(waits)
-        wait = next(iter(self._waits.doomed))
+    def _reach(self, now_ms: int, driver: Driver) -> Decision | None:
+        """Let the next wait raise `Cancelled`, if no step is in progress. Operations come first."""
+        waits = self._waits
+        if waits.running or waits.failed:
+            return None
+        wait = next(iter(waits.doomed), None)
+        if wait is None:
+            wait = self._to_interrupt(driver, now_ms - max(self._moved_ms, self.cancel_ms or 0))
+        if wait is None:
+            return None
+        if self._untold or not self._is_passed_on:
+            untold, self._untold, self._is_passed_on = self._untold, [], True
+            return PassOn(untold)
+        if wait.kind is For.OUTSIDE:
+            self._unwritten.mark()
+            wait.branch.asked = wait.record.n or 0
         wait.event = replace(wait.record, cancelled="run")
         self._unwritten.add(Item(wait.event))
+        if len(self._unwritten.items) > 2 * ROOM:
+            self.stop(RuntimeError("the function catches Cancelled again and again: raise it"))
         return self._give(wait, now_ms)
+
+    def _to_interrupt(self, driver: Driver, waited_ms: float = inf) -> Wait | None:
+        """Find a task that a cancellation can reach only in a wait that is no event."""
+        for one in driver.blocked() if self._unwritten.may_mark else ():
+            if not one.is_spared and (one.record.step != IO or waited_ms >= _IO_MS):
+                return one
+        return None
+
+    def _interrupt_again(self, recorded: Wait | None, now_ms: int, driver: Driver) -> bool:
+        """In a replay, ask for the next interrupted wait if it has its turn."""
+        entries = self.journal.outside
+        while entries and entries[0].is_asked:
+            del entries[0]
+        if not entries or (recorded is not None and recorded.turn < entries[0].turn):
+            return False
+        was = entries[0].record
+        for one in driver.blocked():
+            if (one.record.task, one.record.n, one.record.step) == (was.task, was.n, was.step):
+                one.branch.asked = was.n or 0
+                self.ask(one, now_ms)
+                return True
+        return False
 
     # New operations
 
@@ -756,7 +877,7 @@ class Order:
             noted_ms = self.journal.deadlines.get(wait.alarm)
             if noted_ms:
                 wait.until_ms, is_noted = noted_ms, True
-            else:
+            elif wait.origin is None or not self.journal.deadlines.get(wait.origin[0]):
                 self._waits.unnoted[wait] = None
         if wait.until_ms is not None:
             time_ms = wait.until_ms if is_noted else wait.asked_ms + (wait.length_ms or 0)
@@ -837,7 +958,7 @@ class Order:
                 self._deferred.append(Item(Record(0, record.task, name=asked.name, of=record.n)))
         return entry
 
-    def _stuck(self, now_ms: int, inspect: Inspect, cancelled: Record | None) -> Decision | None:
+    def _stuck(self, now_ms: int, driver: Driver, cancelled: Record | None) -> Decision | None:
         """Rule 5: the journal has more, but no task waits for it.
 
         `cancelled` is the next record, if it is of a step that the function has cancelled.
@@ -862,8 +983,8 @@ class Order:
             return Idle(timer_ms)
         replay = Stuck(self.journal, self._waits, self._has_tasks, now_ms, self._moved_ms, timer_ms)
         if cancelled is None:
-            return self._take(after_uncalled(replay, self._pace, inspect), now_ms)
-        return self._take(after_uncancelled(replay, cancelled, inspect), now_ms)
+            return self._take(after_uncalled(replay, self._pace, driver.outside), now_ms)
+        return self._take(after_uncancelled(replay, cancelled, driver.outside), now_ms)
 
     def _take(self, way: Way, now_ms: int) -> Decision | None:
         """Go on with a replay that was stuck."""
@@ -885,55 +1006,22 @@ class Order:
 
     def _write(self, *, leaves: bool = False) -> Write:
         """Rules 3 and 4: write the events, then the waits that have begun."""
-        unwritten, deadlines = self._unwritten, []
-        if self._waits.unnoted and not (self.journal.unasked and not self._is_past):
-            deadlines = self._note_waits(leaves=leaves)
-        records, is_newer = unwritten.take()
+        is_slowed = leaves and any(extra_ticks(one, self._ticks) for one in self._waits.open)
+        records = self._unwritten.take(
+            leaves=leaves,
+            has_waits=not self.journal.unasked or self._is_past,
+            line="a loop of timers, which is slowed down" if is_slowed else "",
+        )
         self._cut_off.clear()
-        if deadlines:
-            last = records.pop() if records else Record(0)
-            records.append(replace(last, deadlines=(*last.deadlines, *deadlines)))
-        if self._waits.listening and records:
-            runs = [one.text for one in self._waits.of(For.RUN)]
-            if runs:
-                awaits = runs[0] + f" and {len(runs) - 1:,} more" * (len(runs) > 1)
-                records[-1] = replace(records[-1], awaits=awaits)
-        if leaves and records and any(extra_ticks(one, self._ticks) for one in self._waits.open):
-            records[-1] = replace(records[-1], line="a loop of timers, which is slowed down")
-        if (is_newer or (leaves and self._waits.of(For.TIMER))) and not self.journal.is_marked:
-            self.journal.is_marked = True
-            records.insert(0, FORMAT)
         if records:
             self.length += len(records)
             self._last_ms = max(self._last_ms, self._moved_ms)
             self._empty_polls.clear()
         return Write(records)
 
-    def _note_waits(self, *, leaves: bool) -> list[tuple[str, str, int, int]]:
-        """Add the beginnings of waits for messages. Returns the deadlines to write."""
-        # Otherwise only steps and timers have begun, and they begin together in the next attempt.
-        is_needed = (
-            leaves
-            or next(iter(self._waits.unnoted)).is_followed
-            or len(self._waits.open) > len(self._waits.unnoted) + len(self._waits.starting)
-            or any(one.kind is not For.TIMER for one in self._waits.unnoted)
-        )
-        if not is_needed:
-            return []
-        deadlines = []
-        for one in self._waits.unnoted:
-            if one.alarm is None:
-                record = Record(one.record.n, one.record.task, wait=one.record.receive)
-                self._unwritten.add(Item(replace(record, until=one.until_ms)))
-            else:
-                self.journal.deadlines[one.alarm] = one.until_ms or 0
-                deadlines.append((*one.alarm, one.until_ms or 0))
-        self._waits.unnoted.clear()
-        return deadlines
-
-    def _leave(self, run: Lull, inspect: Inspect) -> Decision | None:
+    def _leave(self, run: Lull, driver: Driver) -> Decision | None:
         """Rule 9: leave, if that is worth it."""
-        leave = stay_or_leave(run, self._pace, inspect)
+        leave = stay_or_leave(run, self._pace, driver.outside)
         if isinstance(leave, Idle):
             return leave
         if leave.line and leave.line != self.journal.last.line and self.report():
@@ -944,10 +1032,22 @@ class Order:
             return None
         if (write := self._write(leaves=True)).records:
             return write
+        if (failures := self._failures_to_note(driver)) is not None:
+            self.journal.failures = failures
+            self._unwritten.add(Item(Record(0, failures=failures, line=leave.line)))
+            return self._write(leaves=True)
         due_ms = earliest(leave.due_ms, self._coming_cancel_ms, self._poll_ms)
         wakes = self._waits.listening or (self.can_undo and not self._is_cancelled)
         self.stop(Asleep(due_ms, self.seen if wakes else None))
         return None
+
+    def _failures_to_note(self, driver: Driver) -> tuple[int, int] | None:
+        """Rule 7: the count for a run that waits again, unless its journal has that count."""
+        count, attempt = driver.failures()
+        # Below level 6, progress could not reset it.
+        if count and (self._unwritten.level < LINKS_LEVEL or not self.journal.has_timed_out):
+            count = 0
+        return None if count == (self.journal.failures or (0,))[0] else (count, attempt)
 
     def _wind_up(self, now_ms: int) -> Decision | None:
         """Let the last steps end, and record them."""
@@ -992,12 +1092,18 @@ class Order:
         self._untold.clear()
 
 
+def _is_undoing(wait: Wait) -> bool:
+    """Whether the task of a wait undoes its steps, or is still to get `Cancelled`."""
+    branch = wait.branch
+    if branch.parent is None or branch.is_aside:  # the main task has left these behind
+        return False
+    if wait.is_spared:
+        return branch.undoes or wait.kind is For.STEP
+    return not branch.is_told
+
+
 def _end_of(timer: Wait) -> int:
     return timer.asked_ms + (timer.length_ms or 0)
-
-
-def _is_timeout(alarm: tuple[str, str, int]) -> bool:
-    return not alarm[1].endswith("sleep")
 
 
 def _noted(step: str, failure: BaseException) -> Exception:

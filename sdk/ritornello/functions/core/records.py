@@ -32,12 +32,16 @@ Records with `"n": 0` are notes:
     {"n": 0, "unpatched": "fraud-check"}        `app.patched` was false
     {"n": 0, "begun": "charge"}                 this slow step is in progress
     {"n": 0, "line": "shop.py:12"}              a task waits here, for a lock or for I/O
+    {"n": 0, "failures": [2, 5]}                attempt 5 waits again after two failures in a row
 
 The timers of asyncio are fields of other records, so they need no room in the journal. "3 sleep"
 is `asyncio.sleep` after operation 3 of its task, and the numbers count these calls.
 
     {..., "timers": [["2", "3 sleep", 1, 4, 0]]}    four of them fired before this record
     {..., "deadlines": [["2", "3 timeout", 1, 1790000000000]]}
+
+A timer for an absolute time has no deadline of its own. It counts from a reading of the loop's
+clock, such as "3 clock", or from an earlier timer, and `deadlines` has the time of that.
 
 A step names the arguments and variables that it has changed, so that later keys ignore them.
 
@@ -55,6 +59,14 @@ before records that they would misread.
     {"n": 5, "step": "hand_over", "cancelled": "run"}
     {"n": 0, "cancelled": "run"}
     {"n":"format 6"}
+
+The marker of format 9 comes before these. In the first, a cancellation has interrupted a wait that
+is no operation. In the second, a step has caught its own cancellation, and returned. After the
+third, `asyncio.wait` raises the `Cancelled` of its tasks.
+
+    {"n": 5, "step": "asyncio.Event.wait", "outside": true, "cancelled": "run"}
+    {"n": 5, "step": "collect", "caught": true, "value": [1, 2]}
+    {"n": 0, "overlooked": true}
 
 A large result of a step, or a call with large arguments, is a reference: see
 `ritornello.functions.world.large`.
@@ -84,6 +96,7 @@ from ritornello.functions.values.final import Raised
 
 CANCEL = "ritornello.cancel"  # name of the message that asks a run to undo its steps
 ENDED = "ritornello.ended"  # name of the message in which the cluster reports another run's end
+IO = "asyncio.Future"  # stands for an interrupted wait that is no lock, event, queue or sleep
 
 Place = tuple[str, int]  # an operation's task and number
 Alarm = tuple[str, str, int]  # a timer's task and label, and its number among those timers
@@ -174,6 +187,9 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     published: tuple[tuple[str, str | None], ...] = ()
     # The ms until the function cancelled the step, or "run" if the operation raised `Cancelled`
     cancelled: int | Literal["run"] | None = None
+    caught: bool = False  # whether the step has ended although the function had cancelled it
+    outside: bool = False  # whether it stands for a wait that is no operation
+    overlooked: bool = False
     sleep: int | None = None  # end of the sleep, in ms since 1970
     wait: str | None = None  # name of a message that the run waits for; several as "a or b"
     until: int | None = None  # end of the wait, in ms since 1970
@@ -187,6 +203,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     forget: int | None = None
     anew: str = ""  # as in `Call`, for a run that an earlier release has restarted
     trouble: Trouble | None = None
+    failures: tuple[int, int] | None = None
     begun: str = ""  # a slow step in progress
     line: str = ""
     awaits: str = ""  # the other runs that the function waits for, in words
@@ -194,6 +211,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     timers: tuple[tuple[str, str, int, int, int], ...] = ()
     deadlines: tuple[tuple[str, str, int, int], ...] = ()  # an `Alarm` and its time; 0: none
     threads: int = 0  # the number of the function's first thread that had not ended, from 1
+    wait_for: str = ""  # "task" if `asyncio.wait_for` counts as one, as in Python 3.11; or "inline"
     at: int = 0  # time of the record, in ms since 1970
     took: int = 0  # duration of the step in ms
     worker: str = ""  # worker that wrote this record and the next records
@@ -208,12 +226,20 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         return f"the message {name}" if name else "an operation of a newer release"
 
 
-FORMAT = Record(0, line="format 6")  # is written as `_FORMAT`
-_FORMAT = b'{"n":"format 6"}'
+TIMERS_FORMAT, NEWEST_FORMAT = 6, 9
+# Workers of earlier releases cannot decode these, by format. They are written as in `_MARKERS`.
+MARKERS = {number: Record(0, line=f"format {number}") for number in (TIMERS_FORMAT, NEWEST_FORMAT)}
+_MARKERS = {b'{"n":"format %d"}' % number: one for number, one in MARKERS.items()}
+_FORMATS = {id(one): number for number, one in MARKERS.items()}
 
 _decode_call = msgspec.json.Decoder(Call).decode
 _decode_record = msgspec.json.Decoder(Record).decode
 _encode = msgspec.json.Encoder().encode
+
+
+def format_of(record: Record) -> int:
+    """The format that a marker names, or 0 for other records."""
+    return _FORMATS.get(id(record), 0) if record.line else 0
 
 
 def kind_of(record: Record) -> Kind:
@@ -246,8 +272,8 @@ def is_progress(record: Record, failing: str = "") -> bool:
 
 def encoded(record: Record, at_ms: int, worker: str) -> bytes:
     """Encode a record with its time and worker."""
-    if record is FORMAT:
-        return _FORMAT
+    if record.line and format_of(record):
+        return _encode({"n": record.line})
     return _encode(msgspec.structs.replace(record, at=at_ms, worker=worker))
 
 
@@ -256,10 +282,10 @@ def decoded(chunks: Sequence[bytes]) -> tuple[Call, list[Record]]:
     try:
         if len(chunks) == 1:
             return _decode_call(chunks[0]), []
-        records = [FORMAT if one == _FORMAT else _decode_record(one) for one in chunks[1:]]
+        records = [_MARKERS.get(one) or _decode_record(one) for one in chunks[1:]]
         return _decode_call(chunks[0]), records
     except (IndexError, msgspec.MsgspecError) as error:
-        if any(one.startswith(b'{"n":"format ') and one != _FORMAT for one in chunks):
+        if any(one.startswith(b'{"n":"format ') and one not in _MARKERS for one in chunks):
             raise TypeError("a newer release has written this run: upgrade this program") from None
         raise TypeError(
             "the session is not a run of a function: start one with `start`, or create a session "

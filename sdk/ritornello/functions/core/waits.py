@@ -1,8 +1,8 @@
 """What a function waits for, and what `Order` decides about it."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from enum import IntEnum, auto
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from msgspec import Struct
 
@@ -14,7 +14,17 @@ from ritornello.verdicts import Store
 class Branch:
     """A task of a function."""
 
-    __slots__ = ("asked", "begun", "failure", "parent", "path", "timers", "undoes")
+    __slots__ = (
+        "asked",
+        "begun",
+        "failure",
+        "is_aside",
+        "is_told",
+        "parent",
+        "path",
+        "timers",
+        "undoes",
+    )
 
     def __init__(self, parent: "Branch | None" = None) -> None:
         self.parent = parent
@@ -25,6 +35,8 @@ class Branch:
         # The failed step of this task or of a child task, with its error
         self.failure: tuple[str, BaseException] | None = None
         self.undoes = False  # whether no later operation of this task raises `Cancelled`
+        self.is_told = False  # whether one of its waits has raised `Cancelled`
+        self.is_aside = False  # whether the main task has started it, or a parent, in a clean-up
         if parent is not None:
             parent.begun += 1
             self.path = f"{parent.path}.{parent.begun}" if parent.path else str(parent.begun)
@@ -37,6 +49,11 @@ class Branch:
         return self.path, label, number
 
 
+def is_timeout(alarm: Alarm) -> bool:
+    """Whether a timer is anything but `asyncio.sleep`."""
+    return not alarm[1].endswith("sleep")
+
+
 class For(Choices):
     """What a task waits for."""
 
@@ -46,6 +63,7 @@ class For(Choices):
     RUN = auto()  # the end of other runs, or a value of one
     TIMER = auto()  # of asyncio
     THREAD = auto()  # of `run_in_executor`
+    OUTSIDE = auto()  # a lock, I/O or `asyncio.sleep`, when a cancellation interrupts it
 
 
 class State(Choices):
@@ -78,6 +96,7 @@ class Wait(Struct, eq=False):
     is_spared: bool = False  # whether it never raises `Cancelled`
     names: tuple[str, ...] = ()  # of messages
     alarm: Alarm | None = None  # names the deadline of a timer, or of a wait for runs
+    origin: tuple[Alarm, int] | None = None  # the timer ends this many ms after that other time
     late: Record = _NOTHING  # the event of a wait for runs after its timeout
     text: str = ""  # names these runs for people
     is_repeatable: bool = False  # whether the step does no harm if it is done twice
@@ -107,6 +126,22 @@ class Outside(IntEnum):
 
 Inspect = Callable[[], tuple[Outside, str]]
 """Tells what the function's tasks wait for besides events, and at which line."""
+
+
+class Driver(Protocol):
+    """What `Order` can ask about a function that is at rest."""
+
+    def outside(self) -> tuple[Outside, str]:
+        """See `Inspect`."""
+
+    def blocked(self) -> Iterable[Wait]:
+        """A wait `For.OUTSIDE` for each task that a cancellation must reach, but no event can."""
+
+    def unread(self) -> BaseException | None:
+        """The error of a step that has ended a task, if the function has not read it."""
+
+    def failures(self) -> tuple[int, int]:
+        """The number of failed attempts in a row before this one, and this attempt's number."""
 
 
 class Pace(NamedTuple):

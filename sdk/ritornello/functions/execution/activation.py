@@ -8,6 +8,7 @@ import contextlib
 import logging
 import os
 import sys
+import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
@@ -27,6 +28,7 @@ from msgspec.structs import replace
 from ritornello.errors import LimitExceeded, RitornelloError
 from ritornello.functions.core import questions
 from ritornello.functions.core.ending import RETURNED, Outcome
+from ritornello.functions.core.failures import SLEEPS
 from ritornello.functions.core.interruptions import Cancelled, Later, follows_cancel
 from ritornello.functions.core.journal import Diverged, Journal, call_key
 from ritornello.functions.core.order import Order, Phase
@@ -81,6 +83,14 @@ _SAME_KEY = (
     "object differs. If such a value must count, let a step return it, and pass it as an argument"
 )
 _SLEEP_MAX_MS = 365 * 86_400_000  # longer sleeps continue in another activation
+OWN_THREAD = (
+    "a function can use steps, sleeps, messages and other runs only in its own thread, where they "
+    "are recorded: do the threads' work in a step, or start other functions"
+)
+_UNORDERED = (
+    "asyncio.as_completed got a set or an iterator of coroutines, so a replay could mix up their "
+    "results: give it a list, as in as_completed([work(one) for one in items])"
+)
 _STOPPING = Store(0, "its worker is stopping", "shutdown")
 # From half of a run's 16 MiB on, the store gets so many results that 10,000 records still fit.
 _CROWDED_BYTES, _SMALL_BYTES = 8 << 20, 500
@@ -90,23 +100,38 @@ _log = logging.getLogger("ritornello.functions")
 C = TypeVar("C", bound=Coroutine[Any, Any, Any])
 
 
+class Left(BaseException):
+    """Interrupts a function. Not an `Exception`, so that the function does not catch it."""
+
+
 class Task(Branch):
     """A task of a function, in an activation."""
 
-    __slots__ = ("activation",)
+    __slots__ = ("activation", "has_operations", "is_unordered")
 
     def __init__(self, activation: "Activation", parent: "Task | None" = None) -> None:
         super().__init__(parent)
         self.activation = activation
+        self.has_operations = False
+        self.is_unordered = False  # whether it may have another number in a replay
         if parent is not None:
             self.undoes = parent.is_undoing()
+            self.is_aside = parent.is_aside or (self.undoes and parent.parent is None)
+            self.is_unordered = parent.is_unordered
+
+    def begin(self) -> None:
+        """Call this for each operation. Raises RuntimeError in another thread."""
+        if threading.get_ident() != self.activation.thread:
+            raise RuntimeError(OWN_THREAD)
+        self.has_operations = True
 
     def count(self) -> int:
-        """Return the number of the task's next operation."""
-        activation = self.activation
-        activation.check_caller()
+        """Like `begin`, and return the number of the operation."""
+        self.begin()
+        if self.is_unordered:
+            self.activation.stop(Park(_UNORDERED))
         self.asked += 1
-        while (self.path, self.asked) in activation.journal.claimed:
+        while (self.path, self.asked) in self.activation.journal.claimed:
             self.asked += 1
         return self.asked
 
@@ -137,7 +162,6 @@ class Work(msgspec.Struct, eq=False):
     call: Callable[[], Any]
     tries: Tries
     kind: Any  # the annotated type of the result
-    context: Any = None
     record: Record = Record()  # set when the step begins, which may add to it
     # For a step that starts runs: returns their function and keys, given the step's key
     starts: Callable[[str], tuple[Definition, list[str]]] | None = None
@@ -228,6 +252,7 @@ class Activation(ABC):
         self._begun_ms = world.now_ms
         self._order: Order | None = None  # made when needed, as many functions have no operation
         self._children: Children | None = None
+        self.thread = threading.get_ident()
         self.known = Known()
         self.inbox: dict[int, SessionMessage] = {}
         self.names: set[str] = set()  # names of steps
@@ -235,11 +260,11 @@ class Activation(ABC):
         self.outer_error = sys.exception()  # if the whole worker runs in an `except` block
         self.answer: Any = None  # the function's return value
         self.anew: Call | None = None  # if set, the run restarts with this call
+        self.unused: list[int] = []  # messages received after `restart`, with no step since
         # Large results and messages by reference, or why they cannot be read. They are read early,
         # because tasks must get their results in the recorded order.
         self._loaded: dict[str, bytes | Exception] = {}
         self._known_ms = 0  # the time of the last call or result, until the next decision
-        self.told = 0  # operations that have raised `Cancelled`
         self._reads = 0  # of messages, in progress
         self._reported: set[Wait] = set()  # slow steps
         self._room_bytes = _CROWDED_BYTES - view.size_bytes  # for results of any size
@@ -276,8 +301,8 @@ class Activation(ABC):
     def pass_on(self, args: tuple[Any, ...]) -> None:  # noqa: B027 - for threads
         """Note the arguments of the next step, which may await calls of the function."""
 
-    def check_caller(self) -> None:  # noqa: B027 - for threads
-        """Raise RuntimeError if the caller must not begin an operation."""
+    def raises(self, error: BaseException) -> None:  # noqa: B027 - for event loops
+        """Note that the function gets the error of a step, or `Cancelled`."""
 
     def is_alone(self) -> bool:
         """Whether the caller is the function's only task, and nothing can interrupt it."""
@@ -298,8 +323,21 @@ class Activation(ABC):
             published[name] = data.decode() if len(data) <= _NOTED_BYTES else None
             work.record = replace(work.record, published=tuple(published.items()))
 
-    def _inspect(self) -> tuple[Outside, str]:
+    def outside(self) -> tuple[Outside, str]:
+        """See `Driver`."""
         return Outside.NOTHING, ""
+
+    def blocked(self) -> Iterable[Wait]:
+        """See `Driver`."""
+        return ()
+
+    def unread(self) -> BaseException | None:
+        """See `Driver`."""
+        return None
+
+    def failures(self) -> tuple[int, int]:
+        """See `Driver`."""
+        return self.world.failures - 1, self.world.view.attempts
 
     def _give(self, wait: Wait) -> None:  # noqa: B027 - for event loops
         """Wake the task of a wait that is over."""
@@ -362,7 +400,7 @@ class Activation(ABC):
         after_s = None
         if asleep.due_ms is not None:
             after_s = min(max(asleep.due_ms - self.world.now_ms, 0), _SLEEP_MAX_MS) / 1000
-        return Store(after_s, "it sleeps", seen=asleep.seen)
+        return Store(after_s, SLEEPS, seen=asleep.seen)
 
     def know(self, call: Call) -> None:
         """Tell steps apart by the ids and times in a call, but not by those in its context."""
@@ -383,6 +421,7 @@ class Activation(ABC):
                 self.world.view.created_ms,
                 can_undo=self.definition.can_undo,
                 deadline_ms=self.deadline_ms,
+                level=self.world.level,
             )
         return self._order
 
@@ -475,7 +514,7 @@ class Activation(ABC):
             order.announced()
         now_ms, self._known_ms = self._known_ms or self.clock_ms, 0
         self._check_stay()
-        return order.decide(now_ms, self._inspect)
+        return order.decide(now_ms, self)
 
     def _check_stay(self) -> None:
         """Tell `Order` if the run must leave its worker."""

@@ -24,7 +24,7 @@ from ritornello.functions.core.ending import (
     given_up,
     in_a_row,
 )
-from ritornello.functions.core.failures import PAUSES, longest_pause_ms
+from ritornello.functions.core.failures import PAUSES, failures_in_a_row, longest_pause_ms
 from ritornello.functions.core.interruptions import is_cancel_in
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.order import ROOM
@@ -150,6 +150,10 @@ class Attempt:
         definition, world = self._definition, self._world
         journal = Journal(world.view.chunks)
         world.failing = journal.failing
+        if journal.failures is not None:
+            view = world.view
+            world.failures = failures_in_a_row(view.history, view.attempts, journal.failures)
+            attempting.set((definition.name, view.id, view.key, world.failures))
         activation = self.activation = self._activate(world, definition, journal)
         if definition.timeout_s is not None:
             world.limit(definition.timeout_s)
@@ -172,7 +176,8 @@ class Attempt:
         if was_cancelled and not definition.can_undo:
             raise TypeError(_CANNOT_UNDO)
         outcome = await activation.execute(await function_of(activation))
-        if activation.inbox:
+        # After a timeout that has failed the attempt, the next one waits for the same answer.
+        if activation.inbox and outcome.error is None:
             await asking.close_all(activation, but=activation.questions)
         await world.close_output()
         if outcome.error is not None and not was_cancelled and await self._has_cancel():
@@ -383,6 +388,7 @@ class Attempt:
     async def _restart(self, activation: Activation, call: Call) -> Verdict:
         try:
             was = activation.journal.call
+            activation.journal.taken.difference_update(activation.unused)
             call = replace(call, parent=was.parent, failing=was.failing, last=Round("restarted"))
             call = replace(call, received=activation.journal.left, context=was.context)
             await self._begin_anew(activation, await self._definition.large.chunk_of(call))

@@ -1,6 +1,6 @@
 """Finds out what the tasks of a function wait for, besides events of their run.
 
-asyncio has no public way to tell. A wrong guess costs a delay: see rule 9 of `Order`.
+asyncio has no public way to tell. A wrong guess costs a delay: see `core.leaving`.
 """
 
 import asyncio
@@ -8,8 +8,10 @@ import gc
 from collections.abc import Callable, Iterable, Iterator
 from inspect import isasyncgen, iscoroutine
 from types import FrameType
-from typing import Any
+from typing import Any, NamedTuple
 
+from ritornello.functions.core.interruptions import follows_cancel
+from ritornello.functions.core.records import IO
 from ritornello.functions.core.waits import Outside
 
 _LIBRARIES = ("asyncio", "anyio", "contextlib", "ritornello.")
@@ -47,23 +49,106 @@ def _outside_of(future: Any, frame: FrameType | None, is_own: IsOwn) -> Outside:
     is_anyio = module.startswith("anyio.")
     if module == "asyncio.taskgroups" or (is_anyio and name == "__aexit__"):
         return Outside.NOTHING
-    if module == "asyncio.tasks" and name in {"_wait", "wait_for", "_cancel_and_wait"}:
-        awaited = frame.f_locals.get("fs") or [frame.f_locals.get("fut")]
-        if all(one is not None and (one.done() or _is_inside(one, is_own)) for one in awaited):
-            return Outside.NOTHING
+    awaited = _awaited_in(frame)
+    if awaited and all(one.done() or _is_inside(one, is_own) for one in awaited):
+        return Outside.NOTHING
     callbacks = getattr(future, "_callbacks", None) or ()
     is_shield = any(getattr(one, "__qualname__", "").startswith("shield.") for one, _ in callbacks)
     is_lock = module in {"asyncio.locks", "asyncio.queues"} or (is_anyio and name in _OF_ANYIO)
     return Outside.LOCK if is_lock or is_shield else Outside.ANYTHING
 
 
+def _awaited_in(frame: FrameType) -> list[Any]:
+    """The futures that a frame waits for, if it is of `wait`, of `wait_for` or of a task group."""
+    module, name = str(frame.f_globals.get("__name__")), frame.f_code.co_name
+    if module == "asyncio.tasks" and name in {"_wait", "wait_for", "_cancel_and_wait"}:
+        found = frame.f_locals.get("fs") or [frame.f_locals.get("fut")]
+        return [*filter(asyncio.isfuture, found)]
+    if module == "asyncio.taskgroups" or (module.startswith("anyio.") and name == "__aexit__"):
+        return [*getattr(frame.f_locals.get("self"), "_tasks", ())]
+    return []
+
+
+def is_in_wait(task: asyncio.Task[Any], awaited: asyncio.Task[Any]) -> bool:
+    """Whether a task is in an `asyncio.wait` for another one."""
+    frames = [*_frames_of(task)][-1:]
+    return any(one.f_code.co_name == "_wait" and awaited in _awaited_in(one) for one in frames)
+
+
+def handles_cancel(task: asyncio.Task[Any]) -> bool:
+    """Whether a task waits in an `except` or `finally` block, after `Cancelled`."""
+    return follows_cancel(_handled_in([*_coroutines_of(task)]))
+
+
+class Blocked(NamedTuple):
+    """A task that waits for something that is neither an operation nor another task."""
+
+    task: asyncio.Task[Any]
+    name: str  # of the wait, such as "asyncio.Event.wait"
+    handles_error: bool  # whether it is in an `except` block, or in `finally` after an error
+
+
+def blocked_from(
+    tasks: list[Any], is_task: IsOwn, is_event: IsOwn, undoes: Callable[[Any], bool]
+) -> Iterator[Blocked]:
+    """Follow the waits of these tasks into the function's other tasks, to where they end.
+
+    Leaves out tasks that undo their steps, and all that these wait for.
+    """
+    left, seen = tasks[::-1], set()
+    while left:
+        task = left.pop()
+        future = getattr(task, "_fut_waiter", None)
+        if future is None or future.done() or is_event(future) or task in seen:
+            continue
+        seen.add(task)
+        coroutines = [*_coroutines_of(task)]
+        frame = _frame_of(coroutines[-1]) if coroutines else None
+        error = _handled_in(coroutines)
+        if frame is None or undoes(task) or follows_cancel(error):
+            continue
+        awaited = [one for each in (future, *_awaited_in(frame)) for one in _gathered_in(each)]
+        own = [one for one in awaited if not one.done() and (is_task(one) or is_event(one))]
+        left += reversed(own)
+        if not own:
+            yield Blocked(task, _name_of(future, frame), handles_error=error is not None)
+
+
+def _gathered_in(future: Any) -> list[Any]:  # noqa: ANN401 - any future
+    gathered = getattr(future, "_children", ())
+    return [one for each in gathered for one in _gathered_in(each)] or [future]
+
+
+def _name_of(future: object, frame: FrameType) -> str:
+    module, name = frame.f_globals.get("__name__"), frame.f_code.co_qualname
+    if module in {"asyncio.locks", "asyncio.queues"} or (module, name) == (
+        "asyncio.tasks",
+        "sleep",
+    ):
+        return f"asyncio.{name}"
+    return "a lock" if _outside_of(future, frame, bool) is Outside.LOCK else IO
+
+
+def _handled_in(coroutines: list[Any]) -> BaseException | None:
+    """A coroutine refers last to the error that it handles. Otherwise, to what it awaits."""
+    last = (gc.get_referents(one)[-1] for one in reversed(coroutines))
+    return next((one for one in last if isinstance(one, BaseException)), None)
+
+
+def _frame_of(coroutine: object) -> FrameType | None:
+    return getattr(coroutine, "cr_frame", None) or getattr(coroutine, "ag_frame", None)
+
+
 def _frames_of(task: asyncio.Task[Any]) -> Iterator[FrameType]:
-    """The frames of a task, from the outermost on."""
+    return filter(None, map(_frame_of, _coroutines_of(task)))
+
+
+def _coroutines_of(task: asyncio.Task[Any]) -> Iterator[Any]:
+    """The coroutines and async generators of a task, from the outermost on."""
     awaited: Any = task.get_coro()
     while awaited is not None:
-        frame = getattr(awaited, "cr_frame", None) or getattr(awaited, "ag_frame", None)
-        if frame is not None:
-            yield frame
+        if _frame_of(awaited) is not None:
+            yield awaited
             awaited = awaited.cr_await if iscoroutine(awaited) else awaited.ag_await
         else:  # the awaitables of `anext` and `__await__` hide what they wrap
             inner = gc.get_referents(awaited)

@@ -6,20 +6,20 @@ before.
 """
 
 import asyncio
+import sys
 from collections.abc import Callable, Coroutine
 from contextvars import Context
-from functools import partial
+from types import FrameType
 from typing import Any, Protocol, cast
 
 from ritornello.functions.execution.activation import Task, current
 
 _CLOSING = "async_generator_athrow"  # type of the coroutine that closes an async generator
-# The kind of each timer that is an event of the run, by the module of its callback
-_TIMERS = {"asyncio.futures": "sleep", "asyncio.tasks": "timeout", "asyncio.timeouts": "timeout"}
+_METHODS = ("call_at", "call_later", "create_task", "get_task_factory", "run_in_executor", "time")
 _SPINS = 1_000  # rounds of the event loop after which a task is taken to poll with `sleep(0)`
 
 Callback = Callable[..., object]
-Make = Callable[..., asyncio.Task[Any]]
+Work = Coroutine[Any, Any, Any]
 
 
 class Watcher(Protocol):
@@ -31,19 +31,30 @@ class Watcher(Protocol):
     def is_open(self) -> bool:
         """Whether the function still gets events."""
 
-    def start_task(self, parent: Task, make: Make, how: dict[str, Any]) -> asyncio.Task[Any]:
+    def start_task(
+        self, parent: Task, work: Work, how: dict[str, Any], caller: FrameType
+    ) -> asyncio.Task[Any]:
         """Create a task of the function."""
 
     def start_timer(
-        self, task: Task, kind: str, delay_s: float, call: tuple[Any, ...], context: Context | None
+        self,
+        task: Task,
+        when: float,
+        call: tuple[Any, ...],
+        context: Context | None,
+        caller: FrameType,
+        delay_s: float | None = None,
     ) -> object:
-        """Create a timer, and return its handle. `call` is the callback with its arguments."""
+        """Create a timer, and return its handle. None if the timer is no event of the run.
+
+        `call` is the callback with its arguments.
+        """
+
+    def read_clock(self, task: Task, real_s: float, caller: FrameType) -> float:
+        """Return the loop's time."""
 
     def start_thread(self, task: Task, job: asyncio.Future[Any]) -> asyncio.Future[Any]:
         """Return a future that gets the result of a thread in its turn."""
-
-    def expect_anything(self) -> None:
-        """Note that the function may be interrupted at any time."""
 
 
 class _Task(asyncio.Task[Any]):
@@ -52,7 +63,7 @@ class _Task(asyncio.Task[Any]):
     `TaskGroup` cancels its tasks in that order, and `asyncio.wait` returns them in it.
     """
 
-    def __init__(self, work: Coroutine[Any, Any, Any], number: int, **how: Any) -> None:  # noqa: ANN401
+    def __init__(self, work: Work, number: int, **how: Any) -> None:  # noqa: ANN401
         self._number = number
         super().__init__(work, **how)
 
@@ -61,89 +72,85 @@ class _Task(asyncio.Task[Any]):
 
 
 class WatchedLoop:
-    """The task factory of an event loop, and stand-ins for its methods."""
+    """Stand-ins for the methods of an event loop, with the same signatures."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._factory: Any = loop.get_task_factory()
         self._call_soon = loop.call_soon
         self._call_later = loop.call_later
         self._call_at = loop.call_at
+        self._create_task = loop.create_task
+        self._get_task_factory = loop.get_task_factory
         self._run_in_executor = loop.run_in_executor
-        self._time = loop.time
+        self.real_time = loop.time
         self._resting = 0  # number of activations in `rest`
         self._methods = vars(loop)
-        self._methods.update(
-            call_later=self.call_later, call_at=self.call_at, run_in_executor=self.run_in_executor
-        )
-        self._methods["time"] = self.time
-        loop.set_task_factory(self)
+        self._methods.update({one: getattr(self, one) for one in _METHODS}, _ritornello=self)
 
     @classmethod
     def of(cls, loop: asyncio.AbstractEventLoop) -> "WatchedLoop":
         """Return the stand-ins of a loop, and install them if necessary."""
-        factory = loop.get_task_factory()
-        return factory if isinstance(factory, WatchedLoop) else cls(loop)
+        return getattr(loop, "_ritornello", None) or cls(loop)
 
-    def __call__(
-        self,
-        _: asyncio.AbstractEventLoop,
-        work: Any,  # noqa: ANN401 - as asyncio has it
-        **how: Any,  # noqa: ANN401
-    ) -> Any:  # noqa: ANN401
+    def create_task(self, coro: Work, **how: Any) -> asyncio.Task[Any]:  # noqa: ANN401 - by version
+        """Stands in for the loop's method."""
         context = how.get("context")
         parent = current.get() if context is None else context.get(current)
         # Tasks that close unused async generators can start at any time, so they are not numbered.
-        if parent is None or type(work).__name__ == _CLOSING:
-            return self.make(work, **how)
-        return _watcher(parent).start_task(parent, partial(self.make, work), how)
+        if parent is None or type(coro).__name__ == _CLOSING:
+            return self._create_task(coro, **how)
+        return _watcher(parent).start_task(parent, coro, how, _caller())
 
-    def make(
-        self,
-        work: Coroutine[Any, Any, Any],
-        number: int | None = None,
-        /,
-        **how: Any,  # noqa: ANN401
-    ) -> asyncio.Task[Any]:
+    def get_task_factory(self) -> Any:  # noqa: ANN401 - as asyncio has it
+        """Stands in for the loop's method.
+
+        To avoid an eager start, anyio calls the constructor in an eager factory. So in a function,
+        that constructor must be ours.
+        """
+        factory = self._get_task_factory()
+        eager = getattr(asyncio, "eager_task_factory", None)
+        if current.get() is None or eager is None:
+            return factory
+        if getattr(factory, "__code__", None) is not eager.__code__:
+            return factory
+        return vars(asyncio)["create_eager_task_factory"](self.create_task)
+
+    def make(self, work: Work, number: int | None = None, /, **how: Any) -> asyncio.Task[Any]:  # noqa: ANN401
         """Create a task as the loop did before. If possible, `number` is its hash."""
-        if self._factory is None and number is not None:
-            return _Task(work, number, loop=self._loop, **how)
-        if self._factory is None:
-            return asyncio.Task(work, loop=self._loop, **how)
-        made: asyncio.Task[Any] = self._factory(self._loop, work, **how)
-        return made
+        is_direct = how.pop("loop", None) is not None  # see `get_task_factory`
+        if is_direct or (number is not None and self._get_task_factory() is None):
+            return _Task(work, number or 0, loop=self._loop, **how)
+        return self._create_task(work, **how)
 
     def call_later(
         self, delay: float, callback: Callback, *args: object, context: Context | None = None
     ) -> object:
         """Stands in for the loop's method."""
-        task = current.get()
-        if task is not None and (timer := _timer(task, delay, (callback, *args), context)):
-            return timer
+        if (task := current.get()) is not None:
+            when, call = self.real_time() + delay, (callback, *args)
+            if timer := _watcher(task).start_timer(task, when, call, context, _caller(), delay):
+                return timer
         return self._call_later(delay, callback, *args, context=context)
 
     def call_at(
         self, when: float, callback: Callback, *args: object, context: Context | None = None
     ) -> object:
         """Stands in for the loop's method."""
-        task = current.get()
-        if task is not None:
-            timer = _timer(task, when - self._loop.time(), (callback, *args), context)
-            if timer:
-                return timer
+        task, call = current.get(), (callback, *args)
+        if task and (timer := _watcher(task).start_timer(task, when, call, context, _caller())):
+            return timer
         return self._call_at(when, callback, *args, context=context)
 
     def time(self) -> float:
-        """Stands in for the loop's method. A timeout that has passed calls no other one."""
-        task = current.get()
-        if task is not None and asyncio._get_running_loop() is self._loop:  # noqa: SLF001 - or a thread
-            task.handles_error()
-            _watcher(task).expect_anything()
-        return self._time()
-
-    def run_in_executor(self, *args: Any) -> asyncio.Future[Any]:  # noqa: ANN401
         """Stands in for the loop's method."""
-        job, task = self._run_in_executor(*args), current.get()
+        task = current.get()
+        if task is None or asyncio._get_running_loop() is not self._loop:  # noqa: SLF001 - a thread
+            return self.real_time()
+        return _watcher(task).read_clock(task, self.real_time(), _caller())
+
+    def run_in_executor(self, executor: Any, func: Callback, *args: object) -> asyncio.Future[Any]:  # noqa: ANN401
+        """Stands in for the loop's method."""
+        job, task = self._run_in_executor(executor, func, *args), current.get()
         if task is None or not _watcher(task).is_open:
             return job
         return _watcher(task).start_thread(task, asyncio.ensure_future(job))
@@ -174,11 +181,6 @@ def _watcher(task: Task) -> Watcher:
     return cast("Watcher", task.activation)
 
 
-def _timer(task: Task, delay_s: float, call: tuple[Any, ...], context: Context | None) -> object:
-    """Create a timer of the run. Returns None if the timer is not one of asyncio's own."""
-    activation = _watcher(task)
-    if not activation.is_open:
-        return None
-    activation.expect_anything()
-    kind = _TIMERS.get(getattr(call[0], "__module__", ""))
-    return None if kind is None else activation.start_timer(task, kind, delay_s, call, context)
+def _caller() -> FrameType:
+    """The frame that has called a stand-in."""
+    return sys._getframe(2)  # noqa: SLF001 - as `logging` does

@@ -36,7 +36,7 @@ def warn_of_loss(activation: Activation, step: Record, name: str, changed: Conte
 
     Call this in the task that awaits the step. `name` is from `reachable_by`.
     """
-    frames, function = [*_callers()], activation.definition
+    frames, function = [*callers()], activation.definition
     code = frames[0].f_code if frames else getattr(function.call, "__code__", None)
     file = code.co_filename if code else function.name
     line = frames[0].f_lineno if frames else getattr(code, "co_firstlineno", 0)
@@ -64,7 +64,7 @@ def _described(name: str) -> str:
     return f"its argument {int(name) + 1 if name.isdecimal() else name}"
 
 
-def _callers() -> Iterator[FrameType]:
+def callers() -> Iterator[FrameType]:
     """Find the user's frames in the current task, from the innermost one."""
     frame: FrameType | None = sys._getframe()  # noqa: SLF001 - as `traceback` does
     while frame is not None:

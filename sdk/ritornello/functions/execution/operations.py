@@ -6,7 +6,6 @@ Each gets its number when the function calls it, and begins when the function aw
 import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from contextvars import copy_context
 from functools import partial
 from math import ceil
 from typing import Any, NamedTuple, NoReturn
@@ -21,6 +20,7 @@ from ritornello.functions.core.journal import call_key
 from ritornello.functions.core.records import Call, Record
 from ritornello.functions.core.waits import For, State, Wait
 from ritornello.functions.execution.activation import Activation, Task, Work, not_stored
+from ritornello.functions.execution.cancelling import warn_if_clean_up
 from ritornello.functions.execution.children import Awaited
 from ritornello.functions.execution.losses import warn_of_loss
 from ritornello.functions.execution.tries import ONCE, Tries
@@ -61,10 +61,11 @@ def step_of(
     elif name in activation.names:
         raise Park(f"two steps have the name {name!r}: give each step of a run its own name")
     else:
+        task.begin()
         activation.names.add(name)
     record = Record(n, task.path, step, args.checksums, name, *args[1:4], cluster=cluster)
     work = Work(activation, call, tries, type_of_answer(call), values=args.values)
-    return Wait(For.STEP, task, record, is_spared=task.is_undoing(), work=work)
+    return Wait(For.STEP, task, record, is_spared=task.is_undoing() or tries.always, work=work)
 
 
 async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
@@ -81,8 +82,8 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
                 check_kind(work.kind, f"the result of the step {step.record.step}")
             except TypeError as error:
                 activation.stop(Park(f"the step {step.record.step} was not done: {error}"))
-            work.context = copy_context()
         await activation.wait(step)
+        activation.unused.clear()
     if step.event is not None and step.event.changed and type(work.call) is partial:
         _note_changes(work, step.event, work.before or reachable_by(work.call))
     return _result_of(activation, step, work.kind, activation.definition.final)
@@ -108,10 +109,13 @@ def _event_of(activation: Activation, wait: Wait) -> Record:
     event = wait.event
     if event is None:
         assert wait.error is not None  # noqa: S101 - for mypy
+        activation.raises(wait.error)
         raise wait.error
     if event.cancelled == "run":
-        activation.told += 1
-        raise Cancelled
+        if wait.kind is For.STEP and not activation.order.is_replaying:
+            warn_if_clean_up(activation, event)
+        activation.raises(error := Cancelled())
+        raise error
     return event
 
 
@@ -137,6 +141,8 @@ def _result_of(
         except LookupError:
             why = f"raised {record.error.types[0]}, which `final` no longer includes"
             activation.stop(Park(f"the step {record.step} {why}"))
+        if wait.kind is For.STEP:
+            activation.raises(error)
         raise error.with_traceback(None if wait.error is None else wait.error.__traceback__)
     activation.known.add(value)
     try:
@@ -180,6 +186,8 @@ async def receive(task: Task, wait: Wait, timeout: Seconds | None) -> Received |
     number = _event_of(activation, wait).message
     if not isinstance(number, int):
         return None
+    if activation.anew is not None:
+        activation.unused.append(number)
     message = activation.inbox[number]
     reference = reference_in(message.data)
     data = message.data if reference is None else activation.large_value(reference)
@@ -212,6 +220,7 @@ def restart(task: Task, call: Call) -> NoReturn:
         activation.ask(Wait(For.STEP, task, Record(task.asked, task.path, "restart")))
     if not activation.is_open:
         activation.leave()
+    activation.unused.clear()  # they may be among the arguments
     anew = os.urandom(8).hex()
     activation.anew = replace(call, at=activation.journal.call.at, restarted=True, anew=anew)
     activation.interrupt()

@@ -7,31 +7,49 @@ until the function is at rest before each decision, and each step has a task of 
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections import Counter
+from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
 from inspect import CORO_CREATED, getcoroutinestate
-from math import ceil
+from types import FrameType, coroutine
 from typing import Any, NoReturn, TypeVar, cast
 from zlib import crc32
 
 from ritornello.errors import RitornelloError
-from ritornello.functions.core.interruptions import Cancelled
+from ritornello.functions.core.interruptions import Cancelled, follows_cancel
 from ritornello.functions.core.journal import Journal
-from ritornello.functions.core.records import Record
+from ritornello.functions.core.records import IO, Record
 from ritornello.functions.core.waits import For, Outside, State, Stop, Wait
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution.activation import Activation, Task, Work, current, exit_error
-from ritornello.functions.execution.blocked import outside_of
-from ritornello.functions.execution.loop import Make, WatchedLoop
+from ritornello.functions.execution import numbering
+from ritornello.functions.execution.activation import (
+    Activation,
+    Left,
+    Task,
+    Work,
+    current,
+    doing,
+    exit_error,
+)
+from ritornello.functions.execution.blocked import Blocked, blocked_from, outside_of
+from ritornello.functions.execution.cancelling import Cancellation, raise_in, unwrap_in
+from ritornello.functions.execution.loop import WatchedLoop
+from ritornello.functions.execution.loop import Work as Coro
 from ritornello.functions.execution.threaded import THREADS_PER_RUN, InThread, left_by, may_block
+from ritornello.functions.execution.timers import Timers
+from ritornello.functions.execution.unread import Unread
 from ritornello.functions.world.interface import World
 from ritornello.verdicts import Park
 
 _BLOCKED_S = 1.0  # steps that block the event loop for longer get a warning
-_DELAY_MAX_S = 100 * 365 * 86_400.0  # as in `asyncio.sleep(inf)`
 _DONE = Record()
+_LEFT_MAX = 100  # a task that catches `CancelledError` more often is in a loop
+_UNREAD = "this error has ended a task, and the function has not read it"
+_ABANDONED = "run %s leaves its worker, but its function goes on: it must not catch CancelledError"
+
+_abandoned: list[object] = []  # tasks that catch everything: collecting one would resume its loop
 
 _log = logging.getLogger("ritornello.functions")
 
@@ -41,47 +59,37 @@ C = TypeVar("C", bound=Coroutine[Any, Any, Any])
 class _Turn(asyncio.Future[None]):
     """A task waits for an event of its run."""
 
+    context: Context | None = None  # of that task
+    is_spared = False  # whether it waits for a step that is done even in a cancelled run
 
-class _Timer:
-    """Stands in for a `TimerHandle`."""
-
-    __slots__ = ("activation", "call", "context", "handle", "wait")
-
-    def __init__(
-        self, activation: "TaskActivation", wait: Wait, call: tuple[Any, ...], context: Context
-    ) -> None:
-        self.activation = activation
-        self.wait: Wait | None = wait
-        self.call = call
+    def add_done_callback(self, fn: Any, /, *, context: Context | None = None) -> None:  # noqa: ANN401
         self.context = context
-        self.handle: asyncio.Handle | None = None  # once the timer has fired, or is a real one
-
-    def cancel(self) -> None:
-        wait, self.wait = self.wait, None
-        if wait is not None:
-            self.activation.drop_timer(wait)
-        if self.handle is not None:
-            self.handle.cancel()
+        super().add_done_callback(fn, context=context or copy_context())
 
 
 class TaskActivation(Activation):
     """An activation of an `async def`."""
+
+    # Few functions need these, so they are made when needed.
+    _timers: Timers | None = None
+    _unread: Unread | None = None
+    _cancellation: Cancellation | None = None
+    _made: dict[object, asyncio.Task[Any]] | None = None  # for an `as_completed`, by coroutine
+    _left: Counter[int] | None = None  # how often `leave` has raised, by the task's id
 
     def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
         super().__init__(world, definition, journal)
         self._loop = asyncio.get_running_loop()
         self._watched = WatchedLoop.of(self._loop)
         self._main: asyncio.Task[Any] | None = None
-        self._tasks: dict[asyncio.Task[Any], None] = {}  # of the function, besides `_main`
+        self._tasks: dict[asyncio.Task[Any], Context] = {}  # of the function, besides `_main`
         self._steps: dict[Wait, asyncio.Task[None]] = {}
-        self._waiting: dict[Wait, None] = {}  # waits with a future, and timers
-        self._sleeping: set[object] = set()  # futures of `asyncio.sleep`
+        self._waiting: dict[Wait, None] = {}  # waits with a future
         self._calls: list[tuple[Coroutine[Any, Any, Any], str]] = []
         self._alarms: list[asyncio.Future[None]] = []  # of drivers that are idle
         self._is_simple = True  # whether the function has had one task, and no timer
         self._is_inline = False  # whether that task drives now
         self._reporting: set[asyncio.Task[None]] = set()  # they record slow steps
-        self._cancelled: list[asyncio.Task[Any]] = []  # that have ended with `Cancelled`
         self._threads: asyncio.Semaphore | None = None  # made for the first step in a thread
         self.is_stirred = False
 
@@ -94,6 +102,7 @@ class TaskActivation(Activation):
         context.run(current.set, Task(self))
         self.world.watch_mail(self._wake_safely)
         # In its own task, so that the function can be cancelled.
+        self._context: Context | None = context
         self._main = main = self._watched.make(_call(function), context=context)
         main.add_done_callback(self._wake)
         try:
@@ -103,69 +112,105 @@ class TaskActivation(Activation):
             raise
         finally:
             self.world.watch_mail(None)
-            if self._waiting or self._steps or not main.done():
+            if self._timers is not None:
+                self._timers.release()
+            if self._waiting or self._steps or self._tasks or not main.done():
                 await self._cancel_all(main)
-            # Both refer to this object, so its data would stay until the next garbage collection.
-            self._main = None
+            # These refer to this object, so its data would stay until the next garbage collection.
+            self._main = self._context = self._timers = None
         try:
-            self.answer = main.result()
-        except asyncio.CancelledError as error:
+            raised = self._end_of(main)
+            if self._unread is not None:
+                raised = self._with_unread(raised, cast("Task", context[current]), main)
+        finally:
+            del main
+        return raised or self._missing_await()
+
+    def _end_of(self, main: asyncio.Task[Any]) -> BaseException | None:
+        """Set `answer`, or return what the function has raised."""
+        try:
+            self.answer = main.result() if main.done() else None
+        except (asyncio.CancelledError, Left) as error:
             return error if self.order.end is None and self.anew is None else None
         except BaseException as error:  # noqa: BLE001 - of any function
             return error
         finally:
             del main
-        return self._overlooked() or self._missing_await()
+        return None
+
+    def _with_unread(
+        self, raised: BaseException | None, main: Task, task: object
+    ) -> BaseException | None:
+        """Look at the errors of the other tasks, for the last time."""
+        if (unread := self.unread()) is not None:
+            unread.add_note(_UNREAD)
+        cancellation, self._cancellation, self._unread = self._cancellation, None, None
+        return raised if cancellation is None else cancellation.outcome(raised, main, task)
 
     async def _drive(self, main: asyncio.Task[Any]) -> None:
         has_ended = False
         while True:
             if self._is_inline or (self._is_simple and not main.done() and self.is_open):
-                await self._idle(None)
-                if self._is_inline and self.definition.can_undo and self.world.has_mail:
-                    with suppress(RitornelloError):  # for `CurrentRun.is_cancelled`
-                        await self._read()
+                await self._stand_by(main)
                 continue
             if self._is_simple and self.is_blank:
                 return
             if not self._is_simple and (self.is_stirred or self._tasks or not _has_turn(main)):
                 await self._watched.rest(self)
             if main.done() and not has_ended:
-                has_ended = True
-                self._close(None if main.cancelled() else main.exception())
+                has_ended = self._try_close(main)
             self._known_ms = 0
             decision = self._decide()
             if type(decision) is Stop:
                 return
             await self._perform(decision)
 
+    async def _stand_by(self, main: asyncio.Task[Any]) -> None:
+        """Wait while the function's only task drives the run."""
+        can_undo = self.definition.can_undo
+        is_elsewhere = not self._is_inline
+        if can_undo and is_elsewhere:
+            await asyncio.sleep(0)
+            if not main.done() and not self._is_inline:  # a cancellation must reach that wait
+                self.expect_anything()
+            return
+        await self._idle(None)
+        if self._is_inline and can_undo and self.world.has_mail:
+            with suppress(RitornelloError):  # for `CurrentRun.is_cancelled`
+                await self._read()
+
+    def _try_close(self, main: asyncio.Task[Any]) -> bool:
+        """Close the function, whose main task has ended. False if other tasks must undo first."""
+        raised = None if main.cancelled() else main.exception()
+        if self._unread is not None and not isinstance(raised, Exception):
+            if self._cancellation is not None:
+                self._cancellation.repeat_if_overlooked(self._branch_of(main))
+            if self.order.has_undoing(self):
+                return False
+            if self.is_open and (unread := self.unread()) is not None:
+                raised = self.order.unawaited = unread
+        self._close(raised)
+        return True
+
     async def _cancel_all(self, main: asyncio.Task[Any]) -> None:
         """End the function and its steps. Other tasks end when they use the run."""
-        for wait in [*self._waiting]:
-            if wait.kind is For.TIMER:  # a library's background task may own it
-                timer: _Timer = wait.work
-                left_s = max((wait.until_ms or 0) - self.world.now_ms, 0) / 1000
-                timer.wait = None
-                timer.handle = self._loop.call_later(left_s, *timer.call, context=timer.context)
-            elif wait.kind is For.THREAD:
+        # Otherwise the garbage collector would run their `finally` blocks, outside of the run.
+        stranded = [one.task for one in self._blocked(lambda _: False) if _is_stranded(one)]
+        for wait in self._waiting:
+            if wait.kind is For.THREAD:
                 wait.work.add_done_callback(partial(_pass_on, wait.future))
             else:
                 wait.future.cancel()
         self._waiting.clear()
-        left = [main, *self._steps.values()]
-        for one in left:
+        steps = [*self._steps.values()]
+        for one in dict.fromkeys((main, *steps, *stranded)):
             one.cancel()
-        await asyncio.wait(left)
-
-    def _overlooked(self) -> BaseException | None:
-        """Return `Cancelled` if only tasks have got it, and nobody has asked for their errors."""
-        if not self._cancelled:
-            return None
-        tasks, self._cancelled = self._cancelled, []
-        is_unseen = all(getattr(one, "_log_traceback", False) for one in tasks)
-        if len(tasks) < self.told or not is_unseen:
-            return None
-        return [one.exception() for one in tasks][0]  # noqa: RUF015 - asyncio logs the others
+        await asyncio.wait([main, *steps], timeout=self.world.pace.patience_ms / 1000)
+        if self._steps:
+            await asyncio.wait(steps)
+        if not main.done():
+            _abandoned.append(main)
+            _log.warning(_ABANDONED, self.world.view.id)
 
     def _missing_await(self) -> Park | None:
         """The verdict if the function has not awaited one of its calls."""
@@ -201,29 +246,80 @@ class TaskActivation(Activation):
         with suppress(RuntimeError):  # the event loop has ended
             self._loop.call_soon_threadsafe(self._wake, context=Context())
 
-    def _inspect(self) -> tuple[Outside, str]:
+    def outside(self) -> tuple[Outside, str]:
         if self._is_inline:
             return Outside.NOTHING, ""
         tasks = [one for one in (self._main, *self._tasks) if one is not None and not one.done()]
         return outside_of(tasks, self._is_own)
 
     def _is_own(self, future: object) -> bool:
-        is_task = future in self._tasks or future is self._main
-        return is_task or type(future) is _Turn or future in self._sleeping
+        is_sleep = self._timers is not None and future in self._timers.sleeping
+        return is_sleep or self._is_task(future) or type(future) is _Turn
+
+    def _is_task(self, future: object) -> bool:
+        return future in self._tasks or future is self._main
+
+    def _blocked(self, undoes: Callable[[Any], bool]) -> Iterator[Blocked]:
+        """Begin with the main task. After its end, take the tasks that have used the run.
+
+        Until then it may still need them for its undoing. The others may be a library's.
+        """
+        tasks = [self._main, *(self._cancellation.spared if self._cancellation else ())]
+        if not self.is_open or (self._main is not None and self._main.done()):
+            tasks = [one for one in self._tasks if self._branch_of(one).has_operations]
+        threads = {one.future for one in self._waiting if one.kind is For.THREAD}
+        is_event = lambda one: type(one) is _Turn or one in threads  # noqa: E731
+        return blocked_from(tasks, self._is_task, is_event, undoes)
+
+    def _branch_of(self, task: asyncio.Task[Any]) -> Task:
+        context = self._context if task is self._main else self._tasks[task]
+        return cast("Task", context and context[current])
+
+    def blocked(self) -> Iterator[Wait]:
+        if self._is_inline:
+            return
+        for task, name, handles_error in self._blocked(lambda one: self._branch_of(one).undoes):
+            branch = self._branch_of(task)
+            # As with steps and messages: after any error, a wait is spared if it has an end.
+            is_spared = handles_error and _ends_by_itself(name)
+            is_spared |= self._cancellation is not None and task in self._cancellation.told
+            record = Record(branch.asked + 1, branch.path, name, outside=True)
+            yield Wait(For.OUTSIDE, branch, record, None, is_spared, work=task)
+
+    def unread(self) -> BaseException | None:
+        if self._unread is None:
+            return None
+        # A final error from before a cancellation no longer matters.
+        counts_all = not self.order.is_told or self.order.failure is not None
+        return next(
+            (it for it in self._unread.from_steps() if counts_all or follows_cancel(it)), None
+        )
+
+    def raises(self, error: BaseException, task: object = None) -> None:
+        if self._unread is None:
+            self._unread = Unread()
+            for one in self._tasks:
+                self._unread.watch(one)
+        if not isinstance(error, Cancelled):
+            self._unread.of_steps[id(error)] = error
+            return
+        if self._cancellation is None:
+            self._cancellation = Cancellation(self, self._unread, (self._main, *self._tasks))
+        self._cancellation.told.add(task or asyncio.current_task())
 
     def _give(self, wait: Wait) -> None:
-        if self._waiting.pop(wait, True):  # its task drives, or was cancelled during a write
+        if wait.kind is For.TIMER and self._timers is not None:
+            self._timers.fire(wait)
+        elif wait.kind is For.OUTSIDE:
+            self.raises(error := Cancelled(), wait.work)
+            raise_in(wait.work, error)
+        elif self._waiting.pop(wait, True):  # its task drives, or was cancelled during a write
             return
-        self.is_stirred = True
-        if wait.kind is For.TIMER:
-            timer: _Timer = wait.work
-            self._sleeping.discard(wait.future)
-            timer.wait = None
-            timer.handle = self._loop.call_soon(*timer.call, context=timer.context)
         elif wait.kind is For.THREAD:
             _pass_on(wait.future, wait.work)
         elif not wait.future.done():
             wait.future.set_result(None)
+        self.is_stirred = True
 
     # The function's tasks
 
@@ -240,7 +336,7 @@ class TaskActivation(Activation):
                 return await super().wait(wait)
             finally:
                 self._is_inline = False
-                if self._waiting or self.order.end is not None:
+                if self._timers or self._waiting or not self.is_open or self.order.can_undo:
                     self._wake()
         self.expect_anything()
         try:
@@ -253,12 +349,15 @@ class TaskActivation(Activation):
                 self._steps[wait].cancel()
             if self.order.holds(wait):  # the function may close what the step still uses
                 await self._turn(wait)
+                if wait.event is not None and wait.event.caught:
+                    return None
             raise
         return None
 
     def _turn(self, wait: Wait) -> _Turn:
         """Return the future that `_give` completes."""
         future = wait.future = _Turn(loop=self._loop)
+        future.is_spared = wait.is_spared and wait.kind is For.STEP
         self._waiting[wait] = None
         return future
 
@@ -273,12 +372,19 @@ class TaskActivation(Activation):
         wait.is_spared = task.handles_error() and task.undoes
 
     def awaitable(self, call: C, name: str) -> C:
+        if self._left is not None and self._left[id(asyncio.current_task())] > 2 * _LEFT_MAX:
+            call.close()
+            return cast("C", _never())
         self._calls.append((call, name))
         return call
 
     def leave(self) -> NoReturn:
         self._wake()
-        raise asyncio.CancelledError
+        # A loop that catches the error never awaits anything, so it would freeze the event loop.
+        left, task = self._left or Counter(), id(asyncio.current_task(self._loop))
+        self._left = left
+        left[task] += 1
+        raise asyncio.CancelledError if left[task] <= _LEFT_MAX else Left
 
     def interrupt(self) -> NoReturn:
         if self._main is not None and asyncio.current_task() is not self._main:
@@ -290,62 +396,86 @@ class TaskActivation(Activation):
         self._is_simple, self.is_stirred = False, True
         self._wake()
 
-    def start_task(self, parent: Task, make: Make, how: dict[str, Any]) -> asyncio.Task[Any]:
+    def start_task(
+        self, parent: Task, work: Coro, how: dict[str, Any], caller: FrameType
+    ) -> asyncio.Task[Any]:
         """Create a task of the function, and number it.
 
         The first calls of tasks may come in any order, so they cannot identify the tasks.
         """
-        number = None
-        if how.get("context") is None:
-            child, how["context"] = Task(self, parent), copy_context()
-            how["context"].run(current.set, child)
-            number = crc32(f"{self.world.view.id} {child.path}".encode())
+        if self._made and work in self._made:
+            return self._made.pop(work)
+        maker, frame = numbering.maker_of(caller)
+        if maker == "as_completed":
+            listed = numbering.listed_in(frame)
+            if listed is None:
+                return self._start(parent, work, how, is_unordered=True)
+            made = {one: self._start(parent, one, {**how}) for one in listed}
+            self._made = (self._made or {}) | made
+            return self._made.pop(work)
+        if maker == "TaskGroup.create_task" and self.definition.can_undo:
+            unwrap_in(frame.f_locals["self"])
+        is_in_timeout = maker == "wait_for" and frame.f_locals["timeout"] > 0
+        if is_in_timeout and not numbering.counts_as_task(self):
+            return self._add(parent, work, None, how | {"context": copy_context()})
+        return self._start(parent, work, how)
+
+    def _start(
+        self, parent: Task, work: Coro, how: dict[str, Any], *, is_unordered: bool = False
+    ) -> asyncio.Task[Any]:
         self.order.task_begun()
+        if how.get("context") is not None:
+            return self._add(parent, work, None, how)
+        child, how["context"] = Task(self, parent), copy_context()
+        child.is_unordered |= is_unordered
+        how["context"].run(current.set, child)
+        return self._add(parent, work, crc32(f"{self.world.view.id} {child.path}".encode()), how)
+
+    def _add(
+        self, parent: Task, work: Coro, number: int | None, how: dict[str, Any]
+    ) -> asyncio.Task[Any]:
         self.expect_anything()
-        task = make(number, **how)
-        self._tasks[task] = None
-        ended = partial(self._task_ended, asyncio.current_task())
+        task = self._watched.make(work, number, **how)
+        self._tasks[task] = how["context"]
+        if self._unread is not None:
+            self._unread.watch(task)
+        ended = partial(self._task_ended, asyncio.current_task(), parent)
         task.add_done_callback(ended, context=Context())
         return task
 
-    def _task_ended(self, parent: asyncio.Task[Any] | None, task: asyncio.Task[Any]) -> None:
-        self._tasks.pop(task, None)  # it comes twice if another task factory has wrapped ours
+    def _task_ended(self, parent: object, branch: Task, task: asyncio.Task[Any]) -> None:
+        del self._tasks[task]
         self._wake()
-        if self.order.is_told and not task.cancelled():
-            # `gather(return_exceptions=True)` must not hide the cancellation of the run.
-            gather, error = getattr(parent, "_fut_waiter", None), getattr(task, "_exception", None)
-            if isinstance(error, Cancelled):
-                self._cancelled.append(task)
-            is_waiting = gather is not None and not gather.done()
-            if (
-                isinstance(error, Cancelled)
-                and is_waiting
-                and task in getattr(gather, "_children", ())
-            ):
-                gather.set_exception(error)  # type: ignore[union-attr]
+        error = getattr(task, "_exception", None)
+        if self._cancellation is not None and isinstance(error, Cancelled):
+            self._cancellation.ended(task, error, parent, branch)
 
     def start_timer(
-        self, task: Task, kind: str, delay_s: float, call: tuple[Any, ...], context: Context | None
+        self,
+        task: Task,
+        when: float,
+        call: tuple[Any, ...],
+        context: Context | None,
+        caller: FrameType,
+        delay_s: float | None = None,
     ) -> object:
-        """Create a timer, and return its handle."""
-        task.handles_error()
-        length_ms = ceil(1000 * min(max(delay_s, 0), _DELAY_MAX_S) - 1e-3)
-        wait = Wait(For.TIMER, task, length_ms=length_ms, is_spared=True, alarm=task.alarm(kind))
-        wait.work = _Timer(self, wait, call, context or copy_context())
-        if kind == "sleep":
-            wait.future = call[1]
-            self._sleeping.add(wait.future)
-        wait.until_ms = self.world.now_ms + length_ms
-        self.order.ask(wait, self.clock_ms)
-        self._waiting[wait] = None
-        return wait.work
+        """See `Watcher`."""
+        timers = self._open_timers()
+        return timers and timers.start(task, when, call, context, caller, delay_s)
 
-    def drop_timer(self, wait: Wait) -> None:
-        """Remove a timer that has not fired."""
-        self._waiting.pop(wait, None)
-        self._sleeping.discard(wait.future)
-        self.order.drop(wait, self.clock_ms)
-        self._wake()
+    def read_clock(self, task: Task, real_s: float, caller: FrameType) -> float:
+        """See `Watcher`."""
+        # A timeout that has passed cancels its task without a timer.
+        task.handles_error()
+        timers = self._open_timers()
+        return real_s if timers is None else timers.read(task, real_s, caller)
+
+    def _open_timers(self) -> Timers | None:
+        if not self.is_open or self._main is None:
+            return None
+        self.expect_anything()
+        self._timers = self._timers or Timers(self, self._watched.real_time, self._wake)
+        return self._timers
 
     def start_thread(self, task: Task, job: asyncio.Future[Any]) -> asyncio.Future[Any]:
         """Return a future that gets the result of a thread in its turn."""
@@ -377,10 +507,11 @@ class TaskActivation(Activation):
             if step.future is None:  # its task drives
                 await self._do(step)
             else:
-                context: Context = step.work.context
-                context.run(current.set, None)
-                task = self._steps[step] = self._watched.make(self._do(step), context=context)
-                task.add_done_callback(partial(self._step_ended, step), context=context)
+                task = self._steps[step] = self._watched.make(self._do_beside(step))
+                task.add_done_callback(partial(self._step_ended, step))
+
+    async def _do_beside(self, step: Wait) -> None:
+        await _in_context(step.future.context or copy_context(), self._do(step))
 
     async def _once(self, step: Wait) -> Any:  # noqa: ANN401 - of any function
         work: Work = step.work
@@ -452,6 +583,46 @@ async def _call(function: Callable[[], Coroutine[Any, Any, Any]]) -> Any:  # noq
         return await function()
     except SystemExit as error:  # would stop the event loop
         raise exit_error(error) from error
+
+
+async def _never() -> None:
+    _abandoned.append(asyncio.current_task())
+    await asyncio.Future()
+
+
+@coroutine
+def _in_context(context: Context, step: Coro) -> Generator[Any, Any, None]:
+    """Await a step in the context of its caller's task, as if that task did the step itself."""
+    own: list[Any] = [None, None]  # `current` and `doing`; the caller keeps its values of these
+
+    def advance(method: Callable[[Any], Any], value: Any) -> Any:  # noqa: ANN401
+        tokens = current.set(own[0]), doing.set(own[1])
+        try:
+            return method(value)
+        finally:
+            own[:] = current.get(), doing.get()
+            current.reset(tokens[0])
+            doing.reset(tokens[1])
+
+    way: tuple[Any, Any] = step.send, None
+    while True:
+        try:
+            future = context.run(advance, *way)
+        except StopIteration:
+            return
+        try:
+            way = step.send, (yield future)
+        except BaseException as error:  # noqa: BLE001 - for the step
+            way = step.throw, error
+
+
+def _ends_by_itself(wait: str) -> bool:
+    """Whether a wait that is no event ends without the help of another task of the function."""
+    return wait.endswith(("sleep", "acquire"))
+
+
+def _is_stranded(task: Blocked) -> bool:
+    return task.name != IO and not _ends_by_itself(task.name)
 
 
 def _has_turn(task: asyncio.Task[Any]) -> bool:

@@ -1,7 +1,6 @@
 """Activations of functions without an event loop. All coroutines block the thread."""
 
 import asyncio
-import threading
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -12,31 +11,15 @@ from ritornello.errors import RitornelloError
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import Stop, Wait
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution.activation import Activation, Task, current, exit_error, within
+from ritornello.functions.execution.activation import Activation, Left, Task, exit_error, within
+from ritornello.functions.execution.elsewhere import blocking
 from ritornello.functions.world.interface import World
 from ritornello.verdicts import Park
 
 _IDLE_MAX_S = 60.0
+_LEFT_MAX = 1_000
 
 C = TypeVar("C", bound=Coroutine[Any, Any, Any])
-
-
-class _Left(BaseException):
-    """Interrupts a function. Not an `Exception`, so that the function does not catch it."""
-
-
-_ONLY_ITS_OWN = (
-    "a function can use steps, sleeps and messages only in its own thread: to do several things at "
-    "a time, start other functions"
-)
-_ELSEWHERE = object()
-_busy: set["ThreadActivation"] = set()  # activations that run in this process
-
-
-def check_thread() -> None:
-    """Raise RuntimeError in a thread started by a function: steps there are not recorded."""
-    if _busy and current.get(_ELSEWHERE) is _ELSEWHERE:
-        raise RuntimeError(_ONLY_ITS_OWN)
 
 
 class ThreadActivation(Activation):
@@ -44,7 +27,7 @@ class ThreadActivation(Activation):
 
     def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
         super().__init__(world, definition, journal)
-        self._thread = threading.get_ident()
+        self._left = 0  # how often `leave` has raised
         self._calls: list[tuple[Coroutine[Any, Any, Any], str]] = []  # since the last operation
 
     async def _call(self, function: Callable[[], Any]) -> Any:  # noqa: ANN401 - of any function
@@ -52,21 +35,21 @@ class ThreadActivation(Activation):
 
     async def _run(self, function: Callable[[], Any]) -> BaseException | None:
         raised: BaseException | None = None
-        _busy.add(self)
+        blocking.add(self)
         try:
             with within(Task(self)):
                 self.answer = await self._call(function)
         except SystemExit as error:
             raised = exit_error(error)
             raised.__cause__ = error
-        except _Left:
+        except Left:
             pass
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:  # noqa: BLE001 - of any function
             raised = error
         finally:
-            _busy.discard(self)
+            blocking.discard(self)
         if self._calls and (wrong := self._wrong_style()) and self.order.end is None:
             raised = wrong
         if self.is_blank:
@@ -76,10 +59,6 @@ class ThreadActivation(Activation):
         while type(decision := self._decide()) is not Stop:
             await self._perform(decision)
         return raised
-
-    def check_caller(self) -> None:
-        if threading.get_ident() != self._thread:
-            raise RuntimeError(_ONLY_ITS_OWN)
 
     def awaitable(self, call: C, name: str) -> C:
         self._calls.append((call, name))
@@ -124,7 +103,10 @@ class ThreadActivation(Activation):
         )
 
     def leave(self) -> NoReturn:
-        raise _Left
+        self._left += 1
+        if self._left > _LEFT_MAX:  # a loop catches everything, and must not slow down other runs
+            time.sleep(1)
+        raise Left
 
     def refresh(self) -> None:
         if self.world.has_mail:

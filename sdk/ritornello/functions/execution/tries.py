@@ -31,6 +31,7 @@ class Tries(NamedTuple):
     pause_s: float = 1.0
     timeout_s: float | None = None  # for each attempt
     in_thread: bool = False  # whether a `def` leaves the event loop
+    always: bool = False  # whether it is done even if the run is cancelled
 
     @classmethod
     def of(cls, attempts: int | None, pause: Seconds, timeout: Seconds | None) -> "Tries":

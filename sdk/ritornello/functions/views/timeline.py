@@ -17,12 +17,12 @@ from ritornello.functions.core.failures import PAUSES, failures_in_a_row
 from ritornello.functions.core.questions import answer_name, belongs_to_question, questions_in
 from ritornello.functions.core.records import (
     ENDED,
-    FORMAT,
     Call,
     Kind,
     Record,
     apply_rewinds,
     decoded,
+    format_of,
     kind_of,
 )
 from ritornello.functions.values.final import summary_of
@@ -190,6 +190,7 @@ class Timeline:
     entries: list[Entry] = field(default_factory=list)
     received: set[int] = field(default_factory=set)  # numbers of received and dropped messages
     trouble: Record | None = None  # the note of the last failure
+    failures: tuple[int, int] | None = None  # as in `Record`
     slow: dict[str, str] = field(default_factory=dict)  # slow steps in progress, by task
     worker: str = ""  # the last known worker
     awaits: str = ""  # the other runs that the function waits for
@@ -210,7 +211,7 @@ class Timeline:
             worker = one.worker or worker
             made._take(places, Entry(one, one, position + 1, worker))
             made.awaits = made.awaits if one.line else one.awaits
-            made.line = one.line if one is not FORMAT else ""
+            made.line = "" if format_of(one) else one.line
         made.entries.sort(key=lambda one: (one.last.wait is not None, one.end))
         return made
 
@@ -223,6 +224,7 @@ class Timeline:
                     self.slow[one.task] = one.begun
                 if one.trouble is not None:
                     self.trouble = one
+                self.failures = one.failures or self.failures
             case Kind.FORGET:
                 self.received.add(one.forget or 0)
             case Kind.PUT_BACK:
@@ -289,7 +291,7 @@ def status_of(view: SessionView) -> RunView:
         step=step,
         waits_for=waits_for,
         due_ms=due_ms,
-        failures=_failures(view),
+        failures=_failures(view, timeline.failures),
         error=error,
         trace=trace,
         failed_step=failed_step,
@@ -304,12 +306,12 @@ def status_of(view: SessionView) -> RunView:
     )
 
 
-def _failures(view: SessionView) -> int:
+def _failures(view: SessionView, noted: tuple[int, int] | None) -> int:
     """Count the failures in a row, without the current attempt."""
     history = view.history
     if view.phase == "parked" and history and history[-1].cause == "parked":
-        return failures_in_a_row(history[:-1], view.attempts)
-    return failures_in_a_row(history, view.attempts + (view.phase != "active")) - 1
+        return failures_in_a_row(history[:-1], view.attempts, noted)
+    return failures_in_a_row(history, view.attempts + (view.phase != "active"), noted) - 1
 
 
 def _phase(view: SessionView, timeline: Timeline, waits_for: tuple[StepView, ...]) -> RunPhase:

@@ -8,7 +8,7 @@ from ritornello.core.clock import now_s
 from ritornello.core.frames import Linked
 from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
-from ritornello.functions.core.records import FORMAT, Record, encoded, is_progress
+from ritornello.functions.core.records import Record, encoded, format_of, is_progress
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.world.interface import Refusal, World
 from ritornello.functions.world.output import Emitter
@@ -97,7 +97,7 @@ class ClusterWorld(World):
         now_ms, chunks = self.now_ms, []
         for one in records:
             chunks.append(encoded(one, now_ms, self.worker))
-            if one is not FORMAT:
+            if self.worker and not format_of(one):
                 self.worker = ""
         error: RitornelloError | None = None
         count = 0

@@ -13,6 +13,7 @@ import time
 from collections import Counter
 from random import SystemRandom
 
+from tests.sdk.functions.generator import endings
 from tests.sdk.functions.generator.changed import trials as changed
 from tests.sdk.functions.generator.clock import Wrong
 from tests.sdk.functions.generator.oracle import trials as oracle
@@ -39,7 +40,7 @@ def main() -> int:
         seeds = range(arguments.seed, arguments.seed + 1)
     outcomes: Counter[str] = Counter()
     for done, seed in enumerate(seeds, 1):
-        for part in (changed, oracle):
+        for part in (changed, oracle, endings):
             try:
                 outcomes[part.check(seed)] += 1
             except Wrong as error:

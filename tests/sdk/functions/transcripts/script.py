@@ -48,6 +48,26 @@ def _time(time_ms: int | None) -> str:
     return "something happens" if time_ms is None else f"{time_ms / 1000:g}s"
 
 
+class _Driver:
+    def __init__(self) -> None:
+        self.kind = Outside.NOTHING
+        self.waits: list[Wait] = []
+        self.error: Exception | None = None
+        self.failed = 0
+
+    def outside(self) -> tuple[Outside, str]:
+        return self.kind, "shop.py:12"
+
+    def blocked(self) -> list[Wait]:
+        return [one for one in self.waits if one.event is None]
+
+    def unread(self) -> Exception | None:
+        return self.error
+
+    def failures(self) -> tuple[int, int]:
+        return self.failed, self.failed + 1
+
+
 class Script:
     """The clock begins at 0, and moves only with `after`."""
 
@@ -56,21 +76,23 @@ class Script:
 
     # The run
 
-    def run(self, undo: str = "no", deadline: str | None = None) -> None:
+    def run(self, undo: str = "no", deadline: str | None = None, level: str = "8") -> None:
         """Start a run, and its first activation."""
         self._now_ms = 0
         self._chunks = [b'{"function":"ship"}']
         self._messages: list[SessionMessage] = []
         self._how = {"can_undo": undo == "yes", "deadline_ms": deadline and _ms(deadline)}
+        self._how["level"] = int(level)
         self.replay()
 
-    def replay(self) -> None:
+    def replay(self, failures: str = "0") -> None:
         """Begin another activation, with the records that are written."""
         self._order = Order(Journal(self._chunks), Pace(), self._now_ms, 0, **self._how)
         self._order.heard(self._messages, self._now_ms)
         self._tasks = {"main": Branch()}
         self._waits: dict[str, Wait] = {}
-        self._outside = Outside.NOTHING
+        self._driver = _Driver()
+        self._driver.failed = int(failures)
 
     def after(self, time: str) -> None:
         self._now_ms += _ms(time)
@@ -113,7 +135,18 @@ class Script:
 
     def outside(self, kind: str) -> None:
         """From now on, a task waits for a `lock`, for `anything` or for `nothing`."""
-        self._outside = Outside[kind.upper()]
+        self._driver.kind = Outside[kind.upper()]
+
+    def blocked(self, name: str, task: str = "main") -> None:
+        """A task waits in this function of asyncio."""
+        branch = self._task(task)
+        record = Record(branch.asked + 1, branch.path, name, outside=True)
+        self._driver.waits.append(Wait(For.OUTSIDE, branch, record, text=name))
+        self.outside("lock")
+
+    def unread(self, name: str) -> None:
+        """The error of this step has ended its task."""
+        self._driver.error = ConnectionError(name)
 
     def drop(self, name: str) -> None:
         """The function cancels a wait."""
@@ -159,7 +192,7 @@ class Script:
         """Carry out decisions, up to one that the function or a step must answer."""
         order = self._order
         while True:
-            match order.decide(self._now_ms, lambda: (self._outside, "shop.py:12")):
+            match order.decide(self._now_ms, self._driver):
                 case Write(records):
                     self._write(records)
                 case Look():
@@ -197,6 +230,8 @@ class Script:
 def _outcome(wait: Wait) -> str:
     if wait.event is None:
         return "" if wait.error is None else f": {wait.error!r}"
+    if wait.event.caught:
+        return ": its result"
     if wait.event.cancelled == "run":
         return ": Cancelled"
     message = wait.event.message

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from ritornello.functions.core.order import Order
-from ritornello.functions.core.records import Record
-from ritornello.functions.core.waits import Decision, For, Give, Inspect, State, Wait
+from ritornello.functions.core.records import Alarm, Record
+from ritornello.functions.core.waits import Decision, Driver, For, Give, State, Wait
 from tests.sdk.functions.generator.clock import Clock
 
 
@@ -100,12 +100,18 @@ class WatchedOrder(Order):
         if own.is_closed:
             return
         if wait.state is State.RECORDED:
-            if not own.diary.steps.get(own.notes[-1][0], Step()).overtakes:
+            is_outside = wait.kind is For.OUTSIDE
+            if is_outside or not own.diary.steps.get(own.notes[-1][0], Step()).overtakes:
                 own.recorded.add(wait)
         elif has_deadline or (wait.state is State.WAITING and wait.kind is not For.TIMER):
             own.continued[wait] = own.length
         elif wait.kind is For.STEP:
             own.steps[wait] = own.diary.steps[own.notes[-1][0]] = Step()
+
+    def read_clock(self, alarm: Alarm, time_ms: int) -> None:
+        if self.journal.deadlines.get(alarm):
+            self.page.keep(self.page.length)
+        super().read_clock(alarm, time_ms)
 
     def begin_alone(self, step: Wait) -> bool:
         own, has_begun = self.page, super().begin_alone(step)
@@ -135,13 +141,13 @@ class WatchedOrder(Order):
         self.page.close()
         super().close(has_failed=has_failed)
 
-    def decide(self, now_ms: int, inspect: Inspect) -> Decision:
+    def decide(self, now_ms: int, driver: Driver) -> Decision:
         own = self.page
         for wait, length in own.continued.items():
             if wait.state is not State.OVER:
                 own.keep(length)
         own.continued.clear()
-        decision = super().decide(now_ms, inspect)
+        decision = super().decide(now_ms, driver)
         if isinstance(decision, Give) and decision.wait not in own.dropped:
             if decision.wait in own.recorded:
                 own.keep(own.length + 1)  # the next note tells when the function got the event

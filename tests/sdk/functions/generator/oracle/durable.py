@@ -1,5 +1,6 @@
 """Executes a script as a run, and checks what must hold in any weather."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from random import Random
 from typing import Any
@@ -250,3 +251,9 @@ class _Operations:
 
     def as_completed(self, runs: list[Any]) -> AsyncIterator[Any]:
         return each_of(self._app.as_completed(runs))
+
+    def in_order(self, calls: list[Any]) -> list[Any]:
+        return calls
+
+    def timeout_at(self, when: float) -> asyncio.Timeout:
+        return asyncio.timeout_at(when)

@@ -11,6 +11,7 @@ from typing import Any
 
 from ritornello import Cancelled
 from ritornello.errors import DeadlineExceeded, RunParked
+from ritornello.functions.execution.cancelling import raise_in
 from tests.sdk.functions.generator.clock import BEGIN_MS, Clock, Loop, Wrong
 from tests.sdk.functions.generator.oracle.diary import Step
 from tests.sdk.functions.generator.oracle.durable import Durable
@@ -18,6 +19,15 @@ from tests.sdk.functions.generator.oracle.player import Declined, Past, Player
 from tests.sdk.functions.generator.oracle.scripts import Part
 
 Child = tuple[float, int, bool]  # its end, its number, and whether it is parked then
+_LOCAL = ("nap", "get", "acquire", "join", "await", "next")  # waits that are no operations
+
+
+class _Timeout(asyncio.Timeout):
+    """After a pause, it fires in the order of its time. asyncio's own would come first."""
+
+    def reschedule(self, when: float | None) -> None:
+        own: Any = self
+        own._timeout_handler = asyncio.get_running_loop().call_at(when or 0, own._on_timeout)  # noqa: SLF001
 
 
 @dataclass(eq=False)
@@ -39,6 +49,7 @@ class Plain(Clock):
         self._notes = run.diary.notes
         self._place = 0  # of the next note
         self._waits: list[_Wait] = []
+        self._local: dict[str, Any] = {}  # the tasks in such waits, by the wait's name
         self._cleaning: list[asyncio.Future[None]] = []
         self._unread = {n: (BEGIN_MS + at, name) for n, (at, name) in enumerate(script.messages)}
         self._cancel_ms = inf if script.cancel_ms is None else BEGIN_MS + script.cancel_ms
@@ -85,6 +96,8 @@ class Plain(Clock):
             self._wrong.append(f"{where}: the run is {self.now_ms - time_ms} ms early")
         elif late_ms := self._run.unexcused_ms(self.now_ms, time_ms):
             self._wrong.append(f"{where}: the run is {late_ms} ms late without a cause")
+        if text.startswith(_LOCAL) and text.endswith(" begins"):
+            self._local[text.removesuffix(" begins")] = asyncio.current_task()
         self._place += 1
         self.now_ms = max(self.now_ms, time_ms)  # a pause
 
@@ -105,7 +118,7 @@ class Plain(Clock):
         return True
 
     def advance(self) -> None:
-        if self._tell():
+        if self._tell() or self._interrupt():
             return
         waits = [one for one in self._waits if not one.is_doomed]
         for one in waits:
@@ -148,6 +161,18 @@ class Plain(Clock):
         if steps and self._expected[0] != f"{doomed[0].name} raises Cancelled":
             return False
         doomed[0].future.set_exception(Cancelled())
+        return True
+
+    def _interrupt(self) -> bool:
+        """Raise `Cancelled` in a local wait, if the run has done so and was allowed to."""
+        name = self._expected[0].removesuffix(" raises Cancelled")
+        if not self._is_cancelled or name not in self._local or "undo" in name:
+            return False
+
+        async def interrupt() -> None:
+            raise_in(self._local.pop(name), Cancelled())
+
+        self._interrupting = asyncio.create_task(interrupt())
         return True
 
     async def _wait(self, due_ms: Callable[[], float], step: Step | None = None) -> None:
@@ -233,3 +258,9 @@ class Plain(Clock):
         for one in sorted(runs):
             await self.results([one], None)
             yield one
+
+    def in_order(self, calls: list[Any]) -> list[Any]:
+        return [*map(asyncio.create_task, calls)]
+
+    def timeout_at(self, when: float) -> asyncio.Timeout:
+        return _Timeout(when)

@@ -3,12 +3,18 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any, NamedTuple, Protocol
 from zlib import crc32
 
+import anyio
+
 from ritornello import Cancelled
 from ritornello.errors import DeadlineExceeded, RunParked
+from ritornello.functions.core.interruptions import found_in
 from tests.sdk.functions.generator.oracle.scripts import Part, Script
+
+_is_beside = ContextVar("is_beside", default=False)  # whether nobody awaits this task
 
 
 class Declined(Exception):
@@ -41,6 +47,10 @@ class Operations(Protocol):
     async def result(self, run: Any, timeout: float | None) -> object: ...
     async def results(self, runs: list[Any], timeout: float | None) -> list[object]: ...
     def as_completed(self, runs: list[Any]) -> AsyncIterator[Any]: ...
+    def in_order(self, calls: list[Any]) -> list[Any]:
+        """The argument for an `asyncio.as_completed` whose tasks begin in this order."""
+
+    def timeout_at(self, when: float) -> asyncio.Timeout: ...
 
 
 class _InOrder(dict[object, None]):
@@ -98,8 +108,11 @@ class Player:
         except BaseException as error:
             if isinstance(error, Passing):
                 self._fail()
+            if isinstance(error, asyncio.CancelledError):  # in a cancelled run, it is both
+                self._note(f"{name} raises CancelledError")
+                raise
             self._is_told |= isinstance(error, Cancelled)
-            self._note(f"{name} raises {type(error).__name__}")
+            self._note(f"{name} raises {type(found_in(error, Cancelled) or error).__name__}")
             raise
         self._check()
         self._note(f"{name} returns {len(value) if isinstance(value, list) else value}")
@@ -149,7 +162,7 @@ class Player:
     async def _insist(self, part: Part) -> object:
         """Fail after the timeout, until an attempt finds the message."""
         found = await self._poll(part)
-        if found is None:
+        if found is None and not _is_beside.get():  # there, plain asyncio would hang too
             raise Passing
         return found
 
@@ -253,8 +266,71 @@ class Player:
         """Run the parts at once, but only one or two of them may have the semaphore."""
 
         async def guarded(one: Part) -> None:
-            async with semaphore:
+            await self._noted(f"acquire {one.id}", semaphore.acquire)
+            try:
                 await self._safely(one)
+            finally:
+                semaphore.release()
 
         semaphore = asyncio.Semaphore(1 + part.time_ms % 2)
         await asyncio.gather(*map(guarded, part.parts))
+
+    async def _pool(self, part: Part) -> None:
+        """Two tasks take the parts from a queue. If they fail, only the worker can notice."""
+        queue: asyncio.Queue[Part] = asyncio.Queue()
+        for one in part.parts:
+            queue.put_nowait(one)
+
+        async def work() -> None:
+            while not queue.empty():
+                await self._safely(queue.get_nowait())
+                queue.task_done()
+
+        await self._beside([work(), work()], f"join {part.id}", queue.join)
+
+    async def _event(self, part: Part) -> None:
+        event = asyncio.Event()
+
+        async def work() -> None:
+            await self._each(part)
+            event.set()
+
+        await self._beside([work()], f"await {part.id}", event.wait)
+
+    async def _beside(self, calls: list[Any], name: str, wait: Callable[[], Any]) -> None:
+        token = _is_beside.set(True)
+        tasks = [*map(asyncio.create_task, calls)]
+        _is_beside.reset(token)
+        try:
+            await self._noted(name, wait)
+        finally:
+            for one in tasks:
+                one.cancel()
+
+    async def _completed(self, part: Part) -> object:
+        tasks: list[Any] = []
+
+        async def work(one: Part) -> str:
+            tasks.append(asyncio.current_task())
+            await self._safely(one)
+            return one.id
+
+        ends = asyncio.as_completed(self._operations.in_order([*map(work, part.parts)]))
+        try:
+            return tuple([await self._noted(f"next {part.id}", ends.__next__) for _ in part.parts])
+        finally:
+            for one in tasks:
+                one.cancel()
+
+    async def _until(self, part: Part) -> None:
+        """One deadline for all parts but the first, which comes before its first timer."""
+        deadline = asyncio.get_running_loop().time() + part.time_ms / 1000
+        await self._safely(part.parts[0])
+        for one in part.parts[1:]:
+            async with self._operations.timeout_at(deadline):
+                await self._safely(one)
+
+    async def _scope(self, part: Part) -> None:
+        # A little less, or a rounding error would make anyio set its timer again and again.
+        with anyio.fail_after(part.time_ms / 1000 + 0.0997):
+            await self._each(part)

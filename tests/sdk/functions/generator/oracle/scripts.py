@@ -11,8 +11,8 @@ _STEPS = ("step", "step", "step", "named", "decline", "flaky", "fallback")
 _WAITS = ("sleep", "sleep", "receive", "receive", "poll", "poll", "insist")
 _CHILDREN = ("result", "results", "as_completed")
 _LOCAL = ("nap", "nap", "nap", "thread", "thread", "spin", "put", "get")
-_TASKS = ("gather", "group", "race", "race", "wait", "lock")
-_BLOCKS = (*_TASKS, "each", "tidy", "timeout", "wait_for")
+_TASKS = ("gather", "group", "race", "race", "wait", "lock", "pool", "event", "completed")
+_BLOCKS = (*_TASKS, "each", "tidy", "timeout", "wait_for", "until", "scope")
 
 
 @dataclass(frozen=True)
@@ -72,8 +72,11 @@ class _Author:
         return self._grain_ms * self.random.randint(least, self.scale_ms // self._grain_ms)
 
     def block(self, kind: str, depth: int, prefix: str = "") -> Part:
+        depth = 1 if kind == "scope" else depth  # anyio would spin while tasks clean up
         parts = tuple(self._part(depth - 1, prefix) for _ in range(self.random.randint(2, 3)))
         time_ms = self.time_ms() + self.time_ms()
+        if kind == "until":  # see `execution.timers`
+            time_ms = 100 + time_ms // 100 * 100
         return Part(kind, f"{prefix}{next(self._numbers)}", time_ms, parts=parts)
 
     def _part(self, depth: int, prefix: str) -> Part:

@@ -1,0 +1,73 @@
+"""Gives a task the same number in each replay, where asyncio's own tasks would differ.
+
+`as_completed` makes its tasks in the order of a set. `wait_for` makes one only in Python 3.11.
+"""
+
+import asyncio
+import sys
+from collections.abc import Callable, Collection, KeysView
+from collections.abc import Set as AbstractSet
+from types import FrameType
+from typing import Any
+
+from ritornello.functions.core.journal import Diverged
+from ritornello.functions.execution.activation import Activation, Task, current
+
+WAIT_FOR_HAS_TASK = sys.version_info < (3, 12)
+_HELPERS = frozenset(("ensure_future", "_ensure_future", "<setcomp>", "__init__"))
+
+
+def maker_of(caller: FrameType) -> tuple[str, FrameType]:
+    """Find the function of asyncio that makes a task. The name is empty for other code."""
+    frame = caller
+    while frame.f_globals.get("__name__") in {"asyncio.tasks", "asyncio.taskgroups"}:
+        if frame.f_code.co_name not in _HELPERS or frame.f_back is None:
+            return frame.f_code.co_qualname, frame
+        frame = frame.f_back
+    return "", frame
+
+
+def listed_in(as_completed: FrameType) -> list[Any] | None:
+    """The coroutines of an `as_completed` in their order. None for a set or an iterator."""
+    given = as_completed.f_locals["fs"]
+    if not isinstance(given, Collection):
+        return None
+    is_set = isinstance(given, AbstractSet) and not isinstance(given, KeysView)
+    listed = [one for one in dict.fromkeys(given) if not asyncio.isfuture(one)]
+    is_unclear = (is_set and len(listed) > 1) or not all(map(asyncio.iscoroutine, listed))
+    return None if is_unclear else listed
+
+
+def counts_as_task(activation: Activation) -> bool:
+    """Whether the run numbers the operations in `wait_for` as those of a task.
+
+    Earlier releases did not record that, and their workers may have had another version of Python.
+    So while such a journal does not fit, each second attempt tries the other way.
+    """
+    journal = activation.journal
+    if not journal.wait_for:
+        has_diverged = journal.trouble and journal.trouble.error.startswith(Diverged.__name__)
+        is_other = bool(has_diverged and journal.unasked and activation.world.failures % 2 == 0)
+        activation.order.chose("inline" if is_other == WAIT_FOR_HAS_TASK else "task")
+    return journal.wait_for == "task"
+
+
+def enter_wait_for(parent: Task, caller: FrameType) -> Callable[[], None] | None:
+    """If a timer is of a `wait_for` that has no task but counts as one, begin that task.
+
+    Returns a function that ends it. `caller` has started the timer.
+    """
+    frame = None if WAIT_FOR_HAS_TASK or caller.f_back is None else caller.f_back.f_back
+    if frame is None or maker_of(frame)[0] != "wait_for" or asyncio.isfuture(frame.f_locals["fut"]):
+        return None
+    if not counts_as_task(parent.activation):
+        return None
+    child = Task(parent.activation, parent)
+    parent.activation.order.task_begun()
+    current.set(child)
+
+    def end() -> None:
+        if current.get() is child:  # the garbage collector may call this anywhere
+            current.set(parent)
+
+    return end

@@ -1,0 +1,245 @@
+"""The timers of the event loop that are events of a run, and the clock that they count from.
+
+`loop.time()` stays the real time, because runs share limiters, and loops poll it. So a deadline
+such as `loop.time() + 6` is new in each replay. But each reading of the clock has a fraction of its
+own. If a timer's time is a whole number of tenths of a second after a reading, or after an earlier
+timer, that is its *origin*. The journal has the time of the origin.
+"""
+
+import asyncio
+import sys
+from collections import deque
+from collections.abc import Callable
+from contextvars import Context, copy_context
+from math import ceil, isfinite, ulp
+from types import FrameType
+from typing import Any, NamedTuple
+
+from ritornello.functions.core.records import Alarm
+from ritornello.functions.core.waits import For, Wait
+from ritornello.functions.execution.activation import Activation, Task
+from ritornello.functions.execution.numbering import enter_wait_for
+
+# The kind of a timer, by the module of its callback
+_KINDS = {
+    "asyncio.futures": "sleep",
+    "asyncio.tasks": "timeout",
+    "asyncio.timeouts": "timeout",
+    "anyio._backends._asyncio": "call",
+    "async_timeout": "call",
+}
+_CHECKS = frozenset(("Timeout.reschedule", "CancelScope._timeout"))  # whether a deadline has passed
+_DELAY_MAX_S = 100 * 365 * 86_400.0  # as in `asyncio.sleep(inf)`
+_ORIGINS_MAX = 100
+_FRACTION_S, _FRACTIONS = 1e-7, 9_973  # together less than a millisecond
+
+
+class Timer:
+    """Stands in for a `TimerHandle`."""
+
+    __slots__ = (
+        "_is_cancelled",
+        "_timers",
+        "_when",
+        "at_exit",
+        "call",
+        "context",
+        "handle",
+        "wait",
+    )
+
+    def __init__(
+        self, timers: "Timers", wait: Wait, when: float, call: tuple[Any, ...], context: Context
+    ) -> None:
+        self._timers = timers
+        self._when = when
+        self._is_cancelled = False
+        self.call = call  # the callback and its arguments
+        self.context = context
+        self.wait: Wait | None = wait  # until the timer has fired, or is a real one
+        self.handle: asyncio.Handle | None = None  # from then on
+        self.at_exit: Callable[[], None] | None = None  # of its timeout
+
+    def when(self) -> float:
+        """As in `TimerHandle`."""
+        return self._when
+
+    def cancelled(self) -> bool:
+        """As in `TimerHandle`."""
+        return self._is_cancelled
+
+    def cancel(self) -> None:
+        """As in `TimerHandle`."""
+        wait, self.wait, self._is_cancelled = self.wait, None, True
+        if wait is not None:
+            self._timers.drop(wait)
+        if self.handle is not None:
+            self.handle.cancel()
+        if self.at_exit is not None:
+            self.at_exit()
+
+
+class _Origin(NamedTuple):
+    """A reading of the clock, or the end of a timer."""
+
+    time_s: float  # on the loop's clock
+    since_s: float  # when the function has read or set it
+    alarm: Alarm
+    noted_ms: int  # its time in an earlier activation, or 0
+
+
+class Timers:
+    """The timers of one activation."""
+
+    def __init__(
+        self, activation: Activation, time: Callable[[], float], wake: Callable[[], None]
+    ) -> None:
+        """`time` is the loop's real clock. `wake` lets the activation decide again."""
+        self._activation = activation
+        self._loop = asyncio.get_running_loop()
+        self._time = time
+        self._wake = wake
+        self._pending: dict[Wait, Timer] = {}
+        self.sleeping: set[object] = set()  # futures of `asyncio.sleep`
+        self._origins: deque[_Origin] = deque(maxlen=_ORIGINS_MAX)  # the last used one first
+        self._readings = 0
+        self._last_s = 0.0
+        self._is_relative = False  # whether `asyncio.timeout` has just computed a time
+
+    # Timers
+
+    def start(
+        self,
+        task: Task,
+        when: float,
+        call: tuple[Any, ...],
+        context: Context | None,
+        caller: FrameType,
+        delay_s: float | None,
+    ) -> Timer | None:
+        """Start a timer. Returns None for other timers of libraries: they must not wake runs."""
+        activation = self._activation
+        kind = _KINDS.get(getattr(call[0], "__module__", ""))
+        if kind is None and not self._is_users(caller):
+            return None
+        task.handles_error()
+        wait = Wait(For.TIMER, task, is_spared=True, alarm=task.alarm(kind or "call"))
+        now_ms = activation.world.now_ms
+        if delay_s is None:
+            wait.length_ms = self._length_until(when, wait, now_ms)
+        else:
+            wait.length_ms = _ms_of(max(delay_s, 0))
+        wait.until_ms = now_ms + wait.length_ms
+        timer = self._pending[wait] = Timer(self, wait, when, call, context or copy_context())
+        if kind == "sleep":
+            wait.future = call[1]
+            self.sleeping.add(wait.future)
+        activation.order.ask(wait, activation.clock_ms)
+        if kind == "timeout":
+            timer.at_exit = enter_wait_for(task, caller)
+        return timer
+
+    def _length_until(self, when: float, wait: Wait, now_ms: int) -> int:
+        """The ms until an absolute time. After a replay, that time may lie in the past."""
+        found, real_s = self._origin_of(when), self._time()
+        self._is_relative = False
+        if found is None:
+            self._add_origin(when, real_s, wait.alarm)
+            return max(_ms_of(when - max(real_s, self._last_s)), 0)
+        origin, after_ms = found
+        wait.origin = origin.alarm, after_ms
+        if origin.noted_ms:
+            return origin.noted_ms + after_ms - now_ms
+        return round(1000 * (when - real_s))
+
+    def drop(self, wait: Wait) -> None:
+        """Remove a timer that has not fired."""
+        self._remove(wait)
+        self._activation.order.drop(wait, self._activation.clock_ms)
+        self._wake()
+
+    def fire(self, wait: Wait) -> None:
+        """Schedule the callback of a timer. In a replay, its real time has not come."""
+        if wait not in self._pending:
+            return
+        timer = self._remove(wait)
+        call, owner = timer.call, getattr(timer.call[0], "__self__", None)
+        if getattr(call[0], "__qualname__", "") == "CancelScope._timeout":
+            # anyio reads the clock again, here and in `fail_after`.
+            call = setattr, owner, "deadline", min(timer.when(), self._time()) - _FRACTION_S / 2
+        timer.handle = self._loop.call_soon(*call, context=timer.context)
+        if timer.at_exit is not None:  # a timeout that fires drops its handle, and needs it again
+            self._loop.call_soon(setattr, owner, "_timeout_handler", timer, context=timer.context)
+
+    def release(self) -> None:
+        """Make all timers real ones. A library's background task may own one."""
+        for wait in [*self._pending]:
+            timer = self._remove(wait)
+            left_s = max((wait.until_ms or 0) - self._activation.world.now_ms, 0) / 1000
+            timer.handle = self._loop.call_later(left_s, *timer.call, context=timer.context)
+
+    def _remove(self, wait: Wait) -> Timer:
+        timer = self._pending.pop(wait)
+        timer.wait = None
+        self.sleeping.discard(wait.future)
+        return timer
+
+    # The clock
+
+    def read(self, task: Task, real_s: float, caller: FrameType) -> float:
+        """Return the loop's time to a caller in the function."""
+        module, name = str(caller.f_globals.get("__name__")), caller.f_code.co_qualname
+        if name in _CHECKS:
+            return self._before_deadline(caller, real_s)
+        is_timeout = module == "asyncio.timeouts"
+        if not is_timeout and not module.startswith("anyio.") and not self._is_users(caller):
+            return real_s
+        self._is_relative = is_timeout
+        self._readings += 1  # some loops count whole milliseconds
+        own_s = real_s + self._readings % _FRACTIONS * _FRACTION_S
+        self._last_s = max(own_s, self._last_s + _FRACTION_S)
+        if not is_timeout:
+            alarm = task.alarm("clock")
+            self._add_origin(self._last_s, self._last_s, alarm)
+            self._activation.order.read_clock(alarm, self._activation.world.now_ms)
+        return self._last_s
+
+    def _before_deadline(self, caller: FrameType, real_s: float) -> float:
+        """The time for a timeout that looks whether its deadline has passed.
+
+        If so, it would skip its timer. Then a replay could not tell when it has fired.
+        """
+        variables = caller.f_locals
+        when = variables["when"] if "when" in variables else variables["self"].deadline
+        now_s = max(real_s, self._last_s)
+        found = self._origin_of(when) if when <= now_s else None
+        return when - 1e-6 if found is not None and found[0].since_s < when else now_s
+
+    def _add_origin(self, time_s: float, since_s: float, alarm: Alarm | None) -> None:
+        if alarm is not None and isfinite(time_s):
+            noted_ms = self._activation.journal.deadlines.get(alarm, 0)
+            self._origins.appendleft(_Origin(time_s, since_s, alarm, noted_ms))
+
+    def _origin_of(self, when: float) -> tuple[_Origin, int] | None:
+        """Find the origin of a time, and the ms since then."""
+        if self._is_relative or not abs(when - self._last_s) < _DELAY_MAX_S:
+            return None
+        for one in self._origins:
+            tenths = round(10 * (when - one.time_s))
+            if abs(one.time_s + tenths / 10 - when) <= min(4 * ulp(when), _FRACTION_S / 4):
+                self._origins.remove(one)
+                self._origins.appendleft(one)
+                return one, 100 * tenths
+        return None
+
+    def _is_users(self, frame: FrameType) -> bool:
+        """Whether a frame is of the function's own package, or of code that is not installed."""
+        package = str(frame.f_globals.get("__name__")).partition(".")[0]
+        if package == "ritornello" or package in sys.stdlib_module_names:
+            return False
+        own = str(getattr(self._activation.definition.call, "__module__", "")).partition(".")[0]
+        return package == own or "-packages" not in frame.f_code.co_filename
+
+
+def _ms_of(seconds: float) -> int:
+    return ceil(1000 * max(min(seconds, _DELAY_MAX_S), -_DELAY_MAX_S) - 1e-3)

@@ -1,0 +1,85 @@
+"""Finds the errors that have ended tasks, and that the function has not read.
+
+asyncio has a flag for that. But `Task.cancel` clears it, and so does `asyncio.wait` when it looks
+for the first exception. After these, an error is read once it is raised again, or once the
+function itself calls `exception`.
+"""
+
+import asyncio
+import sys
+from collections.abc import Callable, Iterator
+from functools import partial
+from types import TracebackType
+from typing import Any, NamedTuple
+
+
+class _Skimmed(NamedTuple):
+    """An error whose flag is cleared, although nobody has read it."""
+
+    traceback: TracebackType | None  # changes when the error is raised
+    is_cancelled: bool
+
+
+class Unread:
+    """Watches the tasks of a function, from its first error on."""
+
+    def __init__(self) -> None:
+        self._tasks: dict[asyncio.Task[Any], _Skimmed | None] = {}
+        self.of_steps: dict[int, BaseException] = {}  # errors that the function has got, by id
+
+    def watch(self, task: asyncio.Task[Any]) -> None:
+        """Add a task."""
+        self._tasks[task] = None
+        own: Any = task
+        own.cancel = partial(self._cancel, task, task.cancel)
+        own.exception = partial(self._exception, task, task.exception)
+
+    def _skim(self, task: asyncio.Task[Any], *, is_cancelled: bool) -> None:
+        if (error := self.error_of(task)) is not None:
+            self._tasks[task] = _Skimmed(error.__traceback__, is_cancelled)
+
+    def _cancel(
+        self, task: asyncio.Task[Any], cancel: Callable[..., bool], msg: object = None
+    ) -> bool:
+        self._skim(task, is_cancelled=True)
+        return cancel(msg)
+
+    def _exception(self, task: asyncio.Task[Any], exception: Callable[[], Any]) -> Any:  # noqa: ANN401
+        caller, skimmed = sys._getframe(1), self._tasks.get(task)  # noqa: SLF001 - as `logging` does
+        is_asyncio = caller.f_globals.get("__name__") == "asyncio.tasks"
+        if is_asyncio and caller.f_code.co_qualname.startswith("_wait."):
+            self._skim(task, is_cancelled=skimmed is not None and skimmed.is_cancelled)
+        # After `cancel`, a `gather` only waits for the end of the tasks.
+        elif skimmed is not None and not (is_asyncio and skimmed.is_cancelled):
+            self._tasks[task] = None
+        return exception()
+
+    def error_of(self, task: asyncio.Task[Any]) -> BaseException | None:
+        """The error of a task, if it is unread."""
+        error: BaseException | None = getattr(task, "_exception", None)
+        skimmed = self._tasks.get(task)
+        if error is not None and skimmed is not None:
+            return error if error.__traceback__ is skimmed.traceback else None
+        return error if getattr(task, "_log_traceback", False) else None
+
+    def from_steps(self) -> Iterator[Exception]:
+        """The unread errors that come from steps, in the order of their tasks."""
+        for task in [one for one in self._tasks if one.done()]:
+            error = self.error_of(task)
+            if error is None:
+                del self._tasks[task]
+            elif isinstance(error, Exception) and not self.of_steps.keys().isdisjoint(
+                map(id, _causes_of(error))
+            ):
+                yield error
+
+
+def _causes_of(error: BaseException | None) -> Iterator[BaseException]:
+    """An error, the errors in its group, and those that have led to them."""
+    left, seen = [error], set()
+    while left:
+        if (one := left.pop()) is not None and id(one) not in seen:
+            seen.add(id(one))
+            yield one
+            left += [one.__cause__, one.__context__]
+            left += one.exceptions if isinstance(one, BaseExceptionGroup) else ()

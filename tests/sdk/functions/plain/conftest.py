@@ -1,0 +1,8 @@
+import pytest
+
+import ritornello
+
+
+@pytest.fixture
+def app() -> ritornello.App:
+    return ritornello.App()

@@ -1,0 +1,306 @@
+"""A cancellation reaches the function wherever it waits, and no clean-up is skipped in silence."""
+
+import asyncio
+from contextlib import asynccontextmanager, contextmanager, suppress
+
+import anyio
+import pytest
+
+import ritornello.sync
+from ritornello import Cancelled
+from ritornello.errors import RunParked, SessionNotFound
+
+DAY_S = 86_400
+
+
+async def listening(app, wait):
+    """Wait beside a task that listens, so that the run leaves its worker."""
+    listener = asyncio.create_task(app.receive("never"))
+    try:
+        await wait
+    finally:
+        listener.cancel()
+
+
+async def in_group(*calls):
+    async with asyncio.TaskGroup() as group:
+        for one in calls:
+            group.create_task(one)
+
+
+async def in_body_of_group(app):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(asyncio.sleep(DAY_S))
+        await app.receive("never")
+
+
+async def race(*calls):
+    tasks = [*map(asyncio.create_task, calls)]
+    await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    for one in tasks:
+        one.cancel()
+
+
+async def race_and_go_on(app):
+    await race(app.receive("paid"), app.sleep("1d"))
+    await app.step(str, "ship")
+
+
+async def in_anyio_group():
+    try:
+        async with anyio.create_task_group() as group:
+            group.start_soon(anyio.sleep, DAY_S)
+    except BaseExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+
+
+async def each_completed(*calls):
+    for one in asyncio.as_completed(calls):
+        await one
+
+
+WAITS = {
+    "event": lambda app: listening(app, asyncio.Event().wait()),
+    "queue": lambda app: listening(app, asyncio.Queue().get()),
+    "semaphore": lambda app: listening(app, asyncio.Semaphore(0).acquire()),
+    "anyio event": lambda app: listening(app, anyio.Event().wait()),
+    "nap": lambda _: asyncio.sleep(DAY_S),
+    "gather": lambda _: asyncio.gather(asyncio.sleep(DAY_S), return_exceptions=True),
+    "wait_for": lambda _: asyncio.wait_for(asyncio.sleep(DAY_S), 2 * DAY_S),
+    "shield": lambda _: asyncio.shield(asyncio.sleep(DAY_S)),
+    "group": lambda app: in_group(app.receive("never"), app.sleep("1d")),
+    "group of naps": lambda _: in_group(asyncio.sleep(DAY_S), asyncio.Event().wait()),
+    "body of a group": in_body_of_group,
+    "anyio group": lambda _: in_anyio_group(),
+    "race": lambda app: race(app.receive("paid"), app.sleep("1d")),
+    "race of naps": lambda _: race(asyncio.sleep(DAY_S), asyncio.sleep(2 * DAY_S)),
+    "race and go on": race_and_go_on,
+    "as_completed": lambda _: each_completed(asyncio.sleep(DAY_S)),
+}
+
+
+@pytest.mark.parametrize("way", WAITS)
+@pytest.mark.parametrize("cause", ["cancel", "deadline"])
+async def test_a_cancellation_reaches_each_wait(app, ritornello_server, way, cause):
+    done = []
+
+    @app.function(undo=True, attempts=1, deadline="1h" if cause == "deadline" else None)
+    async def book() -> None:
+        await app.step(done.append, "reserve")
+        try:
+            await WAITS[way](app)
+        except Cancelled:
+            await asyncio.sleep(120)  # the undoing is replayed, and is not interrupted
+            await app.step(done.append, "release")
+            await app.sleep("1m")
+            raise
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance("30m")
+        if cause == "cancel":
+            await run.cancel()
+        await running.advance("34m")
+        assert done == ["reserve", "release"]
+        with pytest.raises(SessionNotFound if cause == "cancel" else RunParked) as raised:
+            await run.result(timeout=0)
+    assert cause == "cancel" or "deadline" in str(raised.value)
+
+
+@pytest.mark.parametrize("way", ["event", "future"])
+async def test_a_cancellation_reaches_a_run_that_stays_on_its_worker(
+    app, ritornello_server, monkeypatch, way
+):
+    monkeypatch.setattr("ritornello.functions.core.order._IO_MS", 0)
+    has_begun, done = asyncio.Event(), []
+
+    @app.function(undo=True)
+    async def book() -> None:
+        await app.step(has_begun.set)
+        try:
+            await (asyncio.Event().wait() if way == "event" else asyncio.Future())
+        finally:
+            await app.step(done.append, "release")
+
+    async with ritornello_server.run(app):
+        run = await book.start()
+        await has_begun.wait()
+        await run.cancel()
+        with pytest.raises(SessionNotFound):
+            await run.result()
+    assert done == ["release"]
+
+
+async def test_a_cancelled_run_leaves_a_shared_lock_to_the_others(app, ritornello_server):
+    lock, waiting = asyncio.Lock(), asyncio.Queue()
+
+    @app.function(undo=True)
+    async def pack() -> str:
+        await app.step(waiting.put_nowait, None)
+        async with lock:
+            return "packed"
+
+    async with ritornello_server.run(app), lock, ritornello_server.client() as client:
+        runs = []
+        for _ in range(2):
+            runs.append(await pack.start())
+            await waiting.get()
+        await runs[0].cancel()
+        with suppress(SessionNotFound):
+            await client.get(runs[0].id, wait=30)
+        lock.release()
+        assert await runs[1].result() == "packed"
+        await lock.acquire()
+
+
+@pytest.mark.parametrize("way", ["receive", "nap"])
+@pytest.mark.parametrize("together", [asyncio.gather, in_group, race])
+async def test_each_task_undoes_its_steps_before_the_run_ends(
+    app, ritornello_server, way, together
+):
+    done = []
+
+    async def seat(name):
+        await app.step(done.append, f"reserve {name}")
+        try:
+            await (app.receive("paid") if way == "receive" else asyncio.sleep(DAY_S))
+        except Cancelled:
+            await app.sleep({"a": "1m", "b": "2m"}[name])
+            await app.step(done.append, f"release {name}")
+            raise
+
+    @app.function(undo=True, attempts=1)
+    async def book() -> None:
+        await together(app.receive("never"), seat("a"), seat("b"))
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        with pytest.raises(SessionNotFound):
+            await run.result()
+    assert done == ["reserve a", "reserve b", "release a", "release b"]
+
+
+async def test_a_try_that_follows_a_race_is_still_entered(app, ritornello_server):
+    @app.function(undo=True)
+    async def book() -> str:
+        tasks = [asyncio.create_task(app.receive(one)) for one in "ab"]
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        try:
+            await app.step(str, "ship")
+        except Cancelled:
+            return await app.step(str, "released")
+        return "shipped"
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        assert await run.result() == "released"
+
+
+async def test_a_refund_in_an_except_block_is_not_interrupted(app, ritornello_server):
+    done = []
+
+    @app.function(undo=True, deadline="1h")
+    async def book() -> None:
+        try:
+            int("declined")
+        except ValueError:
+            await asyncio.sleep(2 * 3600)
+            await app.step(done.append, "refund")
+
+    async with ritornello_server.run(app):
+        await (await book.start()).result()
+    assert done == ["refund"]
+
+
+async def test_a_group_keeps_its_other_errors(app, ritornello_server):
+    async def seat():
+        try:
+            await app.receive("paid")
+        finally:
+            int("the undoing has a bug")
+
+    @app.function(undo=True, attempts=1)
+    async def book() -> None:
+        await in_group(app.receive("never"), seat())
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        with pytest.raises(RunParked, match="the undoing has a bug"):
+            await run.result()
+
+
+async def test_a_cancellation_in_an_exception_group_is_logged(app, ritornello_server, caplog):
+    @app.function(undo=True)
+    async def book() -> None:
+        async with anyio.create_task_group() as group:
+            group.start_soon(lambda: app.receive("paid"))
+
+    async with ritornello_server.run(app):
+        run = await book.start()
+        await run.cancel()
+        with pytest.raises(SessionNotFound):
+            await run.result()
+    assert "write `except*`" in caplog.text
+
+
+@pytest.mark.parametrize("always", [False, True])
+@pytest.mark.parametrize("way", ["async with", "with", "finally"])
+async def test_a_clean_up_after_the_last_step_is_done_or_logged(
+    app, ritornello_server, caplog, way, always
+):
+    done, blocking = [], app.sync
+
+    def cancel_own_run() -> None:
+        run = ritornello.current_run()
+        with ritornello_server.sync_client() as client:
+            client.send(run.id, "ritornello.cancel")
+        while way != "async with" and not run.is_cancelled:
+            pass
+
+    async def last_step() -> None:
+        await asyncio.to_thread(cancel_own_run)
+        while not ritornello.current_run().is_cancelled:  # noqa: ASYNC110 - as the manual says
+            await asyncio.sleep(0.001)
+
+    @asynccontextmanager
+    async def machine():
+        try:
+            yield
+        finally:
+            await app.step.options(always=always)(done.append, "delete vm")
+
+    @contextmanager
+    def blocking_machine():
+        yield
+        blocking.step.options(always=always)(done.append, "delete vm")
+
+    @app.function(undo=True)
+    async def build() -> None:
+        async with machine():
+            await app.step(last_step)
+        await app.step(done.append, "publish")
+
+    @blocking.function(undo=True)
+    def build_blocking() -> None:
+        if way == "with":
+            with blocking_machine():
+                blocking.step(cancel_own_run)
+        else:
+            try:
+                blocking.step(cancel_own_run)
+            finally:
+                blocking.step.options(always=always)(done.append, "delete vm")
+        blocking.step(done.append, "publish")
+
+    async with ritornello_server.run(app):
+        run = await (build if way == "async with" else build_blocking.aio).start()
+        with pytest.raises(SessionNotFound):
+            await run.result()
+    assert done == ["delete vm"] * always
+    assert caplog.text.count("write app.step.options(always=True)") == (not always)
