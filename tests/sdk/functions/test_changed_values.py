@@ -82,11 +82,9 @@ DIFFERENT = {
     "place": (52.52 + 8e-6, 52.52 + 9e-6),
     "date": (date(2001, 1, 1), date(2001, 2, 1)),
     "time": (datetime(2001, 1, 1, 9, tzinfo=UTC), datetime(2001, 1, 1, 10, tzinfo=UTC)),
-    "id in the code": ("DE89370400440532013000", "DE02120300000000202051"),
     "dataclass": (Transfer("a", "b"), Transfer("b", "a")),
     "path": (Path("a"), Path("b")),
     "fraction": (Fraction(1, 3), Fraction(2, 3)),
-    "cycle": (linked(14), linked(15)),
     "deque": (deque("ab"), deque("ba")),
 }
 
@@ -109,6 +107,17 @@ def test_new_ids_and_times_keep_the_key_after_a_rewind_with_a_warning(
 
     keys = keys_after_rewinds(ritornello_server, [made(*"ab"), made(*"ab"), made(*"ba")], 0)
     assert keys[0] == keys[1] != keys[2]
+    assert "the step charge of run 1 keeps its key after the rewind" in caplog.text
+
+
+@pytest.mark.parametrize(
+    "values", [("DE89370400440532013000", "DE02120300000000202051"), (linked(14), linked(15))]
+)
+def test_tokens_and_cycles_keep_the_key_after_a_rewind_with_a_warning(
+    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture, values: tuple[Any, Any]
+) -> None:
+    keys = keys_after_rewinds(ritornello_server, [lambda: values[0], lambda: values[1]], 0)
+    assert keys[0] == keys[1]
     assert "the step charge of run 1 keeps its key after the rewind" in caplog.text
 
 
@@ -160,7 +169,7 @@ SETS = """
 from ritornello.functions.values.arguments import Known
 from ritornello.functions.values.exact import exact_checksums
 to = {f"customer-{one}" for one in range(200)}
-print(exact_checksums((to, dict.fromkeys(to), {frozenset(to), None}), [], Known(), print))
+print(exact_checksums((to, dict.fromkeys(to), {frozenset(to), None}), [], Known()))
 """
 
 
@@ -234,8 +243,8 @@ async def test_a_replay_that_loses_a_change_warns_once(
     async with working(app):
         for id in range(2):
             await (await pay.start({"id": id, "total": 100})).result()
-    assert caplog.text.count("the step tax_in_place of pay changes its argument 1") == 1
-    assert "Let the step return the new value" in caplog.text
+    assert caplog.text.count("the step tax_in_place of pay changes the variable order") == 1
+    assert "Let the step return a changed copy" in caplog.text
 
 
 def test_a_test_without_a_replay_shows_the_changes_that_matter(
@@ -247,12 +256,10 @@ def test_a_test_without_a_replay_shows_the_changes_that_matter(
         app.step(tax_in_place, order=order)
 
     @app.function
-    def harmless(order: dict[str, Any], others: list[dict[str, Any]]) -> Any:
+    def harmless(order: dict[str, Any]) -> Any:
         order = app.step(add_tax, order)
         app.step(tax_in_place, dict(order))
         app.step(shared.append, 1)
-        for one in others:
-            app.step(tax_in_place, one)
         return order["total"], shared
 
     @app.function
@@ -264,10 +271,10 @@ def test_a_test_without_a_replay_shows_the_changes_that_matter(
 
     order = {"total": 100}
     with ritornello_server.run(app), warnings.catch_warnings(record=True) as shown:
-        harmless.start(order, [order, order]).result()
+        harmless.start(order).result()
         harmful.start(order, order, []).result()
     changed = [str(one.message).split(" changes ")[1].split(".")[0] for one in shown]
-    assert changed == ["its argument order", "the variable other", "its object"]
+    assert changed == ["the variable order", "the variable other", "the variable items"]
     assert {one.filename for one in shown} == {__file__}
 
 

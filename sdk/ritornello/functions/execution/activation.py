@@ -174,9 +174,8 @@ class Work(msgspec.Struct, eq=False):
         """Add the `variant` to the record. Call this before the step can change its arguments."""
         record, activation = self.record, self.activation
         if record.name is None and record.variant is None and (self.values or self.before):
-            around = surroundings_in(self.before or {})
-            function = activation.definition.call
-            checksums = exact_checksums(self.values, around, activation.known, function)
+            state = surroundings_in(self.before or {})
+            checksums = exact_checksums(self.values, state, activation.known)
             number, self._is_doubtful = activation.journal.variant_of(record, checksums)
             self.record = replace(record, variant=(*checksums, number))
 

@@ -17,6 +17,7 @@ A step's key depends on mutable values too, unless a step has changed them: see 
 """
 
 import re
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import fields
@@ -60,8 +61,8 @@ class Known:
 
     def __init__(self) -> None:
         # Values that steps have changed, by id, each with a checksum of those steps' calls
-        self._changed: dict[int, tuple[object, int]] = {}
-        self.edits: list[Edit] = []
+        self.changed: dict[int, tuple[object, int]] = {}
+        self.edits: deque[Edit] = deque(maxlen=100)  # or a long loop would take quadratic time
         self._unread: list[bytes | msgspec.Raw] = []
         self._found: set[str] = set()
 
@@ -80,7 +81,7 @@ class Known:
 
         The step's recorded `call` stands for the value from now on, and tells it from others.
         """
-        changed = self._changed
+        changed = self.changed
         found = {
             id(one): (one, crc32(call, changed.get(id(one), (one, 0))[1]))
             for one, _ in contents
@@ -98,14 +99,14 @@ class Known:
 
     def text_of(self, value: Any) -> str:  # noqa: ANN401 - of any type
         """Return a value as JSON. If steps have changed a part of it, name their calls instead."""
-        for one, _ in contents_of(value) if self._changed else ():
+        for one, _ in contents_of(value) if self.changed else ():
             if name := self.name_of(one):
                 return f"{type(value).__qualname__} {name}"
         return _json_of(value)
 
     def name_of(self, value: object) -> str:
         """Name the calls of the steps that have changed a value. Empty if there are none."""
-        changed = self._changed.get(id(value))
+        changed = self.changed.get(id(value))
         return "" if changed is None else f"x{changed[1]:x}"  # unlike an id or a time
 
     def end_of(self, text: str) -> int:
@@ -154,14 +155,14 @@ def arguments_of(
         return Arguments(found)
     values = (*args, *kwargs.values(), *captured)
     if known.edits:
-        values = as_in_replay(values, known.edits, known.name_of)
+        values = as_in_replay(values, known.edits, known.changed)
     text, end = ",".join(map(known.text_of, values)), _TEXT_CHARS
     if len(text) > end:
         text = _with_sorted_sets(text, values)
         end = known.end_of(text)
     data, exact = _sorted_checksum(known.without_new(text, end)), _sorted_checksum(text)
     amounts = _amounts_in(text) if "." in text else 0
-    return Arguments(found, data, exact, amounts, (args, kwargs, captured))
+    return Arguments(found, data, exact, amounts, (*args, *sorted(kwargs.items()), *captured))
 
 
 def _with_sorted_sets(text: str, values: tuple[Any, ...]) -> str:

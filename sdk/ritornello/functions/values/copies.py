@@ -4,64 +4,55 @@ A replay skips the step, so there the copy is one of the unchanged value. A late
 same key in both cases. So its checksums are computed from what a replay would pass.
 """
 
-from collections.abc import Callable
+from collections.abc import Container, Iterator, Reversible
 from contextlib import suppress
 from operator import is_
-from typing import Any, NamedTuple
+from typing import Any
 
 from ritornello.functions.values.mutations import Contents
 from ritornello.functions.values.readers import write
 
 _ITEMS_MAX = 100  # keys do not depend on the items of longer dicts and lists
-_DEPTH_MAX = 4
-_EDITS_MAX = 100  # only the latest ones count, or a long loop would take quadratic time
+_DEPTH_MAX = 5
 _MISSING = object()
 
-
-class Edit(NamedTuple):
-    """Shallow copies of a dict or list, from before and after a step."""
-
-    before: Any
-    after: Any
+Edit = tuple[Any, Any]  # shallow copies of a dict or list, from before and after a step
 
 
-def edits_in(before: Contents, result: bytes) -> list[Edit]:
+def edits_in(before: Contents, result: bytes) -> Iterator[Edit]:
     """Find what a step has just changed.
 
     If it has also returned a value, a copy is probably one of that result, which a replay has too.
     """
-    found = []
     for one, items in before:
         if type(one) in {dict, list} and items and 0 < len(one) <= _ITEMS_MAX:
             with suppress(Exception):  # of any class
-                was = (
-                    dict(zip(items[::2], items[1::2], strict=True)) if type(one) is dict else items
-                )
+                pairs = zip(items[::2], items[1::2], strict=True)
+                was = dict(pairs) if type(one) is dict else items
                 is_same = len(was) == len(one) and _is_copy(one, was)
                 if not is_same and not (result[:1] in b"{[" and write(one) in result):
-                    found.append(Edit(was, one.copy()))
-    return found
+                    yield was, one.copy()
 
 
 def as_in_replay(
     value: Any,  # noqa: ANN401 - of any type
-    edits: list[Edit],
-    name_of: Callable[[object], str],
+    edits: Reversible[Edit],
+    changed: Container[int],
     depth: int = 0,
 ) -> Any:  # noqa: ANN401
-    """Undo the edits in the copies that a value contains. Values with a name are no copies."""
+    """Undo the edits in the copies that a value contains. `changed` has the originals, by id."""
     kind = type(value)
-    if kind not in {dict, list, tuple} or name_of(value):
+    if kind not in {dict, list, tuple} or id(value) in changed:
         return value
     if len(value) > _ITEMS_MAX or depth > _DEPTH_MAX:
         return value
-    for before, after in reversed(edits[-_EDITS_MAX:]):
+    for before, after in reversed(edits):
         if type(after) is kind and _is_copy(value, after):
             added = {key: value[key] for key in value if key not in after} if kind is dict else None
             value = before if added is None else before | added
     if kind is dict:
-        return {key: as_in_replay(one, edits, name_of, depth + 1) for key, one in value.items()}
-    return kind(as_in_replay(one, edits, name_of, depth + 1) for one in value)
+        return {key: as_in_replay(one, edits, changed, depth + 1) for key, one in value.items()}
+    return kind(as_in_replay(one, edits, changed, depth + 1) for one in value)
 
 
 def _is_copy(value: Any, of: Any) -> bool:  # noqa: ANN401 - two dicts, or two lists

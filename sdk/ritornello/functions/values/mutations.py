@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 _ITEMS_MAX = 2_000  # of one value: a key covers only its beginning
-_LEAVES = frozenset((str, int, float, bool, bytes, type(None)))
+LEAVES = frozenset((str, int, float, bool, bytes, type(None)))
 _COLLECTIONS = (list, tuple, set, frozenset)
 
 Contents = list[tuple[Any, list[Any]]]
@@ -33,7 +33,7 @@ def contents_of(value: Any) -> Contents:  # noqa: ANN401 - of any type
         except Exception:  # noqa: BLE001 - of any class, and it must not fail a step that is done
             listed = []
         found.append((one, listed))
-        left += [each for each in reversed(listed) if type(each) not in _LEAVES]
+        left += [each for each in reversed(listed) if type(each) not in LEAVES]
         room -= len(listed) + 1
     return found
 
@@ -75,7 +75,7 @@ def reachable_by(step: "partial[Any]") -> dict[str, Contents]:
     """Find what a step may change: its arguments, its object, and the variables of its closure."""
     found = {}
     for name, value in _values_of(step):
-        if type(value) not in _LEAVES and (contents := contents_of(value)):
+        if type(value) not in LEAVES and (contents := contents_of(value)):
             found[str(name)] = contents
     return found
 
@@ -107,7 +107,7 @@ def surroundings_in(reachable: dict[str, Contents]) -> list[Any]:
         for container, items in contents
         if not issubclass(type(container), set | frozenset)  # each process has its own order
         for one in items
-        if type(one) in _LEAVES
+        if type(one) in LEAVES
     ]
 
 
