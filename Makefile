@@ -68,6 +68,10 @@ ALL ?=
 test-earlier: $(STAMP) ## Run the public tests of earlier releases against today's code (needs git)
 	$(BIN)/python -m tests.earlier $(if $(filter 1 yes true,$(ALL)),--all)
 
+.PHONY: test-cpython
+test-cpython: $(STAMP) ## Run the interpreter's own tests of asyncio as functions, with a replay
+	$(BIN)/python -m tests.cpython
+
 .PHONY: test-release
 test-release: ## Run everything, on each version of Python, before a version is raised (hours)
 	.ci/release

@@ -11,6 +11,18 @@ python_of() {
     echo "$folder/bin/python"
 }
 
+# Whether an interpreter has CPython's tests of asyncio. Those of conda-forge do not.
+has_cpython_tests() { "$1" -c 'import test.test_asyncio' 2>/dev/null; }
+
+# Like `python_of`, but prefers an interpreter with these tests, such as one that pyenv has built.
+python_with_tests_of() {
+    local python
+    for python in $(type -aP "python$1") "${PYENV_ROOT:-$HOME/.pyenv}/versions/$1".*/bin/python; do
+        ! has_cpython_tests "$python" || { echo "$python"; return; }
+    done
+    python_of "$1"
+}
+
 # Puts SeaweedFS, an S3 server, on the PATH. Installs it from conda-forge if the machine does not have it.
 find_seaweedfs() {
     local folder="${XDG_CACHE_HOME:-$HOME/.cache}/ritornello/seaweedfs"
