@@ -70,7 +70,12 @@ class _Turn(asyncio.Future[None]):
 class TaskActivation(Activation):
     """An activation of an `async def`."""
 
+    _main: asyncio.Task[Any] | None = None
+    _is_simple = True  # whether the function has had one task, and no timer
+    _is_inline = False  # whether that task drives now
+    is_stirred = False
     # Few functions need these, so they are made when needed.
+    _threads: asyncio.Semaphore | None = None
     _timers: Timers | None = None
     _unread: Unread | None = None
     _cancellation: Cancellation | None = None
@@ -81,17 +86,13 @@ class TaskActivation(Activation):
         super().__init__(world, definition, journal)
         self._loop = asyncio.get_running_loop()
         self._watched = WatchedLoop.of(self._loop)
-        self._main: asyncio.Task[Any] | None = None
+        self._gets_cancelled = definition.can_undo or self.deadline_ms is not None
         self._tasks: dict[asyncio.Task[Any], Context] = {}  # of the function, besides `_main`
         self._steps: dict[Wait, asyncio.Task[None]] = {}
         self._waiting: dict[Wait, None] = {}  # waits with a future
         self._calls: list[tuple[Coroutine[Any, Any, Any], str]] = []
         self._alarms: list[asyncio.Future[None]] = []  # of drivers that are idle
-        self._is_simple = True  # whether the function has had one task, and no timer
-        self._is_inline = False  # whether that task drives now
         self._reporting: set[asyncio.Task[None]] = set()  # they record slow steps
-        self._threads: asyncio.Semaphore | None = None  # made for the first step in a thread
-        self.is_stirred = False
 
     # The worker's task
 
@@ -113,11 +114,12 @@ class TaskActivation(Activation):
         finally:
             self.world.watch_mail(None)
             if self._timers is not None:
-                self._timers.release()
+                self._timers, timers = None, self._timers
+                timers.release()
             if self._waiting or self._steps or self._tasks or not main.done():
                 await self._cancel_all(main)
             # These refer to this object, so its data would stay until the next garbage collection.
-            self._main = self._context = self._timers = None
+            self._main = self._context = None
         try:
             raised = self._end_of(main)
             if self._unread is not None:
@@ -151,7 +153,7 @@ class TaskActivation(Activation):
         has_ended = False
         while True:
             if self._is_inline or (self._is_simple and not main.done() and self.is_open):
-                await self._stand_by(main)
+                await (self._stand_by(main) if self._gets_cancelled else self._idle(None))
                 continue
             if self._is_simple and self.is_blank:
                 return
@@ -165,19 +167,23 @@ class TaskActivation(Activation):
                 return
             await self._perform(decision)
 
+    @property
+    def _may_be_cancelled(self) -> bool:
+        has_time = self._order is not None and self._order.cancel_ms is not None
+        return has_time or self.deadline_ms is not None or self.world.has_mail
+
     async def _stand_by(self, main: asyncio.Task[Any]) -> None:
-        """Wait while the function's only task drives the run."""
-        can_undo = self.definition.can_undo
-        is_elsewhere = not self._is_inline
-        if can_undo and is_elsewhere:
-            await asyncio.sleep(0)
-            if not main.done() and not self._is_inline:  # a cancellation must reach that wait
-                self.expect_anything()
-            return
-        await self._idle(None)
-        if self._is_inline and can_undo and self.world.has_mail:
+        """Wait while the only task of a function that can get `Cancelled` drives the run."""
+        if self._is_inline and self.definition.can_undo and self.world.has_mail:
             with suppress(RitornelloError):  # for `CurrentRun.is_cancelled`
                 await self._read()
+                return
+        if self._is_inline or not self._may_be_cancelled:
+            await self._idle(None)
+            return
+        await asyncio.sleep(0)
+        if not main.done() and not self._is_inline:  # a cancellation must reach that wait
+            self.expect_anything()
 
     def _try_close(self, main: asyncio.Task[Any]) -> bool:
         """Close the function, whose main task has ended. False if other tasks must undo first."""
@@ -336,7 +342,8 @@ class TaskActivation(Activation):
                 return await super().wait(wait)
             finally:
                 self._is_inline = False
-                if self._timers or self._waiting or not self.is_open or self.order.can_undo:
+                is_watched = self._gets_cancelled and self._may_be_cancelled
+                if is_watched or not self._is_simple or self.order.end is not None:
                     self._wake()
         self.expect_anything()
         try:
@@ -413,7 +420,7 @@ class TaskActivation(Activation):
             made = {one: self._start(parent, one, {**how}) for one in listed}
             self._made = (self._made or {}) | made
             return self._made.pop(work)
-        if maker == "TaskGroup.create_task" and self.definition.can_undo:
+        if maker == "TaskGroup.create_task" and self._gets_cancelled:
             unwrap_in(frame.f_locals["self"])
         is_in_timeout = maker == "wait_for" and frame.f_locals["timeout"] > 0
         if is_in_timeout and not numbering.counts_as_task(self):

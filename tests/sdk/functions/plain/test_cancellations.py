@@ -84,7 +84,7 @@ WAITS = {
 async def test_a_cancellation_reaches_each_wait(app, ritornello_server, way, cause):
     done = []
 
-    @app.function(undo=True, attempts=1, deadline="1h" if cause == "deadline" else None)
+    @app.function(attempts=1, **({"undo": True} if cause == "cancel" else {"deadline": "1h"}))
     async def book() -> None:
         await app.step(done.append, "reserve")
         try:
@@ -129,6 +129,16 @@ async def test_a_cancellation_reaches_a_run_that_stays_on_its_worker(
         with pytest.raises(SessionNotFound):
             await run.result()
     assert done == ["release"]
+
+
+async def test_a_deadline_reaches_a_function_without_any_operation(app, ritornello_server):
+    @app.function(deadline=0.05)
+    async def wait() -> None:
+        await asyncio.Event().wait()
+
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked, match="parked"):
+            await (await wait.start()).result()
 
 
 async def test_a_cancelled_run_leaves_a_shared_lock_to_the_others(app, ritornello_server):
