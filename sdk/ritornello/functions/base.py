@@ -266,10 +266,8 @@ class AppBase:
         """
         found = chunk_of(chunk)
         caller = doing.get() or current.get()
-        if caller is None:
-            refuse_elsewhere()
         # Between steps, an earlier activation may have sent it.
-        elif caller is doing.get() or caller.activation.order.is_new:
+        if caller is not None and (caller is doing.get() or caller.activation.order.is_new):
             caller.activation.world.emit(found)
 
     def restart(self, *args: Any, **kwargs: Any) -> NoReturn:  # noqa: ANN401 - of any function

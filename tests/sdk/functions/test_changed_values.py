@@ -247,6 +247,30 @@ async def test_a_replay_that_loses_a_change_warns_once(
     assert "Let the step return a changed copy" in caplog.text
 
 
+def test_a_changed_attribute_of_any_object_is_logged(
+    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = ritornello.sync.App()
+
+    class Invoice:
+        total = 100
+
+    def add_tax(invoice: Invoice) -> None:
+        invoice.total += 19
+
+    @app.function
+    def bill() -> int:
+        invoice = Invoice()
+        app.step(getattr, invoice, "total")
+        app.step(add_tax, invoice)
+        return invoice.total
+
+    with ritornello_server.run(app):
+        bill.start().result()
+    assert caplog.text.count(" of bill changes ") == 1
+    assert "the step add_tax of bill changes the variable invoice" in caplog.text
+
+
 def test_a_test_without_a_replay_shows_the_changes_that_matter(
     ritornello_server: LocalServer,
 ) -> None:

@@ -9,7 +9,7 @@ Sleeps, and waits for messages and other runs, are *durable*. The times are fiel
     other runs                                        stays as long as a replay would take
     durable waits or timers      nothing else         leaves until its next deadline
     durable waits                a lock or I/O        stays a while, leaves, and comes back
-    a long `asyncio.sleep`       a lock               does the same
+    a long `asyncio.sleep`       a lock               stays a minute, leaves, and comes back
     anything else                a lock or I/O        stays
 
 No event tells a run that its lock is free. So it comes back after delays that double. So does a
@@ -66,7 +66,7 @@ def stay_or_leave(run: Lull, pace: Pace, inspect: Inspect) -> Idle | Leave:
     # Otherwise, nothing says that the function can begin again from the top.
     if not is_durable and (outside is Outside.ANYTHING or not any(map(_is_nap, run.waits))):
         return Idle(run.next_ms)
-    return _beside(outside, run, pace, Leave(due_ms, line))
+    return _beside(outside, run, pace, Leave(due_ms, line), is_durable=is_durable)
 
 
 def _is_soon(run: Lull, pace: Pace) -> bool:
@@ -85,12 +85,15 @@ def _is_nap(wait: Wait) -> bool:
     return wait.kind is For.TIMER and wait.alarm is not None and not is_timeout(wait.alarm)
 
 
-def _beside(outside: Outside, run: Lull, pace: Pace, leave: Leave) -> Idle | Leave:
+def _beside(
+    outside: Outside, run: Lull, pace: Pace, leave: Leave, *, is_durable: bool
+) -> Idle | Leave:
     """Decide for a run in which a task waits for a lock or for I/O."""
     idle_ms = max(run.moved_ms - run.written_ms, 0)
     stay_ms = pace.outside_ms
     if outside is Outside.LOCK:
-        stay_ms = min(idle_ms // 4, pace.lock_ms) if pace.comes_back else pace.lock_ms
+        is_brief = pace.comes_back and is_durable  # a sleep may be only a watchdog
+        stay_ms = min(idle_ms // 4, pace.lock_ms) if is_brief else pace.lock_ms
     if run.now_ms < run.moved_ms + stay_ms:
         return Idle(earliest(run.next_ms, run.moved_ms + stay_ms, run.now_ms + _GLANCE_MS))
     back_ms = run.now_ms + max(run.now_ms - run.written_ms, _BACK_MIN_MS)

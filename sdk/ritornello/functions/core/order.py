@@ -877,7 +877,7 @@ class Order:
             noted_ms = self.journal.deadlines.get(wait.alarm)
             if noted_ms:
                 wait.until_ms, is_noted = noted_ms, True
-            elif wait.origin is None or not self.journal.deadlines.get(wait.origin[0]):
+            else:
                 self._waits.unnoted[wait] = None
         if wait.until_ms is not None:
             time_ms = wait.until_ms if is_noted else wait.asked_ms + (wait.length_ms or 0)

@@ -40,8 +40,8 @@ is `asyncio.sleep` after operation 3 of its task, and the numbers count these ca
     {..., "timers": [["2", "3 sleep", 1, 4, 0]]}    four of them fired before this record
     {..., "deadlines": [["2", "3 timeout", 1, 1790000000000]]}
 
-A timer for an absolute time has no deadline of its own. It counts from a reading of the loop's
-clock, such as "3 clock", or from an earlier timer, and `deadlines` has the time of that.
+A timer for an absolute time counts from a reading of the loop's clock, such as "3 clock", or from
+an earlier timer. `deadlines` has the time of that too.
 
 A step names the arguments and variables that it has changed, so that later keys ignore them.
 

@@ -151,9 +151,9 @@ class Unwritten:
                 record = Record(one.record.n, one.record.task, wait=one.record.receive)
                 self.add(Item(replace(record, until=one.until_ms)))
             else:
-                alarm, after_ms = one.origin or (one.alarm, 0)
-                time_ms = self._journal.deadlines[alarm] = (one.until_ms or 0) - after_ms
-                deadlines.append((*alarm, time_ms))
+                deadlines += self._note(one.alarm, one.until_ms or 0)
+                if one.origin is not None:
+                    deadlines += self._note(one.origin[0], (one.until_ms or 0) - one.origin[1])
         waits.unnoted.clear()
         return deadlines
 
@@ -161,11 +161,16 @@ class Unwritten:
         """Return the readings of the clock that an event or a durable wait has followed."""
         is_waiting = leaves or self._waits.listening or self._waits.of(For.SLEEP)
         count = len(self._readings) if is_waiting else self._followed
-        deadlines = self._journal.deadlines
-        found = [one for one in self._readings[:count] if not deadlines.get(one[:3])]
-        deadlines.update((one[:3], one[3]) for one in found)
+        found = [it for one in self._readings[:count] for it in self._note(one[:3], one[3])]
         self._readings, self._followed = self._readings[count:], 0
         return found
+
+    def _note(self, alarm: Alarm, time_ms: int) -> list[Deadline]:
+        """Add a deadline to the journal, and return it, unless it is there already."""
+        if self._journal.deadlines.get(alarm):
+            return []
+        self._journal.deadlines[alarm] = time_ms
+        return [(*alarm, time_ms)]
 
     def _take_items(self) -> tuple[list[Record], bool]:
         """Remove all items. Returns them as records, and whether one of them `is_newer`."""

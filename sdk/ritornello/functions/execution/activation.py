@@ -303,6 +303,10 @@ class Activation(ABC):
     def raises(self, error: BaseException) -> None:  # noqa: B027 - for event loops
         """Note that the function gets the error of a step, or `Cancelled`."""
 
+    def main_frames(self) -> Iterable[FrameType]:
+        """The frames of the main task, if it waits."""
+        return ()
+
     def is_alone(self) -> bool:
         """Whether the caller is the function's only task, and nothing can interrupt it."""
         return self.anew is None

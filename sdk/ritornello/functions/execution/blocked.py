@@ -3,9 +3,12 @@
 asyncio has no public way to tell. A wrong guess costs a delay: see `core.leaving`.
 """
 
+import ast
 import asyncio
 import gc
+import linecache
 from collections.abc import Callable, Iterable, Iterator
+from functools import cache
 from inspect import isasyncgen, iscoroutine
 from types import FrameType
 from typing import Any, NamedTuple
@@ -28,7 +31,7 @@ def outside_of(tasks: Iterable[asyncio.Task[Any]], is_own: IsOwn) -> tuple[Outsi
         future = getattr(task, "_fut_waiter", None)
         if future is not None and _is_inside(future, is_own):
             continue
-        frames = [*_frames_of(task)]
+        frames = [*frames_of(task)]
         outside = _outside_of(future, frames[-1] if frames else None, is_own)
         if outside > found:
             found, line = outside, _line_of(frames)
@@ -71,7 +74,7 @@ def _awaited_in(frame: FrameType) -> list[Any]:
 
 def is_in_wait(task: asyncio.Task[Any], awaited: asyncio.Task[Any]) -> bool:
     """Whether a task is in an `asyncio.wait` for another one."""
-    frames = [*_frames_of(task)][-1:]
+    frames = [*frames_of(task)][-1:]
     return any(one.f_code.co_name == "_wait" and awaited in _awaited_in(one) for one in frames)
 
 
@@ -80,12 +83,31 @@ def handles_cancel(task: asyncio.Task[Any]) -> bool:
     return follows_cancel(_handled_in([*_coroutines_of(task)]))
 
 
+def cleans_up(frame: FrameType) -> bool:
+    """Whether a frame is in a `finally` block, or exits a context manager that is no task group."""
+    code = frame.f_code
+    if str(frame.f_globals.get("__name__")).startswith(("asyncio.", "anyio.", "ritornello.")):
+        return False
+    return code.co_name in {"__exit__", "__aexit__"} or frame.f_lineno in _finally(code.co_filename)
+
+
+@cache
+def _finally(file: str) -> set[int]:
+    """The lines of a file that are in `finally` blocks."""
+    try:
+        nodes = ast.walk(ast.parse("".join(linecache.getlines(file))))
+    except (SyntaxError, ValueError):  # it has changed
+        return set()
+    found = [one for node in nodes for one in getattr(node, "finalbody", ())]
+    return {line for one in found for line in range(one.lineno, one.end_lineno + 1)}
+
+
 class Blocked(NamedTuple):
     """A task that waits for something that is neither an operation nor another task."""
 
     task: asyncio.Task[Any]
     name: str  # of the wait, such as "asyncio.Event.wait"
-    handles_error: bool  # whether it is in an `except` block, or in `finally` after an error
+    cleans_up: bool  # whether it is in an `except` block, or on the way out of any block
 
 
 def blocked_from(
@@ -111,7 +133,8 @@ def blocked_from(
         own = [one for one in awaited if not one.done() and (is_task(one) or is_event(one))]
         left += reversed(own)
         if not own:
-            yield Blocked(task, _name_of(future, frame), handles_error=error is not None)
+            is_tidy = error is not None or any(map(cleans_up, frames_of(task)))
+            yield Blocked(task, _name_of(future, frame), is_tidy)
 
 
 def _gathered_in(future: Any) -> list[Any]:  # noqa: ANN401 - any future
@@ -139,7 +162,7 @@ def _frame_of(coroutine: object) -> FrameType | None:
     return getattr(coroutine, "cr_frame", None) or getattr(coroutine, "ag_frame", None)
 
 
-def _frames_of(task: asyncio.Task[Any]) -> Iterator[FrameType]:
+def frames_of(task: asyncio.Task[Any]) -> Iterator[FrameType]:
     return filter(None, map(_frame_of, _coroutines_of(task)))
 
 

@@ -4,28 +4,25 @@ asyncio knows only its own `CancelledError`. So `gather`, `wait` and task groups
 And when the first task ends with it, they cancel the others, before these have undone their steps.
 """
 
-import ast
 import asyncio
-import linecache
 import logging
 import sys
 from collections.abc import Callable, Iterable
 from contextvars import Context
-from functools import cache, partial
-from types import FrameType
+from functools import partial
 from typing import Any
 
 from ritornello.functions.core.interruptions import Cancelled, found_in
 from ritornello.functions.core.records import Record
 from ritornello.functions.execution.activation import Activation, Task
-from ritornello.functions.execution.blocked import handles_cancel, is_in_wait
+from ritornello.functions.execution.blocked import cleans_up, handles_cancel, is_in_wait
 from ritornello.functions.execution.losses import callers
 from ritornello.functions.execution.unread import Unread
 
 _TIMEOUTS = ("asyncio.timeouts", "anyio.", "async_timeout")
 _SKIPPED = (
-    "%s of run %s is not done, because the run was cancelled (%s, line %d). If it must clean up in "
-    "any case, write app.step.options(always=True)"
+    "%s of run %s raises Cancelled in a clean-up (%s, line %d). For steps that must be done in any "
+    "case, write app.step.options(always=True)"
 )
 _UNSEEN = "run %s was cancelled, and `except Cancelled` in its function was not entered: %s"
 
@@ -194,28 +191,12 @@ def _is_base_error(group: Any, others: list[BaseException], error: BaseException
     return isinstance(error, SystemExit | KeyboardInterrupt)
 
 
-def warn_if_clean_up(activation: Activation, step: Record) -> None:
-    """Warn if a step that raises `Cancelled` is called on the way out of a block.
+def warn_if_clean_up(activation: Activation, operation: Record) -> None:
+    """Warn if an operation that raises `Cancelled` is called on the way out of a block.
 
-    That block had no error, so nothing has spared the step.
+    That block had no error, so nothing has spared the operation.
     """
-    frames = [*callers()]
-    if any(map(_cleans_up, frames)):
-        line = frames[0].f_code.co_filename, frames[0].f_lineno
-        _log.warning(_SKIPPED, step, activation.world.view.id, *line)
-
-
-def _cleans_up(frame: FrameType) -> bool:
-    code = frame.f_code
-    return code.co_name in {"__exit__", "__aexit__"} or frame.f_lineno in _finally(code.co_filename)
-
-
-@cache
-def _finally(file: str) -> set[int]:
-    """The lines of a file that are in `finally` blocks."""
-    try:
-        nodes = ast.walk(ast.parse("".join(linecache.getlines(file))))
-    except (SyntaxError, ValueError):  # it has changed
-        return set()
-    found = [one for node in nodes for one in getattr(node, "finalbody", ())]
-    return {line for one in found for line in range(one.lineno, one.end_lineno + 1)}
+    frame = next(filter(cleans_up, (*callers(), *activation.main_frames())), None)
+    if frame is not None:
+        line = frame.f_code.co_filename, frame.f_lineno
+        _log.warning(_SKIPPED, operation, activation.world.view.id, *line)

@@ -28,7 +28,13 @@ from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.copies import edits_in
 from ritornello.functions.values.encoding import check_kind, decode, type_of_answer
 from ritornello.functions.values.kinds import fault_of
-from ritornello.functions.values.mutations import Contents, is_argument, reachable_by
+from ritornello.functions.values.mutations import (
+    Contents,
+    attributes_in,
+    changed_in,
+    is_argument,
+    reachable_by,
+)
 from ritornello.functions.world.large import reference_in
 from ritornello.times import seconds_of
 from ritornello.verdicts import Park
@@ -73,6 +79,7 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
     work: Work = step.work
     activation = work.activation
     is_usable = work.kind is Any or fault_of(work.kind) is None
+    objects = attributes_in(work.call) if work.values and type(work.call) is partial else None
     if is_usable and activation.begin_alone(step):
         await activation.do_alone(step)
     else:
@@ -86,6 +93,9 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
         activation.unused.clear()
     if step.event is not None and step.event.changed and type(work.call) is partial:
         _note_changes(work, step.event, work.before or reachable_by(work.call))
+    if objects and step.event is not None:
+        for name in changed_in(objects):
+            warn_of_loss(activation, step.event, name, objects[name])
     return _result_of(activation, step, work.kind, activation.definition.final)
 
 
@@ -112,7 +122,7 @@ def _event_of(activation: Activation, wait: Wait) -> Record:
         activation.raises(wait.error)
         raise wait.error
     if event.cancelled == "run":
-        if wait.kind is For.STEP and not activation.order.is_replaying:
+        if not activation.order.is_replaying:
             warn_if_clean_up(activation, event)
         activation.raises(error := Cancelled())
         raise error

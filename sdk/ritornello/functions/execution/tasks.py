@@ -8,7 +8,7 @@ until the function is at rest before each decision, and each step has a task of 
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Coroutine, Generator, Iterator
+from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
@@ -33,7 +33,7 @@ from ritornello.functions.execution.activation import (
     doing,
     exit_error,
 )
-from ritornello.functions.execution.blocked import Blocked, blocked_from, outside_of
+from ritornello.functions.execution.blocked import Blocked, blocked_from, frames_of, outside_of
 from ritornello.functions.execution.cancelling import Cancellation, raise_in, unwrap_in
 from ritornello.functions.execution.loop import WatchedLoop
 from ritornello.functions.execution.loop import Work as Coro
@@ -80,6 +80,7 @@ class TaskActivation(Activation):
     _unread: Unread | None = None
     _cancellation: Cancellation | None = None
     _made: dict[object, asyncio.Task[Any]] | None = None  # for an `as_completed`, by coroutine
+    _hidden: frozenset[object] = frozenset()  # such tasks: the function cannot read them later
     _left: Counter[int] | None = None  # how often `leave` has raised, by the task's id
 
     def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
@@ -114,8 +115,8 @@ class TaskActivation(Activation):
         finally:
             self.world.watch_mail(None)
             if self._timers is not None:
-                self._timers, timers = None, self._timers
-                timers.release()
+                self._timers.release()
+                self._timers = None
             if self._waiting or self._steps or self._tasks or not main.done():
                 await self._cancel_all(main)
             # These refer to this object, so its data would stay until the next garbage collection.
@@ -201,7 +202,9 @@ class TaskActivation(Activation):
     async def _cancel_all(self, main: asyncio.Task[Any]) -> None:
         """End the function and its steps. Other tasks end when they use the run."""
         # Otherwise the garbage collector would run their `finally` blocks, outside of the run.
-        stranded = [one.task for one in self._blocked(lambda _: False) if _is_stranded(one)]
+        stranded = [
+            one.task for one in self._blocked(lambda _: False) if not _ends_by_itself(one.name)
+        ]
         for wait in self._waiting:
             if wait.kind is For.THREAD:
                 wait.work.add_done_callback(partial(_pass_on, wait.future))
@@ -284,22 +287,27 @@ class TaskActivation(Activation):
     def blocked(self) -> Iterator[Wait]:
         if self._is_inline:
             return
-        for task, name, handles_error in self._blocked(lambda one: self._branch_of(one).undoes):
+        for task, name, cleans_up in self._blocked(lambda one: self._branch_of(one).undoes):
             branch = self._branch_of(task)
-            # As with steps and messages: after any error, a wait is spared if it has an end.
-            is_spared = handles_error and _ends_by_itself(name)
+            # As with steps and messages: a clean-up is spared if its wait has an end.
+            is_spared = cleans_up and _ends_by_itself(name)
             is_spared |= self._cancellation is not None and task in self._cancellation.told
             record = Record(branch.asked + 1, branch.path, name, outside=True)
             yield Wait(For.OUTSIDE, branch, record, None, is_spared, work=task)
 
+    def main_frames(self) -> Iterable[FrameType]:
+        return () if self._main is None else frames_of(self._main)
+
     def unread(self) -> BaseException | None:
         if self._unread is None:
             return None
-        # A final error from before a cancellation no longer matters.
-        counts_all = not self.order.is_told or self.order.failure is not None
-        return next(
-            (it for it in self._unread.from_steps() if counts_all or follows_cancel(it)), None
-        )
+        for task, error in self._unread.from_steps():
+            # A final error is recorded. It does not count if it has lost a race, or is from before
+            # a cancellation.
+            is_past = task in self._hidden or (self.order.is_told and not follows_cancel(error))
+            if self.order.failure is not None or not is_past:
+                return error
+        return None
 
     def raises(self, error: BaseException, task: object = None) -> None:
         if self._unread is None:
@@ -343,7 +351,7 @@ class TaskActivation(Activation):
             finally:
                 self._is_inline = False
                 is_watched = self._gets_cancelled and self._may_be_cancelled
-                if is_watched or not self._is_simple or self.order.end is not None:
+                if is_watched or self._timers or self._waiting or self.order.end is not None:
                     self._wake()
         self.expect_anything()
         try:
@@ -419,6 +427,7 @@ class TaskActivation(Activation):
                 return self._start(parent, work, how, is_unordered=True)
             made = {one: self._start(parent, one, {**how}) for one in listed}
             self._made = (self._made or {}) | made
+            self._hidden = self._hidden.union(made.values())
             return self._made.pop(work)
         if maker == "TaskGroup.create_task" and self._gets_cancelled:
             unwrap_in(frame.f_locals["self"])
@@ -625,11 +634,7 @@ def _in_context(context: Context, step: Coro) -> Generator[Any, Any, None]:
 
 def _ends_by_itself(wait: str) -> bool:
     """Whether a wait that is no event ends without the help of another task of the function."""
-    return wait.endswith(("sleep", "acquire"))
-
-
-def _is_stranded(task: Blocked) -> bool:
-    return task.name != IO and not _ends_by_itself(task.name)
+    return wait.endswith(("sleep", "acquire", IO))
 
 
 def _has_turn(task: asyncio.Task[Any]) -> bool:

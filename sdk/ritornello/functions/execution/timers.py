@@ -148,6 +148,9 @@ class Timers:
             return max(_ms_of(when - max(real_s, self._last_s)), 0)
         origin, after_ms = found
         wait.origin = origin.alarm, after_ms
+        # A shared limiter may read the clock more or less often in a replay, and shift the origin.
+        if own_ms := self._activation.journal.deadlines.get(wait.alarm):  # type: ignore[arg-type] # it has one
+            origin = self._origins[0] = origin._replace(noted_ms=own_ms - after_ms)
         if origin.noted_ms:
             return origin.noted_ms + after_ms - now_ms
         return round(1000 * (when - real_s))
@@ -166,7 +169,8 @@ class Timers:
         call, owner = timer.call, getattr(timer.call[0], "__self__", None)
         if getattr(call[0], "__qualname__", "") == "CancelScope._timeout":
             # anyio reads the clock again, here and in `fail_after`.
-            call = setattr, owner, "deadline", min(timer.when(), self._time()) - _FRACTION_S / 2
+            self._last_s = max(self._last_s, now_s := self._time())
+            call = setattr, owner, "deadline", min(timer.when(), now_s) - _FRACTION_S / 2
         timer.handle = self._loop.call_soon(*call, context=timer.context)
         if timer.at_exit is not None:  # a timeout that fires drops its handle, and needs it again
             self._loop.call_soon(setattr, owner, "_timeout_handler", timer, context=timer.context)
@@ -212,8 +216,11 @@ class Timers:
         variables = caller.f_locals
         when = variables["when"] if "when" in variables else variables["self"].deadline
         now_s = max(real_s, self._last_s)
-        found = self._origin_of(when) if when <= now_s else None
-        return when - 1e-6 if found is not None and found[0].since_s < when else now_s
+        if when > now_s:
+            return now_s
+        found = self._origin_of(when)
+        was_ahead = when > (self._last_s if found is None else found[0].since_s)
+        return when - 1e-6 if was_ahead else now_s
 
     def _add_origin(self, time_s: float, since_s: float, alarm: Alarm | None) -> None:
         if alarm is not None and isfinite(time_s):

@@ -62,8 +62,8 @@ class Unread:
             return error if error.__traceback__ is skimmed.traceback else None
         return error if getattr(task, "_log_traceback", False) else None
 
-    def from_steps(self) -> Iterator[Exception]:
-        """The unread errors that come from steps, in the order of their tasks."""
+    def from_steps(self) -> Iterator[tuple[object, Exception]]:
+        """The unread errors that come from steps, each after its task."""
         for task in [one for one in self._tasks if one.done()]:
             error = self.error_of(task)
             if error is None:
@@ -71,7 +71,7 @@ class Unread:
             elif isinstance(error, Exception) and not self.of_steps.keys().isdisjoint(
                 map(id, _causes_of(error))
             ):
-                yield error
+                yield task, error
 
 
 def _causes_of(error: BaseException | None) -> Iterator[BaseException]:

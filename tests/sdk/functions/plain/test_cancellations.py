@@ -283,7 +283,8 @@ async def test_a_clean_up_after_the_last_step_is_done_or_logged(
         try:
             yield
         finally:
-            await app.step.options(always=always)(done.append, "delete vm")
+            await asyncio.sleep(0.001)  # as a connection does when it closes
+            await asyncio.gather(app.step.options(always=always)(done.append, "delete vm"))
 
     @contextmanager
     def blocking_machine():

@@ -157,6 +157,19 @@ async def test_an_error_that_is_read_belongs_to_the_function(app, ritornello_ser
         assert await (await count_failures.start()).result() == 1
 
 
+async def test_a_final_error_of_a_race_that_is_over_does_not_count(app, ritornello_server):
+    mailer = Mailer(Declined)
+
+    @app.function(attempts=1, final=Declined)
+    async def send_one() -> str:
+        await next(iter(asyncio.as_completed([app.step(mailer.send, item) for item in (0, 1)])))
+        await app.sleep("1h")
+        return "sent"
+
+    async with ritornello_server.run(app):
+        assert await (await send_one.start()).result() == "sent"
+
+
 @pytest.mark.parametrize("kind", ["receive", "ask", "result", "own timeout", "nap", "race"])
 async def test_a_timeout_that_is_not_caught_counts_once(app, ritornello_server, kind):
     @app.function

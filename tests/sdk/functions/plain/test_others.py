@@ -70,7 +70,7 @@ async def test_an_operation_in_another_thread_is_refused(app, ritornello_server,
         "restart": lambda: blocking.restart("step"),
     }
     if place != "to_thread":  # that has the function's context
-        calls |= {"patched": lambda: app.patched("x"), "emit": lambda: app.emit("x")}
+        calls["patched"] = lambda: app.patched("x")
 
     async def waiting(name: str) -> None:
         if inspect.isawaitable(found := PLACES[place](calls[name])):

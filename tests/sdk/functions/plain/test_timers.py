@@ -1,12 +1,16 @@
 """Each timer of the event loop works across replays."""
 
 import asyncio
-from contextlib import suppress
+import time
+from contextlib import asynccontextmanager, suppress
+from itertools import count
 
 import anyio
 import pytest
 
 from ritornello.errors import RunParked
+
+_replays = count()
 
 
 def now_s():
@@ -36,6 +40,12 @@ async def computed_each_time(receive):
             async with asyncio.timeout_at(begun + 600):
                 now_s()
                 await receive()
+
+
+async def after_other_readings(receive):
+    for _ in range(20 + next(_replays)):  # as a shared limiter does
+        now_s()
+    await timeout_at(receive)
 
 
 async def used_after_a_wait(receive):
@@ -93,6 +103,7 @@ WAYS = [
     timeout_at,
     odd_deadline,
     computed_each_time,
+    after_other_readings,
     used_after_a_wait,
     rescheduled,
     move_on_after,
@@ -125,12 +136,12 @@ async def test_timeouts_that_begin_in_the_same_instant_of_a_replay_stay_apart(
 ):
     @app.function(attempts=1)
     async def collect() -> int:
-        count = 0
+        total = 0
         with suppress(TimeoutError):
             while True:
                 async with asyncio.timeout_at(now_s() + 600), asyncio.timeout(600):
-                    count += await app.receive("item")
-        return count
+                    total += await app.receive("item")
+        return total
 
     async with ritornello_server.run(app) as running:
         run = await collect.start(key="a")
@@ -157,6 +168,37 @@ async def test_an_absolute_deadline_that_fails_the_attempt_begins_anew(app, rito
         assert await paid.result() == 5
         with pytest.raises(RunParked, match="2 failures in a row"):
             await unpaid.result()
+
+
+@pytest.mark.parametrize("library", ["asyncio", "anyio"])
+async def test_a_stall_in_a_replay_fires_no_later_timeout(app, ritornello_server, library):
+    stalls_s = [0.02, 0]
+
+    @asynccontextmanager
+    async def timeout(seconds, stall_s=0):
+        deadline = now_s() + seconds
+        made = asyncio.timeout(seconds)
+        time.sleep(stall_s)  # noqa: ASYNC251 - as on a busy machine
+        if library == "asyncio":
+            async with made:
+                yield
+        else:
+            with anyio.CancelScope(deadline=deadline) as scope:
+                yield
+            if scope.cancelled_caught:
+                raise TimeoutError
+
+    @app.function(attempts=1)
+    async def load() -> None:
+        with suppress(TimeoutError):
+            async with timeout(0.013, stalls_s.pop()):
+                await asyncio.sleep(5)
+        async with timeout(3600):
+            await asyncio.sleep(0.001)
+        await app.sleep("1h")
+
+    async with ritornello_server.run(app):
+        await (await load.start()).result()
 
 
 async def test_anyio_ends_a_slow_step(app, ritornello_server):
