@@ -315,8 +315,8 @@ class Order:
         """Rule 8: whether the function must not be closed yet, although its main task has ended."""
         if not self.is_told or self.phase is not Phase.OPEN:
             return False
-        is_busy = any(map(_is_undoing, self._waits.open)) or self._to_interrupt(driver) is not None
-        return is_busy and self.use_format_9()
+        is_busy = bool(self._dropped) or any(map(_is_undoing, self._waits.open))
+        return (is_busy or self._to_interrupt(driver) is not None) and self.use_format_9()
 
     def use_format_9(self) -> bool:
         """Rule 11: whether a rule that needs this marker applies now. If so, the run gets it.
@@ -616,7 +616,7 @@ class Order:
         if self._is_cancelled and (decision := self._reach(now_ms, driver)) is not None:
             return decision
         due = event if event is not None and event[0] <= now_ms else None
-        if self._is_turn_of_steps(due, now_ms) and (decision := self._begin()) is not None:
+        if self._is_turn_of_steps(due, now_ms) and (decision := self._begin(due)) is not None:
             return decision
         if due is not None:
             return self._happen(due, now_ms)
@@ -636,7 +636,7 @@ class Order:
             return True
         step, cancel_ms = next(iter(waits.starting)), self._coming_cancel_ms
         is_cancelled = cancel_ms is not None and cancel_ms <= now_ms
-        return not is_cancelled and due[:2] >= (step.asked_ms, step.number)
+        return not is_cancelled and _is_before(step, due)
 
     def _rest(self, event: Event | None, now_ms: int, driver: Driver) -> Decision | None:
         """Decide when no event is due, and no step can begin."""
@@ -885,7 +885,7 @@ class Order:
         if wait.kind is For.RUN:
             self._unlooked.append(wait)
 
-    def _begin(self) -> Decision | None:
+    def _begin(self, due: Event | None = None) -> Decision | None:
         """Rule 3: begin the steps that the journal has room for. None if all must wait."""
         if self._unwritten.is_needed:
             return self._write()
@@ -903,7 +903,7 @@ class Order:
             self.length += 1
             self._room += _MORE_ROOM
             return Write([Record(0)], next(iter(self._waits.starting)))
-        steps = [*islice(self._waits.starting, room)]
+        steps = [one for one in islice(self._waits.starting, room) if _is_before(one, due)]
         for one in steps:
             self._waits.move(one, State.RUNNING)
         return Begin(steps)
@@ -1100,6 +1100,11 @@ def _is_undoing(wait: Wait) -> bool:
     if wait.is_spared:
         return branch.undoes or wait.kind is For.STEP
     return not branch.is_told
+
+
+def _is_before(step: Wait, event: Event | None) -> bool:
+    """Whether a step was called before an event happened."""
+    return event is None or (step.asked_ms, step.number) <= event[:2]
 
 
 def _end_of(timer: Wait) -> int:

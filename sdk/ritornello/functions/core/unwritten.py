@@ -124,7 +124,7 @@ class Unwritten:
         return records
 
     def _describe(self, records: list[Record], line: str) -> None:
-        """Add to the records how the run numbers its tasks, and what it waits for."""
+        """Add the fields `wait_for`, `awaits` and `line` to the records."""
         if self.wait_for and not self._journal.unasked:
             records[0], self.wait_for = replace(records[0], wait_for=self.wait_for), ""
         if self._waits.listening and (runs := self._waits.of(For.RUN)):

@@ -75,7 +75,8 @@ def _awaited_in(frame: FrameType) -> list[Any]:
 def is_in_wait(task: asyncio.Task[Any], awaited: asyncio.Task[Any]) -> bool:
     """Whether a task is in an `asyncio.wait` for another one."""
     frames = [*frames_of(task)][-1:]
-    return any(one.f_code.co_name == "_wait" and awaited in _awaited_in(one) for one in frames)
+    waits = [one for one in frames if one.f_code is vars(asyncio.tasks)["_wait"].__code__]
+    return any(awaited in one.f_locals["fs"] for one in waits)
 
 
 def handles_cancel(task: asyncio.Task[Any]) -> bool:
@@ -153,7 +154,7 @@ def _name_of(future: object, frame: FrameType) -> str:
 
 
 def _handled_in(coroutines: list[Any]) -> BaseException | None:
-    """A coroutine refers last to the error that it handles. Otherwise, to what it awaits."""
+    """Find the error that a task handles. It is the last referent of its coroutine."""
     last = (gc.get_referents(one)[-1] for one in reversed(coroutines))
     return next((one for one in last if isinstance(one, BaseException)), None)
 

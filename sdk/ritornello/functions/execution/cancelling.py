@@ -41,7 +41,7 @@ class Cancellation:
         self._activation = activation
         self._unread = unread
         self.told: set[object] = set()  # the tasks in which a wait has raised it
-        self.spared: list[object] = []  # those that were not cancelled, so that they could undo
+        self.spared: list[object] = []  # tasks whose `cancel` was ignored, so that they can undo
         self._ended: dict[asyncio.Task[Any], Task] = {}  # with it, each with its parent
         self._raced: list[asyncio.Task[Any]] = []  # those of them that were in an `asyncio.wait`
         # The length of the journal then, by parent. None in a replay.
@@ -194,7 +194,7 @@ def _is_base_error(group: Any, others: list[BaseException], error: BaseException
 def warn_if_clean_up(activation: Activation, operation: Record) -> None:
     """Warn if an operation that raises `Cancelled` is called on the way out of a block.
 
-    That block had no error, so nothing has spared the operation.
+    Without an error in the block, the operation is not spared.
     """
     frame = next(filter(cleans_up, (*callers(), *activation.main_frames())), None)
     if frame is not None:
