@@ -48,6 +48,8 @@ class Overtime:
 
     def _watch(self) -> None:
         end_s = self._ends_s.get()
+        # At once: on a busy machine, the time may be over before the loop below begins.
+        self._exit_after(max(end_s - time.monotonic(), 0) + self._close_s + _SPARE_S)
         if self.worker is not None and self.worker.intake is not None:
             with suppress(RitornelloError):  # the client is closed
                 self.worker.intake.end()
