@@ -1,7 +1,7 @@
 """Runs CPython's own tests of asyncio as functions, each with a replay: `make test-cpython`.
 
 The tests come from the interpreter. One that fails in plain asyncio on the same loop does not
-count. `exceptions.py` lists those that must fail.
+count. `exceptions.py` lists the tests that must fail.
 """
 
 # ruff: noqa: T201 - it prints its results

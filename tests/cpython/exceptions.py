@@ -7,7 +7,7 @@ _CLOCK = "It sleeps until a time of `time.monotonic`, so its replay needs one mo
 
 EXCEPTIONS = {
     "test_timeouts.TimeoutTests.test_nested_timeouts": (
-        "Events come one at a time. Of two timeouts with the same deadline, only the outer one "
+        "Events come one at a time. If two timeouts share a deadline, only the outer timeout "
         "expires. It raises the same error as in plain asyncio."
     ),
     "test_waitfor.AsyncioWaitForTest.test_asyncio_wait_for_cancelled": _CLOCK,

@@ -17,12 +17,12 @@ PATIENCE_S = 30  # the longest bodies take a few seconds
 
 @dataclass
 class Activation:
-    """What has happened since the function began from the top."""
+    """The events of one activation."""
 
     has_passed: bool = False
     error: str = ""
     fired: list[Alarm] = field(default_factory=list)  # timers, in their order
-    unrecorded: list[Alarm] = field(default_factory=list)  # those that the journal did not have
+    unrecorded: list[Alarm] = field(default_factory=list)  # timers that the journal did not have
 
 
 async def plain(body: Body) -> None:

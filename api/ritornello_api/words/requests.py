@@ -403,7 +403,7 @@ class Publish(Showing, tag="publish", kw_only=True):
 
 
 class SetValues(Showing, tag="set_values", kw_only=True):
-    """Set named values of a session, or delete those that are null."""
+    """Set named values of a session. Null deletes a value."""
 
     becomes: ClassVar[type[Operation]] = op.SetValues
     epoch: Epoch | None = None

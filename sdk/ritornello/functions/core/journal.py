@@ -217,7 +217,7 @@ class Journal:
         return self._variants
 
     def variant_of(self, asked: Record, checksums: tuple[int, int]) -> tuple[int, bool]:
-        """Number the values of a step among those that it has had before rewinds, from 0.
+        """Return the variant of a step's values. The first values are variant 0.
 
         New values get the next number. So all attempts get the same one, even if their values
         differ. Also returns whether values that may be new in each attempt were ignored.

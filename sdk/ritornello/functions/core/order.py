@@ -24,7 +24,7 @@ sometimes paused. The rules:
    error. The task that gets it, and its parents, cannot begin anything new. The attempt fails if
    the function then only waits for a lock, or leaves the error unread.
 7. Timeouts and errors of other runs are not written if they only lead to the end of the attempt.
-   So the next attempt waits again. That does not end a series of failures.
+   So the next attempt waits again. Its failures still count.
 8. A cancellation is an event. After it, each operation that is not spared raises `Cancelled`, once
    the steps in progress have ended. So does the first other wait of a task that has not got it.
    The run ends when all its tasks have undone their steps.
@@ -628,7 +628,7 @@ class Order:
         return None if self._is_cancelled else self.cancel_ms
 
     def _is_turn_of_steps(self, due: Event | None, now_ms: int) -> bool:
-        """Rule 3: whether a step may begin, because nothing has happened before its call."""
+        """Rule 3: whether the first step may begin. Earlier events come first."""
         waits = self._waits
         if not waits.starting or waits.failed:
             return False

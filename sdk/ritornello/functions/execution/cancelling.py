@@ -30,7 +30,7 @@ _log = logging.getLogger("ritornello.functions")
 
 
 class _CancelledToo(Cancelled, asyncio.CancelledError):
-    """For a task that is cancelled after its run. It may catch either exception."""
+    """Raised by `Task.cancel` in a cancelled run. The task may catch either exception."""
 
 
 class Cancellation:
@@ -40,10 +40,10 @@ class Cancellation:
         """`tasks` are those of the function, when the first one gets `Cancelled`."""
         self._activation = activation
         self._unread = unread
-        self.told: set[object] = set()  # the tasks in which a wait has raised it
+        self.told: set[object] = set()  # the tasks that have got `Cancelled`
         self.spared: list[object] = []  # tasks whose `cancel` was ignored, so that they can undo
-        self._ended: dict[asyncio.Task[Any], Task] = {}  # with it, each with its parent
-        self._raced: list[asyncio.Task[Any]] = []  # those of them that were in an `asyncio.wait`
+        self._ended: dict[asyncio.Task[Any], Task] = {}  # ended with `Cancelled`; with parents
+        self._raced: list[asyncio.Task[Any]] = []  # ended tasks that were in an `asyncio.wait`
         # The length of the journal then, by parent. None in a replay.
         self._lengths: dict[Task, int | None] = {}
         for one in tasks:
@@ -64,7 +64,7 @@ class Cancellation:
         return cancel(msg)
 
     def ended(self, task: asyncio.Task[Any], error: Cancelled, parent: Any, branch: Task) -> None:  # noqa: ANN401 - private fields
-        """Note a task that has ended with it. `parent` has started it, in `branch`."""
+        """Note a task that has ended with `Cancelled`. `branch` is of its `parent`."""
         self._ended[task] = branch
         if parent is None or not _is_attached(parent):
             return
@@ -127,7 +127,7 @@ def raise_in(task: asyncio.Task[Any], error: BaseException) -> None:
     future, wake, context = _detached(task)
     future.cancel()
     assert caller is not None  # noqa: S101 - for mypy
-    # At once: a lock that is released in between would wake none of its waiters.
+    # At once: otherwise, releasing a lock could leave its next waiter asleep.
     asyncio._leave_task(loop, caller)  # noqa: SLF001 - meant for extensions of asyncio
     try:
         context.run(_wake_with, wake, error, future)

@@ -1,7 +1,7 @@
 """Refuses the operations of a run in threads that its function has started.
 
 Such a thread does not have the function's context. So a step there would be an ordinary call, and
-each replay would repeat it. Python cannot tell who has started a thread. Therefore this module
+each replay would repeat it. Python does not record a thread's starter. Therefore this module
 wraps the two methods that hand work to one. For other callers, they do the same as before.
 """
 

@@ -19,7 +19,7 @@ _METHODS = ("call_at", "call_later", "create_task", "get_task_factory", "run_in_
 _SPINS = 1_000  # rounds of the event loop after which a task is taken to poll with `sleep(0)`
 
 Callback = Callable[..., object]
-Work = Coroutine[Any, Any, Any]
+Coro = Coroutine[Any, Any, Any]
 
 
 class Watcher(Protocol):
@@ -32,7 +32,7 @@ class Watcher(Protocol):
         """Whether the function still gets events."""
 
     def start_task(
-        self, parent: Task, work: Work, how: dict[str, Any], caller: FrameType
+        self, parent: Task, work: Coro, how: dict[str, Any], caller: FrameType
     ) -> asyncio.Task[Any]:
         """Create a task of the function."""
 
@@ -63,7 +63,7 @@ class _Task(asyncio.Task[Any]):
     `TaskGroup` cancels its tasks in that order, and `asyncio.wait` returns them in it.
     """
 
-    def __init__(self, work: Work, number: int, **how: Any) -> None:  # noqa: ANN401
+    def __init__(self, work: Coro, number: int, **how: Any) -> None:  # noqa: ANN401
         self._number = number
         super().__init__(work, **how)
 
@@ -92,7 +92,7 @@ class WatchedLoop:
         """Return the stand-ins of a loop, and install them if necessary."""
         return getattr(loop, "_ritornello", None) or cls(loop)
 
-    def create_task(self, coro: Work, **how: Any) -> asyncio.Task[Any]:  # noqa: ANN401 - by version
+    def create_task(self, coro: Coro, **how: Any) -> asyncio.Task[Any]:  # noqa: ANN401 - by version
         """Stands in for the loop's method."""
         context = how.get("context")
         parent = current.get() if context is None else context.get(current)
@@ -115,7 +115,7 @@ class WatchedLoop:
             return factory
         return vars(asyncio)["create_eager_task_factory"](self.create_task)
 
-    def make(self, work: Work, number: int | None = None, /, **how: Any) -> asyncio.Task[Any]:  # noqa: ANN401
+    def make(self, work: Coro, number: int | None = None, /, **how: Any) -> asyncio.Task[Any]:  # noqa: ANN401
         """Create a task as the loop did before. If possible, `number` is its hash."""
         is_direct = how.pop("loop", None) is not None  # see `get_task_factory`
         if is_direct or (number is not None and self._get_task_factory() is None):

@@ -15,6 +15,7 @@ from functools import partial
 from inspect import CORO_CREATED, getcoroutinestate
 from types import FrameType, coroutine
 from typing import Any, NoReturn, TypeVar, cast
+from weakref import WeakSet
 from zlib import crc32
 
 from ritornello.errors import RitornelloError
@@ -35,8 +36,7 @@ from ritornello.functions.execution.activation import (
 )
 from ritornello.functions.execution.blocked import Blocked, blocked_from, frames_of, outside_of
 from ritornello.functions.execution.cancelling import Cancellation, raise_in, unwrap_in
-from ritornello.functions.execution.loop import WatchedLoop
-from ritornello.functions.execution.loop import Work as Coro
+from ritornello.functions.execution.loop import Coro, WatchedLoop
 from ritornello.functions.execution.threaded import THREADS_PER_RUN, InThread, left_by, may_block
 from ritornello.functions.execution.timers import Timers
 from ritornello.functions.execution.unread import Unread
@@ -80,7 +80,7 @@ class TaskActivation(Activation):
     _unread: Unread | None = None
     _cancellation: Cancellation | None = None
     _made: dict[object, asyncio.Task[Any]] | None = None  # for an `as_completed`, by coroutine
-    _hidden: frozenset[object] = frozenset()  # such tasks: the function cannot read them later
+    _hidden: WeakSet[object] | None = None  # tasks of `as_completed`: the function has no handles
     _left: Counter[int] | None = None  # how often `leave` has raised, by the task's id
 
     def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
@@ -103,8 +103,8 @@ class TaskActivation(Activation):
         context = copy_context()
         context.run(current.set, Task(self))
         self.world.watch_mail(self._wake_safely)
-        # In its own task, so that the function can be cancelled.
         self._context: Context | None = context
+        # In its own task, so that the function can be cancelled.
         self._main = main = self._watched.make(_call(function), context=context)
         main.add_done_callback(self._wake)
         try:
@@ -304,8 +304,8 @@ class TaskActivation(Activation):
         for task, error in self._unread.from_steps():
             # A final error is recorded. It does not count if it has lost a race, or is from before
             # a cancellation.
-            is_past = task in self._hidden or (self.order.is_told and not follows_cancel(error))
-            if self.order.failure is not None or not is_past:
+            is_past = self.order.is_told and not follows_cancel(error)
+            if self.order.failure is not None or not (is_past or task in (self._hidden or ())):
                 return error
         return None
 
@@ -423,11 +423,13 @@ class TaskActivation(Activation):
         maker, frame = numbering.maker_of(caller)
         if maker == "as_completed":
             listed = numbering.listed_in(frame)
-            if listed is None:
-                return self._start(parent, work, how, is_unordered=True)
-            made = {one: self._start(parent, one, {**how}) for one in listed}
+            made = {
+                one: self._start(parent, one, {**how}, is_unordered=listed is None)
+                for one in listed or [work]
+            }
             self._made = (self._made or {}) | made
-            self._hidden = self._hidden.union(made.values())
+            self._hidden = self._hidden or WeakSet()
+            self._hidden.update(made.values())
             return self._made.pop(work)
         if maker == "TaskGroup.create_task" and self._gets_cancelled:
             unwrap_in(frame.f_locals["self"])

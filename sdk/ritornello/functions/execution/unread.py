@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 
 class _Skimmed(NamedTuple):
-    """An error whose flag is cleared, although nobody has read it."""
+    """An unread error whose flag is cleared."""
 
     traceback: TracebackType | None  # changes when the error is raised
     is_cancelled: bool

@@ -157,12 +157,16 @@ async def test_an_error_that_is_read_belongs_to_the_function(app, ritornello_ser
         assert await (await count_failures.start()).result() == 1
 
 
-async def test_a_final_error_of_a_race_that_is_over_does_not_count(app, ritornello_server):
-    mailer = Mailer(Declined)
+@pytest.mark.parametrize("kind", [list, iter])
+async def test_a_final_error_of_a_race_that_is_over_does_not_count(app, ritornello_server, kind):
+    async def send(item: int) -> None:
+        if item:
+            await asyncio.sleep(0.02)
+            raise Declined
 
     @app.function(attempts=1, final=Declined)
     async def send_one() -> str:
-        await next(iter(asyncio.as_completed([app.step(mailer.send, item) for item in (0, 1)])))
+        await next(iter(asyncio.as_completed(kind([app.step(send, item) for item in (0, 1)]))))
         await app.sleep("1h")
         return "sent"
 

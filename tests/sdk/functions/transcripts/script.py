@@ -189,7 +189,7 @@ class Script:
     # The driver
 
     def decide(self) -> None:
-        """Carry out decisions, up to one that the function or a step must answer."""
+        """Carry out writes and reads. Stop at the first other decision."""
         order = self._order
         while True:
             match order.decide(self._now_ms, self._driver):
