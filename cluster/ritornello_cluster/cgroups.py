@@ -1,6 +1,6 @@
 """Finds the cgroups of this process, and counts the cores that their CPU quotas allow.
 
-The client has its own `cores`, in `ritornello.cli.cores`. The same tests check both.
+The client has its own `cores`, in `ritornello.cli.worker.cores`. The same tests check both.
 """
 
 import os

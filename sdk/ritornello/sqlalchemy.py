@@ -31,9 +31,9 @@ from sqlalchemy.ext.asyncio import (
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from ritornello.functions.base import AppBase
+from ritornello.functions.calling.starter import Startable
 from ritornello.functions.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone
-from ritornello.functions.starter import Startable
 from ritornello.outbox.courier import Courier
 from ritornello.outbox.rows import NAME, TABLE, Row, check_place, row_of
 from ritornello.verdicts import Park

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from ritornello.cli.cores import cores as cores_of_the_client
+from ritornello.cli.worker.cores import cores as cores_of_the_client
 from ritornello_cluster.cgroups import cores
 from ritornello_cluster.memory import memory_bytes
 

@@ -18,9 +18,9 @@ import pytest
 from msgspec.structs import replace
 
 from ritornello import SessionView
+from ritornello.functions.calling.repairs import forgetting, rewinding
 from ritornello.functions.core.records import Call, Record
-from ritornello.functions.views.repairs import forgetting, rewinding
-from ritornello.functions.views.timeline import status_of, steps_of
+from ritornello.functions.views import status_of, steps_of
 from ritornello.models import Cause, SessionMessage
 from ritornello_api.runs import repairs
 from ritornello_api.runs.status import OpenRun

@@ -1,7 +1,7 @@
 """Plans changes of an open run, each as the operations of one transaction.
 
 The transaction fails if the run has changed since it was read. Rewinding and forgetting write the
-same bytes as `ritornello.functions.views.repairs`.
+same bytes as `ritornello.functions.calling.repairs`.
 """
 
 from dataclasses import dataclass, field

@@ -1,6 +1,6 @@
 """Reads a journal into a timeline, with one entry for each operation of the function.
 
-The entries have the same numbers as in `ritornello.functions.views.timeline`, because people name
+The entries have the same numbers as in `ritornello.functions.views`, because people name
 them in repairs. tests/journals has the cases that both readers must pass.
 """
 

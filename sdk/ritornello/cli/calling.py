@@ -149,6 +149,13 @@ class Theme(click.ParamType):  # type: ignore[type-arg] # the oldest click has n
 THEME = Theme()
 
 
+def function_name(ctx: click.Context, param: click.Parameter, value: str | None) -> str | None:
+    """A click callback, which checks the name of a function."""
+    if value is not None:
+        THEME.convert(value, param, ctx)
+    return value
+
+
 class Seconds(click.FloatRange):
     """A duration within limits, such as `90` or `5m`, or a date to wait for."""
 

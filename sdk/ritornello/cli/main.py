@@ -1,7 +1,6 @@
 """The command `ritornello` and its options. The command's help lists the exit statuses."""
 
 import sys
-from collections.abc import Mapping
 from importlib import import_module
 from typing import Any, NoReturn
 
@@ -33,26 +32,26 @@ STATUSES: tuple[tuple[type[BaseException], int], ...] = (
 
 _ACCESS_ADVICE = " (pass --token-file, or set RITORNELLO_TOKEN)"
 
-# The module and the function of each command. A module is imported when it is needed.
-COMMANDS: Mapping[str, str] = {
-    "status": "cluster:status",
-    "themes": "cluster:themes",
-    "transfer": "cluster:transfer",
-    "members": "members:members",
-    "sessions": "sessions:sessions",
-    "functions": "functions:functions",
-    "runs": "repairs:runs",
-    "new": "sessions:new",
-    "run": "run:run",
-    "check": "check:check",
-    "tail": "events:tail",
-    "top": "top:top",
-    "work": "work:work",
-    "bench": "bench:bench",
-    "demo": "demo:demo",
-    "context": "context:context",
-    "completion": "completion:completion",
-}
+# Each is in the module of `commands` with its name, which is imported when it is needed.
+COMMANDS = (
+    "status",
+    "themes",
+    "transfer",
+    "members",
+    "sessions",
+    "functions",
+    "runs",
+    "new",
+    "run",
+    "check",
+    "tail",
+    "top",
+    "work",
+    "bench",
+    "demo",
+    "context",
+    "completion",
+)
 
 
 class Command(click.Group):
@@ -62,11 +61,10 @@ class Command(click.Group):
         return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:  # noqa: ARG002
-        place = COMMANDS.get(cmd_name)
-        if place is None:
+        if cmd_name not in COMMANDS:
             return None
-        module, _, name = place.partition(":")
-        found: click.Command = getattr(import_module(f"ritornello.cli.{module}"), name)
+        module = import_module(f"ritornello.cli.commands.{cmd_name}")
+        found: click.Command = getattr(module, cmd_name)
         return found
 
     def invoke(self, ctx: click.Context) -> Any:  # noqa: ANN401 - click's

@@ -11,7 +11,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from ritornello.django.conf import project_app, setting
 from ritornello.django.sharing import is_testing
-from ritornello.functions.starter import Startable
+from ritornello.functions.calling.starter import Startable
 from ritornello.outbox.courier import Courier
 from ritornello.outbox.rows import NAME, Row, check_place, row_of, start_in
 

@@ -1,15 +1,15 @@
 """Durable functions, which finish even if workers or nodes crash."""
 
 from ritornello.functions.app import App, FunctionWorker
+from ritornello.functions.calling.function import Function
+from ritornello.functions.calling.run import Run
+from ritornello.functions.calling.starter import Starter
 from ritornello.functions.core.interruptions import Cancelled, Later
 from ritornello.functions.current import CurrentRun, current_run, step_key
-from ritornello.functions.function import Function
 from ritornello.functions.hooks import Hooks
 from ritornello.functions.messages import Message
-from ritornello.functions.runs import Run
-from ritornello.functions.starter import Starter
 from ritornello.functions.steps import Step
-from ritornello.functions.views.timeline import RunView, StepView
+from ritornello.functions.views import RunView, StepView
 from ritornello.functions.world.large import Cleaned
 
 __all__ = [

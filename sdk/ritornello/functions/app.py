@@ -14,21 +14,21 @@ from ritornello.core.requests import Slot
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.base import AppBase, WorkerShell
+from ritornello.functions.calling.function import Function
+from ritornello.functions.calling.results import Ends, results_of
+from ritornello.functions.calling.run import Run, as_step, check_name, step_for
 from ritornello.functions.core import questions
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.current import step_key
 from ritornello.functions.definition import Definition
-from ritornello.functions.ends import Ends, results_of
 from ritornello.functions.execution import asking, operations
 from ritornello.functions.execution.activation import Activation, current, doing
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.execution.elsewhere import check_thread, refuse_elsewhere
 from ritornello.functions.execution.loop import WatchedLoop
 from ritornello.functions.execution.tasks import TaskActivation
-from ritornello.functions.function import Function
 from ritornello.functions.messages import receive
-from ritornello.functions.runs import Run, as_step, check_name, step_for
-from ritornello.functions.schedules import Plans
+from ritornello.functions.schedules.times import Plans
 from ritornello.functions.steps import Step
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.encoding import encode

@@ -21,11 +21,11 @@ from ritornello.functions.execution.activation import current, doing
 from ritornello.functions.execution.elsewhere import refuse_elsewhere, watch_threads
 from ritornello.functions.execution.threaded import release_threads
 from ritornello.functions.hooks import Around, Hooks, check_hooks
-from ritornello.functions.planning import log_unserved_runs, send_limits, send_limits_again
-from ritornello.functions.presence import Presence, Working
-from ritornello.functions.schedules import Missed, Plans, Schedule
+from ritornello.functions.schedules.times import Missed, Plans, Schedule
 from ritornello.functions.steps import IN_THREADS, is_on
 from ritornello.functions.values.final import Final
+from ritornello.functions.working.limits import log_unserved_runs, send_limits, send_limits_again
+from ritornello.functions.working.presence import Presence, Working
 from ritornello.functions.world.large import LargeValues
 from ritornello.functions.world.output import chunk_of
 from ritornello.functions.world.rehearsal import Rehearsal, warn_unless_local

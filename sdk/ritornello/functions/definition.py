@@ -9,10 +9,10 @@ from typing import Any, Literal, get_args
 from ritornello.errors import InvalidMessage, StepFailed
 from ritornello.fields import Seconds
 from ritornello.functions.core.records import Call
-from ritornello.functions.schedules import Schedule
+from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.values.encoding import decode, encode, types_of
 from ritornello.functions.values.final import Final, checked
-from ritornello.functions.views.kept import theme_of_steps
+from ritornello.functions.world.kept_steps import theme_of_steps
 from ritornello.functions.world.large import LargeValues
 from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.names import theme_number

@@ -9,8 +9,8 @@ from uuid import uuid4
 import msgspec
 
 from ritornello.functions.base import AppBase
+from ritornello.functions.calling.starter import Startable
 from ritornello.functions.execution.activation import current, doing
-from ritornello.functions.starter import Startable
 from ritornello.functions.world.large import ADVICE
 from ritornello.models import Trace
 

@@ -12,12 +12,12 @@ from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.app import add_handlers
 from ritornello.functions.base import AppBase, WorkerShell
+from ritornello.functions.calling.results import Ends, results_of
 from ritornello.functions.definition import Definition
-from ritornello.functions.ends import Ends, results_of
 from ritornello.functions.execution.activation import current
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.execution.threads import ThreadActivation
-from ritornello.functions.schedules import Plans
+from ritornello.functions.schedules.times import Plans
 from ritornello.functions.values.final import Final
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerBase, WorkerOptions

@@ -5,10 +5,10 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from ritornello import functions as waiting
 from ritornello.fields import Seconds
+from ritornello.functions.calling.function import FunctionBase
+from ritornello.functions.calling.run import RunBase
+from ritornello.functions.calling.starter import StartBase, StarterBase
 from ritornello.functions.execution.activation import current, within
-from ritornello.functions.function import FunctionBase
-from ritornello.functions.runs import RunBase
-from ritornello.functions.starter import StartBase, StarterBase
 from ritornello.sync import front
 from ritornello.sync.styles import operation
 

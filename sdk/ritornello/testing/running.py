@@ -21,7 +21,7 @@ from ritornello.functions.app import App
 from ritornello.functions.base import AppBase
 from ritornello.functions.core.records import Record
 from ritornello.functions.definition import Definition
-from ritornello.functions.schedules import KEY
+from ritornello.functions.schedules.times import KEY
 from ritornello.handlers import WorkerOptions
 from ritornello.held import HeldSession
 from ritornello.limits import Options

@@ -109,7 +109,7 @@ def test_an_unknown_variable_is_refused_and_its_value_not_shown() -> None:
 
 def test_variables_of_the_command_in_the_same_shell_are_accepted() -> None:
     names: set[str] = set()
-    for path in Path(ritornello.cli.__file__).parent.glob("*.py"):
+    for path in Path(ritornello.cli.__file__).parent.rglob("*.py"):
         names |= set(re.findall(r'"(RITORNELLO_\w+)"', path.read_text()))
     assert {"RITORNELLO_URL", "RITORNELLO_CA_FILE", "RITORNELLO_SESSION"} < names
     assert not read(environment=dict.fromkeys(names, "x")).problems

@@ -24,8 +24,8 @@ while not pathlib.Path("imported").exists():
     time.sleep(0.02)
 """
 IMPATIENT = """
-import ritornello.cli.health
-ritornello.cli.health.STUCK_S = 0.1
+import ritornello.cli.worker.health
+ritornello.cli.worker.health.STUCK_S = 0.1
 """
 FORKS = """
 if os.fork() == 0:

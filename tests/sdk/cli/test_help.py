@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import click
 import pytest
 
-from ritornello.cli.completion import SHELLS, VARIABLE
+from ritornello.cli.commands.completion import SHELLS, VARIABLE
 from ritornello.cli.main import ritornello
 from tests.sdk.cli.commands import LONG_S, Shell
 

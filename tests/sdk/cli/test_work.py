@@ -11,7 +11,8 @@ from typing import Any
 
 import pytest
 
-from ritornello.cli import UNREAD, work
+from ritornello.cli import UNREAD
+from ritornello.cli.commands import work
 from ritornello.models import SessionView
 from ritornello.sync import Client
 from ritornello_api.security.tokens import new_token

@@ -256,7 +256,7 @@ async def test_a_missing_worker_is_logged_once(
     @app.function
     async def ship() -> None: ...
 
-    monkeypatch.setattr("ritornello.functions.runs.WAIT_S", 0.01)
+    monkeypatch.setattr("ritornello.functions.calling.run.WAIT_S", 0.01)
     for key in ("order-1", "order-2"):
         with pytest.raises(DeadlineExceeded):
             await (await ship.start(key=key)).result(timeout=0.1)

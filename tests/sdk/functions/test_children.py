@@ -359,7 +359,7 @@ async def test_results_of_any_size_are_collected(
 async def test_a_parent_can_have_many_children(
     app: ritornello.App, count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ritornello.functions.starting._LISTED_MAX", 2_000)
+    monkeypatch.setattr("ritornello.functions.calling.creation._LISTED_MAX", 2_000)
     activations: list[None] = []
 
     @app.function(keep=0)

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import pytest
 
 import ritornello
-from ritornello.functions.schedules import Schedule
+from ritornello.functions.schedules.times import Schedule
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import stored, working
 

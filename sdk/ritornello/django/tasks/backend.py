@@ -34,10 +34,10 @@ from ritornello.django.tasks.running import (
     run_task,
 )
 from ritornello.errors import SessionNotFound
+from ritornello.functions.calling.run import as_step
 from ritornello.functions.current import step_key
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current, within
-from ritornello.functions.runs import as_step
 from ritornello.sync.front import run
 from ritornello.sync.functions import Function
 

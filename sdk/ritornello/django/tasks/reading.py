@@ -22,7 +22,7 @@ from ritornello.django.tasks.records import (
 from ritornello.errors import SessionNotFound
 from ritornello.functions.core.records import Call
 from ritornello.functions.definition import Definition
-from ritornello.functions.views.timeline import status_of
+from ritornello.functions.views import status_of
 from ritornello.functions.world.large import reference_in
 from ritornello.models import SessionView
 from ritornello.sync.front import run

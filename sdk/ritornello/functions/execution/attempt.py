@@ -34,11 +34,11 @@ from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution import asking
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.hooks import Around
-from ritornello.functions.schedules import HAND_BACK_S, HANDED_BACK, Plans, Schedule
+from ritornello.functions.schedules.times import HAND_BACK_S, HANDED_BACK, Plans, Schedule
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import summary_of
-from ritornello.functions.views.kept import keep_steps
 from ritornello.functions.world.interface import World
+from ritornello.functions.world.kept_steps import keep_steps
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES
 from ritornello.lines import one_line
 from ritornello.tracebacks import hide_ours

@@ -18,8 +18,8 @@ import ritornello
 from ritornello.errors import SessionNotFound
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.execution.threads import ThreadActivation
-from ritornello.functions.presence import Presence
-from ritornello.functions.schedules import Plans
+from ritornello.functions.schedules.times import Plans
+from ritornello.functions.working.presence import Presence
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.sync.front import run
 from ritornello.testing import LocalServer

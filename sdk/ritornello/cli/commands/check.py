@@ -1,0 +1,268 @@
+"""Checks whether open runs can continue with the current code."""
+
+import asyncio
+import contextlib
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from heapq import nlargest
+from typing import NamedTuple, Self
+
+import click
+import msgspec
+
+from ritornello import Client
+from ritornello.cli import output
+from ritornello.cli.calling import Given
+from ritornello.cli.finding import BrokenModuleError, find
+from ritornello.cli.unreachable import warn_if_unreachable
+from ritornello.cli.worker.stopping import tell
+from ritornello.errors import SessionNotFound
+from ritornello.functions.base import AppBase
+from ritornello.functions.checking import Checker, Obstacle
+from ritornello.functions.core.records import Call
+from ritornello.limits import Options
+from ritornello.models import Phase, SessionView, ThemeView
+from ritornello.names import theme_number
+
+_OPEN: tuple[Phase, ...] = ("stored", "ready", "active")
+_PARKED: tuple[Phase, ...] = ("parked",)
+_PAGE_RUNS = 250  # number of runs that are read and checked at a time
+_PAGE_BYTES = 16 << 20  # maximum total size of runs that are read at a time
+
+Check = Callable[[Sequence[SessionView]], list[Obstacle | None]]
+
+
+class Problem(msgspec.Struct, frozen=True, kw_only=True):
+    """A run that certainly or possibly cannot continue."""
+
+    id: str
+    key: str | None
+    is_certain: bool
+    why: str
+
+
+class Checked(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of checking a function's parked runs, or its other open runs."""
+
+    function: str
+    is_parked: bool
+    runs: int
+    left_out: int  # number of older runs that were not checked
+    problems: list[Problem]
+
+
+@click.command()
+@click.argument("name", metavar="MODULE[:APP]")
+@click.option(
+    "--function",
+    "functions",
+    multiple=True,
+    metavar="NAME",
+    help="Check only this function, for example if apps share the cluster. Can be repeated.",
+)
+@click.option(
+    "--most",
+    type=click.IntRange(min=1),
+    default=1000,
+    show_default=True,
+    help="Check at most this number of runs of each function, the newest first.",
+)
+@click.pass_obj
+def check(given: Given, *, name: str, functions: tuple[str, ...], most: int) -> int:
+    """Check whether open runs can continue with the current code.
+
+    Each function is called with the recorded results of its run, up to the first new step. No step
+    is done, and nothing changes in the cluster. MODULE contains the app, and APP is its name, as in
+    `ritornello run`.
+
+    The exit status is 1 if a run cannot continue.
+
+    \b
+    Examples:
+      ritornello check shop:app
+      ritornello check shop:app --function ship --most 50
+    """
+    with contextlib.redirect_stdout(sys.stderr):  # the program's own output goes to stderr
+        try:
+            name, app = find(name)
+        except BrokenModuleError as error:
+            tell(error.story.rstrip())
+            raise
+    known = {one.name: one for one in app.definitions}
+    for one in functions:
+        if one not in known:
+            raise click.UsageError(f"{name} has no function {one}; it has {', '.join(known)}")
+    checks: dict[str, Check] = {one: Checker(known[one]).check for one in functions or known}
+    is_well = True
+    with _Runs(_client(app, given)) as runs:
+        if not functions:
+            checks |= {one: _without_code(name) for one in runs.functions() - known.keys()}
+        for function, call in checks.items():
+            for phases in (_OPEN, _PARKED):
+                found = runs.check(function, phases, most, call)
+                is_well = is_well and not any(one.is_certain for one in found.problems)
+                if given.is_json:
+                    output.say_json(found)
+                elif found.runs or phases is _OPEN:
+                    _say(found)
+    return 0 if is_well else 1
+
+
+def _client(app: AppBase, given: Given) -> Client:
+    """A client for the cluster that the app uses."""
+    cluster = given.cluster()
+    urls = app.join(cluster.urls, given.token(cluster), cluster.tls())
+    warn_if_unreachable(urls, given.timeout_s)
+    arguments = app._client_arguments()  # noqa: SLF001 - its own client may have no event loop
+    options = replace(arguments.pop("options") or Options(), timeout_s=given.timeout_s)
+    return Client(**arguments, options=options)
+
+
+def _without_code(app: str) -> Check:
+    why = (
+        f"{app} has no such function: if it was renamed, set its old name with function(name=...); "
+        "if it belongs to another app, choose the functions of this one with --function"
+    )
+    return lambda runs: [Obstacle(why, is_certain=True)] * len(runs)
+
+
+class _Listed(NamedTuple):
+    created_ms: int
+    id: str
+    size_bytes: int
+
+
+class _Runs:
+    """Reads the open runs of a cluster.
+
+    The client's event loop runs only during the reads, not while functions are called.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._runner = asyncio.Runner()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._runner.run(self._client.close())
+        self._runner.close()
+
+    def functions(self) -> set[str]:
+        """The functions that have open runs."""
+        return self._runner.run(self._functions())
+
+    async def _functions(self) -> set[str]:
+        themes = await self._client.themes()
+        found = await asyncio.gather(*map(self._function, themes))
+        return {one for one in found if one is not None}
+
+    async def _function(self, theme: ThemeView) -> str | None:
+        """The function whose runs a theme contains. None if the theme's sessions are not runs."""
+        for phase in (*_OPEN, *_PARKED):
+            if not getattr(theme, phase):
+                continue
+            async for one in self._client.list(theme.theme, phase=phase):
+                view = await self._get(one.id)
+                if view is not None:
+                    return _function_of(view)
+        return None
+
+    def check(self, function: str, phases: Sequence[Phase], most: int, check: Check) -> Checked:
+        """Check the newest runs of a function in the given phases."""
+        with (
+            contextlib.redirect_stdout(sys.stderr),
+            output.errors.status(f"{function}: listing its runs", spinner="line") as status,
+        ):
+            listed = self._runner.run(self._list(function, phases))
+            newest = nlargest(most, listed)
+            count = 0
+            problems: list[Problem] = []
+            for page in _pages(newest):
+                status.update(f"{function}: {count:,} of {len(newest):,} runs checked")
+                runs = self._runner.run(self._read(page))
+                count += len(runs)
+                for one, obstacle in zip(runs, check(runs), strict=True):
+                    if obstacle is not None:
+                        why, is_certain = obstacle.why, obstacle.is_certain
+                        problems.append(
+                            Problem(id=one.id, key=one.key, is_certain=is_certain, why=why)
+                        )
+        return Checked(
+            function=function,
+            is_parked=phases is _PARKED,
+            runs=count,
+            left_out=len(listed) - len(newest),
+            problems=problems,
+        )
+
+    async def _list(self, function: str, phases: Sequence[Phase]) -> set[_Listed]:
+        return {
+            _Listed(one.created_ms, one.id, one.size_bytes)
+            for phase in phases
+            async for one in self._client.list(function, phase=phase)
+        }
+
+    async def _read(self, page: Sequence[_Listed]) -> list[SessionView]:
+        found = await asyncio.gather(*(self._get(one.id) for one in page))
+        return [one for one in found if one is not None]
+
+    async def _get(self, id: str) -> SessionView | None:
+        """Read a run. None if the session no longer exists."""
+        try:
+            found = await self._client.get(id)
+        except SessionNotFound:
+            return None
+        return None if found.phase == "done" else found
+
+
+def _function_of(view: SessionView) -> str | None:
+    """The function of a run. None if the session is not a run."""
+    with contextlib.suppress(IndexError, ValueError):  # ValueError: invalid JSON or theme name
+        found = msgspec.json.decode(view.chunks[0], type=Call).function
+        if theme_number(found) == view.theme:
+            return found
+    return None
+
+
+def _pages(found: Sequence[_Listed]) -> Iterator[list[_Listed]]:
+    page: list[_Listed] = []
+    size_bytes = 0
+    for one in found:
+        if page and (len(page) == _PAGE_RUNS or size_bytes + one.size_bytes > _PAGE_BYTES):
+            yield page
+            page, size_bytes = [], 0
+        page.append(one)
+        size_bytes += one.size_bytes
+    if page:
+        yield page
+
+
+def _say(found: Checked) -> None:
+    """Print how many runs can continue, and why the others cannot."""
+    certain = sum(one.is_certain for one in found.problems)
+    kind = "parked" if found.is_parked else "open"
+    parts = [
+        _counted(found.runs, f"{kind} run", f"{kind} runs") or f"no {kind} runs",
+        _counted(found.runs - len(found.problems), "goes on", "go on"),
+        _counted(certain, "does not", "do not"),
+        _counted(len(found.problems) - certain, "unknown", "unknown"),
+    ]
+    output.say(f"{output.plain(found.function)}: {', '.join(filter(None, parts))}")
+    if found.left_out:
+        older = _counted(found.left_out, "older run was", "older runs were")
+        output.say(f"  {older} not checked: see --most")
+    alike: dict[str, list[Problem]] = {}
+    for one in sorted(found.problems, key=lambda one: not one.is_certain):
+        why = one.why if one.is_certain else f"unknown: {one.why}"
+        alike.setdefault(why, []).append(one)
+    for why, problems in alike.items():
+        more = f" and {len(problems) - 1:,} more" if len(problems) > 1 else ""
+        first = problems[0].key or problems[0].id
+        output.say(f"  {output.plain(first)}{more}  {output.plain(why)}")
+
+
+def _counted(count: int, one: str, many: str) -> str:
+    return f"{count:,} {one if count == 1 else many}" if count else ""

@@ -1,0 +1,102 @@
+"""The command that shows the functions that workers have declared."""
+
+from typing import Any
+
+import click
+
+from ritornello.cli import output
+from ritornello.cli.calling import function_name, with_client
+from ritornello.cli.commands.runs.routes import call, listed, parsed
+from ritornello.sync import Client
+
+_COUNTS = ("ready", "active", "stored", "parked")
+_COLUMNS = ("function", "workers", *_COUNTS, "schedule", "next", "status")
+_STARS = {"args": "*", "kwargs": "**"}
+
+
+@click.command()
+@click.argument("name", metavar="[FUNCTION]", required=False, callback=function_name)
+@with_client
+def functions(client: Client, *, name: str | None, is_json: bool) -> None:
+    """List the functions that workers have declared, or show one with its parameters and workers.
+
+    \b
+    Examples:
+      ritornello functions
+      ritornello functions ship
+    """
+    if name is None:
+        found = [parsed(one, dict) for one in listed(client, "/v1/functions", "functions", {})]
+    else:
+        found = [call(client, f"/v1/functions/{name}", dict)]
+    if is_json:
+        for one in found:
+            output.say_json(one)
+        return
+    if not found:
+        output.note(
+            "ritornello: no worker has declared a function; start one with `ritornello run`"
+        )
+        return
+    output.table(_COLUMNS, map(_row, found))
+    if name is not None:
+        _say_details(found[0])
+
+
+def _row(function: dict[str, Any]) -> tuple[object, ...]:
+    schedule = function["schedule"] or {}
+    troubles = (
+        ("paused", function["paused"]),
+        ("no worker", not function["worker_count"]),
+        ("schedule cancelled", schedule.get("removed_by") == "cancel"),
+        (f"schedule fails: {schedule.get('error')}", schedule.get("failing")),
+    )
+    return (
+        function["name"],
+        function["worker_count"],
+        *(function["counts"][one] for one in _COUNTS),
+        _times(schedule.get("schedule")),
+        output.moment(schedule.get("at_ms")),
+        ", ".join(text for text, is_so in troubles if is_so) or None,
+    )
+
+
+def _times(schedule: dict[str, Any] | None) -> str | None:
+    if schedule is None:
+        return None
+    if schedule.get("cron"):
+        return f"{schedule['cron']} {schedule.get('zone') or 'UTC'}"
+    return f"every {output.duration(schedule['every_ms'])}"
+
+
+def _say_details(function: dict[str, Any]) -> None:
+    declaration = function["declaration"]
+    parameters = ", ".join(map(_parameter, declaration["parameters"]))
+    rows = {
+        "call": f"{function['name']}({parameters})",
+        "doc": declaration["doc"] or None,
+        "attempts": declaration["attempts"],
+        "undo": declaration["undo"],
+        "keep": output.duration(declaration["keep_ms"]),
+        "history": function["history"],
+    }
+    output.table(("field", "value"), rows.items())
+    workers = [
+        (
+            one["name"],
+            one["release"],
+            f"{one['active']} of {one['slots']}",
+            output.moment(one["seen_ms"]),
+            "current" if one["functions"][function["name"]] == function["hash"] else "other",
+        )
+        for one in function["workers"]
+    ]
+    if workers:
+        output.table(("worker", "release", "busy", "seen", "declaration"), workers)
+
+
+def _parameter(parameter: dict[str, Any]) -> str:
+    name: str = parameter["name"]
+    if parameter["kind"] in _STARS:
+        return _STARS[parameter["kind"]] + name
+    return name if parameter["required"] else f"{name}=..."

@@ -1,0 +1,96 @@
+"""Creates a session."""
+
+import os
+import sys
+from pathlib import Path
+
+import click
+
+from ritornello.cli import output
+from ritornello.cli.calling import (
+    THEME,
+    Seconds,
+    utf8,
+    with_client,
+)
+from ritornello.cli.commands.sessions import about
+from ritornello.fields import OnConflict
+from ritornello.names import theme_name
+from ritornello.sync import Client
+
+
+@click.command()
+@click.argument("theme", type=THEME)
+@click.option("--key", callback=utf8, help="A key that is unique in the theme.")
+@click.option("--data", help="The session's data, as text.")
+@click.option(
+    "--file",
+    type=click.Path(exists=True, dir_okay=False, allow_dash=True),
+    help="A file with the session's data; - is standard input.",
+)
+@click.option(
+    "--after",
+    type=Seconds(min=0),
+    default=0.0,
+    show_default=True,
+    help="Time until the session is due.",
+)
+@click.option(
+    "--priority",
+    type=click.IntRange(0, 65_535),
+    help="Sessions with lower numbers are handed out first.  [default: 128]",
+)
+@click.option(
+    "--group", callback=utf8, help="The policy can limit a group with max_active_per_group."
+)
+@click.option(
+    "--on-conflict",
+    type=click.Choice(["reject", "return_existing", "bring_forward"]),
+    default="reject",
+    show_default=True,
+    help="What to do if another session has the key.",
+)
+@with_client
+def new(
+    client: Client,
+    *,
+    theme: int,
+    key: str | None,
+    data: str | None,
+    file: str | None,
+    after: float,
+    priority: int | None,
+    group: str | None,
+    on_conflict: OnConflict,
+    is_json: bool,
+) -> None:
+    """Create a session of THEME that is due now or later.
+
+    THEME is the kind of work: a name of your choice, such as `ship`, or a number.
+
+    \b
+    Examples:
+      ritornello new ship --key order-1 --data 'ship it'
+      ritornello new ship --after 1h --file order.json
+      tar c orders | ritornello new ship --file -
+    """
+    if data is not None and file is not None:
+        raise click.UsageError("give --data or --file, not both")
+    chunk = os.fsencode(data or "")  # the original bytes from the shell
+    if file is not None:
+        chunk = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+    name = str(theme_name(theme) or theme)
+    with about(name if key is None else f"{name}/{key}"):
+        created = client.new(
+            theme,
+            chunk,
+            key=key,
+            after=after,
+            priority=priority,
+            group=group,
+            on_conflict=on_conflict,
+        )
+    if is_json:
+        output.say_json(created)
+    else:
+        output.say(created.id if created.created else f"{created.id}\talready exists")

@@ -1,0 +1,166 @@
+"""Runs the durable functions of an app."""
+
+import asyncio
+import os
+import signal
+import sys
+from functools import partial
+from typing import Any
+
+import click
+
+from ritornello import WorkerOptions
+from ritornello.cli.calling import Given
+from ritornello.cli.finding import BrokenModuleError, NoAppError, find
+from ritornello.cli.worker.collector import fit_collector
+from ritornello.cli.worker.cores import cores
+from ritornello.cli.worker.dead_workers import take_over
+from ritornello.cli.worker.first_process import work_in_a_child
+from ritornello.cli.worker.health import Team, Watch
+from ritornello.cli.worker.logs import show_log
+from ritornello.cli.worker.probes import Address, health_bind, serve
+from ritornello.cli.worker.processes import keep_workers, take_place
+from ritornello.cli.worker.reloading import Reloader
+from ritornello.cli.worker.serving import Runs
+from ritornello.cli.worker.stopping import announce, grace, tell, when_told_to_end
+from ritornello.cli.worker.witness import Witness
+from ritornello.functions.base import AppBase
+from ritornello.limits import COUNT_MAX
+from ritornello.signals import on_signal
+
+
+class Processes(click.IntRange):
+    """A number, or `auto` for one per core."""
+
+    name = "number|auto"
+
+    def convert(
+        self,
+        value: Any,  # noqa: ANN401 - click's
+        param: click.Parameter | None,
+        ctx: click.Context | None,
+    ) -> int:
+        return int(super().convert(cores() if value == "auto" else value, param, ctx))
+
+
+@click.command()
+@click.argument("name", metavar="MODULE[:APP]")
+@click.option(
+    "--concurrency",
+    type=click.IntRange(min=1, max=COUNT_MAX),
+    default=10,
+    show_default=True,
+    help="Runs at a time, in each process.",
+)
+@click.option(
+    "--processes",
+    type=Processes(min=1),
+    default=1,
+    show_default=True,
+    help="Number of worker processes. auto: one per core.",
+)
+@click.option(
+    "--reload",
+    "reloads",
+    is_flag=True,
+    help="Restart when a source file changes. Unfinished runs are returned.",
+)
+@grace
+@health_bind
+@click.pass_obj
+def run(
+    given: Given,
+    *,
+    name: str,
+    concurrency: int,
+    processes: int,
+    reloads: bool,
+    grace_s: float,
+    health_bind: Address | None,
+) -> int:
+    """Run the durable functions of an app, until Ctrl-C.
+
+    MODULE is looked up in the working directory first. If it has several apps, APP is the name of
+    the `ritornello.App`. The options before `run` select the cluster, unless the app names one.
+
+    On Ctrl-C, SIGTERM or when the terminal closes, the current runs finish. A second signal returns
+    unfinished runs: another worker continues these runs at once, and no attempt is counted. A third
+    signal ends the command at once, and its runs count as failed. The exit status is 0 if all runs
+    have finished, and 130 if not. The command exits at most 10 s after --grace.
+
+    \b
+    Examples:
+      ritornello run shop:app
+      ritornello run shop:app --concurrency 20 --processes 4
+      ritornello run shop:app --reload
+      ritornello run shop:app --health-bind 7602
+    """
+    if sys.platform == "win32" and (processes > 1 or reloads):
+        raise click.UsageError(
+            "--processes and --reload do not work on Windows; to use several cores, start the "
+            "command several times"
+        )
+    work_in_a_child()
+    place = take_place()
+    if processes > 1 and place is None:
+        team = Team(processes)
+        if health_bind:
+            serve(health_bind, team.health)
+        return asyncio.run(keep_workers(processes, team, grace_s))
+    watch = Watch("importing the app")
+    if health_bind and place is None:
+        serve(health_bind, lambda: watch.health)
+    watch.start(place.report if place and health_bind else None)
+    reloader = Reloader() if reloads else None
+    try:
+        name, app = find(name)
+    except NoAppError as error:
+        if isinstance(error, BrokenModuleError):
+            tell(error.story.rstrip())
+        if reloader is None:
+            raise
+        tell(f"ritornello: {error}; waiting for a change")
+        watch.stage = "the app cannot be imported; waiting for a change"
+        reloader.wait_after(error)
+    watch.stage = "waiting for the cluster, to send the limits and schedules of the functions"
+    cluster = given.cluster()
+    urls = app.join(cluster.urls, given.token(cluster), cluster.tls())
+    label = f"worker {place.number}: " if place else ""
+    if place is None or place.number == 1:
+        functions = ", ".join(one.name for one in app.definitions)
+        tell(f"{name} runs {functions}; cluster: {', '.join(urls)}")
+    show_log(label)
+    fit_collector(concurrency)
+    options = WorkerOptions(concurrency=concurrency, grace_s=grace_s, failures_max=None)
+    runs = Runs(app, options, label, watch)
+    if sys.platform != "win32":
+        on_signal(signal.SIGQUIT, lambda: runs.end(2))
+    if place:
+        for one in (signal.SIGTERM, signal.SIGINT):
+            on_signal(one, lambda: runs.end(1))
+        watch.on_stuck = lambda: os._exit(1)  # so that it is replaced
+        place.loaded(partial(take_over, app), 2 * app.close_s)
+    else:
+        when_told_to_end(lambda times: _end(runs, times))
+        _call_witness(app, reloader)
+    if reloader:
+        runs.before_exit = reloader.at_end
+        reloader.watch()
+    return runs.work()
+
+
+def _end(runs: Runs, times: int) -> None:
+    announce(times)
+    runs.end(times)
+
+
+def _call_witness(app: AppBase, reloader: Reloader | None) -> None:
+    if sys.platform == "win32":
+        return
+    try:
+        witness = Witness(app)
+    except OSError as error:
+        tell(f"if this worker dies, its runs wait until their leases end: {error}")
+        return
+    if reloader:
+        reloader.before_restart = witness.dismiss

@@ -1,0 +1,240 @@
+"""Commands for callers of functions: start a run, wait for it, send it a message, cancel it."""
+
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from math import inf
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+from msgspec import Raw
+
+from ritornello import errors
+from ritornello.cli import output
+from ritornello.cli.calling import Seconds, confirm, function_name, say_done, utf8, with_client
+from ritornello.cli.commands.runs.routes import Run, call, find, in_one_line, parsed, segment
+from ritornello.cli.commands.runs.values import arguments_of, value_of
+from ritornello.sync import Client
+
+_POLL_S = 5.0  # the client gives up on a node that is silent for 8 s
+_FAILED, _NOT_NOW = 1, 4  # exit statuses
+
+end_option = click.option(
+    "--end",
+    callback=utf8,
+    help="An earlier round of a schedule or a restarted run: its `end` in `runs list`.",
+)
+
+
+@contextmanager
+def _about(name: str) -> Iterator[None]:
+    """Add the name of the run to errors."""
+    try:
+        yield
+    except errors.RequestError as error:
+        is_missing = error.code == "session_not_found"
+        error.detail = f"{output.plain(name)}: {'no such run' if is_missing else error.detail}"
+        raise
+
+
+@click.command()
+@click.argument("function", callback=function_name)
+@click.argument("words", metavar="[VALUE]...", nargs=-1)
+@click.option(
+    "-a",
+    "--arg",
+    "keywords",
+    metavar="NAME=VALUE",
+    multiple=True,
+    help="An argument by name. Can be repeated.",
+)
+@click.option("--key", callback=utf8, help="If a run of the function has this key, start none.")
+@click.option("--group", callback=utf8, help="The group of the run, such as a customer.")
+@click.option("--priority", type=click.IntRange(0, 65_535), help="Lower numbers run first.")
+@click.option("--after", type=Seconds(min=0), help="Time until the run begins, or a date.")
+@click.option(
+    "--wait",
+    "wait_s",
+    type=Seconds(min=0),
+    help="Wait this long for the result, and print it like `runs result`.",
+)
+@click.option("--no-check", is_flag=True, help="Start even if the arguments fit no worker.")
+@with_client
+def start(
+    client: Client,
+    *,
+    function: str,
+    words: tuple[str, ...],
+    keywords: tuple[str, ...],
+    wait_s: float | None,
+    no_check: bool,
+    is_json: bool,
+    **options: object,
+) -> None:
+    """Start a run of FUNCTION, and print its id.
+
+    A value is read as JSON if it is JSON, and otherwise as text. For a parameter of the type `str`,
+    a value such as 12345 stays text. Put -- before values that begin with a dash.
+
+    \b
+    Examples:
+      ritornello runs start ship 'Main Street 1' --key order-1
+      ritornello runs start ship 'Main Street 1' --arg express=true --wait 20
+    """
+    path = f"/v1/functions/{function}"
+    declaration: dict[str, Any] = {}
+    with suppress(errors.SessionNotFound):
+        declaration = call(client, path, dict[str, Any])["declaration"]
+    fields = arguments_of(words, keywords, declaration)
+    fields |= {name: value for name, value in options.items() if value is not None}
+    if no_check:
+        fields["check"] = False
+    answer = call(client, f"{path}/runs", Raw, body=msgspec.json.encode(fields))
+    found = parsed(answer, Run)
+    if found.note:
+        output.note(f"ritornello: {output.plain(found.note)}")
+    if wait_s is not None:
+        if not found.created:
+            output.note(f"ritornello: run {found.id} has this key already")
+        _say_result(client, found.id, None, wait_s, is_json=is_json)
+    elif is_json:
+        output.say_json(in_one_line(answer))
+    else:
+        output.say(found.id if found.created else f"{found.id}\talready exists")
+
+
+@click.command()
+@click.argument("name", metavar="RUN", callback=utf8)
+@click.option("--wait", "wait_s", type=Seconds(min=0), help="Wait at most this long.")
+@end_option
+@with_client
+def result(
+    client: Client, *, name: str, wait_s: float | None, end: str | None, is_json: bool
+) -> None:
+    """Wait until a run has returned, and print its result.
+
+    Text is printed as it is, and other values as JSON. With --json, the whole run is printed, also
+    if it has no result. The exit status is 4 if the run is parked or still open, and 1 if it has
+    ended without a result.
+
+    \b
+    Examples:
+      ritornello runs result ship/order-1
+      ritornello runs result ship/order-1 --wait 20
+    """
+    with _about(name):
+        id = find(client, name)
+        _say_result(client, id, end, inf if wait_s is None else wait_s, is_json=is_json)
+
+
+def _say_result(client: Client, id: str, end: str | None, wait_s: float, *, is_json: bool) -> None:
+    end_s, told = time.monotonic() + wait_s, ""
+    while True:
+        poll_s = min(max(end_s - time.monotonic(), 0), _POLL_S)
+        query = {"wait": f"{poll_s:.3f}"} if end is None else {"end": end}
+        answer = call(client, f"/v1/runs/{segment(id)}", Raw, query, wait_s=poll_s)
+        found = parsed(answer, Run)
+        if found.ended_ms is not None or found.phase == "parked" or time.monotonic() >= end_s:
+            break
+        if found.phase == "failing" and found.error != told:  # its retries can take hours
+            told = found.error
+            output.note(f"ritornello: still waiting: {output.plain(found.summary)}")
+    if is_json:
+        output.say_json(in_one_line(answer))
+    elif bytes(found.result).startswith(b'"'):
+        text = parsed(found.result, str)
+        output.write(text if text.endswith("\n") else text + "\n")
+    elif found.result:
+        output.say_json(in_one_line(found.result))
+    if not found.result:
+        output.note(f"ritornello: run {found.id}: {output.plain(_why_no_result(found))}")
+        click.get_current_context().exit(_NOT_NOW if found.ended_ms is None else _FAILED)
+
+
+def _why_no_result(found: Run) -> str:
+    if found.result_reference:
+        return "its result is a large value: read it with the Python client, from your store"
+    if found.phase == "returned":
+        return "it has returned, but its result is no longer kept"
+    return f"no result: {found.summary}"
+
+
+@click.command()
+@click.argument("name", metavar="RUN", callback=utf8)
+@click.argument("message", metavar="NAME", callback=utf8)
+@click.argument("word", metavar="[VALUE]", required=False)
+@click.option(
+    "--file",
+    type=click.Path(exists=True, dir_okay=False, allow_dash=True),
+    help="A file with the message, which is sent unchanged; - is standard input.",
+)
+@with_client
+def send(
+    client: Client, *, name: str, message: str, word: str | None, file: str | None, is_json: bool
+) -> None:
+    """Send a message to a run, for its `app.receive(NAME)`.
+
+    The value is read as JSON if it is JSON, and otherwise as text. Without a value, it is true.
+
+    \b
+    Examples:
+      ritornello runs send ship/order-1 paid '{"cents": 900}'
+      ritornello runs send ship/order-1 paid --file payment.json
+    """
+    if file is None:
+        body = bytes(value_of("true" if word is None else word))
+    elif word is None:
+        body = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+    else:
+        raise click.UsageError("give a VALUE or --file, not both")
+    with _about(name):
+        path = f"/v1/runs/{segment(find(client, name))}/messages/{segment(message)}"
+        answer = call(client, path, dict[str, Any], body=body)
+    if is_json:
+        output.say_json({"session": name, "done": "sent", **answer})
+    else:
+        say_done(name, "sent", is_json=False)
+
+
+@click.command()
+@click.argument("name", metavar="RUN", callback=utf8)
+@click.option("--undo", is_flag=True, help="Ask the run to undo its steps.")
+@click.option("--force", is_flag=True, help="Remove the run at once, without its undo steps.")
+@click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
+@with_client
+def cancel(
+    client: Client, *, name: str, undo: bool, force: bool, is_sure: bool, is_json: bool
+) -> None:
+    """Cancel a run. If its function has `undo`, the run first undoes its steps.
+
+    If no worker has declared the function, choose --undo or --force. On a terminal, the command
+    asks for confirmation.
+
+    \b
+    Example:
+      ritornello runs cancel ship/order-1
+    """
+    if undo and force:
+        raise click.UsageError("give --undo or --force, not both")
+    fields = {"undo": True} if undo else {"force": True} if force else {}
+    with _about(name):
+        path = f"/v1/runs/{segment(find(client, name))}"
+        if not is_sure and sys.stdin.isatty():
+            found = call(client, path, Run)
+            what = f"run {found.id} of {found.function}, key {found.key or '-'} ({found.phase})"
+            confirm(f"Cancel {output.plain(what)}?", is_sure=False)
+        try:
+            answer = call(
+                client, f"{path}/cancel", dict[str, Any], body=msgspec.json.encode(fields)
+            )
+        except errors.BadRequest as error:
+            if error.code != "undo_unknown":
+                raise
+            raise click.UsageError(
+                "no worker has declared the function, so it may have undo steps: add --undo to "
+                "run them, or --force to remove the run at once"
+            ) from error
+    say_done(name, "undoing" if answer["undoes"] else "cancelled", is_json=is_json)

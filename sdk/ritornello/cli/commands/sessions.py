@@ -1,0 +1,307 @@
+"""Commands that show and change sessions."""
+
+import contextlib
+import sys
+from collections.abc import Iterable, Iterator
+from itertools import islice
+
+import click
+
+from ritornello.cli import output
+from ritornello.cli.calling import (
+    THEME,
+    Seconds,
+    confirm,
+    say_done,
+    say_one,
+    utf8,
+    with_client,
+)
+from ritornello.cli.parked import Parked, Wanted, chosen, filters, listed, of_theme
+from ritornello.errors import BadRequest, RequestError, SessionNotFound, WrongPhase
+from ritornello.fields import Target, theme_of
+from ritornello.models import Phase, SessionView
+from ritornello.sync import Client
+
+_SHOWN_BYTES = 200  # chunks are cut to this size in a table
+_COLUMNS = ("id", "theme", "key", "phase", "attempts", "due", "size", "last cause")
+
+
+@click.group()
+def sessions() -> None:
+    """Show and change sessions. A session is an ID, or THEME/KEY.
+
+    \b
+    Examples:
+      ritornello sessions list ship --phase parked
+      ritornello sessions show ship/order-1
+      ritornello sessions find order-1
+    """
+
+
+def target_of(text: str) -> Target:
+    """Parse the name of a session: its id, or THEME/KEY."""
+    if not text:
+        raise click.UsageError("name a session by its ID, or by THEME/KEY")
+    theme, slash, key = text.partition("/")
+    if not slash:
+        return text
+    try:
+        return theme_of(theme), key
+    except ValueError as error:
+        raise click.UsageError(f"{text!r} is not a valid THEME/KEY: {error}") from error
+
+
+@contextlib.contextmanager
+def about(session: str) -> Iterator[None]:
+    """Add the name of the session, and advice, to errors."""
+    try:
+        yield
+    except RequestError as error:
+        detail = error.detail
+        if isinstance(error, WrongPhase) and error.phase == "active":
+            detail = "a worker holds it: try again when it is stored"
+        elif isinstance(error, SessionNotFound | BadRequest) and _may_be_theme(session):
+            detail += f" (to list a theme: `ritornello sessions list {session}`)"
+        error.detail = f"{output.plain(session)}: {detail}"
+        raise
+
+
+def _may_be_theme(text: str) -> bool:
+    try:
+        theme_of(text)
+    except ValueError:
+        return False
+    return True
+
+
+def _row(one: SessionView) -> tuple[object, ...]:
+    last = one.history[-1] if one.history else None
+    why = None if last is None else f"{last.cause} {last.reason}".strip()
+    return (
+        one.id,
+        one.theme_name or one.theme,
+        one.key,
+        one.phase,
+        one.attempts,
+        output.moment(one.due_ms),
+        output.size(one.size_bytes),
+        why,
+    )
+
+
+@sessions.command("list")
+@click.argument("theme", type=THEME, required=False)
+@click.option("--phase", type=click.Choice(["stored", "ready", "active", "parked", "done"]))
+@click.option(
+    "--key-prefix", callback=utf8, default="", help="Only sessions whose key begins with this text."
+)
+@filters
+@click.option("--limit", type=click.IntRange(min=1), help="Maximum number of sessions.")
+@with_client
+def list_sessions(
+    client: Client,
+    *,
+    theme: int | None,
+    phase: Phase | None,
+    key_prefix: str,
+    reason: str | None,
+    older_s: float | None,
+    limit: int | None,
+    is_json: bool,
+) -> None:
+    """List the sessions of one theme or of all themes, without their data.
+
+    \b
+    Examples:
+      ritornello sessions list --phase parked
+      ritornello sessions list ship --key-prefix order- --limit 20
+      ritornello sessions list ship --phase parked --reason 'no answer' --older-than 1h
+    """
+    wanted = Wanted(reason, older_s)
+    found = listed(client, wanted, theme, phase=phase, key_prefix=key_prefix)
+    _say(islice(found, limit), is_json=is_json)
+
+
+def _say(found: Iterable[SessionView], *, is_json: bool) -> None:
+    if is_json:
+        for one in found:
+            output.say_json(one)
+    else:
+        output.table(_COLUMNS, map(_row, found))
+
+
+@sessions.command()
+@click.argument("key", callback=utf8)
+@click.option("--part", "is_part", is_flag=True, help="Find all keys that contain KEY.")
+@with_client
+def find(client: Client, *, key: str, is_part: bool, is_json: bool) -> None:
+    """Find the sessions with a key, in all themes.
+
+    \b
+    Examples:
+      ritornello sessions find order-1
+      ritornello sessions find --part 2026-12
+    """
+    if not key:
+        raise click.UsageError("the key must not be empty")
+    found = list(client.list(key_part=key) if is_part else client.list(key=key))
+    if not found:
+        what = "a key that contains" if is_part else "the key"
+        detail = f"no session has {what} {output.plain(key)}"
+        raise SessionNotFound({"detail": detail, "outcome": "not_applied"})
+    _say(found, is_json=is_json)
+
+
+@sessions.command()
+@click.argument("session", callback=utf8)
+@click.option("--data", "only_data", is_flag=True, help="Print only the session's data, unchanged.")
+@with_client
+def show(client: Client, *, session: str, only_data: bool, is_json: bool) -> None:
+    """Show a session with its data and history.
+
+    \b
+    Examples:
+      ritornello sessions show ship/order-1
+      ritornello sessions show 1a --data > order
+    """
+    with about(session):
+        found = client.get(target_of(session))
+    if only_data:
+        sys.stdout.buffer.write(found.data)
+        sys.stdout.flush()
+        return
+    if is_json:
+        output.say_json(found)
+        return
+    output.table(_COLUMNS, [_row(found)])
+    if found.group:
+        output.table(("group",), [(found.group,)])
+    if found.history:
+        rows = [
+            (output.moment(one.last_ms), one.cause, f"{one.times}x", one.reason.replace("\n", " "))
+            for one in found.history
+        ]
+        output.table(("last", "cause", "times", "reason"), rows)
+    if found.chunks:
+        pieces = [
+            (number, output.size(len(chunk)), output.text_of(chunk[:_SHOWN_BYTES]))
+            for number, chunk in enumerate(found.chunks)
+        ]
+        output.table(("chunk", "size", "data"), pieces)
+
+
+@sessions.command()
+@click.argument("session", callback=utf8)
+@click.option("--after", type=Seconds(min=0), default=0.0, show_default=True, help="Time from now.")
+@click.option("--reason", callback=utf8, default="", help="A reason, for the history.")
+@with_client
+def store(client: Client, *, session: str, after: float, reason: str, is_json: bool) -> None:
+    """Change the time at which a session is due. This fails while a worker holds the session.
+
+    \b
+    Example:
+      ritornello sessions store ship/order-1 --after 1h
+    """
+    with about(session):
+        say_one(client.store(target_of(session), after, reason=reason), is_json=is_json)
+
+
+@sessions.command()
+@click.argument("session", callback=utf8)
+@click.option("--reason", callback=utf8, default="", help="A reason, for the history.")
+@with_client
+def park(client: Client, *, session: str, reason: str, is_json: bool) -> None:
+    """Set a session aside until it is unparked. This fails while a worker holds the session.
+
+    \b
+    Example:
+      ritornello sessions park ship/order-1 --reason "the address is wrong"
+    """
+    with about(session), client.take(target_of(session)) as held:
+        held.park(reason)
+    say_done(held.id, "parked", is_json=is_json)
+
+
+@sessions.command()
+@click.argument("session", required=False, callback=utf8)
+@of_theme
+@with_client
+def unpark(
+    client: Client,
+    *,
+    session: str | None,
+    theme: int | None,
+    reason: str | None,
+    older_s: float | None,
+    is_sure: bool,
+    is_json: bool,
+) -> None:
+    """Make a parked session, or all parked ones of a theme, due now, with 0 attempts.
+
+    \b
+    Examples:
+      ritornello sessions unpark ship/order-1
+      ritornello sessions unpark --parked ship --reason 'no answer' --older-than 1h
+    """
+    wanted = Wanted(reason, older_s)
+    match chosen(session, theme, wanted):
+        case str(one):
+            with about(one):
+                say_one(client.unpark(target_of(one)), is_json=is_json)
+        case of:
+            found = Parked(client, of, wanted, is_sure=is_sure)
+            found.change(client.unpark_all, "unparked", is_json=is_json)
+
+
+@sessions.command()
+@click.argument("session", required=False, callback=utf8)
+@of_theme
+@with_client
+def remove(
+    client: Client,
+    *,
+    session: str | None,
+    theme: int | None,
+    reason: str | None,
+    older_s: float | None,
+    is_sure: bool,
+    is_json: bool,
+) -> None:
+    """Remove a session with its data, or all parked sessions of a theme.
+
+    This fails while a worker holds the session. On a terminal, the command asks for confirmation.
+
+    \b
+    Examples:
+      ritornello sessions remove ship/order-1
+      ritornello sessions remove --parked ship --older-than 30d
+    """
+    wanted = Wanted(reason, older_s)
+    match chosen(session, theme, wanted):
+        case str(one):
+            with about(one):
+                _remove(client, one, is_sure=is_sure)
+            say_done(one, "removed", is_json=is_json)
+        case of:
+            found = Parked(client, of, wanted, is_sure=is_sure)
+            found.change(client.remove_parked, "removed", is_json=is_json)
+
+
+def _remove(client: Client, session: str, *, is_sure: bool) -> None:
+    """Remove a session.
+
+    Asks for confirmation: the user may have passed a theme's number by mistake, and a session may
+    have the same number as its id.
+    """
+    target = target_of(session)
+    if is_sure or not sys.stdin.isatty():
+        client.remove(target)
+        return
+    found = client.get(target)
+    what = f"session {found.id} of theme {found.theme_name or found.theme}"
+    if found.key is not None:
+        what += f", key {output.plain(found.key)}"
+    what += f" ({found.phase}, {output.size(found.size_bytes)})"
+    confirm(f"Remove {what}?", is_sure=False)
+    client.remove(found.id, if_revision=found.revision)

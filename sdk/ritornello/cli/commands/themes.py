@@ -1,0 +1,199 @@
+"""Shows themes, and changes their policies."""
+
+import re
+from typing import Any, get_type_hints
+
+import click
+
+from ritornello.cli import output
+from ritornello.cli.calling import THEME, say_one, with_client
+from ritornello.models import PolicyChanges, ThemeView
+from ritornello.names import theme_name
+from ritornello.sync import Client
+from ritornello.times import duration_of
+
+_DEFAULT = "default"  # as the value of a setting
+
+
+@click.group(invoke_without_command=True)
+@click.pass_context
+def themes(ctx: click.Context) -> None:
+    """List themes, show one, or change it.
+
+    \b
+    Examples:
+      ritornello themes
+      ritornello themes show ship
+      ritornello themes policy ship max_attempts=5
+    """
+    if ctx.invoked_subcommand is None:
+        ctx.invoke(list_themes)
+
+
+THEME_COLUMNS = (
+    "theme",
+    "ready",
+    "active",
+    "stored",
+    "parked",
+    "size",
+    "oldest due",
+    "state",
+    "done",
+)
+
+
+def theme_row(one: ThemeView) -> tuple[object, ...]:
+    """A theme as a row of a table."""
+    return (
+        one.theme_name or theme_name(one.theme) or one.theme,
+        one.ready,
+        one.active,
+        one.stored,
+        one.parked,
+        output.size(one.size_bytes),
+        output.moment(one.oldest_due_ms),
+        "paused" if one.paused else "no worker" if one.lacks_worker else "",
+        one.done,
+    )
+
+
+@themes.command("list")
+@with_client
+def list_themes(client: Client, *, is_json: bool) -> None:
+    """List the themes that have sessions or their own policy.
+
+    \b
+    Example:
+      ritornello --json themes list
+    """
+    found = client.themes()
+    if is_json:
+        for one in found:
+            output.say_json(one)
+    else:
+        output.table(THEME_COLUMNS, map(theme_row, found))
+
+
+@themes.command()
+@click.argument("theme", type=THEME)
+@with_client
+def show(client: Client, *, theme: int, is_json: bool) -> None:
+    """Show the policy of a theme, and its number of sessions in each phase.
+
+    \b
+    Example:
+      ritornello themes show ship
+    """
+    found = client.theme(theme)
+    if is_json:
+        output.say_json(found)
+        return
+    output.table(THEME_COLUMNS, [theme_row(found)])
+    _say_policy(found, is_json=False)
+
+
+@themes.command()
+@click.argument("theme", type=THEME)
+@click.argument("settings", nargs=-1, metavar="[NAME=VALUE]...")
+@with_client
+def policy(client: Client, *, theme: int, settings: tuple[str, ...], is_json: bool) -> None:
+    """Show a theme's policy, or change settings such as max_attempts=5 or repeat_ms=1m.
+
+    Your settings win over those in the code of a function. The value `default` undoes yours.
+
+    \b
+    Examples:
+      ritornello themes policy ship
+      ritornello themes policy ship repeat_ms=5s backoff=fixed max_attempts=10
+      ritornello themes policy ship max_active=default
+    """
+    changes: dict[str, Any] = {}
+    for one in settings:
+        name, value = _setting(one)
+        if name in changes:
+            raise click.UsageError(f"{name} is set twice")
+        changes[name] = value
+    kept = {name: value for name, value in changes.items() if value != _DEFAULT}
+    found = client.set_policy(theme, **kept) if kept else client.theme(theme)
+    for name in changes:
+        if name not in kept:
+            found = client.reset_policy(theme, name)
+    _say_policy(found, is_json=is_json)
+
+
+def _say_policy(theme: ThemeView, *, is_json: bool) -> None:
+    """Print a policy. If workers have brought settings, say where each value comes from."""
+    if is_json or not theme.defaults:
+        say_one(theme.policy, is_json=is_json)
+        return
+
+    def source(name: str) -> str:
+        if name not in theme.manual:
+            return "code" if name in theme.defaults else "default"
+        return f"by hand; code: {theme.defaults[name]}" if name in theme.defaults else "by hand"
+
+    rows = (
+        (one, getattr(theme.policy, one), source(one)) for one in theme.policy.__struct_fields__
+    )
+    output.table(("field", "value", "from"), rows)
+
+
+def _setting(text: str) -> tuple[str, int | str]:
+    """Parse a setting of a policy, such as `max_attempts=5`."""
+    name, equals, value = text.partition("=")
+    if not equals:
+        raise click.UsageError(f"{text!r} is not NAME=VALUE")
+    kinds = get_type_hints(PolicyChanges)
+    if name not in kinds:
+        raise click.UsageError(f"there is no setting {name!r}; use one of {', '.join(kinds)}")
+    if value.lower() == _DEFAULT:
+        return name, _DEFAULT
+    if kinds[name] is not int:
+        return name, value
+    # A longer number cannot be encoded, and is out of range anyway.
+    if re.fullmatch(r"-?[0-9]{1,18}", value) is None:
+        also = ""
+        if name.endswith("_ms"):
+            also = ", or a time such as 5m"
+            if value[:1] in "0123456789." and value[-1:].isalpha():
+                try:
+                    return name, round(1000 * duration_of(value, name))
+                except ValueError as error:
+                    raise click.UsageError(str(error)) from error
+        most = f"a whole number of at most 18 digits{also}"
+        raise click.UsageError(f"{name} must be {most}, not {value!r}")
+    return name, int(value)
+
+
+@themes.command()
+@click.argument("theme", type=THEME)
+@with_client
+def pause(client: Client, *, theme: int, is_json: bool) -> None:
+    """Stop handing out the sessions of a theme.
+
+    \b
+    Example:
+      ritornello themes pause ship
+    """
+    _changed(client.pause_theme(theme), is_json=is_json)
+
+
+@themes.command()
+@click.argument("theme", type=THEME)
+@with_client
+def resume(client: Client, *, theme: int, is_json: bool) -> None:
+    """Hand out sessions of a theme again.
+
+    \b
+    Example:
+      ritornello themes resume ship
+    """
+    _changed(client.resume_theme(theme), is_json=is_json)
+
+
+def _changed(found: ThemeView, *, is_json: bool) -> None:
+    if is_json:
+        output.say_json(found)
+    else:
+        output.table(THEME_COLUMNS, [theme_row(found)])

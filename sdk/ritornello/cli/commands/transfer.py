@@ -1,0 +1,27 @@
+"""Transfers leadership."""
+
+import click
+
+from ritornello.cli import output
+from ritornello.cli.calling import with_client
+from ritornello.sync import Client
+
+
+@click.command()
+@click.argument("to", default="")
+@with_client
+def transfer(client: Client, *, to: str, is_json: bool) -> None:
+    """Transfer leadership to the member TO, or to the most suitable member.
+
+    \b
+    Examples:
+      ritornello transfer
+      ritornello transfer node-2
+    """
+    found = client.transfer(to)
+    if is_json:
+        output.say_json(found)
+    else:
+        output.say(f"{found.leader or 'no known node'} leads")
+    if not found.transferred:
+        raise SystemExit(1)

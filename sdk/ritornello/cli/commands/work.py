@@ -1,0 +1,351 @@
+"""A shell command for each session: the command's exit status decides the verdict."""
+
+import asyncio
+import contextlib
+import logging
+import os
+import shutil
+from asyncio.subprocess import PIPE, Process, SubprocessStreamProtocol
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+import click
+import msgspec
+
+from ritornello import Finish, Handled, Park, Remove, Session, Store, Verdict, Worker, WorkerOptions
+from ritornello.cli import INTERRUPTED, UNREAD, output
+from ritornello.cli.calling import THEME, Given, Seconds
+from ritornello.cli.worker.first_process import work_in_a_child
+from ritornello.cli.worker.health import Watch
+from ritornello.cli.worker.probes import Address, health_bind, serve
+from ritornello.cli.worker.process_groups import OWN_GROUP, end_group
+from ritornello.cli.worker.stopping import grace, soon, tell, when_told_to_end
+
+_STORE_STATUS = 75  # EX_TEMPFAIL of sysexits.h
+_PARK_STATUS = 100  # has no other meaning: sysexits.h ends at 78, and shells use 126 and above
+_SAID_BYTES = 1 << 20  # the limit for a chunk
+_LAST_WORDS_S = 1.0  # time for output of child processes after the command's end
+_STREAM_BYTES = 1 << 16
+
+# Appended output can break the next attempt, for example if the command reads JSON.
+_ADVICE = (
+    "the input of a command also contains what was appended to the session, such as its own output "
+    "of earlier attempts. Its standard error is not appended"
+)
+
+
+class Done(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of a session."""
+
+    id: str
+    theme: int
+    epoch: int
+    attempts: int
+    key: str | None
+    became: str  # removed, stored, parked, failed, lost, given back
+    seconds: float
+    reason: str
+    theme_name: str = ""
+
+
+@click.command(context_settings={"ignore_unknown_options": True})
+@click.argument("theme", type=THEME)
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@click.option(
+    "--concurrency",
+    type=click.IntRange(min=1),
+    default=1,
+    show_default=True,
+    help="Sessions at a time.",
+)
+@click.option(
+    "--count",
+    type=click.IntRange(min=1),
+    help="Stop after this number of sessions. Running commands still finish.",
+)
+@click.option(
+    "--handler-timeout",
+    "timeout_s",
+    type=Seconds(min=0, min_open=True),
+    help="Time limit for a session. Then the command is stopped, and the session comes back.",
+)
+@grace
+@health_bind
+@click.pass_obj
+def work(
+    given: Given,
+    *,
+    theme: int,
+    command: tuple[str, ...],
+    concurrency: int,
+    count: int | None,
+    timeout_s: float | None,
+    grace_s: float,
+    health_bind: Address | None,
+) -> int:
+    """Run COMMAND for each due session of THEME, until Ctrl-C.
+
+    \b
+    COMMAND gets the session's data on standard input. The command's standard output is appended to
+    the session. The exit status decides what happens to the session:
+      0      it is removed: the work is done
+      75     it is stored, and comes back as its theme's policy says
+      100    it is parked
+      other  it is stored as failed
+    COMMAND also gets the variables RITORNELLO_SESSION, RITORNELLO_THEME (a number),
+    RITORNELLO_THEME_NAME, RITORNELLO_KEY, RITORNELLO_EPOCH and RITORNELLO_ATTEMPTS.
+
+    If the session is lost, or exceeds its time limit, the command and its child processes get
+    SIGTERM, and SIGKILL after 3 s. On Ctrl-C, SIGTERM or when the terminal closes, running commands
+    finish. A second signal stops the commands, and their sessions come back at once, without
+    counting an attempt.
+
+    For each session, a line with the result is printed. If nobody reads these lines, `work` stops
+    with status 141. `work` ends with status 5 if no node answers at the start. Later, it
+    reconnects.
+
+    \b
+    Examples:
+      ritornello work ship -- ./deliver.sh --verbose
+      ritornello work ship --concurrency 8 --handler-timeout 60 -- sh -c 'curl -fd @- http://there'
+    """
+    if shutil.which(command[0]) is None:
+        raise click.UsageError(f"there is no command {command[0]!r}")
+    options = WorkerOptions(
+        concurrency=min(concurrency, count or concurrency),
+        grace_s=grace_s,
+        handler_timeout_s=timeout_s,
+        failures_max=None,
+    )
+    work_in_a_child()
+    watch = Watch("waiting for the cluster")
+    if health_bind:
+        serve(health_bind, lambda: watch.health)
+        watch.start()
+    return asyncio.run(_work(given, theme, command, options, count, watch=watch))
+
+
+async def _work(
+    given: Given,
+    theme: int,
+    command: tuple[str, ...],
+    options: WorkerOptions,
+    count: int | None,
+    *,
+    watch: Watch,
+) -> int:
+    """Run the worker until it is stopped. Returns the exit status."""
+    loop = asyncio.get_running_loop()
+    # `_say` reports failures.
+    logging.getLogger("ritornello.worker").setLevel(logging.CRITICAL)
+    async with given.async_client() as client:
+        await client.theme(theme)  # fails if no node answers; a worker would wait
+        worker = watch.worker = Worker(client, options=options)
+        done = 0
+        unsaid: OSError | None = None
+        is_advised = False
+
+        @worker.handler(theme)
+        async def handle(session: Session) -> Verdict:
+            nonlocal is_advised
+            is_longer = len(session.chunks) > 1
+            verdict = await run(session, command)
+            has_failed = isinstance(verdict, Store) and verdict.cause == "failed"
+            if is_longer and has_failed and not is_advised:
+                is_advised = True
+                tell(_ADVICE)
+            return verdict
+
+        @worker.on_handled
+        def note(handled: Handled) -> None:
+            nonlocal done
+            done += 1
+            try:
+                _say(handled, is_json=given.is_json)
+            except OSError as error:  # the output's reader has gone, or the disk is full
+                leave(error)
+            if done == count:
+                worker.stop()
+
+        def leave(error: OSError) -> None:
+            nonlocal unsaid
+            unsaid = error
+            worker.stop()
+
+        running = asyncio.ensure_future(worker.run())
+
+        def end(times: int) -> None:
+            if times == 1:
+                soon(loop, worker.stop)
+                tell("waiting for running commands. Press Ctrl-C again to stop them")
+            else:
+                worker.skip_grace()
+                soon(loop, running.cancel)
+
+        when_told_to_end(end)
+        output.when_unread(lambda: soon(loop, leave, BrokenPipeError()))
+        try:
+            await running
+        except asyncio.CancelledError:
+            return INTERRUPTED
+    if isinstance(unsaid, BrokenPipeError):
+        output.discard_output()
+        return UNREAD
+    if unsaid is not None:
+        raise unsaid
+    return 0
+
+
+def _say(handled: Handled, *, is_json: bool) -> None:
+    became, reason = _became(handled)
+    done = Done(
+        id=handled.session_id,
+        theme=handled.theme,
+        epoch=handled.epoch,
+        attempts=handled.attempts,
+        key=handled.key,
+        became=became,
+        seconds=round(handled.duration_s, 3),
+        reason=reason,
+        theme_name=handled.theme_name,
+    )
+    if is_json:
+        output.say_json(done)
+    else:
+        if done.key is not None and became in {"failed", "lost"}:
+            reason = f"{done.key}: {reason}"
+        output.row((done.id, done.attempts, done.became, f"{done.seconds:.3f}", reason))
+
+
+def _became(handled: Handled) -> tuple[str, str]:
+    """The result of a session, and the reason."""
+    if handled.is_lost:
+        return "lost", str(handled.error or "")
+    match handled.error, handled.verdict:
+        case asyncio.CancelledError(), _:
+            return "given back", ""
+        case None, Remove() | Finish():
+            return "removed", ""
+        case None, Park(reason):
+            return "parked", reason
+        case None, Store(_, reason, cause):
+            return ("failed" if cause == "failed" else "stored"), reason
+        case error, _:
+            return "failed", str(error)
+
+
+async def run(session: Session, command: tuple[str, ...]) -> Verdict:
+    """Run a command for a session. Returns the verdict."""
+    environment = os.environ | {
+        "RITORNELLO_SESSION": session.id,
+        "RITORNELLO_THEME": str(session.theme),
+        "RITORNELLO_THEME_NAME": session.theme_name,
+        "RITORNELLO_KEY": session.key or "",
+        "RITORNELLO_EPOCH": str(session.epoch),
+        "RITORNELLO_ATTEMPTS": str(session.attempts),
+    }
+    beginning = asyncio.ensure_future(_begin(command, environment))
+    try:
+        begun = await asyncio.shield(beginning)
+    except asyncio.CancelledError:
+        # Let the start of the command finish: if it is cancelled, CPython 3.11 can wait for the
+        # command's pipes for ever.
+        await asyncio.shield(_abandon(beginning))
+        raise
+    except (OSError, ValueError) as error:  # ValueError: a key with a zero byte in it
+        why = error.strerror if isinstance(error, OSError) else error
+        return Store(cause="failed", reason=f"cannot run {command[0]}: {why}")
+    try:
+        said = await _talk(begun, session.data)
+    except BaseException:  # cancelled, because the session is lost or the worker stops
+        await end_group(begun.process)
+        raise
+    finally:
+        begun.transport.close()
+    process = begun.process
+    if len(said) > _SAID_BYTES:
+        return Store(cause="failed", reason=f"{command[0]} printed more than {_SAID_BYTES} bytes")
+    if said:
+        await session.append(said)
+    return _verdict(command[0], process.returncode or 0)
+
+
+async def _abandon(beginning: "asyncio.Future[_Run]") -> None:
+    """End a command that is still starting."""
+    await asyncio.wait((beginning,))
+    if beginning.exception() is None:
+        await end_group(beginning.result().process)
+        beginning.result().transport.close()
+
+
+def _verdict(name: str, status: int) -> Verdict:
+    match status:
+        case 0:
+            return Remove()
+        case status if status == _STORE_STATUS:
+            return Store(reason=f"{name} exited with status {status}")
+        case status if status == _PARK_STATUS:
+            return Park(f"{name} exited with status {status}")
+        case status if status < 0:
+            return Store(cause="failed", reason=f"{name} was killed by signal {-status}")
+        case status:
+            return Store(cause="failed", reason=f"{name} exited with status {status}")
+
+
+class _Ending(SubprocessStreamProtocol):
+    """Detects the end of a command, even if its child processes keep its streams open."""
+
+    def __init__(self) -> None:
+        super().__init__(limit=_STREAM_BYTES, loop=asyncio.get_running_loop())
+        self.ended = asyncio.Event()
+
+    def process_exited(self) -> None:
+        super().process_exited()
+        self.ended.set()
+
+
+@dataclass(frozen=True, slots=True)
+class _Run:
+    """A running command."""
+
+    process: Process
+    transport: asyncio.SubprocessTransport
+    ended: asyncio.Event
+
+
+async def _begin(command: tuple[str, ...], environment: Mapping[str, str]) -> _Run:
+    """Start a command. Raises OSError, ValueError."""
+    loop = asyncio.get_running_loop()
+    transport, protocol = await loop.subprocess_exec(
+        _Ending, *command, stdin=PIPE, stdout=PIPE, stderr=None, env=environment, **OWN_GROUP
+    )
+    return _Run(Process(transport, protocol, loop), transport, protocol.ended)
+
+
+async def _talk(run: _Run, data: bytes) -> bytes:
+    """Write a command's input, and return its output, which may slightly exceed the limit."""
+    stdin, stdout = run.process.stdin, run.process.stdout
+    assert stdin is not None  # noqa: S101 - both are pipes
+    assert stdout is not None  # noqa: S101
+
+    async def tell() -> None:
+        with contextlib.suppress(ConnectionError):  # the command may not read its input
+            stdin.write(data)
+            await stdin.drain()
+        stdin.close()
+
+    heard = bytearray()
+
+    async def hear() -> None:
+        while piece := await stdout.read(_STREAM_BYTES):
+            if len(heard) <= _SAID_BYTES:
+                heard.extend(piece)
+
+    telling, hearing = asyncio.ensure_future(tell()), asyncio.ensure_future(hear())
+    try:
+        await run.ended.wait()
+        await asyncio.wait((hearing,), timeout=_LAST_WORDS_S)
+    finally:
+        telling.cancel()
+        hearing.cancel()
+    return bytes(heard)

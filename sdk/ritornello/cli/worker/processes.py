@@ -1,0 +1,277 @@
+"""Several worker processes, and the parent that restarts them.
+
+Each worker runs the same command again, and has a socket to its parent. Over this socket, the
+worker tells the parent the name of each connection that it has to the cluster. When the worker
+dies, the parent passes these names to another worker, which stores the sessions that the
+connections hold. With `--health-bind`, the worker also reports its health there, and the parent
+answers the probes. The parent stops workers with signals:
+
+    SIGTERM   finish the current runs
+    SIGQUIT   return the current runs
+    SIGKILL   end at once
+
+A worker ignores further SIGTERMs, because systemd sends SIGTERM to each worker too. A worker that
+cannot handle its signal, for example because C code holds the GIL, is killed after its time.
+"""
+
+import asyncio
+import os
+import random
+import signal
+import socket
+import sys
+import threading
+import time
+from asyncio.subprocess import DEVNULL, Process
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NoReturn
+
+import msgspec
+
+from ritornello.cli.worker.health import STARTING, Health, Team
+from ritornello.cli.worker.stopping import announce, soon, tell, when_told_to_end
+from ritornello.core.core import process as this_process
+from ritornello.limits import Options, pause_s
+
+_VARIABLE = "RITORNELLO_WORKER"
+_LOADED = b"loaded\n"  # from a worker to its parent: the program is imported
+_EXIT = b"exit "  # from a worker to its parent, followed by the seconds it needs after the grace
+_HEALTH = b"health "  # from a worker to its parent, followed by JSON
+# Timeout for reading the last lines of a dead worker. Without it, the parent could wait for ever,
+# because a child process of the worker may keep the socket open.
+_LAST_S = 0.5
+_LOOK_S = 1.0  # interval for checking whether a worker is stopped
+_STEADY_S = 60.0  # if a worker lives longer, the next restart delay is short again
+_SIGNALLED = 128  # plus the signal's number: the exit status of a killed process
+_PAUSES = Options(backoff_min_s=1.0, backoff_max_s=60.0)
+
+# Saved at the start, because the program may change its arguments and environment.
+_COMMAND = (sys.executable, *sys.orig_argv[1:])
+_ENVIRONMENT = dict(os.environ)
+
+
+def begin_again() -> NoReturn:
+    """Restart this command, in the same process."""
+    with suppress(OSError, ValueError):  # the stream is closed
+        sys.stdout.flush()
+    os.execve(_COMMAND[0], _COMMAND, _ENVIRONMENT)  # noqa: S606 - the same command
+
+
+class Loss(msgspec.Struct):
+    """A dead worker: the names of its connections, and why it died.
+
+    After a name and a space, there are the addresses of the cluster, because names repeat between
+    clusters. Workers of earlier releases do not send them.
+    """
+
+    consumers: list[str]
+    reason: str
+
+
+class Place:
+    """The place of this process among the workers, and the socket to its parent."""
+
+    def __init__(self, number: int, parent: socket.socket) -> None:
+        self.number = number
+        self._parent = parent
+        this_process.on_connected = self._connected
+
+    def loaded(self, on_loss: Callable[[Loss], object], exit_s: float) -> None:
+        """Tell the parent that the program is imported, and listen to the parent from then on.
+
+        `on_loss` is called in its own thread when another worker has died. When the parent has
+        gone, this process gets SIGTERM. The parent waits `exit_s` longer than the grace period.
+        """
+        self._tell(_EXIT + f"{exit_s}\n".encode())
+        self._tell(_LOADED)
+        threading.Thread(target=self._follow, args=(on_loss,), daemon=True).start()
+
+    def report(self, health: Health) -> None:
+        """Tell the parent the health of this worker."""
+        self._tell(_HEALTH + msgspec.json.encode(health) + b"\n")
+
+    def _connected(self, link: int, addresses: str, name: str) -> None:
+        found = f"{name} {addresses}" if name else ""
+        self._tell(f"{link} {found}\n".encode())
+
+    def _tell(self, line: bytes) -> None:
+        with suppress(OSError):  # the parent has gone, or does not read
+            self._parent.send(line, socket.MSG_DONTWAIT)
+
+    def _follow(self, on_loss: Callable[[Loss], object]) -> None:
+        try:
+            with suppress(ConnectionError):
+                for line in self._parent.makefile("rb"):
+                    loss = msgspec.json.decode(line, type=Loss)
+                    threading.Thread(target=on_loss, args=(loss,), daemon=True).start()
+        finally:
+            os.kill(os.getpid(), signal.SIGTERM)
+
+
+def take_place() -> Place | None:
+    """The place of this process among the workers, or None if there is only one worker."""
+    said = os.environ.pop(_VARIABLE, None)  # the program's child processes must not inherit this
+    if said is None:
+        return None
+    number, _, descriptor = said.partition(":")
+    return Place(int(number), socket.socket(fileno=int(descriptor)))
+
+
+async def keep_workers(count: int, team: Team, grace_s: float) -> int:
+    """Run this number of workers until they are stopped. Returns the highest exit status."""
+    return await _Workers(team, grace_s).keep(count)
+
+
+class _Workers:
+    def __init__(self, team: Team, grace_s: float) -> None:
+        self._team = team
+        self._grace_s = grace_s
+        self._exit_s = 2 * Options().close_s  # until a worker has told its own
+        self._running: dict[Process, asyncio.StreamWriter] = {}
+        # The last worker that died, by its number. It is reported to the worker that replaces it.
+        self._losses: dict[int, bytes] = {}
+        self._times = 0  # number of times that the workers were told to end
+        self._is_ending = asyncio.Event()
+        self._has_loaded = asyncio.Event()
+
+    async def keep(self, count: int) -> int:
+        loop = asyncio.get_running_loop()
+        when_told_to_end(lambda times: soon(loop, self._end, times))
+        # One worker starts first, so that an error in the program is reported once.
+        statuses = [asyncio.ensure_future(self._keep(1))]
+        loaded = asyncio.ensure_future(self._has_loaded.wait())
+        await asyncio.wait((loaded, *statuses), return_when="FIRST_COMPLETED")
+        loaded.cancel()
+        if self._has_loaded.is_set():
+            statuses += [asyncio.ensure_future(self._keep(one)) for one in range(2, count + 1)]
+        return max(await asyncio.gather(*statuses))
+
+    async def _keep(self, number: int) -> int:
+        """Run a worker, and replace it when it dies. Returns the last status, as in a shell."""
+        chance, failures = random.Random(), 0  # noqa: S311 - for jitter
+        while not self._is_ending.is_set():
+            begun_s = time.monotonic()
+            status = await self._run(number)
+            if self._is_ending.is_set() or not self._has_loaded.is_set():
+                if status < 0 and not self._times:  # otherwise, the reason is known
+                    tell(f"worker {number} {_ended(status)}")
+                return status if status >= 0 else _SIGNALLED - status
+            failures = 0 if time.monotonic() - begun_s > _STEADY_S else failures
+            wait_s = pause_s(_PAUSES, failures, chance)
+            failures += 1
+            tell(f"worker {number} {_ended(status)}; restarting it in {wait_s:.1f} s")
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await self._is_ending.wait()
+        return 0
+
+    async def _run(self, number: int) -> int:
+        """Run a worker. Returns its exit status, or the negative number of a signal."""
+        ours, theirs = socket.socketpair()
+        reader, writer = await asyncio.open_connection(sock=ours)
+        with theirs:
+            process = await asyncio.create_subprocess_exec(
+                *_COMMAND,
+                env={**_ENVIRONMENT, _VARIABLE: f"{number}:{theirs.fileno()}"},
+                pass_fds=(theirs.fileno(),),
+                # Without a terminal: Ctrl-C only reaches the parent, and a step that uses the
+                # terminal does not get the worker stopped as a background job.
+                stdin=DEVNULL if os.isatty(0) else None,
+                start_new_session=True,
+            )
+        self._running[process] = writer
+        if self._times:  # the parent was told to end before this worker started
+            self._signal(process)
+        writer.write(self._losses.pop(number, b""))
+        consumers: dict[bytes, str] = {}  # names of its current connections, by link
+        listening = asyncio.ensure_future(self._listen(number, reader, consumers))
+        watching = asyncio.ensure_future(_report_stops(number, process))
+        status = await process.wait()
+        watching.cancel()
+        del self._running[process]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LAST_S):
+                await listening
+        writer.close()
+        self._team.note(number, STARTING)
+        if self._times and -status in {signal.SIGTERM, signal.SIGQUIT}:
+            return 0  # the worker had no signal handlers yet
+        if consumers:  # whatever its status is, it has not closed its connections
+            self._report(number, Loss(list(consumers.values()), f"the worker {_ended(status)}"))
+        return status
+
+    async def _listen(
+        self, number: int, reader: asyncio.StreamReader, consumers: dict[bytes, str]
+    ) -> None:
+        """Read what a worker sends, until it ends."""
+        with suppress(ConnectionError):
+            async for line in reader:
+                if line == _LOADED:
+                    self._has_loaded.set()
+                elif not line.endswith(b"\n"):
+                    break  # a truncated name may be that of another connection
+                elif line.startswith(_EXIT):
+                    self._exit_s = float(line[len(_EXIT) :])
+                elif line.startswith(_HEALTH):
+                    self._team.note(number, msgspec.json.decode(line[len(_HEALTH) :], type=Health))
+                else:
+                    link, _, name = line[:-1].partition(b" ")
+                    if name:
+                        consumers[link] = name.decode()
+                    else:
+                        consumers.pop(link, None)
+
+    def _report(self, number: int, loss: Loss) -> None:
+        """Let the oldest worker store the sessions of a dead one.
+
+        The worker that replaces the dead one does the same again. This helps if the oldest worker
+        dies too, or if the cluster handed out another session before it noticed that the dead
+        worker's connection was closed.
+        """
+        self._losses[number] = line = msgspec.json.encode(loss) + b"\n"
+        for writer in list(self._running.values())[:1]:
+            writer.write(line)
+
+    def _end(self, times: int) -> None:
+        self._times = times
+        self._is_ending.set()
+        self._team.is_stopping = True
+        announce(times)
+        for process in self._running:
+            self._signal(process)
+        wait_s = self._grace_s * (times == 1) + self._exit_s + _LOOK_S
+        asyncio.get_running_loop().call_later(wait_s, self._kill)
+
+    def _kill(self) -> None:
+        for process in self._running:
+            tell(f"the worker with the process id {process.pid} has not exited in time: killing it")
+            with suppress(ProcessLookupError):
+                process.kill()
+
+    def _signal(self, process: Process) -> None:
+        with suppress(ProcessLookupError):
+            match self._times:
+                case 1:
+                    process.terminate()
+                case 2:
+                    process.send_signal(signal.SIGQUIT)
+                case _:
+                    process.kill()
+
+
+async def _report_stops(number: int, process: Process) -> None:
+    """Say so when a signal has stopped a worker, because the worker cannot."""
+    with suppress(ChildProcessError):  # it has ended
+        while hasattr(os, "waitid"):  # macOS has it from Python 3.13 on
+            await asyncio.sleep(_LOOK_S)
+            if os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WNOHANG):  # noqa: ASYNC222 - at once
+                tell(f"worker {number} is stopped by a signal, until: kill -CONT {process.pid}")
+
+
+def _ended(status: int) -> str:
+    if status >= 0:
+        return f"exited with status {status}"
+    names = {one.value: one.name for one in signal.Signals}
+    advice = ", maybe because memory ran out" if -status == signal.SIGKILL else ""
+    return f"was killed by {names.get(-status, f'signal {-status}')}{advice}"

@@ -1,0 +1,198 @@
+"""A worker for an app's functions. While it stops, it lists the runs that are not finished."""
+
+import asyncio
+import logging
+import os
+import sys
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any
+
+from ritornello import WorkerOptions, sync
+from ritornello.cli import INTERRUPTED, output
+from ritornello.cli.loops import new_loop
+from ritornello.cli.main import STATUSES
+from ritornello.cli.worker.health import Watch
+from ritornello.cli.worker.memory import Memory
+from ritornello.cli.worker.overtime import Overtime
+from ritornello.cli.worker.stopping import soon, tell
+from ritornello.cli.worker.surroundings import Surroundings
+from ritornello.functions.base import AppBase
+from ritornello.held import HeldSession
+from ritornello.sync.mixed import MixedWorker
+
+_log = logging.getLogger("ritornello")
+
+_NAMED_MAX = 10  # maximum of runs in a list; the others are only counted
+
+
+class Runs:
+    """Runs functions, and knows which ones are running."""
+
+    def __init__(self, app: AppBase, options: WorkerOptions, name: str, watch: Watch) -> None:
+        """`name` is a prefix for all messages."""
+        self._functions = {one.theme: one.name for one in app.definitions}
+        self._grace_s = options.grace_s
+        self._name = name
+        self._watch = watch
+        self._surroundings = Surroundings()
+        self._memory = Memory()
+        self._busy: dict[HeldSession, float] = {}  # current runs, and when they began
+        self._given_back = 0
+        self._times = 0  # number of times that `end` was called
+        self._skip_grace: Callable[[], object] = _nothing  # ends the wait for runs to finish
+        has_loop = any(one.is_async for one in app.definitions)
+        self._worker = app.view(is_async=has_loop).worker(options=options)
+        self._finish: Callable[[], object] = self._worker.stop
+        self._cancel: Callable[[], object] = _interrupt
+        self._overtime = Overtime(app.close_s, self._leave)
+        self.before_exit: Callable[[], object] = _nothing  # for an exit that skips `atexit`
+        self._status: int | None = None
+        watch.why_stuck = self._why_stuck
+
+    def work(self) -> int:
+        """Run functions until `end` is called. Returns the exit status."""
+        if isinstance(self._worker, sync.FunctionWorker):
+            self._worker.prepare = partial(self._prepare, self._sync)
+            with suppress(KeyboardInterrupt), self._working():
+                self._worker.run()
+        else:
+            with (
+                suppress(asyncio.CancelledError),
+                asyncio.Runner(loop_factory=new_loop) as runner,
+                self._working(),
+            ):
+                _run_to_end(runner.get_loop(), self._work())
+        self._finish = self._cancel = _nothing
+        return self._report()
+
+    def _report(self) -> int:
+        """Say once how many runs are unfinished. Returns the exit status."""
+        if self._status is None:
+            # Runs that are still in `_busy` are in steps that cannot be stopped.
+            given_back = max(self._given_back + len(self._busy), self._overtime.returned)
+            self._status = INTERRUPTED if given_back else 0
+            if given_back:
+                tell(f"{self._name}unfinished runs, returned for other workers: {given_back}")
+        return self._status
+
+    def _leave(self) -> None:
+        """End the process, because it has not ended by itself in time."""
+        status = self._report()
+        tell(f"{self._name}exiting without waiting for the steps and threads that still run")
+        with suppress(OSError, ValueError):  # the stream is closed
+            sys.stdout.flush()
+        self.before_exit()
+        os._exit(status)
+
+    async def _work(self) -> None:
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        assert task is not None  # noqa: S101 - for mypy
+        self._finish = partial(soon, loop, self._worker.stop)
+        self._cancel = partial(soon, loop, task.cancel)
+        self._worker.prepare = partial(self._prepare, self._async)
+        await self._worker.run()
+
+    @contextmanager
+    def _working(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:  # threads and tasks of steps must not keep the process alive
+            self._status = next((one for kind, one in STATUSES if isinstance(error, kind)), 1)
+            self._overtime.stop_within(0)
+            raise
+
+    def _why_stuck(self) -> str:
+        """Why this process is stuck; empty if it is not. Called in another thread."""
+        # Only runs on the event loop count, because the worker replaces threads that hang.
+        busy = [one for one in self._busy.copy() if not isinstance(one, sync.Session)]
+        if busy and all(one.is_overdue for one in busy):  # a single step can block an event loop
+            return "all runs hang in steps that have exceeded their function's timeout"
+        return ""
+
+    def _prepare(self, around: Callable[..., Any], worker: Any) -> None:  # noqa: ANN401 - either kind of worker
+        worker.middleware(around)
+        if isinstance(worker, MixedWorker):
+            worker.threads.middleware(self._sync)
+        self._skip_grace = worker.skip_grace
+        self._watch.worker = self._overtime.worker = worker
+
+    def end(self, times: int) -> None:
+        """Stop: first let runs finish, then return them, then exit at once. For signal handlers."""
+        if times <= self._times:
+            return
+        self._times = times
+        self._watch.is_stopping = True
+        match times:
+            case 1:
+                self._overtime.stop_within(self._grace_s)
+                self._finish()  # before `tell`, which a second signal may interrupt
+                if self._busy:
+                    tell(f"{self._name}waiting up to {self._grace_s:g} s for {self._told()}")
+            case 2:
+                self._overtime.stop_within(0)
+                self._skip_grace()
+                self._cancel()
+            case _:
+                os._exit(INTERRUPTED)
+
+    def _told(self) -> str:
+        """The current runs and how long they have run, the oldest first."""
+        now_s = time.monotonic()
+        found = sorted(self._busy.copy().items(), key=lambda one: one[1])
+        named = [
+            f"{self._functions[session.theme]} {output.plain(session.key or session.id)}"
+            f" (for {now_s - begun_s:.0f} s)"
+            for session, begun_s in found[:_NAMED_MAX]
+        ]
+        more = [f"{len(found) - _NAMED_MAX} more"] if len(found) > _NAMED_MAX else []
+        return ", ".join(named + more)
+
+    @contextmanager
+    def _going(self, session: HeldSession) -> Iterator[None]:
+        self._surroundings.restore(self._busy)
+        self._busy[session] = time.monotonic()
+        try:
+            yield
+        except asyncio.CancelledError:
+            self._given_back += not session.is_lost
+            raise
+        except KeyboardInterrupt as error:  # not Ctrl-C, which the command handles itself
+            raise RuntimeError("a function must not raise KeyboardInterrupt") from error
+        except Exception:
+            self._memory.release_soon()
+            raise
+        finally:
+            del self._busy[session]
+
+    async def _async(self, session: Any, handle: Callable[[Any], Awaitable[Any]]) -> Any:  # noqa: ANN401
+        with self._going(session):
+            return await handle(session)
+
+    def _sync(self, session: Any, handle: Callable[[Any], Any]) -> Any:  # noqa: ANN401
+        with self._going(session):
+            return handle(session)
+
+
+def _run_to_end(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None]) -> None:
+    """Run a task, even if `sys.exit` or KeyboardInterrupt in another task stops the loop.
+
+    Whoever awaits that task gets the error. Ctrl-C raises none, because the command handles it.
+    """
+    task = loop.create_task(work)
+    while not task.done():
+        try:
+            loop.run_until_complete(task)
+        except (SystemExit, KeyboardInterrupt) as error:
+            _log.warning("a task or callback has raised %r; the worker goes on", error)
+    task.result()
+
+
+def _interrupt() -> None:
+    raise KeyboardInterrupt
+
+
+def _nothing() -> None:
+    pass

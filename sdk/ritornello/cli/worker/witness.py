@@ -1,0 +1,147 @@
+"""A small process that outlives a single worker, and stores the sessions of the worker if it dies.
+
+The cluster cannot tell a dead worker from a broken connection, but a child process can: it gets
+another parent. This file runs as a script, and imports the client only after a death, so that it
+needs little memory. It never imports the user's program. Windows has no witness.
+
+The worker sends lines of JSON. Each line changes some fields of `_Known`.
+"""
+
+import json
+import os
+import select
+import signal
+import socket
+import sys
+import threading
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Callable
+
+    from ritornello.functions.base import AppBase
+
+STORE_S = 10  # time for storing the sessions, after which they wait for their leases
+_LOOK_S = 0.2
+_TOKEN_S = 60.0  # interval for passing on a token that a function returns
+_REASON = "the worker's process died"
+
+_Known = dict[str, Any]  # `urls`, `token`, `trust`, and the connection of each link's number
+
+
+class Witness:
+    """The worker's side."""
+
+    def __init__(self, app: "AppBase") -> None:
+        """Start the process. Raises OSError."""
+        import subprocess  # noqa: PLC0415 - the script does not need these
+
+        from ritornello.core.core import process  # noqa: PLC0415
+
+        self._socket, theirs = socket.socketpair()
+        with theirs:
+            self._process = subprocess.Popen(  # noqa: S603 - this file
+                (sys.executable, "-P", __file__, str(os.getpid())),
+                stdin=theirs.fileno(),
+                stdout=subprocess.DEVNULL,
+                start_new_session=True,  # signals to the worker's group must not reach it
+            )
+        given = app._client_arguments()  # noqa: SLF001 - the client's own class
+        token = given["token"]
+        self._tell({"urls": app.addresses.split(","), "trust": _trust_of(given["tls"])})
+        if callable(token):
+            threading.Thread(target=self._renew, args=(token,), daemon=True).start()
+        else:
+            self._tell({"token": token})
+        process.on_connected = self._connected
+
+    def dismiss(self) -> None:
+        """End the process, before the worker starts again in its own."""
+        self._process.kill()
+        self._process.wait()
+
+    def _connected(self, link: int, addresses: str, name: str) -> None:
+        if sys.platform != "win32":
+            self._tell({str(link): name and f"{name} {addresses}"}, socket.MSG_DONTWAIT)
+
+    def _renew(self, token: "Callable[[], str | None]") -> None:
+        while True:
+            with suppress(Exception):  # the client reports it
+                self._tell({"token": token()})
+            time.sleep(_TOKEN_S)
+
+    def _tell(self, fields: _Known, flags: int = 0) -> None:
+        with suppress(OSError):  # the witness has gone, or does not read
+            self._socket.sendall(json.dumps(fields).encode() + b"\n", flags)
+
+
+def _trust_of(tls: "ssl.SSLContext | None") -> tuple[str, int] | None:
+    """The authorities that the worker trusts, and its flags for verifying certificates."""
+    if tls is None:
+        return None
+    try:
+        return b"".join(tls.get_ca_certs(binary_form=True)).hex(), tls.verify_flags
+    except NotImplementedError:  # a context of `truststore`, which trusts what the system does
+        return None
+
+
+def _listen(worker: int) -> _Known:
+    """Read what the worker says, until it has ended.
+
+    A step may close the socket, and a fork keeps it open, so a new parent is the better proof. But
+    if `sys.executable` is a script that starts Python, the worker has never been the parent.
+    """
+    known: _Known = {}
+    rest, is_open = b"", True
+    is_child = os.getppid() == worker
+    while True:
+        has_ended = os.getppid() != worker if is_child else not (is_open and _exists(worker))
+        if select.select([0] if is_open else [], [], [], 0 if has_ended else _LOOK_S)[0]:
+            piece = os.read(0, 1 << 16)
+            is_open = bool(piece)
+            *lines, rest = (rest + piece).split(b"\n")
+            for line in lines:
+                known |= json.loads(line)
+        elif has_ended:
+            return known
+
+
+def _exists(process: int) -> bool:
+    try:
+        os.kill(process, 0)
+    except OSError as error:
+        return not isinstance(error, ProcessLookupError)
+    return True
+
+
+def _main() -> None:
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # systemd sends it to each process of a service
+    known = _listen(int(sys.argv[1]))
+    consumers = [name for link, name in known.items() if link.isdigit() and name]
+    if not consumers:  # the worker has closed its connections
+        return
+    if sys.platform != "win32":
+        signal.alarm(2 * STORE_S)  # if even the import or the log hangs
+    import logging  # noqa: PLC0415 - only after a death
+    import ssl  # noqa: PLC0415
+
+    from ritornello import App  # noqa: PLC0415
+    from ritornello.cli.worker.dead_workers import take_over  # noqa: PLC0415
+    from ritornello.cli.worker.processes import Loss  # noqa: PLC0415
+
+    logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
+    tls = None
+    if known["trust"] is not None:  # trust nobody whom the worker did not trust
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        authorities, tls.verify_flags = known["trust"]
+        if authorities:
+            tls.load_verify_locations(cadata=bytes.fromhex(authorities))
+    app = App(known["urls"], token=known.get("token"), tls=tls)
+    take_over(app, Loss(consumers, _REASON), STORE_S)
+
+
+if __name__ == "__main__":
+    _main()

@@ -1,0 +1,1 @@
+"""What callers use: functions, their starts, and their runs."""

@@ -1,0 +1,233 @@
+"""Starts runs. In a function, that is a step, and the runs are children of the function's run."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from ritornello.client import Client
+from ritornello.errors import BadRequest, Forbidden, LimitExceeded, SessionNotFound, TxnAborted
+from ritornello.fields import Seconds
+from ritornello.functions.calling.run import Run, step_for
+from ritornello.functions.core.records import Call
+from ritornello.functions.definition import Definition, time_text
+from ritornello.functions.execution.activation import Task, Work, current
+from ritornello.functions.execution.elsewhere import refuse_elsewhere
+from ritornello.functions.execution.operations import do
+from ritornello.functions.hooks import carried_by
+from ritornello.functions.schedules.times import KEY
+from ritornello.models import Created
+from ritornello.times import seconds_of
+
+_PAGE_RUNS = 127  # the cluster's default limit for operations of a transaction, without the link
+_PAGE_BYTES = 1 << 20
+_LISTED_MAX = 20_000  # more ids are recorded as ranges
+
+MakeRun = Callable[..., Any]
+
+
+class First(NamedTuple):
+    """What a new run begins with."""
+
+    key: str | None
+    call: Call
+    group: str | None
+
+
+def check_key(definition: Definition, key: str | None) -> None:
+    """Refuse the key of the function's schedule."""
+    if key == KEY and definition.schedule is not None:
+        raise ValueError(f"the key {KEY!r} is reserved for the schedule of {definition.name}")
+
+
+def check_group(definition: Definition, group: str | None) -> None:
+    """Refuse a run without a group if the function needs one."""
+    if not group and definition.defaults.get("in_order"):
+        raise ValueError(f"{definition.name} has in_order=True, so start its runs with group=...")
+
+
+def delay_of(definition: Definition, after: Seconds) -> float:
+    """Convert `after` to seconds. Refuses a time after the function's deadline."""
+    after_s = seconds_of(after, "after", definition.now_ms / 1000)
+    if definition.deadline_s is not None and after_s >= definition.deadline_s:
+        raise ValueError(
+            f"after is {after}, but {definition.name} must end within "
+            f"{time_text(definition.deadline_s)} of its `start`"
+        )
+    return after_s
+
+
+class Start:
+    """One call of `start` or `start_many`."""
+
+    def __init__(
+        self,
+        app: Any,  # noqa: ANN401 - of either front
+        definition: Definition,
+        after_s: float,
+        priority: int | None,
+    ) -> None:
+        self._app = app
+        self._definition = definition
+        self._after_s = after_s
+        self._priority = priority
+        self._parent = ""  # the id of the run that the new runs are linked to
+        self._is_one = False
+
+    async def one(
+        self, first: First, args: tuple[Any, ...], kwargs: Mapping[str, Any], make: MakeRun
+    ) -> Any:  # noqa: ANN401
+        """Start a run. A function recognises the step by `args` and `kwargs`."""
+        self._is_one = True
+        (run,) = await self._start("start", [first], args, kwargs, make)
+        return run
+
+    async def many(self, firsts: list[First], args: tuple[Any, ...], make: MakeRun) -> list[Any]:
+        """Start runs. A function recognises the step by `args`."""
+        return await self._start("start_many", firsts, args, {}, make)
+
+    async def _start(
+        self,
+        name: str,
+        firsts: list[First],
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        make: MakeRun,
+    ) -> list[Any]:
+        task = current.get()
+        if task is None:
+            if any(one.key is None for one in firsts):  # with a key, a replay finds the run
+                refuse_elsewhere()
+            found = await self._create(firsts)
+            return [
+                make(id, one.key, created=it) for one, (id, it) in zip(firsts, found, strict=True)
+            ]
+
+        def keys_of(own: str) -> tuple[Definition, list[str]]:
+            keys = [own] if self._is_one else (f"{own}-{one}" for one in range(len(firsts)))
+            return self._definition, [one.key or key for one, key in zip(firsts, keys, strict=True)]
+
+        async def start() -> Any:  # noqa: ANN401 - an id, or a list of them
+            work: Work = step.work
+            await self._free_keys(task, firsts)
+            keys = keys_of(work.key)[1]
+            found = await self._create(
+                [one._replace(key=key) for one, key in zip(firsts, keys, strict=True)]
+            )
+            # With a generated key, only an earlier attempt can have created the run.
+            existed = [
+                id for one, (id, it) in zip(firsts, found, strict=True) if one.key and not it
+            ]
+            work.record = replace(work.record, existed=tuple(_packed(existed)))
+            return found[0][0] if self._is_one else _packed([id for id, _ in found])
+
+        step = step_for(task, self._app, f"{self._definition.name}.{name}", start, args, kwargs)
+        step.work.starts, step.is_repeatable = keys_of, True
+        self._parent = "" if step.record.cluster else task.activation.world.view.id
+        firsts = [one._replace(call=replace(one.call, parent=self._parent)) for one in firsts]
+        try:
+            value = await do(step)
+        finally:
+            event, step = step.event, None  # type: ignore[assignment] # breaks a reference cycle
+        existed = {*_unpacked(event.existed if event else ())}
+        ids = [value] if self._is_one else _unpacked(value)
+        runs = [
+            make(id, one.key, created=id not in existed)
+            for one, id in zip(firsts, ids, strict=True)
+        ]
+        self._adopt(task, runs, is_spared=task.undoes)
+        return runs
+
+    async def _free_keys(self, task: Task, firsts: list[First]) -> None:
+        """Delete the results of cancelled children whose keys the function uses again."""
+        cancelled = task.activation.children.cancelled
+        for one in firsts if cancelled else ():
+            run = cancelled.get((self._app.addresses, self._definition.name, one.key))
+            if run is not None:
+                with suppress(SessionNotFound):
+                    await Run.cancel(run, force=True)
+
+    def _adopt(self, task: Task, runs: list[Any], *, is_spared: bool) -> None:
+        started = task.activation.children.started
+        for run in runs:
+            run.created = run.created and run not in started
+            # Runs that undo a cancellation must not be cancelled.
+            started.setdefault(run, self._definition if run.created and not is_spared else None)
+
+    async def _create(self, firsts: list[First]) -> list[tuple[str, bool]]:
+        """Returns the id of each run, and whether this call or its parent has created the run."""
+        client, large = await self._app.opened(), self._app.large_of(self._definition)
+        if self._definition.hooks and (context := carried_by(self._definition.hooks)):
+            firsts = [one._replace(call=one.call.with_context(context)) for one in firsts]
+        found: list[tuple[str, bool]] = []
+        for page in _pages([(one, await large.chunk_of(one.call)) for one in firsts]):
+            if self._parent:
+                # Without the link, the cluster is older, or names the real cause.
+                with suppress(BadRequest, Forbidden, LimitExceeded, TxnAborted):
+                    found += await self._commit(client, page)
+                    continue
+                self._parent = ""
+            if self._is_one:
+                ((first, chunk),) = page
+                made = await Client.new(client, self._definition.theme, chunk, **self._how(first))
+                found.append((made.id, made.created))
+            else:
+                found += await self._commit(client, page)
+        return found
+
+    async def _commit(
+        self, client: Client, page: list[tuple[First, bytes]]
+    ) -> list[tuple[str, bool]]:
+        txn = Client.txn(client)
+        for first, chunk in page:
+            txn.new(self._definition.theme, chunk, **self._how(first))
+        if self._parent:
+            txn.link(self._parent)
+        made = [one for one in await txn.commit() if isinstance(one, Created)]
+        return [(one.id, one.created or one.id in txn.own) for one in made]
+
+    def _how(self, first: First) -> dict[str, Any]:
+        return {
+            "key": first.key,
+            "after": self._after_s,
+            "priority": self._priority,
+            "group": first.group,
+            "on_conflict": "reject" if first.key is None else "return_existing",
+        }
+
+
+def _pages(runs: list[tuple[First, bytes]]) -> Iterator[list[tuple[First, bytes]]]:
+    """Split the runs into pages that fit into a transaction."""
+    page: list[tuple[First, bytes]] = []
+    size_bytes = 0
+    for one, chunk in runs:
+        size_bytes += len(chunk)
+        if page and (len(page) == _PAGE_RUNS or size_bytes > _PAGE_BYTES):
+            yield page
+            page, size_bytes = [], len(chunk)
+        page.append((one, chunk))
+    if page:
+        yield page
+
+
+def _packed(ids: list[str]) -> list[str]:
+    """Write many ids as ranges, such as "5-8f", so that they fit into a record."""
+    if len(ids) <= _LISTED_MAX:
+        return ids
+    ranges: list[list[int]] = []
+    for id in (int(one, 16) for one in ids):
+        if ranges and ranges[-1][1] == id - 1:
+            ranges[-1][1] = id
+        else:
+            ranges.append([id, id])
+    return [f"{first:x}" if first == last else f"{first:x}-{last:x}" for first, last in ranges]
+
+
+def _unpacked(packed: Iterable[str]) -> list[str]:
+    ids: list[str] = []
+    for one in packed:
+        first, is_range, last = one.partition("-")
+        numbers = range(int(first, 16), int(last, 16) + 1) if is_range else ()
+        ids += [f"{each:x}" for each in numbers] or [one]
+    return ids

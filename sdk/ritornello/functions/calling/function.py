@@ -1,0 +1,236 @@
+"""Starts, finds and cancels runs of durable functions, and sends them messages.
+
+Apps with and without an event loop use the same coroutines. When a durable function calls them, the
+calls become steps of its run.
+"""
+
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
+
+from ritornello import fields as say
+from ritornello.client import Client
+from ritornello.errors import IdempotencyMismatch, WrongPhase
+from ritornello.fields import Seconds
+from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
+from ritornello.functions.calling.run import Run, as_step, awaited, if_missing, watched
+from ritornello.functions.calling.starter import StartBase, Starter
+from ritornello.functions.definition import Definition
+from ritornello.functions.execution.activation import current, doing
+from ritornello.functions.execution.elsewhere import refuse_elsewhere
+from ritornello.functions.hooks import carried_by
+from ritornello.functions.schedules.times import KEY
+from ritornello.functions.values.messages import write_message
+from ritornello.functions.world.others import cancel_these
+from ritornello.models import SessionView
+
+if TYPE_CHECKING:
+    import ritornello.sync
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+# How long the cluster remembers a message, to drop repeated ones. It remembers up to a million.
+_REPEATED_S = 3_600
+_PAGE_CANCELLED = 500
+
+
+class FunctionBase:
+    """The base of durable functions, with and without an event loop."""
+
+    def __init__(self, app: Any, definition: Definition) -> None:  # noqa: ANN401 - of either front
+        """Not for users: `App.function` makes it."""
+        self._app = app
+        self._definition = definition
+        self.__name__ = definition.name
+        self.__doc__ = definition.call.__doc__
+        self.__wrapped__ = definition.call
+
+    def _check_direct_call(self) -> None:
+        if self._app.is_async != self._definition.is_async:
+            name, view = self.__name__, "aio" if self._app.is_async else "sync"
+            raise TypeError(
+                f"{name}.{view} cannot be called directly: call {name} itself, or start a run with "
+                f"{name}.{view}.start(...)"
+            )
+
+
+class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[P, R]):
+    """A durable function. A direct call runs the function in this process, without a server."""
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
+        """Call the function like any other: nothing is recorded, and no server is needed."""
+        self._check_direct_call()
+        found: Coroutine[Any, Any, R] = self.__wrapped__(*args, **kwargs)
+        task = current.get()
+        return found if task is None else watched(task, self._app, found, self.__name__)
+
+    @property
+    def aio(self) -> "Function[P, R]":
+        """This function for callers with an event loop: `await ship.aio.start(order)`."""
+        return self
+
+    @property
+    def sync(self) -> "ritornello.sync.Function[P, R]":
+        """This function for callers without an event loop: `ship.sync.start(order)`."""
+        from ritornello import sync  # noqa: PLC0415 - it imports this module
+
+        return sync.Function(self._app.sync, self._definition)
+
+    def _run(self, id: str, key: str | None, *, created: bool = False) -> Run[R]:
+        return Run(self._app, self._definition, id, key, created=created)
+
+    def options(
+        self,
+        *,
+        key: str | None = None,
+        after: Seconds = 0,
+        priority: int | None = None,
+        group: str | None = None,
+    ) -> Starter[P, R]:
+        """Give the options of `start` separately, so that type checkers check all arguments.
+
+            run = await ship.options(key="order-1", after="1h").start(order)
+
+        The function's own parameters can then have these names too.
+        """
+        return Starter(self._app, self._definition, self._run, key, after, priority, group)
+
+    @awaited
+    async def start_many(
+        self,
+        calls: Mapping[str, tuple[Any, ...]] | Iterable[tuple[Any, ...]],
+        *,
+        after: Seconds = 0,
+        priority: int | None = None,
+        group: str | Callable[..., str | None] | None = None,
+    ) -> list[Run[R]]:
+        """Start many runs at once: thousands in a second or two.
+
+        `calls` has a tuple of arguments for each run, by key: `{"order-1": (order,)}`. For runs
+        without keys, pass a list of tuples. `group` can be a function that gets the arguments of a
+        run, and returns its group: `group=lambda order: order.customer`. The other arguments are
+        the same as in `start`. After an error, some runs may have started. With keys, it is safe to
+        repeat the call.
+        """
+        named = [*calls.items()] if isinstance(calls, Mapping) else [(None, one) for one in calls]
+        firsts: list[First] = []
+        for key, args in named:
+            check_key(self._definition, key)
+            if not isinstance(args, tuple):
+                kind = type(args).__name__
+                raise TypeError(
+                    f'the arguments of a run must be a tuple, such as ("order-1",), not {kind}'
+                )
+            own_group = group(*args) if callable(group) else group
+            check_group(self._definition, own_group)
+            firsts.append(First(key, self._definition.call_with(args, {}), own_group))
+        compared = tuple((key, *args) for key, args in named)
+        start = Start(self._app, self._definition, delay_of(self._definition, after), priority)
+        return await start.many(firsts, (compared,), self._run)
+
+    @awaited
+    async def get(self, key: str) -> Run[R]:
+        """Find a run by its key. Raises `SessionNotFound` if the run does not exist."""
+
+        async def find() -> str:
+            client = await self._app.opened()
+            definition = self._definition
+            why = f"there is no run {key} of {definition.name}. If there was one, it"
+            with if_missing(f"{why} {definition.missing}"):
+                return (await Client.get(client, (definition.theme, key))).id
+
+        return self._run(await as_step(self._app, f"{self.__name__}.get", find, (key,)), key)
+
+    @awaited
+    async def cancel_all(
+        self, progress: Callable[[int], object] | None = None, *, force: bool = False
+    ) -> int:
+        """Cancel all runs of this function. Returns their number.
+
+        `progress` is called repeatedly with the number of cancelled runs. Results of finished runs,
+        and the function's schedule, are kept. `force` is the same as in `Run.cancel`.
+        """
+        asks = self._definition.can_undo and not force
+
+        async def cancel() -> int:
+            client = await self._app.opened()
+            count = 0
+            page: list[SessionView] = []
+            async for one in Client.list(client, self._definition.theme):
+                is_schedule = one.key == KEY and self._definition.schedule is not None
+                if one.phase != "done" and not is_schedule:
+                    page.append(one)
+                if len(page) == _PAGE_CANCELLED:
+                    count += await cancel_these(client, page, asks=asks)
+                    page = []
+                    if progress is not None:
+                        progress(count)
+            count += await cancel_these(client, page, asks=asks)
+            if progress is not None:
+                progress(count)
+            return count
+
+        return await as_step(self._app, f"{self.__name__}.cancel_all", cancel)
+
+    @awaited
+    async def send(
+        self,
+        key: str,
+        name: str,
+        data: Any = True,  # noqa: ANN401, FBT002 - any JSON
+        start: tuple[Any, ...] | None = None,
+        *,
+        idempotency_key: str | None = None,
+    ) -> None:
+        """Send a message to the run with this key. `App.receive` returns it to the run's function.
+
+        `data` can be any JSON value. Avoid None, which `receive` also returns after its timeout. If
+        there is no such run, or it has returned, a new run is started with the arguments in
+        `start`. Without `start`, `SessionNotFound` or `WrongPhase` is raised.
+
+        Calls with the same `idempotency_key` within 24 hours send only one message. Use this key
+        for webhooks, which may arrive twice. Another message with that key raises
+        `IdempotencyMismatch`. A run that such a call starts gets no context from `Hooks.carry`.
+        """
+        definition = self._definition
+        if start is not None:
+            check_group(definition, None)
+        json = write_message(data, f"the message {name}")
+        call = None if start is None else definition.call_with(start, {})
+
+        is_step = current.get() is not None
+        if not is_step and idempotency_key is None:
+            refuse_elsewhere()
+
+        async def send() -> None:
+            work = doing.get()
+            # The cluster would take a repeat with another context for another message.
+            carries = call is not None and idempotency_key is None
+            context = carried_by(definition.hooks) if carries else {}
+            client = await self._app.opened()
+            target = definition.theme, key
+            large = self._app.large_of(definition)
+            message = await large.fitted(json)
+            first = None if call is None else await large.chunk_of(call.with_context(context))
+            with if_missing(f"there is no run {key} of {definition.name}"):
+                try:
+                    if is_step and work is not None and idempotency_key is None:
+                        fields = say.send(target, name, message, first)
+                        # An earlier attempt may have sent it with another id or time in its data.
+                        with suppress(IdempotencyMismatch):
+                            await client.once({**fields, "remember_for": _REPEATED_S}, work.key)
+                        return
+                    await Client.send(
+                        client,
+                        target,
+                        name,
+                        message,
+                        start=first,
+                        idempotency_key=idempotency_key,
+                    )
+                except WrongPhase as error:
+                    error.detail = f"the run {key} of {definition.name} has returned already"
+                    raise
+
+        await as_step(self._app, f"{self.__name__}.send", send, (key, name, data))

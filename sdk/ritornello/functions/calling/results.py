@@ -1,0 +1,206 @@
+"""Implements `as_completed` and `results`, with and without an event loop."""
+
+import time
+from collections import deque
+from collections.abc import Iterable
+from concurrent.futures import Future, InvalidStateError
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import Any, Generic, TypeVar
+from zlib import crc32
+
+import msgspec
+
+from ritornello.client import Client
+from ritornello.core.frames import Message
+from ritornello.errors import DeadlineExceeded, RitornelloError, RunParked, SessionNotFound
+from ritornello.fields import Seconds
+from ritornello.functions.calling.run import WAIT_S, Run, RunBase, advance_until, until_ms_of
+from ritornello.functions.core.journal import Diverged, is_same_cluster
+from ritornello.functions.execution.activation import Task, current
+from ritornello.functions.execution.awaited import Next, Page, cluster_of_all
+from ritornello.functions.execution.children import PAGE
+from ritornello.functions.execution.operations import OF_RUNS, await_runs
+from ritornello.functions.values.arguments import Arguments
+from ritornello.functions.values.final import Raised
+from ritornello.functions.world.rehearsal import Rehearsal
+from ritornello.times import seconds_of
+
+R = TypeVar("R", bound=RunBase)
+
+_ASKED_MAX = 512  # maximum number of requests in flight, to leave room for others
+_ENDED = frozenset(("done", "parked"))
+
+
+class Ends(Generic[R]):
+    """Finds the runs that have ended, one after the other."""
+
+    def __init__(self, app: Any, runs: Iterable[R], timeout: Seconds | None) -> None:  # noqa: ANN401 - of either front
+        self._runs = dict.fromkeys(runs)
+        self._apps = [*dict.fromkeys(one.app for one in self._runs)]
+        # Ids repeat between clusters.
+        self._by_id: dict[str, list[R]] = {}
+        for one in self._runs:
+            self._by_id.setdefault(one.id, []).append(one)
+        self._rehearsal: Rehearsal | None = next(
+            (one.rehearsal for one in app.definitions if one.rehearsal is not None), None
+        )
+        self._end_s, self._end_ms = inf, None
+        if timeout is not None:
+            now_ms = self._rehearsal.now_ms if self._rehearsal else round(time.time() * 1000)
+            timeout_s = seconds_of(timeout, "timeout", now_ms / 1000)
+            self._end_s = time.monotonic() + timeout_s
+            self._end_ms = now_ms + round(1000 * timeout_s)
+        self._unasked: deque[R] | None = None  # runs to query, in order
+        self._unseen = len(self._runs)  # number of runs that were never queried
+        self._asked = 0  # requests in flight
+        self._answers: deque[tuple[R, Message | RitornelloError]] = deque()
+        self._answered: Future[None] = Future()
+        self._ended: deque[R] = deque()
+        self._timeout = timeout
+        self._awaited: Next | None = None  # in a function
+
+    async def next(self) -> R | None:
+        """Wait for the next run that ends. None after the last run. Raises `DeadlineExceeded`."""
+        if not self._runs:
+            return None
+        task = current.get()
+        if task is not None:
+            found = await self._next_in(task)
+        elif self._rehearsal is not None:
+            found = await self._next_by(self._rehearsal)
+        else:
+            found = await self._next()
+        del self._runs[found]
+        left = self._by_id[found.id]
+        left.remove(found)
+        if not left:
+            del self._by_id[found.id]
+        return found
+
+    async def _next_in(self, task: Task) -> R:
+        """Wait in a function. The journal has the run's id, and its cluster if necessary."""
+        children = task.activation.children
+
+        def name_of(run: R) -> str:
+            is_clear = len(self._by_id[run.id]) == 1
+            return run.id if is_clear else f"{run.id}@{children.cluster_of(run.app)}"
+
+        if self._awaited is None:
+            cluster, until_ms = (
+                cluster_of_all(children, self._apps),
+                until_ms_of(task, self._timeout),
+            )
+            self._awaited = Next(cluster, self._runs, until_ms, name_of)
+        self._awaited.text = f"{len(self._runs):,} run" + "s" * (len(self._runs) > 1)
+        name: str = await await_runs(task, "as_completed", Arguments({}), self._awaited)
+        id, has_cluster, where = name.partition("@")
+        found = self._by_id.get(id, [])
+        if has_cluster:
+            found = [one for one in found if is_same_cluster(where, children.cluster_of(one.app))]
+        if len(found) != 1:
+            what = f"as_completed returned the run {name}, and now {len(found)} of its runs match"
+            task.activation.stop(Diverged(what))
+        return found[0]
+
+    async def _next(self) -> R:
+        clients: dict[Any, Client] = {one: await one.opened() for one in self._apps}
+        while not self._ended:
+            self._answered = Future()
+            self._ask(clients)
+            if not self._asked:
+                raise self._late()
+            if not self._answers:
+                await clients[self._apps[0]].front.wait(self._answered)
+            while self._answers:
+                self._process_answer(*self._answers.popleft())
+        return self._ended.popleft()
+
+    def _ask(self, clients: dict[Any, Client]) -> None:
+        """Query as many runs as possible; after the timeout, only those that were never queried."""
+        if self._unasked is None:
+            self._unasked = deque(self._runs)
+        while self._unasked and self._asked < _ASKED_MAX:
+            left_s = self._end_s - time.monotonic()
+            if left_s <= 0 and not self._unseen:
+                return
+            run = self._unasked.popleft()
+            self._unseen = max(self._unseen - 1, 0)
+            self._asked += 1
+            wait_s = min(max(left_s, 0.0), WAIT_S)
+            clients[run.app].when_ended(run.id, wait_s, partial(self._queue_answer, run))
+
+    def _queue_answer(self, run: R, answer: Message | RitornelloError) -> None:
+        """Queue an answer. Called in the thread of the core that has asked."""
+        self._answers.append((run, answer))
+        with suppress(InvalidStateError):  # the future is done already, or cancelled
+            self._answered.set_result(None)
+
+    def _process_answer(self, run: R, answer: Message | RitornelloError) -> None:
+        self._asked -= 1
+        if isinstance(answer, SessionNotFound):
+            self._ended.append(run)
+        elif isinstance(answer, RitornelloError):
+            raise answer
+        elif answer.session is not None and answer.session.phase in _ENDED:
+            self._ended.append(run)
+        elif self._unasked is not None:
+            self._unasked.append(run)
+
+    async def _next_by(self, rehearsal: Rehearsal) -> R:
+        """Advance the clock of a test until the next run ends."""
+
+        async def find() -> R | None:
+            for run in self._runs:
+                client = await run.app.opened()
+                try:
+                    if (await Client.get(client, run.id)).phase in _ENDED:
+                        return run
+                except SessionNotFound:
+                    return run
+            return None
+
+        found = await advance_until(rehearsal, find, self._end_ms)
+        if found is None:
+            raise self._late()
+        return found
+
+    def _late(self) -> DeadlineExceeded:
+        return DeadlineExceeded(f"{len(self._runs)} runs did not end before the timeout")
+
+
+async def results_of(app: Any, runs: list[Any], timeout: Seconds | None) -> list[Any]:  # noqa: ANN401 - of either front
+    """Wait until all runs have ended. Returns the result or error of each."""
+    task = current.get()
+    if task is not None:
+        return await _results_in(task, runs, timeout)
+    ends, found = Ends(app, runs, timeout), {}
+    while (run := await ends.next()) is not None:
+        try:
+            found[run] = await Run.result(run)
+        except (RunParked, SessionNotFound) as error:
+            found[run] = error
+    return [found[one] for one in runs]
+
+
+async def _results_in(task: Task, runs: list[Any], timeout: Seconds | None) -> list[Any]:
+    """Wait in a function. The last page comes first, because its runs tend to end last."""
+    activation, until_ms, alarm = task.activation, until_ms_of(task, timeout), None
+    found: list[Any] = [None] * len(runs)
+    for start in reversed(range(0, len(runs), PAGE)):
+        place, end = start, min(start + PAGE, len(runs))
+        while place < end:
+            left = runs[place:end]
+            cluster = cluster_of_all(activation.children, (one.app for one in left))
+            page = Page(cluster, left, until_ms)
+            page.alarm = alarm
+            ids = crc32(",".join(one.id for one in left).encode())
+            for one in await await_runs(task, "app.results", Arguments({"runs": ids}), page):
+                if isinstance(one, list):
+                    found[place] = runs[place].typed(one[0])
+                else:
+                    found[place] = msgspec.convert(one, Raised).error(OF_RUNS)
+                place += 1
+            alarm = page.alarm
+    return found

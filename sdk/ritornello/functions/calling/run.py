@@ -1,0 +1,415 @@
+"""Runs of functions: wait for them, cancel, read and repair them.
+
+Apps with and without an event loop use the same coroutines. When a durable function calls them, the
+calls become steps of its run.
+"""
+
+import logging
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import partial, wraps
+from math import inf
+from typing import Any, Generic, ParamSpec, TypeVar
+
+import msgspec
+
+from ritornello import limits
+from ritornello.calls import session_of
+from ritornello.client import Client
+from ritornello.core.frames import Linked, Message
+from ritornello.errors import DeadlineExceeded, SessionNotFound, WrongPhase
+from ritornello.fields import Seconds
+from ritornello.functions.calling.repairs import Repair, forgetting, repair, rewinding
+from ritornello.functions.core.waits import Wait
+from ritornello.functions.definition import Definition
+from ritornello.functions.execution.activation import Task, current
+from ritornello.functions.execution.awaited import One
+from ritornello.functions.execution.operations import await_runs, do, length_ms, step_of
+from ritornello.functions.values.arguments import arguments_of
+from ritornello.functions.values.encoding import decode
+from ritornello.functions.views import RunView, StepView, parked_error, status_of
+from ritornello.functions.world.kept_steps import forget_steps, read_steps, theme_of_steps
+from ritornello.functions.world.large import reference_in
+from ritornello.functions.world.others import ask_to_cancel, linked_of, remove, remove_open
+from ritornello.functions.world.rehearsal import Rehearsal
+from ritornello.lines import one_line
+from ritornello.models import SessionView
+from ritornello.times import seconds_of
+
+P = ParamSpec("P")
+R = TypeVar("R")
+T = TypeVar("T")
+
+WAIT_S = 5.0  # timeout of the first request that waits for a run, to report a missing worker early
+_NAME_CHARS = 100  # the cluster's limit
+_LATE_S = 1.0  # added to the timeout of a request, so that its answer can arrive
+
+_log = logging.getLogger("ritornello.functions")
+
+
+def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+    """Decorator: if a function does not `await` this method, its run is parked."""
+
+    @wraps(method)
+    def call(*args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
+        task = current.get()
+        if task is None:
+            return method(*args, **kwargs)
+        owner: Any = args[0]
+        name = f"{getattr(owner, '__name__', 'run')}.{method.__name__}"
+        return watched(task, owner._app, method(*args, **kwargs), name)  # noqa: SLF001
+
+    return call
+
+
+def watched(
+    task: Task,
+    app: Any,  # noqa: ANN401 - of either front
+    call: Coroutine[Any, Any, T],
+    name: str,
+) -> Coroutine[Any, Any, T]:
+    """Park the run unless it awaits the call. In a `def`, only calls to its own app count."""
+    definition = task.activation.definition
+    is_checked = definition.is_async or app.defines(definition)
+    return task.activation.awaitable(call, name) if is_checked else call
+
+
+class RunBase:
+    """The base of runs, with and without an event loop."""
+
+    def __init__(
+        self,
+        app: Any,  # noqa: ANN401 - of either front
+        definition: Definition,
+        id: str,
+        key: str | None,
+        *,
+        created: bool = False,
+    ) -> None:
+        """Not for users: `Function.start` makes it."""
+        self._app = app
+        self._definition = definition
+        self.id = id
+        self.key = key
+        self.created = created
+
+    def __eq__(self, other: object) -> bool:
+        # Ids repeat between clusters.
+        return (
+            isinstance(other, RunBase)
+            and self.id == other.id
+            and (self._app is other.app or self._app.addresses == other.app.addresses)
+        )
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+    def __repr__(self) -> str:
+        return f"<run {one_line(self.key or self.id)} of {self._definition.name}>"
+
+    @property
+    def app(self) -> Any:  # noqa: ANN401 - of either front
+        """The app, which names the run's cluster. Not for users."""
+        return self._app
+
+    @property
+    def _gone(self) -> str:
+        definition = self._definition
+        may_be_late = definition.deadline_s is not None and definition.defaults.get("in_order")
+        late = "has missed its deadline, " if may_be_late else ""
+        return f"{self!r} {late}{definition.missing}"
+
+    async def _wait(self, timeout: Seconds | None, value: str = "") -> Linked | SessionView:
+        """Wait until the run has ended or has the value. After the timeout, returns its view."""
+        client, rehearsal = await self._app.opened(), self._definition.rehearsal
+        fields = {"op": "get", "id": self.id} | ({"value": value} if value else {})
+        if rehearsal is not None:
+            return await self._wait_by(rehearsal, partial(client.ask, fields), timeout)
+        end_s = inf if timeout is None else time.monotonic() + seconds_of(timeout, "timeout")
+        most_s = WAIT_S
+        while True:
+            wait_s = min(max(end_s - time.monotonic(), 0.0), most_s)
+            most_s = limits.WAIT_MAX_S
+            with if_missing(self._gone):
+                timeout_s = None if timeout is None else max(end_s - time.monotonic(), 0) + _LATE_S
+                view = session_of(await client.ask(fields, wait_s, timeout_s))
+            if (found := linked_of(self.id, view)).phase != "open":
+                return found
+            if time.monotonic() >= end_s:
+                return view
+            if view.phase == "ready" and not self._definition.has_warned:
+                self._definition.has_warned = True
+                _log.warning("%s still waits for a worker: is `ritornello run` running?", self)
+
+    async def _wait_by(
+        self, rehearsal: Rehearsal, ask: Callable[[], Awaitable[Message]], timeout: Seconds | None
+    ) -> Linked | SessionView:
+        """Like `_wait`, but advances the clock of a test."""
+        now_ms = rehearsal.now_ms
+        end_ms: int | None = None
+        if timeout is not None:
+            end_ms = now_ms + round(1000 * seconds_of(timeout, "timeout", now_ms / 1000))
+
+        async def find() -> Linked | None:
+            with if_missing(self._gone):
+                found = linked_of(self.id, session_of(await ask()))
+            return None if found.phase == "open" else found
+
+        found = await advance_until(rehearsal, find, end_ms)
+        if found is None and timeout is None:
+            raise DeadlineExceeded(f"{self!r} did not end and no other run is due")
+        return found or await self._read()
+
+    async def read_in(self, found: Linked, *, is_value: bool = False) -> Any:  # noqa: ANN401 - any JSON
+        """Return the result or value of a run that has one, or raise its error. Not for users."""
+        if found.phase == "removed":
+            fields = {"code": "session_not_found", "outcome": "not_applied", "detail": self._gone}
+            raise SessionNotFound(fields)
+        if found.phase == "parked":
+            raise parked_error(repr(self), await self._read())
+        if is_value and found.phase != "published":
+            return None
+        reference = reference_in(found.data)
+        if reference is None:
+            return msgspec.json.decode(found.data)
+        return msgspec.json.decode(await self._app.large_of(self._definition).get(reference))
+
+    def typed(self, result: Any) -> Any:  # noqa: ANN401 - of any function
+        """Convert a result to the function's return type. Not for users."""
+        kind, what = self._definition.result_type, f"the result of {self._definition.name}"
+        return (
+            result if kind is Any else decode(msgspec.Raw(msgspec.json.encode(result)), kind, what)
+        )
+
+    async def _read(self) -> SessionView:
+        client = await self._app.opened()
+        with if_missing(self._gone):
+            return await Client.get(client, self.id)
+
+    async def _repair(
+        self, name: str, which: int, plan: Callable[[SessionView], Repair | None]
+    ) -> None:
+        async def work() -> None:
+            client = await self._app.opened()
+            with if_missing(self._gone):
+                await repair(client, self.id, plan)
+
+        await self._change(name, work, which)
+
+    async def _change(self, name: str, work: Callable[[], Awaitable[None]], *args: object) -> None:
+        """Change the run. In a function, this is a step."""
+        task = current.get()
+        if task is not None:
+            task.activation.children.ended.pop(self, None)
+        await as_step(self._app, f"{self._definition.name}.{name}", work, (self.id, *args))
+
+
+class Run(RunBase, Generic[R]):
+    """A run of a function, with its `id` and `key`.
+
+    `created` is True if the call that returned this object has created the run.
+    """
+
+    @awaited
+    async def result(self, timeout: Seconds | None = None) -> R:
+        """Wait for the return value of the function. Raises `DeadlineExceeded` after `timeout`.
+
+        Raises `RunParked` if the run is parked, and `SessionNotFound` if it was cancelled or its
+        result has expired. A function can catch these errors. It needs no worker while it waits.
+        """
+        task = current.get()
+        if task is not None:
+            args = arguments_of((self.id,), {}, task.activation.known)
+            awaited = One(task.activation.children, self, until_ms_of(task, timeout))
+            result = await await_runs(task, f"{self._definition.name}.result", args, awaited)
+        elif isinstance(found := await self._wait(timeout), Linked):
+            result = await self.read_in(found)
+        else:
+            summary = status_of(found).summary
+            raise DeadlineExceeded(f"{self!r} did not end within {_said(timeout)}: {summary}")
+        typed: R = self.typed(result)
+        return typed
+
+    @awaited
+    async def value(self, name: str, timeout: Seconds | None = None) -> Any:  # noqa: ANN401 - any JSON
+        """Wait until the run has published a value with `App.publish`, and return its newest one.
+
+        Returns None after the `timeout`, and if the run has returned without this value. With
+        `timeout=0`, the call only looks. Otherwise, it raises the same errors as `result`.
+        """
+        check_name(name, "value")
+        task = current.get()
+        if task is None:
+            found = await self._wait(timeout, name)
+            return await self.read_in(found, is_value=True) if isinstance(found, Linked) else None
+        args = arguments_of((self.id, name), {}, task.activation.known)
+        awaited = One(task.activation.children, self, until_ms_of(task, timeout), name)
+        return await await_runs(task, f"{self._definition.name}.value", args, awaited)
+
+    async def follow(self, *, ended: bool = False) -> AsyncIterator[Any]:
+        """Yield what the run passes to `App.emit`, until it returns, or is parked or cancelled.
+
+        Each chunk is a plain JSON value. The output begins with the node's oldest chunk. Where
+        chunks are missing, you get a `Missed` instead. With `ended`, the last item is an `Ended`.
+        In a durable function, use this in a step.
+        """
+        if current.get() is not None:
+            raise RuntimeError("output differs each time, so a function must follow it in a step")
+        with if_missing(self._gone):
+            async for chunk in Client.follow(await self._app.opened(), self.id, ended=ended):
+                yield chunk
+
+    @awaited
+    async def cancel(self, *, force: bool = False) -> None:
+        """Cancel the run, and stop it on its worker. If the run has returned, delete its result.
+
+        A function with `undo=True` is only asked to stop: it finishes its current step, and then
+        gets `Cancelled`. Use `result` to wait for the end. If the run has returned, `WrongPhase` is
+        raised, and the result is kept. With `force`, the run ends at once, and undoes nothing.
+
+        In a function, it is no error if the run has returned or is gone. The result of a child is
+        kept, unless you pass `force`, or until the function starts another run with its key.
+        """
+        task = current.get()
+        harmless = () if task is None else (SessionNotFound, WrongPhase)
+        children = None if task is None else task.activation.children
+        keeps_result = children is not None and self in children.started and not force
+
+        async def cancel() -> None:
+            client = await self._app.opened()
+            if self._definition.can_undo and not force:
+                with suppress(*harmless), if_missing(self._gone):
+                    await ask_to_cancel(client, self.id)
+                return
+            with suppress(*harmless), if_missing(self._gone):
+                if not keeps_result:
+                    await remove(client, self.id)
+                elif not await remove_open(client, self.id):
+                    return
+            if self._definition.keeps_steps:
+                await forget_steps(client, theme_of_steps(self._definition.name), self.id)
+
+        await self._change("cancel", cancel)
+        if children is not None and keeps_result and self.key and not self._definition.can_undo:
+            children.cancelled[self._app.addresses, self._definition.name, self.key] = self
+
+    @awaited
+    async def status(self) -> RunView:
+        """Read the state of the run: its phase, what it waits for, and its last error."""
+
+        async def read() -> RunView:
+            return status_of(await self._read())
+
+        return await as_step(self._app, f"{self._definition.name}.status", read, (self.id,))
+
+    @awaited
+    async def steps(self) -> list[StepView]:
+        """Read the timeline of the run: its steps, sleeps and messages, in order.
+
+        The timeline is empty after the run has returned, unless the function has `keep_steps`.
+        """
+
+        async def read() -> list[StepView]:
+            return await read_steps(await self._app.opened(), await self._read())
+
+        return await as_step(self._app, f"{self._definition.name}.steps", read, (self.id,))
+
+    @awaited
+    async def rewind(self, to: int) -> None:
+        """Forget everything after entry `to` of the timeline, and continue from there at once.
+
+        With `to=0`, the run starts from the top. If a worker has the run, the worker is told to
+        stop. A parked run is unparked.
+
+        The steps after `to` are done again, with the same `step_key` unless their arguments differ.
+        Messages that were received after `to` are received again. Runs that the function has
+        started, and messages that it has sent, are not started or sent again, as long as the
+        cluster remembers them.
+
+        Raises ValueError if there is no such entry, and `WrongPhase` if the run has returned.
+        """
+        await self._repair("rewind", to, lambda view: rewinding(view, to))
+
+    @awaited
+    async def forget(self, message: int, *, unpark: bool = False) -> None:
+        """Drop a wrong message by its number, so that the run does not receive it.
+
+        If the run has already received the message, the run is rewound to the point before the
+        message, and waits for a new one. A parked run stays parked, unless you pass `unpark=True`.
+
+        `status` lists the messages that the run has not received yet, and `steps` the others.
+        Raises ValueError if there is no such message, and `WrongPhase` if the run has returned.
+        """
+        await self._repair(
+            "forget", message, lambda view: forgetting(view, message, unparks=unpark)
+        )
+
+
+@contextmanager
+def if_missing(why: str) -> Iterator[None]:
+    """Replace the text of a `SessionNotFound`."""
+    try:
+        yield
+    except SessionNotFound as error:
+        error.detail = why
+        raise
+
+
+def _said(time: Seconds | None) -> str:
+    return f"{time:g} s" if isinstance(time, int | float) else str(time)
+
+
+async def advance_until(
+    rehearsal: Rehearsal, find: Callable[[], Awaitable[T | None]], end_ms: int | None
+) -> T | None:
+    """Advance the clock of a test until `find` returns a value, and return that value.
+
+    Returns None if `find` has no value, and no other run is due until `end_ms`.
+    """
+    await rehearsal.settle()
+    goes_on = True
+    while (found := await find()) is None and goes_on:
+        goes_on = await rehearsal.go_on(end_ms)
+    return found
+
+
+def check_name(name: object, of: str) -> None:
+    """Raise an error unless this can be the name of a message or value."""
+    if not isinstance(name, str):
+        raise TypeError(f"the name of a {of} must be text, not {type(name).__name__}")
+    if not 0 < len(name) <= _NAME_CHARS:
+        raise ValueError(f"the name of a {of} must have 1 to {_NAME_CHARS} characters")
+
+
+def until_ms_of(task: Task, timeout: Seconds | None) -> int | None:
+    """Convert the timeout of a wait to its deadline."""
+    if timeout is None:
+        return None
+    return task.activation.world.now_ms + length_ms(task, timeout, "timeout")
+
+
+def step_for(
+    task: Task,
+    app: Any,  # noqa: ANN401 - of either front
+    name: str,
+    call: Callable[[], Awaitable[Any]],
+    args: tuple[Any, ...],
+    kwargs: Mapping[str, Any] | None = None,
+) -> Wait:
+    """Create the step for a call that uses the cluster of `app`."""
+    activation = task.activation
+    checksums = arguments_of(args, kwargs or {}, activation.known)
+    return step_of(task, name, checksums, call, cluster=activation.children.cluster_of(app))
+
+
+async def as_step(
+    app: Any,  # noqa: ANN401 - of either front
+    name: str,
+    call: Callable[[], Awaitable[T]],
+    args: tuple[Any, ...] = (),
+) -> T:
+    """Await a call. In a durable function, it becomes a step with these arguments."""
+    task = current.get()
+    found: T = await (call() if task is None else do(step_for(task, app, name, call, args)))
+    return found

@@ -1,0 +1,201 @@
+"""The ways to start one run: `start`, and `options` with `start`, whose arguments have types."""
+
+from collections.abc import Callable
+from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, overload
+
+from ritornello import fields as say
+from ritornello.fields import Seconds
+from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
+from ritornello.functions.calling.run import Run, awaited
+from ritornello.functions.core.records import Call
+from ritornello.functions.definition import Definition
+from ritornello.functions.hooks import carried_by
+
+P = ParamSpec("P")
+R = TypeVar("R")
+T = TypeVar("T")
+
+_OPTIONS = ("key", "after", "priority", "group")
+
+
+class Prepared(NamedTuple):
+    """A start that is checked, and not sent yet."""
+
+    definition: Definition
+    call: Call
+    key: str | None
+    after_s: float
+    priority: int | None
+    group: str | None
+
+
+class Startable(Protocol[P]):
+    """A durable function, or the result of its `options`."""
+
+    def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Prepared:
+        """Check and encode a start, without I/O."""
+
+
+class StarterBase(Generic[P]):
+    """The base of starters, with and without an event loop."""
+
+    def __init__(
+        self,
+        app: Any,  # noqa: ANN401 - of either front
+        definition: Definition,
+        make_run: Callable[..., Any],
+        key: str | None,
+        after: Seconds,
+        priority: int | None,
+        group: str | None,
+    ) -> None:
+        """Not for users: `Function.options` makes it."""
+        self._app = app
+        self._definition = definition
+        self._run = make_run
+        self._options = key, after, priority, group
+        self.__name__ = definition.name
+
+    def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Prepared:
+        """Not for users: check and encode a start, for an outbox."""
+        found = self._prepared(args, kwargs)
+        # The client checks these when it sends them, which is too late for an outbox.
+        say.new(
+            found.definition.theme,
+            b"",
+            key=found.key,
+            priority=found.priority,
+            after=found.after_s,
+            on_conflict="reject",
+            trace=None,
+            group=found.group,
+        )
+        return found._replace(call=found.call.with_context(carried_by(self._definition.hooks)))
+
+    def _prepared(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Prepared:
+        definition = self._definition
+        key, after, priority, group = self._options
+        check_key(definition, key)
+        check_group(definition, group)
+        try:
+            call = definition.call_with(args, kwargs)
+        except TypeError as error:
+            for name in _OPTIONS:
+                if f"argument '{name}'" in str(error) or f"argument: '{name}'" in str(error):
+                    raise TypeError(f"{error}. {_apart(definition.name, name)}") from None
+            raise
+        return Prepared(definition, call, key, delay_of(definition, after), priority, group)
+
+
+class Starter(StarterBase[P], Generic[P, R]):
+    """A durable function with options for its runs."""
+
+    @awaited
+    async def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+        """Start a run, like `Function.start`. All arguments go to the function."""
+        definition, call, key, after_s, priority, group = self._prepared(args, kwargs)
+        start = Start(self._app, definition, after_s, priority)
+        run: Run[R] = await start.one(First(key, call, group), (key, *args), kwargs, self._run)
+        return run
+
+
+class StartBase(Generic[P, T]):
+    """The method `start` of functions, with and without an event loop."""
+
+    _definition: Definition
+    options: Callable[..., Any]
+
+    def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Prepared:
+        """Not for users: check and encode a start, for an outbox."""
+        found: Prepared = self.options().prepare(*args, **kwargs)
+        return found
+
+    # Python's types cannot add keywords to `P`. So each other overload requires one option, and a
+    # call without options matches only the first.
+    @overload
+    def start(self, /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+
+    @overload
+    def start(
+        self,
+        /,
+        *args: object,
+        key: str | None,
+        after: Seconds = 0,
+        priority: int | None = None,
+        group: str | None = None,
+        **kwargs: object,
+    ) -> T: ...
+
+    @overload
+    def start(
+        self,
+        /,
+        *args: object,
+        key: str | None = None,
+        after: Seconds,
+        priority: int | None = None,
+        group: str | None = None,
+        **kwargs: object,
+    ) -> T: ...
+
+    @overload
+    def start(
+        self,
+        /,
+        *args: object,
+        key: str | None = None,
+        after: Seconds = 0,
+        priority: int | None,
+        group: str | None = None,
+        **kwargs: object,
+    ) -> T: ...
+
+    @overload
+    def start(
+        self,
+        /,
+        *args: object,
+        key: str | None = None,
+        after: Seconds = 0,
+        priority: int | None = None,
+        group: str | None,
+        **kwargs: object,
+    ) -> T: ...
+
+    def start(  # type: ignore[misc] # it refuses keywords of `P` that are options too
+        self,
+        /,
+        *args: object,
+        key: str | None = None,
+        after: Seconds = 0,
+        priority: int | None = None,
+        group: str | None = None,
+        **kwargs: object,
+    ) -> T:
+        """Start a run on any worker. Returns as soon as the cluster has stored the run.
+
+        If there is already a run with this `key`, or its result is still kept, returns that run.
+        Its `created` is then False. `after`, `priority` and `group` are the same as in
+        `Client.new`. Raises TypeError if the arguments do not fit the function.
+
+        Type checkers check the function's arguments only in calls without these options. Use
+        `options` to have both.
+        """
+        definition = self._definition
+        for name in definition.keywords:
+            if name in _OPTIONS:
+                raise TypeError(
+                    f"{definition.name} has the keyword argument {name}, and `start` has it too. "
+                    f"{_apart(definition.name, name)}"
+                )
+        starter = self.options(key=key, after=after, priority=priority, group=group)
+        found: T = starter.start(*args, **kwargs)
+        return found
+
+
+def _apart(function: str, name: str) -> str:
+    return (
+        f"Write {function}.options({name}=...) for the run's {name}, or "
+        f"{function}.options().start({name}=...) for an argument of the function"
+    )

@@ -1,0 +1,1 @@
+"""Functions that run by themselves, with `every` or `cron`."""

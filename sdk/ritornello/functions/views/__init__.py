@@ -1,1 +1,0 @@
-"""Shows runs to people, and repairs runs for them."""

@@ -1,0 +1,136 @@
+"""At the start of a worker: sends the limits of its functions, and logs what does not fit."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from math import inf
+from threading import Thread
+
+from msgspec import Struct
+
+from ritornello import rest
+from ritornello.client import Client
+from ritornello.errors import RitornelloError
+from ritornello.functions.definition import Definition, time_text
+from ritornello.models import ThemePage, ThemeView
+from ritornello.names import OUTBOX_THEME, theme_number
+
+_log = logging.getLogger("ritornello.functions")
+
+_TELL_S = 60.0
+_AGAIN_S = 0.5
+TOO_OLD = frozenset(("not_found", "unknown_operation"))  # errors until the cluster is upgraded
+_TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
+
+
+def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
+    """Log runs for which this app has no function, since a function may have been renamed.
+
+    Due runs without a worker are logged as a warning. Sleeping runs are logged as information,
+    because they may belong to another app.
+    """
+    own = {theme_number(OUTBOX_THEME), *(one.theme for one in definitions)}
+
+    def told(answer: Future[ThemePage]) -> None:
+        if answer.cancelled() or answer.exception() is not None:
+            return  # for example, the worker's token does not allow it to list themes
+        others = [one for one in answer.result().themes if one.theme_name and one.theme not in own]
+        asleep = [
+            f"{one.theme_name} ({one.stored})"
+            for one in others
+            if one.stored and not one.ready and not one.active
+        ]
+        if asleep:
+            _log.info(
+                "this app has no function for the sleeping runs of %s: another app must run them. "
+                "If a function was renamed, keep its old name with function(name=...)",
+                ", ".join(asleep),
+            )
+        found = [f"{one.theme_name} ({one.ready})" for one in others if one.lacks_worker]
+        if found:
+            _log.warning(
+                "no worker takes the due runs of %s: start one. If a function was renamed, keep "
+                "its old name with function(name=...)",
+                ", ".join(found),
+            )
+
+    client.core.rest(rest.themes(None), ThemePage, _TELL_S).add_done_callback(told)
+
+
+class _Limits(Struct):
+    limits: dict[str, int]
+
+
+def _log_long_times(client: Client, definitions: list[Definition]) -> None:
+    """Log times that the cluster would refuse only at the end of a run."""
+
+    def told(answer: Future[_Limits]) -> None:
+        if answer.cancelled() or answer.exception() is not None:
+            return  # the runs still fail with the cause
+        most_s = answer.result().limits.get("repeat_after_ms", inf) / 1000
+        for one in definitions:
+            schedule = one.newest.schedule
+            times_s = {"keep": one.newest.keep_s, "every": schedule.every_s if schedule else 0}
+            for name, time_s in times_s.items():
+                if time_s > most_s:
+                    _log.error(
+                        '%s has %s="%s", but the cluster allows only %s, so its runs cannot end: '
+                        "shorten the time, or raise the cluster's limit repeat_after_ms",
+                        one.name,
+                        name,
+                        time_text(time_s),
+                        time_text(most_s),
+                    )
+
+    client.core.rest(rest.LIMITS, _Limits, _TELL_S).add_done_callback(told)
+
+
+async def send_limits(
+    client: Client, definitions: list[Definition], is_over: Callable[[], bool]
+) -> None:
+    """Send the limits of each function. Retries until a node answers."""
+    _log_long_times(client, definitions)
+    for one in definitions:
+        await _send_defaults(client, one, is_over)
+
+
+async def _send_defaults(
+    client: Client, definition: Definition, is_over: Callable[[], bool]
+) -> None:
+    """Send the defaults of a function's policy. No run may begin before its limits count."""
+    ask = rest.defaults(definition.theme, definition.defaults)
+    if not definition.defaults:
+        # Earlier code may have had some. Errors do not matter: the server may be an older one.
+        removing = client.core.rest(ask, ThemeView, _TELL_S)
+        removing.add_done_callback(lambda done: done.cancelled() or done.exception())
+        return
+    told_s = -inf
+    while not is_over():
+        try:
+            await client.front.wait(client.core.rest(ask, ThemeView, _TIMEOUT_S))
+        except RitornelloError as error:
+            if not error.retryable and error.code not in TOO_OLD:
+                error.detail = f"cannot set the limits of {definition.name}: {error.detail}"
+                raise
+            if time.monotonic() > told_s + _TELL_S:
+                told_s = time.monotonic()
+                _log.warning(
+                    "no run begins until the limits of %s are set: %s", definition.name, error
+                )
+            await client.front.wait(client.core.run(lambda: asyncio.sleep(_AGAIN_S)))
+        else:
+            return
+
+
+def send_limits_again(client: Client, definition: Definition, is_over: Callable[[], bool]) -> None:
+    """Call `send_limits` for a function that has changed while its worker runs, in a new thread."""
+
+    def work() -> None:
+        try:
+            asyncio.run(send_limits(client, [definition], is_over))  # the client may be blocking
+        except Exception:  # noqa: BLE001 - nothing waits for this thread
+            _log.exception("cannot send the new limits of %s", definition.name)
+
+    Thread(target=work, name="ritornello-plan", daemon=True).start()

@@ -1,0 +1,259 @@
+"""A worker's record in the cluster, and the schedules that follow from all live workers.
+
+The record is renewed in the client's own thread. So a worker stays alive for the cluster while a
+step blocks its event loop.
+"""
+
+import asyncio
+import logging
+import os
+import socket
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import cache, partial
+from importlib import metadata
+from typing import Any, Protocol
+
+from msgspec import Struct
+
+from ritornello import rest
+from ritornello.core.core import Core, Intake
+from ritornello.core.levels import DECLARATIONS_LEVEL
+from ritornello.core.rest import Ask
+from ritornello.errors import ClientClosed, DeadlineExceeded, NotConnected, RitornelloError
+from ritornello.functions.definition import Definition
+from ritornello.functions.schedules.planning import Planned, check_plan, plan_first
+from ritornello.functions.schedules.times import Plans, Schedule
+from ritornello.functions.working.declaration import declaration_of
+from ritornello.functions.working.limits import TOO_OLD
+from ritornello.lines import one_line
+
+_log = logging.getLogger("ritornello.functions")
+
+_TEXT_CHARS = 200
+_TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
+_AGAIN_S = 0.5  # after a request without an answer
+_LEAVE_S = 2.0
+_UNFIT = ("bad_request", "too_large")  # refusals that a schema may have caused
+
+
+class Working(Protocol):
+    """A worker, with or without an event loop."""
+
+    name: str
+
+    @property
+    def load(self) -> tuple[int, int]: ...
+
+    @property
+    def intake(self) -> Intake | None: ...
+
+
+class _Answer(Struct):
+    now_ms: int
+    renew_ms: int
+    schedules: dict[str, Planned] = {}
+
+
+class Presence:
+    """Declares the functions of a worker, and plans their schedules.
+
+    Any thread can call the public methods. Coroutines run in the core's thread.
+    """
+
+    def __init__(
+        self, core: Core, worker: Working, definitions: list[Definition], plans: Plans
+    ) -> None:
+        self._plans = plans
+        self._core = core
+        self._worker = worker
+        self._id = os.urandom(8).hex()
+        self._definitions = {one.name: one for one in definitions}
+        self._declarations = {one.name: declaration_of(one) for one in definitions}
+        self._declared: object = None  # the declarations that the cluster has, if any
+        self._was_declared = False
+        self._unplanned = set(self._definitions)  # not planned since their definition
+        self._renew_s = 30.0
+        self._refusal = ""
+        self._is_late = False  # whether the log says that a schedule is not planned yet
+        self._turn = asyncio.Lock()
+        self._changed = asyncio.Event()
+        self._keeping: Future[None] | None = None
+        self._has_left = False
+
+    def renew(self) -> Future[bool]:
+        """Declare or renew, and check the schedules. The result is False without an answer.
+
+        The future fails if a schedule cannot be planned for the first time.
+        """
+        return self._core.run(self._renew)
+
+    def keep(self, *, is_due: bool, has_timer: bool) -> None:
+        """Renew after each change, and with `has_timer` regularly, until `leave`."""
+        self._keeping = self._core.run(partial(self._keep, is_due=is_due, has_timer=has_timer))
+
+    def redefine(self, definition: Definition) -> None:
+        """Declare and plan a function that has changed while its worker runs."""
+        name = definition.name
+        if name not in self._definitions:
+            return  # the worker does not take its runs
+        declaration = declaration_of(definition)
+        self._declarations = self._declarations | {name: declaration}
+        self._plans.pop(name, None)
+
+        def changed(_: None) -> None:
+            self._unplanned.add(name)
+            self._changed.set()
+
+        with suppress(ClientClosed):
+            self._core.post(changed, None)
+
+    def leave(self) -> Future[None]:
+        """Stop renewing, and remove the record. If that fails, the record expires."""
+        if self._keeping is not None:
+            self._keeping.cancel()
+        return self._core.run(self._leave)
+
+    async def _keep(self, *, is_due: bool, has_timer: bool) -> None:
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(
+                    _AGAIN_S if is_due else self._renew_s if has_timer else None
+                ):
+                    await self._changed.wait()
+            self._changed.clear()
+            try:
+                is_due = not await self._renew()
+            except ClientClosed:
+                return
+            except Exception:  # noqa: BLE001 - nothing waits for this task
+                _log.exception("cannot plan the schedules of this worker")
+                is_due = False
+
+    async def _renew(self) -> bool:
+        async with self._turn:
+            if self._has_left:
+                return True
+            try:
+                await self._plan(await self._tell())
+            except RitornelloError as error:
+                if not _is_passing(error):
+                    raise
+                self._log_late(error)
+                return False
+            return True
+
+    def _log_late(self, error: RitornelloError) -> None:
+        late = [one for one in self._unplanned if self._definitions[one].newest.schedule]
+        if late and not self._is_late:
+            self._is_late = True
+            _log.warning("cannot plan the schedule of %s yet: %s", min(late), error)
+
+    async def _tell(self) -> _Answer | None:
+        """Declare or renew. Returns None if there is no answer to plan by."""
+        declarations = self._declarations
+        active, slots = self._worker.load
+        has_expired = False
+        try:
+            if self._declared is declarations:
+                try:
+                    return self._adopt(await self._ask(rest.renew_worker(self._id, active)))
+                except RitornelloError as error:
+                    if error.code != "worker_not_found":
+                        raise
+                    has_expired = True
+            fields: dict[str, Any] = {
+                "name": one_line(self._worker.name)[:_TEXT_CHARS],
+                "host": one_line(socket.gethostname())[:_TEXT_CHARS],
+                "release": _release(),
+                "slots": slots,
+                "active": active,
+                "functions": declarations,
+            }
+            answer = await self._ask(rest.declare_worker(self._id, fields))
+        except RitornelloError as error:
+            if _is_passing(error) or isinstance(error, ClientClosed):
+                raise
+            if error.code in _UNFIT and any(one.get("schema") for one in declarations.values()):
+                self._declarations = {
+                    name: one | {"schema": None} for name, one in self._declarations.items()
+                }
+                return await self._tell()
+            self._refused(error)
+            return None
+        self._declared, self._was_declared, self._refusal = declarations, True, ""
+        # After an outage, workers with newer code may have expired too, and need time to return.
+        return None if has_expired else self._adopt(answer)
+
+    async def _ask(self, ask: Ask) -> _Answer:
+        return await asyncio.wrap_future(self._core.rest(ask, _Answer, _TIMEOUT_S))
+
+    def _adopt(self, answer: _Answer) -> _Answer:
+        self._renew_s = answer.renew_ms / 1000
+        intake = self._worker.intake
+        if intake is not None:  # servers that end at this level do not say when they reach it
+            intake.note_level(DECLARATIONS_LEVEL)
+        for name in self._definitions:
+            planned = answer.schedules.get(name)
+            if planned is None:
+                self._plans.pop(name, None)
+            else:
+                self._plans[name] = Schedule.of(planned.schedule)
+        return answer
+
+    def _refused(self, error: RitornelloError) -> None:
+        self._declared = None
+        self._plans.clear()
+        if error.code != self._refusal:
+            self._refusal = error.code
+            level = logging.DEBUG if error.code in TOO_OLD else logging.WARNING
+            _log.log(level, "this worker runs its functions without declaring them: %s", error)
+
+    async def _plan(self, answer: _Answer | None) -> None:
+        """Plan new schedules, and check the others. Raises the first error, after trying all."""
+        errors: list[Exception] = []
+        for name, first in self._definitions.items():
+            definition, plan = first.newest, self._plans.get(name)
+            found = None if answer is None else answer.schedules.get(name)
+            now_ms = definition.now_ms if answer is None else answer.now_ms
+            is_new = name in self._unplanned
+            self._unplanned.discard(name)
+            if definition.schedule is None:
+                continue
+            try:
+                if is_new:
+                    schedule = plan or definition.schedule
+                    await plan_first(self._core, definition, schedule, found, now_ms)
+                elif found is not None and plan is not None:
+                    active, slots = self._worker.load
+                    intake = self._worker.intake if active < slots else None
+                    await check_plan(self._core, definition, plan, found, now_ms, intake)
+            except (RitornelloError, ValueError) as error:
+                if isinstance(error, RitornelloError) and _is_passing(error):
+                    self._unplanned.update([name] * is_new)
+                    raise
+                errors.append(error)
+        if errors:
+            raise errors[0]
+
+    async def _leave(self) -> None:
+        self._has_left = True
+        if self._was_declared:
+            timeout_s = min(self._core.options.close_s, _LEAVE_S)
+            with suppress(RitornelloError):
+                await asyncio.wrap_future(
+                    self._core.rest(rest.remove_worker(self._id), dict, timeout_s)
+                )
+
+
+def _is_passing(error: RitornelloError) -> bool:
+    """Whether the cluster has not answered."""
+    return isinstance(error, DeadlineExceeded | NotConnected)
+
+
+@cache
+def _release() -> str:
+    try:
+        return metadata.version("ritornello")
+    except metadata.PackageNotFoundError:  # as in a bundled program
+        return ""

@@ -1,0 +1,157 @@
+"""Keeps the steps of runs that have returned, for functions with `keep_steps`.
+
+When a run returns, its result replaces its journal. So the steps are stored as the result of
+another session. For the function `ship`, that session has the theme `steps.ship`, and the id of the
+run as its key. The steps are written just before the run returns. If the worker dies in between,
+the next attempt writes them again.
+
+A long timeline has several pages. A page ends with an entry that says that the rest is left out,
+which is true for earlier releases. If that entry of run 5d has the number 3001, the next page has
+the key `5d.3001`.
+"""
+
+import logging
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from ritornello.client import Client
+from ritornello.errors import (
+    Forbidden,
+    KeyConflict,
+    LimitExceeded,
+    RitornelloError,
+    SessionNotFound,
+)
+from ritornello.fields import Fields
+from ritornello.functions.views import StepView, steps_of
+from ritornello.models import SessionView
+from ritornello.names import theme_name, theme_number
+
+_VALUES_BYTES = 1_000_000  # of all values of a run; one of this size still fits into a chunk
+_PAGE_BYTES = 500_000  # unless the page has only one entry
+
+_encode = msgspec.json.encode
+_log = logging.getLogger("ritornello.functions")
+
+
+def theme_of_steps(name: str) -> int:
+    """Return the theme for the steps of a function. Raises ValueError if the name is too long."""
+    return theme_number(f"steps.{name}")
+
+
+async def keep_steps(client: Any, name: str, id: str, keep_s: float, now_ms: int) -> None:  # noqa: ANN401 - of either front
+    """Store the steps of a run that is about to return. Errors are logged, not raised."""
+    theme = theme_of_steps(name)
+    try:
+        view = await Client.get(client, id)
+        # Use the current time, because a sleep may have ended after the last change of the run.
+        steps = _fitted(steps_of(replace(view, updated_ms=now_ms)))
+        for number, page in _pages(steps):
+            key = _key(id, number)
+            try:
+                await _write(client, theme, key, page, keep_s)
+            except LimitExceeded:
+                await _write(client, theme, key, [_rest(number, len(steps))], keep_s)
+                raise
+    except RitornelloError as error:
+        _log.warning("cannot store the steps of run %s of %s: %s", id, name, error)
+
+
+def _fitted(steps: list[StepView]) -> list[StepView]:
+    """Leave out the largest values, until the others fit."""
+    sizes = {at: len(_encode(one.value)) for at, one in enumerate(steps) if one.value is not None}
+    room_bytes = _VALUES_BYTES
+    for at in sorted(sizes, key=sizes.__getitem__):
+        room_bytes -= sizes[at]
+        if room_bytes < 0:
+            steps[at] = replace(steps[at], value=None, is_left_out=True)
+    return steps
+
+
+def _pages(steps: list[StepView]) -> Iterator[tuple[int, list[StepView]]]:
+    """Split a timeline. Yields the number of each page's first entry, and the page."""
+    first, size_bytes = 0, 0
+    for at, one in enumerate(steps):
+        own_bytes = len(_encode(one))
+        if at > first and size_bytes + own_bytes > _PAGE_BYTES:
+            yield first + 1, [*steps[first:at], _rest(at + 1, len(steps))]
+            first, size_bytes = at, 0
+        size_bytes += own_bytes
+    yield first + 1, steps[first:]
+
+
+def _rest(first: int, last: int) -> StepView:
+    """The entry that stands for the rest of a timeline. Real steps have a name."""
+    error = f"the entries {first:,} to {last:,} are left out"
+    return StepView(number=first, kind="step", error=error, is_left_out=True)
+
+
+def _key(id: str, number: int) -> str:
+    return id if number == 1 else f"{id}.{number}"
+
+
+async def _write(client: Any, theme: int, key: str, page: list[StepView], keep_s: float) -> None:  # noqa: ANN401
+    """Create a session with a page as its result. No transaction: its epoch is not known before."""
+    new: Fields = {"op": "new", "theme": theme, "key": key, "data": b""}
+    (made,) = await client.ask_all([new])
+    if isinstance(made, KeyConflict):
+        with suppress(SessionNotFound):  # left by an earlier attempt
+            await _remove(client, await Client.get(client, (theme, key)))
+        (made,) = await client.ask_all([new])
+    if isinstance(made, RitornelloError):
+        raise made
+    held: Fields = {"id": made.id, "epoch": made.epoch}
+    finish = {"op": "finish", **held, "data": _encode(page), "keep": keep_s}
+    (answer,) = await client.ask_all([finish])
+    if isinstance(answer, RitornelloError):
+        await client.ask_all([{"op": "remove", **held}])
+        raise answer
+
+
+async def _read(client: Any, theme: int, id: str) -> tuple[list[StepView], list[SessionView]]:  # noqa: ANN401
+    """Read the kept steps of a run, and the sessions of their pages."""
+    steps: list[StepView] = []
+    pages: list[SessionView] = []
+    number = 1
+    with suppress(SessionNotFound, RecursionError, ValueError):  # any client can write the theme
+        while True:
+            pages.append(await Client.get(client, (theme, _key(id, number))))
+            steps[-1:] = msgspec.json.decode(pages[-1].data, type=list[StepView])
+            if not steps or steps[-1].name or not steps[-1].is_left_out:
+                break
+            if steps[-1].number <= number:
+                break
+            number = steps[-1].number
+    return steps, pages
+
+
+async def read_steps(client: Any, view: SessionView) -> list[StepView]:  # noqa: ANN401 - of either front
+    """Read the steps of a run. Empty if the run has returned and its steps were not kept."""
+    if view.phase != "done":
+        return steps_of(view)
+    name = view.theme_name or theme_name(view.theme) or str(view.theme)
+    try:
+        return (await _read(client, theme_of_steps(name), view.id))[0]
+    except ValueError:  # the name is too long
+        return []
+    except Forbidden:  # the server is older, or the token has only the number of the function
+        _log.warning("to read the kept steps of %s, the token needs the theme steps.%s", name, name)
+        return []
+
+
+async def forget_steps(client: Any, theme: int, id: str) -> None:  # noqa: ANN401 - of either front
+    """Delete the steps of a run, if they were kept."""
+    try:
+        for one in reversed((await _read(client, theme, id))[1]):
+            with suppress(SessionNotFound):
+                await _remove(client, one)
+    except Forbidden as error:  # the run is gone already
+        _log.warning("cannot delete the kept steps of run %s: %s", id, error)
+
+
+async def _remove(client: Any, page: SessionView) -> None:  # noqa: ANN401
+    await Client.remove(client, page.id, epoch=page.epoch if page.phase == "active" else None)
