@@ -2,6 +2,7 @@
 // must catch.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { createServer, type RequestListener, request } from "node:http";
 import type { AddressInfo } from "node:net";
@@ -76,10 +77,80 @@ test("mistakes are refused", async () => {
   await assert.rejects(client.start("dispatch"), { code: "arguments_mismatch" });
   await assert.rejects(client.run("fffff").result(), { code: "run_not_found" });
   await assert.rejects(client.find("dispatch", ".."), TypeError);
-  for (const value of [NaN, new Set([1]), Promise.resolve(1)]) {
+  const lost = [NaN, new Set([1]), Promise.resolve(1), new Date("soon"), new Error("no"), /a/];
+  for (const value of [...lost, [undefined], { at: new Date("soon") }, Symbol(), () => 1]) {
     await assert.rejects(client.start("dispatch", { args: [value] }), TypeError);
   }
+  await assert.rejects(client.start("greet", { args: [undefined, "!"] }), /undefined/);
+  for (const after of ["2027-02-30T09:00Z", "2027-4-31 09:00+01:00", new Date("soon")]) {
+    await assert.rejects(client.start("greet", { args: ["Ada"], after }), /valid date/);
+  }
   assert.throws(() => new Client({ urls: "" }), TypeError);
+});
+
+test("undefined means the default, and a Date is a time", async () => {
+  const since = new Date(Date.now() - 1000);
+  for (const call of [{ args: ["Ada", undefined] }, { args: ["Ada"], kwargs: { end: undefined } }]) {
+    assert.equal(await (await client.start("greet", call)).result(), "Ada.");
+  }
+  assert.equal((await all(client.runs({ function: "greet", ended: true, since }))).length, 2);
+  assert.deepEqual(await all(client.runs({ function: "greet", ended: true, until: since })), []);
+});
+
+test("an idempotency key is the one that curl sends", async () => {
+  for (const idempotencyKey of ["order:7", "Zoë 100%"]) {
+    const header = `Idempotency-Key: ${idempotencyKey}`;
+    const words = ["-s", "--noproxy", "*", "-H", header, "-d", '{"args":["Bo"]}'];
+    const { id } = JSON.parse(`${execFileSync("curl", [...words, `${urls}/v1/functions/greet/runs`])}`);
+    assert.equal((await client.start("greet", { args: ["Bo"] }, { idempotencyKey })).id, id);
+  }
+  await client.start("greet", { args: ["Bo"] }, { idempotencyKey: "two\nlines" });
+});
+
+test("a token function that hangs is given up", async () => {
+  const token = () => new Promise<string>(() => {});
+  const late = { code: "deadline_exceeded", outcome: "not_applied", message: /token/ };
+  await assert.rejects(new Client({ urls, token, timeoutMs: 50 }).start("greet"), late);
+  const signal = AbortSignal.timeout(50);
+  await assert.rejects(new Client({ urls, token }).start("greet", {}, { signal }), {
+    name: "TimeoutError",
+  });
+});
+
+test("a result outlasts an outage, and a proxy that cuts requests", async (context) => {
+  const warn = context.mock.method(console, "warn", () => {});
+  let passedMs = 0; // each failed request seems to take 5 seconds
+  const now = performance.now.bind(performance);
+  context.mock.method(performance, "now", () => now() + passedMs);
+  const proxy = await serve(async (asked, answer) => {
+    if (passedMs === 45_000) return answer.end(await (await fetch(urls + asked.url)).text());
+    passedMs += 5000;
+    return passedMs % 2000 ? asked.socket.destroy() : answer.writeHead(504).end("Gateway Timeout");
+  });
+  const { id } = await client.start("greet", { args: ["Cy"] });
+  assert.equal(await new Client({ urls: proxy }).run(id).result(), "Cy.");
+  assert.match(warn.mock.calls[0].arguments[0], /no answer in time/);
+});
+
+test("a misspelt function is named once", async (context) => {
+  const warn = context.mock.method(console, "warn", () => {});
+  const runs = [await client.start("gret"), await client.start("gret")];
+  assert.match(runs[0].note ?? "", /no worker has declared gret/);
+  const stop = new AbortController();
+  const { signal } = stop;
+  const results = runs.map((one) => assert.rejects(one.result({ signal }), { name: "AbortError" }));
+  while (warn.mock.callCount() < 2) await sleep(20);
+  stop.abort();
+  await Promise.all(results);
+  const said = warn.mock.calls.map((one) => one.arguments[0]).join("\n");
+  assert.match(said, /^.*no worker has declared gret.*\n.*gret still waits for a worker.*$/);
+});
+
+test("the run of a schedule is started early", async () => {
+  const { id } = await first(() => client.runs({ function: "report" }));
+  assert.equal((await client.runNow("report")).id, id);
+  const round = await first(() => client.runs({ function: "report", ended: true }));
+  assert.equal(round.phase, "returned");
 });
 
 test("a change whose answer is lost is done once", async () => {
@@ -109,13 +180,15 @@ test("a change whose answer is lost is done once", async () => {
 
 test("a silent or old node is passed over, or named", async () => {
   const silent = await serve(() => {});
-  const old = await serve((_, answer) => {
-    const problem = { code: "not_found", outcome: "not_applied", retryable: false, detail: "" };
-    answer.writeHead(404).end(JSON.stringify(problem));
+  const old = await serve(({ method }, answer) => {
+    const [status, code] = method === "DELETE" ? [405, "method_not_allowed"] : [404, "not_found"];
+    const problem = { code, outcome: "not_applied", retryable: false, detail: "" };
+    answer.writeHead(status).end(JSON.stringify(problem));
   });
   const mixed = Array.from({ length: 20 }, () => new Client({ urls: [silent, old, urls] }));
   await Promise.all(mixed.map((one) => first(() => one.functions())));
   await assert.rejects(new Client({ urls: old }).start("dispatch"), { code: "server_too_old" });
+  await assert.rejects(new Client({ urls: old }).run("1").delete(), { code: "server_too_old" });
   const late = { code: "deadline_exceeded", outcome: "unknown" };
   await assert.rejects(new Client({ urls: silent, timeoutMs: 50 }).start("dispatch"), late);
   const signal = AbortSignal.timeout(50);

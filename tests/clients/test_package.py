@@ -1,49 +1,32 @@
 """The TypeScript client works as an installed package, also while one of three nodes is killed."""
 
 import json
-import shutil
 import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from ritornello.sync import App
 from ritornello.testing import Cluster
-from ritornello_api.http.openapi import document
-from ritornello_api.http.routes import ROUTES
 from tests.api.servers import in_a_thread, server
-from tests.clients.tools import FOLDER, run
-from tests.sdk.docs.pages import ROOT, sections
+from tests.clients.tools import FOLDER, SOURCES, compile_in, project_with_package, run
+from tests.sdk.docs.pages import sections
 
 pytestmark = pytest.mark.clients
 
-SOURCES = ROOT / "sdk" / "typescript"
 PROGRAMS = ("caller.ts", "survivor.ts")
 
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A user's project with the installed package, and its compiled programs."""
-    built, project = tmp_path_factory.mktemp("built"), tmp_path_factory.mktemp("project")
-    generated = shutil.ignore_patterns("node_modules", "dist", "openapi.ts", "*.tgz")
-    shutil.copytree(SOURCES, built, ignore=generated, dirs_exist_ok=True)
-    (built / "node_modules").symlink_to(SOURCES / "node_modules")
-    (built / "openapi.json").write_bytes(msgspec.json.encode(document(ROUTES)))
-    run("env", "OPENAPI=openapi.json", "npm", "pack", cwd=built)
-    (project / "package.json").write_text('{"type": "module"}')
-    run("npm", "install", "--offline", "--no-audit", *built.glob("*.tgz"), cwd=project)
+    project = project_with_package(tmp_path_factory)
     blocks = [one for part in sections(SOURCES / "README.md") for one in part.blocks]
     (project / "readme.ts").write_text("".join(one.text for one in blocks if one.language == "ts"))
-    for name in PROGRAMS:
-        shutil.copy(FOLDER / name, project)
-    modules = FOLDER / "node_modules"
-    options = ("--strict", "--skipLibCheck", "--module", "nodenext", "--lib", "es2022")
-    types = ("--typeRoots", modules / "@types", "--types", "node")
-    run(modules / ".bin/tsc", *options, *types, "readme.ts", *PROGRAMS, cwd=project)
+    compile_in(project, project / "readme.ts", *(FOLDER / name for name in PROGRAMS))
     return project
 
 
@@ -70,6 +53,14 @@ def working(urls: str) -> Iterator[None]:
     def book(room: str) -> object:
         return app.ask(f"Book {room}?")
 
+    @app.function
+    def greet(name: str, end: str = ".") -> str:
+        return name + end
+
+    @app.function(every="1d")
+    def report() -> None:
+        pass
+
     worker = app.worker()
     thread = threading.Thread(target=worker.run)
     thread.start()
@@ -85,6 +76,15 @@ def test_calls_do_what_they_say(project: Path, tmp_path: Path) -> None:
         run("node", project / "caller.js", node.url)
         shown = run("env", f"RITORNELLO_URL={node.url}", "node", project / "readme.js")
     assert shown == "label for 1 Main\n"
+
+
+def test_a_commonjs_project_can_import_it(project: Path) -> None:
+    (project / "common.cts").write_text(
+        'import { Client } from "ritornello";\n'
+        'console.log(new Client({ urls: "127.0.0.1:1" }).run("4").id);\n'
+    )
+    compile_in(project, project / "common.cts", module="node16")
+    assert run("node", "--no-experimental-require-module", project / "common.cjs") == "4\n"
 
 
 def test_each_call_is_done_once_while_the_leader_is_killed(project: Path, tmp_path: Path) -> None:

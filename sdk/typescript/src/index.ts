@@ -1,8 +1,8 @@
 // Calls durable functions. The functions themselves run on Python workers.
 
-import { NoResultError } from "./errors.js";
+import { NoResultError, RitornelloError } from "./errors.js";
 import type { Ask, CallOptions, ChangeOptions, ClientOptions } from "./nodes.js";
-import { Nodes } from "./nodes.js";
+import { Nodes, pause } from "./nodes.js";
 import type * as types from "./types.js";
 import type { Answer } from "./types.js";
 
@@ -10,7 +10,11 @@ export { NoResultError, type Problem, RitornelloError } from "./errors.js";
 export type * from "./types.js";
 export type { CallOptions, ChangeOptions, ClientOptions };
 
+const FIRST_POLL_MS = 3_000; // short, to report a missing worker early
 const POLL_MS = 10_000;
+const OUTAGE_PAUSE_MS = 1_000;
+
+const warned = new Set<string>();
 
 export interface ListOptions extends CallOptions {
   /** Gets the times for which the node lacks ended runs. By default, a warning is logged. */
@@ -29,15 +33,21 @@ export class Client {
     name: string,
     fields: types.StartFields = {},
     options: ChangeOptions = {},
-  ): Promise<Run<Result> & { created: boolean; declared: boolean }> {
+  ): Promise<Run<Result> & { created: boolean; declared: boolean; note?: string }> {
     const path = `/v1/functions/${segment(name)}/runs`;
     // The server refuses a date with an idempotency key. Seconds stay the same in our retries, but
     // not in the caller's own.
     const after = options.idempotencyKey === undefined ? fromNow(fields.after) : fields.after;
-    const ask = { ...options, body: { ...fields, after } };
+    const ask = { ...options, body: { ...fields, args: withoutDefaults(fields.args), after } };
     const found = await this.#nodes.call<Answer<"runs_start">>(path, ask);
-    const { id, created, declared } = found;
-    return Object.assign(this.run<Result>(id), { created, declared });
+    const { id, created, declared, note } = found;
+    if (note) warnOnce(note);
+    return Object.assign(this.run<Result>(id), { created, declared, note });
+  }
+
+  /** Start the planned run of a function's schedule now. */
+  runNow(name: string, options: ChangeOptions = {}): Promise<types.RunStatus> {
+    return this.#nodes.call(`/v1/functions/${segment(name)}/run_now`, { ...options, body: {} });
   }
 
   /** The run with this id. Sends no request. */
@@ -96,12 +106,17 @@ class Run<Result = unknown> {
 
   /** Wait until the run returns. Throws `NoResultError` if it is parked or cancelled instead. */
   async result(options: CallOptions = {}): Promise<Result> {
-    const ask = { ...options, query: { wait: POLL_MS / 1000 }, waitMs: POLL_MS };
-    for (;;) {
-      const status = await this.#nodes.call<types.RunStatus>(this.#path, ask);
+    for (let waitMs = FIRST_POLL_MS; ; waitMs = POLL_MS) {
+      const ask = { ...options, query: { wait: waitMs / 1000 }, waitMs };
+      const asked = this.#nodes.call<types.RunStatus>(this.#path, ask);
+      const status = await asked.catch((error) => sitOut(error, options.signal));
+      if (!status) continue;
       if (status.result !== undefined) return status.result as Result;
       if (status.ended_ms !== undefined || status.phase === "parked") {
         throw new NoResultError(status);
+      }
+      if (status.phase === "ready") {
+        warnOnce(`a run of ${status.function} still waits for a worker: is one running?`);
       }
     }
   }
@@ -115,6 +130,27 @@ class Run<Result = unknown> {
   cancel(fields: types.CancelFields = {}, options: ChangeOptions = {}) {
     const ask = { ...options, body: fields };
     return this.#nodes.call<Answer<"runs_cancel">>(`${this.#path}/cancel`, ask);
+  }
+
+  /** Let a parked run continue. */
+  unpark(options: ChangeOptions = {}): Promise<types.RunStatus> {
+    return this.#nodes.call(`${this.#path}/unpark`, { ...options, body: {} });
+  }
+
+  /** Let the run continue now, if it is planned, failing or asleep. */
+  bringForward(options: ChangeOptions = {}): Promise<types.RunStatus> {
+    return this.#nodes.call(`${this.#path}/bring_forward`, { ...options, body: {} });
+  }
+
+  /** Keep the first `to` entries of `steps`, or those before the step with this name, and go on. */
+  rewind(to: number | string, options: ChangeOptions = {}): Promise<types.RunStatus> {
+    const body = typeof to === "string" ? { step: to } : { to };
+    return this.#nodes.call(`${this.#path}/rewind`, { ...options, body });
+  }
+
+  /** Delete a run that has ended, with its result, its steps and its history. */
+  async delete(options: CallOptions = {}): Promise<void> {
+    await this.#nodes.call(this.#path, { ...options, method: "DELETE" });
   }
 
   /** The steps, sleeps and messages so far. */
@@ -150,10 +186,32 @@ async function* pages<Page extends Paged>(nodes: Nodes, path: string, ask: Ask) 
   } while (cursor);
 }
 
+/** As in a call in JavaScript, `undefined` at the end of the arguments means the default. */
+function withoutDefaults(args: types.StartFields["args"]) {
+  if (!Array.isArray(args)) return args;
+  let count = args.length;
+  while (count > 0 && args[count - 1] === undefined) count--;
+  return args.slice(0, count);
+}
+
 /** Convert a date to seconds from now. The server refuses a date without a time zone. */
 function fromNow(after: types.StartFields["after"]) {
-  const isDate = after instanceof Date || /^\d{4}-.*:.*(Z|[+-][\d:]+)$/.test(String(after));
-  return isDate ? Math.max(new Date(after ?? 0).getTime() - Date.now(), 0) / 1000 : after;
+  const parts = /^(\d{4})-(\d+)-(\d+).*:.*(Z|[+-][\d:]+)$/.exec(String(after));
+  if (!parts && !(after instanceof Date)) return after;
+  const ms = new Date(after ?? 0).getTime();
+  // `Date` would read 30 February as 2 March. Day 0 of the next month is the last of this one.
+  const [, year = 0, month = 0, day = 0] = parts?.map(Number) ?? [];
+  if (Number.isNaN(ms) || day > new Date(year, month, 0).getDate()) {
+    throw new TypeError(`after is ${after}, which is not a valid date`);
+  }
+  return Math.max(ms - Date.now(), 0) / 1000;
+}
+
+/** Pause after a request that no node has answered in time. Throws all other errors. */
+async function sitOut(error: unknown, signal?: AbortSignal): Promise<undefined> {
+  if (!(error instanceof RitornelloError) || error.code !== "deadline_exceeded") throw error;
+  warnOnce(`still waiting for a result: ${error.problem.detail}`);
+  await pause(OUTAGE_PAUSE_MS, signal);
 }
 
 function segment(text: string): string {
@@ -166,4 +224,9 @@ function segment(text: string): string {
 
 function warn(gaps: types.Gap[]): void {
   console.warn("ritornello: the node's history lacks runs that ended at these times:", gaps);
+}
+
+function warnOnce(text: string): void {
+  if (!warned.has(text)) console.warn(`ritornello: ${text}`);
+  warned.add(text);
 }

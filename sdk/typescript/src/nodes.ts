@@ -6,6 +6,8 @@ const TIMEOUT_MS = 30_000;
 const SILENCE_MS = 8_000; // then a node counts as dead, and the next one is asked
 const PAUSE_MS = 25; // after the first failure; it doubles with each further one
 const PAUSE_MAX_MS = 1_000;
+const TIMER_MAX_MS = 2 ** 31 - 1; // a longer timer would fire at once
+const NO_ROUTE = ["not_found", "method_not_allowed"];
 
 export interface ClientOptions {
   /** The addresses of the nodes: a list, or a text with commas between them. */
@@ -30,6 +32,7 @@ export interface Ask extends ChangeOptions {
   query?: Record<string, unknown>;
   /** With a body, the request is a POST. */
   body?: unknown;
+  method?: "DELETE";
   /** How long the server may hold the request. */
   waitMs?: number;
 }
@@ -52,9 +55,9 @@ export class Nodes {
 
   async call<Result>(path: string, ask: Ask = {}): Promise<Result> {
     const { signal, waitMs = 0 } = ask;
-    const request = await this.#request(ask);
-    const target = path + queryOf(ask.query ?? {});
     const endMs = performance.now() + this.#timeoutMs + waitMs;
+    const request = requestOf(ask, await this.#tokenInTime(signal));
+    const target = path + queryOf(ask.query ?? {});
     const tooOld = new Set<number>();
     let outcome: Problem["outcome"] = "not_applied";
     for (let failures = 0; ; failures++) {
@@ -63,8 +66,8 @@ export class Nodes {
       const found = await attempt(this.#urls[node] + target, request, limitMs, signal);
       if ("answer" in found) return found.answer as Result;
       const { problem } = found;
-      if (request.method === "POST" && problem.outcome === "unknown") outcome = "unknown";
-      if (problem.code === "not_found") {
+      if (request.method !== "GET" && problem.outcome === "unknown") outcome = "unknown";
+      if (NO_ROUTE.includes(problem.code)) {
         // The node lacks the route. During an upgrade, another node may have it.
         if (tooOld.add(node).size === this.#urls.length) {
           const detail = `the server needs a release after 0.6.0: ${problem.detail}`;
@@ -77,24 +80,41 @@ export class Nodes {
       const backoffMs = Math.min(PAUSE_MS * 2 ** failures, PAUSE_MAX_MS) * Math.random();
       const pauseMs = backoffMs + (problem.retry_after_ms ?? 0);
       if (performance.now() + pauseMs >= endMs) {
-        const detail = `no answer in time; the last error was ${problem.code}: ${problem.detail}`;
-        throw new RitornelloError({ code: "deadline_exceeded", detail, outcome, retryable: true });
+        const last = `${problem.code}: ${problem.detail}`;
+        throw tooLate(`no answer in time; the last error was ${last}`, outcome);
       }
       await pause(pauseMs, signal);
     }
   }
 
-  async #request({ body, idempotencyKey }: Ask): Promise<RequestInit> {
-    const headers = new Headers({ Accept: "application/json" });
-    const token = (typeof this.#token === "function" ? await this.#token() : this.#token)?.trim();
-    // The error of `Headers` would show the token.
-    if (token && !/^[!-~]+$/.test(token)) throw new TypeError("the token has invalid characters");
-    if (token) headers.set("Authorization", `Bearer ${token}`);
-    if (body === undefined) return { method: "GET", headers };
-    headers.set("Content-Type", "application/json");
-    headers.set("Idempotency-Key", encodeURIComponent(idempotencyKey ?? randomKey()));
-    return { method: "POST", headers, body: JSON.stringify(body, refuseLosses) };
+  async #tokenInTime(signal?: AbortSignal): Promise<string | undefined> {
+    if (typeof this.#token !== "function") return this.#token;
+    const token = Promise.resolve(this.#token());
+    if (await pause(this.#timeoutMs, signal, token)) return token;
+    throw tooLate("the token function has not returned in time", "not_applied");
   }
+}
+
+function tooLate(detail: string, outcome: Problem["outcome"]): RitornelloError {
+  return new RitornelloError({ code: "deadline_exceeded", detail, outcome, retryable: true });
+}
+
+function requestOf({ body, method, idempotencyKey }: Ask, given?: string): RequestInit {
+  const headers = new Headers({ Accept: "application/json" });
+  const token = given?.trim();
+  // The error of `Headers` would show the token.
+  if (token && !/^[!-~]+$/.test(token)) throw new TypeError("the token has invalid characters");
+  if (token) headers.set("Authorization", `Bearer ${token}`);
+  if (body === undefined && !method) return { method: "GET", headers };
+  headers.set("Content-Type", "application/json");
+  headers.set("Idempotency-Key", headerOf(idempotencyKey ?? randomKey()));
+  return { method: method ?? "POST", headers, body: JSON.stringify(body, refuseLosses) };
+}
+
+/** The bytes that curl would send. Only what no header can hold is escaped. */
+function headerOf(text: string): string {
+  const escaped = text.replace(/[\0-\x1f\x7f]|^ | $/g, encodeURIComponent);
+  return String.fromCharCode(...new TextEncoder().encode(escaped));
 }
 
 async function attempt(
@@ -136,15 +156,18 @@ async function attempt(
   return { problem: { code: "bad_answer", detail, outcome: "unknown", retryable } };
 }
 
-function pause(ms: number, signal?: AbortSignal): Promise<void> {
-  return new Promise((resolve) => {
-    const end = () => {
+/** Wait for `ms`. Returns true as soon as `work` is over, and throws if the signal aborts. */
+export function pause(ms: number, signal?: AbortSignal, work?: Promise<unknown>) {
+  return new Promise<boolean>((resolve, reject) => {
+    const end = (isEarly: boolean) => {
       clearTimeout(timer);
-      signal?.removeEventListener("abort", end);
-      resolve();
+      signal?.removeEventListener("abort", interrupt);
+      return signal?.aborted ? reject(signal.reason) : resolve(isEarly);
     };
-    const timer = setTimeout(end, ms);
-    signal?.addEventListener("abort", end);
+    const interrupt = () => end(true);
+    const timer = setTimeout(end, signal?.aborted ? 0 : Math.min(ms, TIMER_MAX_MS), false);
+    signal?.addEventListener("abort", interrupt);
+    work?.then(interrupt, interrupt);
   });
 }
 
@@ -158,7 +181,8 @@ function nodeUrl(text: string): string {
 
 function queryOf(fields: Record<string, unknown>): string {
   const given = Object.entries(fields).filter(([, value]) => value !== undefined && value !== null);
-  const query = new URLSearchParams(given.map(([name, value]) => [name, String(value)])).toString();
+  const textOf = (value: unknown) => (value instanceof Date ? value.toISOString() : String(value));
+  const query = new URLSearchParams(given.map(([name, value]) => [name, textOf(value)])).toString();
   return query && `?${query}`;
 }
 
@@ -167,12 +191,22 @@ function randomKey(): string {
   return crypto.getRandomValues(new Uint32Array(4)).join("-");
 }
 
-/** `JSON.stringify` would silently turn these values into `null` or `{}`. */
-function refuseLosses(name: string, value: unknown): unknown {
+/** Refuse values that `JSON.stringify` would silently turn into `null` or `{}`. */
+function refuseLosses(this: Record<string, unknown>, name: string, value: unknown): unknown {
+  const given = this[name]; // `value` is what its `toJSON` has returned
   const isLost =
-    typeof value === "number"
-      ? !Number.isFinite(value)
-      : typeof value === "function" || [Map, Set, Promise].some((kind) => value instanceof kind);
-  if (isLost) throw new TypeError(`JSON cannot hold ${String(value).slice(0, 40)} (at "${name}")`);
+    (value === undefined && Array.isArray(this)) ||
+    (value === null && given instanceof Date) ||
+    lacksJson(value);
+  if (isLost) throw new TypeError(`JSON cannot hold ${String(given).slice(0, 40)} (at "${name}")`);
   return value;
+}
+
+function lacksJson(value: unknown): boolean {
+  if (typeof value === "number") return !Number.isFinite(value);
+  if (typeof value !== "object") return typeof value === "function" || typeof value === "symbol";
+  if (value === null) return false;
+  // Built-in objects, such as a Map or a Blob, keep their content in hidden fields.
+  const isBuiltIn = !/ (Object|Array)]$/.test(Object.prototype.toString.call(value));
+  return value instanceof Error || (isBuiltIn && Object.keys(value).length === 0);
 }

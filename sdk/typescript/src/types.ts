@@ -19,8 +19,8 @@ export type StartFields = Omit<Body<"runs_start">, "wait" | "after"> & {
 export type CancelFields = Body<"runs_cancel">;
 export type RunFilter = Omit<
   NonNullable<operations["runs_show_all"]["parameters"]["query"]>,
-  "cursor"
->;
+  "cursor" | "since" | "until"
+> & { since?: string | Date; until?: string | Date };
 
 export type RunStatus = Answer<"runs_show">;
 export type Step = Answer<"runs_steps">["steps"][number];
