@@ -1,52 +1,28 @@
-"""Finds the questions that sessions ask people.
-
-A question is a message that a session has sent to itself, and its answer is another message. So
-both are replicated, and end with their session. The Python client sends them, too: see
-`ritornello.functions.core.questions`.
-
-    ritornello.question     {"key": "…", "text": "Refund?", "choices": ["yes", "no"], "until": null}
-    ritornello.answer.4     {"choice": "yes", "by": "anna"}, for the question in message 4
-
-If nobody answers in time, the worker sends the answer `{"choice": null}`. Clients can send no other
-answer: see `words.reserved`. All answers to a question have the same idempotency key, so only the
-first one is done.
-"""
+"""Finds the questions that sessions ask people: see `ritornello_runs.questions`."""
 
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import suppress
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from ritornello_api.gateway import Gateway, Outline
-from ritornello_api.words.reserved import ANSWER, question_of
+from ritornello_runs.questions import (
+    QUESTION,
+    Answered,
+    Asked,
+    answer_name,
+    answers_in,
+    questions_in,
+)
 from ritornello_state import Applied, EventKind, encode
 from ritornello_state.limits import HOUR_MS
 from ritornello_state.operations import Idempotent, Send
 from ritornello_state.records import Message
 
-QUESTION = "ritornello.question"
 _AT_ONCE = 500  # sessions to look at before the event loop can do other work
 _ENDS = frozenset((EventKind.DONE, EventKind.REMOVED))
-
-
-class Asked(msgspec.Struct):
-    """The data of a question."""
-
-    key: str
-    text: str
-    choices: list[str]
-    until: Annotated[int, msgspec.Meta(ge=0, le=2**53)] | None = None  # ms since 1970
-
-
-class Answered(msgspec.Struct):
-    """The data of an answer."""
-
-    choice: str | None = None
-    by: str = ""
-    request: str = ""  # a random text, so that only a repeated request is the same operation
 
 
 class Question(NamedTuple):
@@ -62,16 +38,9 @@ class Question(NamedTuple):
 
     def answering(self, answer: Answered) -> bytes:
         """The operation that answers the question, unless it has an answer."""
-        name = f"{ANSWER}{self.number}"
+        name = answer_name(self.number)
         send = Send(self.session.session_id, name, msgspec.json.encode(answer))
         return encode(Idempotent(f"{name}.{self.asked.key}".encode(), HOUR_MS, send))
-
-
-def _answered(answer: Message | None) -> Answered | None:
-    try:
-        return None if answer is None else msgspec.json.decode(answer.data, type=Answered)
-    except (RecursionError, ValueError):  # earlier releases let clients send any data
-        return Answered()
 
 
 def _has_question(messages: Iterable[Message]) -> bool:
@@ -95,15 +64,11 @@ class Questions:
         if session is None:
             return {}
         messages = self._gateway.messages(session_id)
-        answers = {question_of(one.name): one for one in reversed(messages)}  # the first counts
-        found: dict[int, Question] = {}
-        for one in messages:
-            if one.name == QUESTION:
-                with suppress(RecursionError, ValueError):  # any client can send this name
-                    asked = msgspec.json.decode(one.data, type=Asked)
-                    answered = _answered(answers.get(one.number))
-                    found[one.number] = Question(session, one.number, asked, answered)
-        return found
+        answers = {question: one for question, (_, one) in answers_in(messages).items()}
+        return {
+            number: Question(session, number, asked, answers.get(number))
+            for number, asked in questions_in(messages).items()
+        }
 
     async def open(
         self, after: tuple[int, int], is_wanted: Callable[[int], bool], only: int | None = None

@@ -6,6 +6,7 @@
             Unauthenticated         the token is missing, unknown or expired
             Forbidden               the token does not allow this
             SessionNotFound         no session has this id or key
+                RunNotFound             no run of a function has this id or key
             LeaseLost               you no longer hold the session
             WrongPhase              not possible in the session's phase
             RevisionMismatch        the session has changed
@@ -35,7 +36,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, TypeVar
 
-from ritornello.lines import one_line
+from ritornello.runs.lines import one_line
 
 E = TypeVar("E", bound="RitornelloError")
 
@@ -128,6 +129,8 @@ class BadRequest(
         "header_too_large",
         "expectation_failed",
         "upgrade_required",
+        "arguments_mismatch",
+        "undo_unknown",
     ),
 ):
     """The request is invalid; `detail` says what to send."""
@@ -143,6 +146,13 @@ class Forbidden(RequestError, codes=("forbidden",)):
 
 class SessionNotFound(RequestError, codes=("session_not_found",)):
     """No session has this id or key."""
+
+
+class RunNotFound(SessionNotFound, codes=("run_not_found", "function_not_found")):
+    """No run has this id or key. It may have been cancelled, or its result may have expired."""
+
+    def __str__(self) -> str:
+        return one_line(self.detail)  # the code can be that of a session, for earlier programs
 
 
 class LeaseLost(RequestError, codes=("lease_lost",)):
@@ -172,7 +182,7 @@ class LeaseLost(RequestError, codes=("lease_lost",)):
         return self._text("cause")
 
 
-class WrongPhase(RequestError, codes=("wrong_phase",)):
+class WrongPhase(RequestError, codes=("wrong_phase", "run_ended", "run_begun")):
     """Not possible in the session's current phase."""
 
     @property
@@ -367,14 +377,22 @@ def with_unknown_outcome(error: E) -> E:
 def request_error(fields: Mapping[str, Any]) -> RequestError:
     """Create the error for an answer: a `RequestError` for an unknown code. Not for users."""
     code, detail = str(fields.get("code")), str(fields.get("detail"))
-    is_unknown = code in _UNKNOWN_CODES or any(one in detail for one in _UNKNOWN_TEXTS)
-    if is_unknown and _NEWER not in detail:
+    if _is_unknown(code, detail) and _NEWER not in detail:
         fields = {**fields, "detail": f"{_NEWER}: {detail}"}
     if code == "unauthenticated":
         fields = {**fields, "detail": detail.replace(_HEADER, "token='rit_...'")}
     if code == "wrong_phase" and fields.get("phase") == "active":
         fields = {**fields, "detail": _HELD}
     return _BY_CODE.get(code, RequestError)(fields)
+
+
+def _is_unknown(code: str, detail: str) -> bool:
+    return code in _UNKNOWN_CODES or any(one in detail for one in _UNKNOWN_TEXTS)
+
+
+def needs_newer_server(error: RitornelloError) -> bool:
+    """Whether the server, or the cluster's level, does not know a request. Not for users."""
+    return error.code == "unknown_operation" or _is_unknown(error.code, error.detail)
 
 
 def encoding_error(error: Exception) -> RequestError:

@@ -19,8 +19,8 @@ from ritornello.core.core import Intake
 from ritornello.errors import RitornelloError
 from ritornello.fields import Theme
 from ritornello.held import HeldSession, NotAVerdict, is_left_too_often
-from ritornello.lines import one_line
 from ritornello.origins import Origin
+from ritornello.runs.lines import one_line
 from ritornello.tracebacks import drop_frames, hide_ours
 from ritornello.verdicts import Verdict
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from ritornello.functions.execution.activation import doing
 from ritornello.functions.execution.attempt import attempting
-from ritornello.lines import one_line
+from ritornello.runs.lines import one_line
 
 _NAMES = ("run_function", "run_id", "run_key", "run_attempt", "run_step")
 

@@ -4,7 +4,7 @@ import inspect
 from collections.abc import Callable
 from typing import Any
 
-from ritornello.lines import one_line
+from ritornello.runs.lines import one_line
 
 
 class Origin:

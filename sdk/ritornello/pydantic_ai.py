@@ -39,8 +39,9 @@ from ritornello.functions.base import AppBase
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.execution.activation import Activation, current, doing
 from ritornello.functions.execution.tasks import TaskActivation
-from ritornello.functions.values.final import Raised, mark_final, summary_of
+from ritornello.functions.values.final import error_of, mark_final, raised_of, summary_of
 from ritornello.functions.world.output import CHUNK_BYTES
+from ritornello.runs.records import Raised
 from ritornello.verdicts import Park
 
 try:
@@ -385,7 +386,7 @@ def _record_of(error: ModelAPIError) -> dict[str, object] | None:
     """The result for a failed request. None if no other request may follow it."""
     if _is_for_function(error) or any(type(one) is ModelResponse for one in vars(error).values()):
         return None  # the latter has streamed a part of its response
-    raised = Raised.of(error)
+    raised = raised_of(error)
     public = {name: one for name, one in raised.vars.items() if not name.startswith("_")}
     return {_FAILED: msgspec.to_builtins(msgspec.structs.replace(raised, vars=public))}
 
@@ -444,7 +445,7 @@ class _Steps(BoundDurableOperation[Any, Any, Any]):
         ):
             if outage is not None:
                 outage.add(self, params, is_recent=has_failed)
-            raise msgspec.convert(result[_FAILED], Raised).error(ModelAPIError)
+            raise error_of(msgspec.convert(result[_FAILED], Raised), ModelAPIError)
         return operation.result_codec.load(result)
 
     async def execute(self, params: object) -> object:

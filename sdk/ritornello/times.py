@@ -4,7 +4,7 @@ import logging
 import re
 import time
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from functools import lru_cache
 from math import inf, isfinite
 
@@ -46,15 +46,6 @@ def duration_of(said: float | timedelta | datetime | str, name: str) -> float:
         error = TypeError if isinstance(said, datetime) else ValueError
         raise error(f'{name} is a date; it must be a duration, such as "3d"')
     return seconds_of(said, name)
-
-
-def utc(at_ms: int) -> str:
-    """Format a time in UTC (RFC 3339). Times outside the years 1 to 9999 are described."""
-    try:
-        found = datetime.fromtimestamp(at_ms / 1000, UTC)
-    except (OSError, OverflowError, ValueError):
-        return "after the year 9999" if at_ms > 0 else "before the year 1"
-    return found.isoformat(sep=" ", timespec="seconds").removesuffix("+00:00") + "Z"
 
 
 def _read(said: float | timedelta | datetime | str, name: str, also: str) -> float | datetime:

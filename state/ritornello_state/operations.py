@@ -44,6 +44,13 @@ class Cause(IntEnum):
     PAUSES_GROUP = 7  # like REPEATED, and its group is paused until it is due; from level 5 on
 
 
+# As clients see them.
+CAUSE_NAMES = {int(one): one.name.lower() for one in Cause} | {
+    int(Cause.REPEATED): "requested",
+    int(Cause.PAUSES_GROUP): "requested",
+}
+
+
 @dataclass(frozen=True, slots=True)
 class Operation:
     """Base class of all operations."""

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from unittest.mock import patch
 
 import ritornello
-from ritornello.functions.core.records import Alarm
 from ritornello.functions.execution.timers import Timers
+from ritornello.runs.records import Alarm
 from ritornello.testing import LocalServer
 from tests.cpython.bodies import Body
 from tests.sdk.functions.working import until, working

@@ -1,14 +1,15 @@
-"""The server and the Python client read a journal in the same way, and write the same repairs.
+"""Journals are read and repaired as their cases say.
 
 In a case, an entry of `timeline` has its number, its name, and how many records are left after a
 rewind to it.
 """
 
-import asyncio
+import ast
 import json
 import re
-from collections.abc import Callable
+import sys
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -18,15 +19,12 @@ import pytest
 from msgspec.structs import replace
 
 from ritornello import SessionView
-from ritornello.functions.calling.repairs import forgetting, rewinding
-from ritornello.functions.core.records import Call, Record
+from ritornello.functions.core.journal import Journal
 from ritornello.functions.views import status_of, steps_of
 from ritornello.models import Cause, SessionMessage
-from ritornello_api.runs import repairs
-from ritornello_api.runs.status import OpenRun
-from ritornello_api.runs.timeline import Turns
-from ritornello_api.words import answers
-from ritornello_api.words.problems import Refusal
+from ritornello.runs import repairs
+from ritornello.runs.records import Call, Record, record_of
+from ritornello.runs.status import OpenRun
 from ritornello_api.words.requests import TxnRequest
 from tests.sdk.functions.generator.changed import trials as changed
 from tests.sdk.functions.generator.cluster import Session
@@ -37,7 +35,6 @@ CASES = {
     for file in sorted(Path(__file__).parent.glob("*.json"))
     for name, case in json.loads(file.read_text()).items()
 }
-EMPTY = (None, "", False)
 
 
 def view_of(case: dict[str, Any]) -> SessionView:
@@ -56,71 +53,40 @@ def view_of(case: dict[str, Any]) -> SessionView:
     return replace(view, **session, messages=messages)
 
 
-def at_the_server(view: SessionView) -> OpenRun:
-    fields = msgspec.to_builtins(view)
-    fields |= {name: fields[name] or "" for name in ("theme_name", "group")}
-    fields |= {"traceparent": "", "tracestate": "", "value": ""}
-    fields["messages"] = [one | {"at_ms": one["at_ms"] or 0} for one in fields["messages"]]
-    found = asyncio.run(OpenRun.read(msgspec.convert(fields, answers.SessionView), Turns()))
-    assert found is not None
-    return found
+def check(view: SessionView) -> None:
+    """Each record is known, and each repair is a valid transaction."""
+    run = OpenRun.of(view)
+    assert not run.view(with_details=True).unknown_records
+    plans = [partial(repairs.rewind, run, to) for to in range(len(run.timeline.entries) + 1)]
+    for number, unparks in product(run.steps.messages, (False, True)):
+        if number not in run.timeline.call.received:
+            plans.append(partial(repairs.forget, run, number, unparks=unparks))
+    for plan in plans:
+        msgspec.convert(plan(), list[TxnRequest])
 
 
-def said(view: Any, names: str) -> dict[str, Any]:
-    fields = msgspec.json.decode(msgspec.json.encode(view))
-    fields.setdefault("value", fields.get("value_reference"))
-    return {one: fields[one] for one in names.split() if fields.get(one) not in EMPTY}
-
-
-def check_repair(view: SessionView, python: Callable[[], Any], server: Callable[[], Any]) -> None:
-    try:
-        planned = python()
-    except ValueError:
-        with pytest.raises(Refusal):
-            server()
-    else:
-        operations = [] if planned is None else planned.operations(view)
-        assert server() == msgspec.convert(operations, list[TxnRequest])
-
-
-def check_both(view: SessionView) -> None:
-    run, status, steps = at_the_server(view), status_of(view), steps_of(view)
-    shown = run.view(with_details=True)
-    assert not shown.unknown_records
-    names = "phase summary step due_ms failures error trace failed_step worker"
-    assert said(shown, names) == said(status, names)
-    assert [one.number for one in shown.messages or ()] == [one.number for one in status.messages]
-    names = "number kind name label task is_over begun_ms took_ms worker value error until_ms"
-    entries = [run.steps.view(*one) for one in enumerate(run.timeline.entries, 1)]
-    assert [said(one, names) for one in entries] == [said(one, names) for one in steps]
-    for to in range(len(steps) + 2):
-        check_repair(view, partial(rewinding, view, to), partial(repairs.rewind, run, to))
-    for number in range(len(view.messages) + 1):
-        for unparks in (False, True):
-            check_repair(
-                view,
-                partial(forgetting, view, number, unparks=unparks),
-                partial(repairs.forget, run, number, unparks=unparks),
-            )
+def kept_by_rewind(run: OpenRun, to: int) -> int | None:
+    (record,) = (one["data"] for one in repairs.rewind(run, to) if one["op"] == "append")
+    return record_of(record).rewind
 
 
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES)
-def test_both_read_a_journal_as_its_case_says(case: dict[str, Any]) -> None:
+def test_a_journal_is_read_as_its_case_says(case: dict[str, Any]) -> None:
     view = view_of(case)
-    check_both(view)
+    check(view)
     if "summary" in case:
         assert status_of(view).summary == case["summary"]
         return
-    found = [
-        [one.number, one.label or one.name or one.kind, rewinding(view, one.number).records[0]]
-        for one in steps_of(view)
+    run = OpenRun.of(view)
+    assert case["timeline"] == [
+        [one.number, one.label or one.name or one.kind, kept_by_rewind(run, one.number)]
+        for one in steps_of(run)
     ]
-    assert [[*entry, kept.rewind] for *entry, kept in found] == case["timeline"]
     assert status_of(view).step == case.get("busy", "")
 
 
 @pytest.mark.slow
-def test_both_agree_on_the_journals_of_random_functions() -> None:
+def test_readers_and_workers_agree_on_the_journals_of_random_functions() -> None:
     views: dict[tuple[bytes, ...], SessionView] = {}
     view = Session.view
 
@@ -136,7 +102,8 @@ def test_both_agree_on_the_journals_of_random_functions() -> None:
             oracle.check(seed)
     assert len(views) > 50
     for one in views.values():
-        check_both(one)
+        check(one)
+        assert OpenRun.of(one).timeline.received == Journal(one.chunks).taken
 
 
 def test_the_page_on_journals_has_only_known_records_and_all_fields() -> None:
@@ -144,6 +111,15 @@ def test_the_page_on_journals_has_only_known_records_and_all_fields() -> None:
     records = [json.loads(one) for one in re.findall(r"^\| `(\{.*\})` \|", page, re.MULTILINE)]
     assert len(records) > 10
     for one in records:
-        check_both(view_of({"records": [one]}))
+        check(view_of({"records": [one]}))
     for name in (*Call.__struct_fields__, *Record.__struct_fields__):
         assert f"`{name}`" in page or f'"{name}"' in page, name
+
+
+def test_the_package_imports_nothing_of_the_client() -> None:
+    """The server's wheel has it under another name."""
+    for file in Path(repairs.__file__).parent.glob("*.py"):
+        for one in ast.walk(ast.parse(file.read_text())):
+            if isinstance(one, ast.Import | ast.ImportFrom) and not getattr(one, "level", 0):
+                top = (getattr(one, "module", None) or one.names[0].name).partition(".")[0]
+                assert top in {"msgspec", *sys.stdlib_module_names}, file.name

@@ -8,8 +8,9 @@ import pytest
 
 import ritornello
 import ritornello.sync
+from ritornello.runs.lines import utc
 from ritornello.testing import LocalServer
-from ritornello.times import duration_of, seconds_of, utc
+from ritornello.times import duration_of, seconds_of
 from tests.sdk.functions.working import working
 
 NOW_S = datetime(2030, 1, 31, 8, tzinfo=UTC).timestamp()

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 import ritornello
 from ritornello.errors import UnseenMessages
-from ritornello.functions.core.records import Record, encoded
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.execution.threads import ThreadActivation
 from ritornello.functions.world.interface import World
 from ritornello.models import SessionMessage, SessionView
+from ritornello.runs.records import Record, encoded
 from ritornello.verdicts import Finish, Store, Verdict
 from ritornello_cluster.failures import TimedOut
 from ritornello_state import Cause, Failure, OnConflict, Result, Sent, Session

@@ -1,118 +1,8 @@
-"""Answers about runs. A field that has nothing to say is absent."""
+"""Answers of the routes for runs. A field that has nothing to say is absent."""
 
-from typing import Literal
+from msgspec import UNSET, Struct, UnsetType
 
-from msgspec import UNSET, Raw, Struct, UnsetType
-
-OpenPhase = Literal["planned", "ready", "running", "sleeping", "waiting", "failing", "parked"]
-EndedPhase = Literal["returned", "cancelled", "restarted", "failed", "skipped", "unknown"]
-RunPhase = Literal[OpenPhase, EndedPhase]
-
-Text = str | UnsetType
-Number = int | UnsetType
-NO_VALUE: Raw = UNSET  # type: ignore[assignment] # msgspec allows no union with `Raw`
-
-
-class Gap(Struct, kw_only=True):
-    """A time for which this node may lack ended runs. It copies them from the other nodes."""
-
-    from_ms: int
-    to_ms: int
-
-
-class StepQuestion(Struct, kw_only=True):
-    """A question to people, and its answer if it has one."""
-
-    id: str
-    text: str
-    choices: list[str]
-    choice: Text = UNSET
-    by: Text = UNSET
-
-
-class Step(Struct, kw_only=True):
-    """An entry in the timeline of a run.
-
-    `value` is the result of a step, the data of a message, or an unknown record. A large one is
-    `value_reference`, and one that is not text is `value_base64`. `children` has the first runs
-    that the step has started.
-    """
-
-    number: int  # from 1
-    kind: Literal["step", "sleep", "message", "patch", "unknown"]
-    name: Text = UNSET
-    label: Text = UNSET
-    task: Text = UNSET
-    is_over: bool
-    begun_ms: Number = UNSET
-    took_ms: Number = UNSET
-    worker: Text = UNSET
-    value: Raw = NO_VALUE
-    value_reference: Text = UNSET
-    value_base64: bytes | UnsetType = UNSET
-    error: Text = UNSET
-    until_ms: Number = UNSET
-    message: Number = UNSET
-    children: list[str] | UnsetType = UNSET
-    child_count: Number = UNSET
-    question: StepQuestion | UnsetType = UNSET
-
-
-class RunMessage(Struct, kw_only=True):
-    """A message that the run has not received yet."""
-
-    number: int
-    name: str
-    at_ms: Number = UNSET
-    value: Raw = NO_VALUE
-    value_reference: Text = UNSET
-    value_base64: bytes | UnsetType = UNSET
-
-
-class Run(Struct, kw_only=True):
-    """A run, or one round of a schedule or of a run that restarts.
-
-    It has ended if it has `ended_ms`. Only a run that has returned has a `result`, or a
-    `result_reference` for a large one. `failures` counts those in a row while the run is open, and
-    then all. Lists leave out the fields from `has_details` on. With `gaps`, the details or a newer
-    run may be missing at this node.
-    """
-
-    id: str
-    function: str
-    key: Text = UNSET
-    group: Text = UNSET
-    parent: Text = UNSET
-    phase: RunPhase
-    summary: str
-    created_ms: int
-    updated_ms: int
-    planned_ms: Number = UNSET
-    due_ms: Number = UNSET
-    ended_ms: Number = UNSET
-    end: Text = UNSET
-    failures: int
-    error: Text = UNSET
-    failed_step: Text = UNSET
-    step: Text = UNSET
-    worker: Text = UNSET
-    awaits: Text = UNSET
-    waits_at: Text = UNSET
-    waits_for: list[Step] | UnsetType = UNSET
-    has_details: bool | UnsetType = UNSET
-    args: list[Raw] | UnsetType = UNSET
-    kwargs: dict[str, Raw] | UnsetType = UNSET
-    args_reference: Text = UNSET
-    result: Raw = NO_VALUE
-    result_reference: Text = UNSET
-    result_base64: bytes | UnsetType = UNSET  # only a theme without a function has such results
-    trace: Text = UNSET
-    failed_ms: Number = UNSET
-    revision: Number = UNSET
-    steps: Number = UNSET
-    messages: list[RunMessage] | UnsetType = UNSET
-    unknown_records: Number = UNSET
-    gaps: list[Gap] | UnsetType = UNSET
+from ritornello_runs.answers import Gap, Number, Run, Step, Text
 
 
 class StartedRun(Run, kw_only=True):
@@ -164,7 +54,7 @@ class RunCancelledAnswer(Struct, kw_only=True):
 
 
 class RunDeletedAnswer(Struct, kw_only=True):
-    """The run whose history was deleted."""
+    """The run that was deleted, or whose history was."""
 
     id: str
 

@@ -9,10 +9,8 @@ from msgspec.structs import asdict
 
 from ritornello_api.functions.declarations import declared
 from ritornello_api.http.calls import Call
-from ritornello_api.runs import records
-from ritornello_api.runs.answers import Run, RunSentAnswer, StartedRun
+from ritornello_api.runs.answers import RunSentAnswer, StartedRun
 from ritornello_api.runs.arguments import mismatch
-from ritornello_api.runs.ended import KEPT_STEPS
 from ritornello_api.runs.finding import (
     find_ended,
     find_open,
@@ -24,11 +22,14 @@ from ritornello_api.runs.finding import (
     theme_of,
 )
 from ritornello_api.runs.requests import StartFields, fields_of, idempotency_key, is_repeated
-from ritornello_api.runs.values import DEPTH_MAX, is_too_deep
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_api.words.times import is_date
+from ritornello_runs import records
+from ritornello_runs.answers import Run
+from ritornello_runs.records import KEPT_STEPS
+from ritornello_runs.values import DEPTH_MAX, is_too_deep
 from ritornello_state import Created, Phase, Sent
 from ritornello_state.operations import Target
 

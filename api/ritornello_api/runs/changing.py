@@ -10,15 +10,14 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
+import msgspec
 from aiohttp import web
 from msgspec import UNSET, Struct
 
 from ritornello_api.functions.declarations import declared
 from ritornello_api.http.calls import Call
-from ritornello_api.runs import repairs
 from ritornello_api.runs.answers import RunCancelledAnswer
 from ritornello_api.runs.finding import find, find_open, not_found, session_of, target_of, theme_of
-from ritornello_api.runs.repairs import Operations
 from ritornello_api.runs.requests import (
     CancelFields,
     ForgetFields,
@@ -28,17 +27,19 @@ from ritornello_api.runs.requests import (
     idempotency_key,
     is_repeated,
 )
-from ritornello_api.runs.status import OpenRun
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import Refusal, bad_request, of_failure, refusal
+from ritornello_runs import repairs
+from ritornello_runs.repairs import Operation
+from ritornello_runs.status import OpenRun
 from ritornello_state.errors import IdempotencyMismatch
 from ritornello_state.operations import Target
 from ritornello_state.records import CANCEL, SCHEDULE_KEY
 
-# These errors mean that the run has changed since it was read.
-_CHANGED = frozenset(("lease_lost", "revision_mismatch", "session_not_found", "wrong_phase"))
-_FULL = frozenset(("session_chunks", "session_bytes"))
+Plan = Callable[[OpenRun], list[Operation]]
+
+_STATUSES = {"bad_request": 400, "run_not_found": 404}  # of refused repairs; others have 409
 
 
 async def cancel(call: Call) -> web.Response:
@@ -87,16 +88,12 @@ def _undoes(call: Call, run: OpenRun, fields: CancelFields) -> bool:
     return True
 
 
-def _asking(run: OpenRun) -> Operations:
-    return [ask.Send(id=run.session.id, name=CANCEL)]
+def _asking(run: OpenRun) -> list[Operation]:
+    return [{"op": "send", "id": run.session.id, "name": CANCEL}]
 
 
-def _removing(run: OpenRun) -> Operations:
-    """The conditions protect the result of a run that has just returned."""
-    session = run.session
-    if session.phase == "active":
-        return [ask.Remove(id=session.id, epoch=session.epoch)]
-    return [ask.Remove(id=session.id, if_revision=session.revision)]
+def _removing(run: OpenRun) -> list[Operation]:
+    return [repairs.removal(run.session)]
 
 
 async def _wake(call: Call, target: Target) -> None:
@@ -106,12 +103,8 @@ async def _wake(call: Call, target: Target) -> None:
         return
     if not any(one.name == CANCEL for one in session.messages or ()):
         return  # a later run with the same key
-    if session.phase == "parked":
-        asked: ask.TxnRequest = ask.Unpark(id=session.id, if_revision=session.revision)
-    else:
-        asked = ask.Store(id=session.id, repeat_after=0, if_revision=session.revision)
     try:
-        await _submit(call, [asked], None)
+        await _submit(call, [repairs.waking(session)], None)
     except Refusal as error:  # the message is there, so the outcome is not `not_applied`
         detail = f"the run is cancelled, but may not be awake: {error.problem.detail}"
         raise refusal(504, "timed_out", detail, retryable=True, outcome="unknown") from error
@@ -141,7 +134,7 @@ async def forget(call: Call) -> web.Response:
     if (number := fields.message) is None:
         raise bad_request("say the number of the `message`")
 
-    def plan(run: OpenRun) -> Operations:
+    def plan(run: OpenRun) -> list[Operation]:
         return repairs.forget(run, number, unparks=fields.unpark)
 
     return await _repair(call, "forget", target_of(call), fields, plan)
@@ -160,7 +153,7 @@ async def bring_forward(call: Call) -> web.Response:
     """
     fields = await fields_of(call, NoFields)
 
-    def plan(run: OpenRun) -> Operations:
+    def plan(run: OpenRun) -> list[Operation]:
         return repairs.bring_forward(run, call.front.gateway.time_ms)
 
     return await _repair(call, "bring_forward", target_of(call), fields, plan)
@@ -174,7 +167,7 @@ async def run_now(call: Call) -> web.Response:
     target = theme_of(call, call.parameters["function"]), SCHEDULE_KEY
     fields = await fields_of(call, NoFields)
 
-    def plan(run: OpenRun) -> Operations:
+    def plan(run: OpenRun) -> list[Operation]:
         return repairs.run_now(run, call.front.gateway.time_ms)
 
     try:
@@ -189,16 +182,20 @@ async def run_now(call: Call) -> web.Response:
 
 
 async def _repair(
-    call: Call, name: str, target: Target, fields: Struct, plan: Callable[[OpenRun], Operations]
+    call: Call, name: str, target: Target, fields: Struct, plan: Plan
 ) -> web.Response:
     """Change a run, and answer with it."""
     wanted = getattr(fields, "if_revision", None)
 
-    def checked_plan(run: OpenRun) -> Operations:
+    def checked_plan(run: OpenRun) -> list[Operation]:
         if wanted not in {None, run.session.revision}:
             raise refusal(409, "run_changed", "the run has changed since you read it")
+        try:
+            operations = plan(run)
+        except repairs.RefusedError as error:
+            raise refusal(_STATUSES.get(error.code, 409), error.code, str(error)) from error
         has_level = call.front.gateway.level >= ask.SetValues.becomes.since
-        return [one for one in plan(run) if has_level or not isinstance(one, ask.SetValues)]
+        return operations if has_level else repairs.without_values(operations)
 
     key = idempotency_key(call, name, target, fields)
     if key is not None:
@@ -214,9 +211,7 @@ async def _repair(
     return call.answer(run.view(with_details=True))
 
 
-async def _change(
-    call: Call, target: Target, key: str | None, plan: Callable[[OpenRun], Operations]
-) -> OpenRun | None:
+async def _change(call: Call, target: Target, key: str | None, plan: Plan) -> OpenRun | None:
     """Plan and do a change, again if the run changes meanwhile.
 
     Returns the run before the change; None if the request is a repeated one.
@@ -253,16 +248,17 @@ async def _use_up_key(call: Call) -> None:
             await call.submit(ask.Txn(operations=[], idempotency_key=key).encoded(None))
 
 
-async def _submit(call: Call, operations: Operations, key: str | None) -> bool:
+async def _submit(call: Call, planned: list[Operation], key: str | None) -> bool:
     """Do a transaction. False if the run has changed since it was read."""
+    operations = msgspec.convert(planned, list[ask.TxnRequest])
     txn = ask.Txn(operations=operations, idempotency_key=key)
     try:
         await call.submit(txn.encoded(None), weight=txn.weight, asked=operations)
     except Refusal as error:
         cause = error.problem.extra.get("cause") or error.problem.fields()
-        if cause["code"] in _CHANGED or cause["code"] == "idempotency_mismatch":
+        if cause["code"] in repairs.CHANGED or cause["code"] == "idempotency_mismatch":
             return False
-        if cause.get("limit") in _FULL:
+        if cause.get("limit") in repairs.FULL:
             detail = "the run is full: rewind it to 0, or cancel it with `force`"
             raise refusal(422, "limit_exceeded", detail) from error
         raise

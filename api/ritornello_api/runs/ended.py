@@ -5,20 +5,21 @@ from typing import Any
 
 from msgspec import UNSET
 
-from ritornello_api.runs.answers import Run
-from ritornello_api.runs.records import json_of
-from ritornello_api.runs.status import FAILURES, add_details
-from ritornello_api.runs.steps import Steps
-from ritornello_api.runs.timeline import Timeline, Turns, read
-from ritornello_api.runs.values import one_line, reference_in
+from ritornello_api.runs.journals import Turns, read
 from ritornello_api.words.answers import SessionView
 from ritornello_api.words.identifiers import key_text, session_text
 from ritornello_api.words.views import message_view
 from ritornello_cluster.history import rows
 from ritornello_cluster.history.rows import Outcome
+from ritornello_runs.answers import Run
+from ritornello_runs.failures import all_failures, last_round
+from ritornello_runs.lines import one_line
+from ritornello_runs.records import KEPT_STEPS
+from ritornello_runs.status import add_details
+from ritornello_runs.steps import Steps
+from ritornello_runs.timeline import Timeline
+from ritornello_runs.values import json_of, reference_in
 from ritornello_state.records import Message
-
-KEPT_STEPS = "steps."  # begins the names of the themes for `keep_steps`
 
 _SUMMARIES = {
     Outcome.RETURNED: "it has returned",
@@ -51,7 +52,7 @@ class EndedRun:
             created_ms=session.created_ms,
             updated_ms=session.updated_ms,
             ended_ms=session.updated_ms,
-            failures=sum(one.times for one in session.history if one.cause in FAILURES),
+            failures=all_failures(last_round(session.history, None)[1]),
         )
         add_result(run, b"".join(session.chunks or ()))
         is_run = run.result_base64 is UNSET and not run.function.startswith(KEPT_STEPS)
@@ -71,7 +72,7 @@ class EndedRun:
             return cls(run)
         add_details(run, timeline, timeline.trouble)
         run.worker = timeline.worker or UNSET
-        messages = (message_view(Message(row.summary.id, *one)) for one in details.messages)
+        messages = [message_view(Message(row.summary.id, *one)) for one in details.messages]
         return cls(run, timeline, Steps(run.id, messages, row.summary.ended_ms))
 
     def view(self, *, with_details: bool) -> Run:  # noqa: ARG002 - as for open runs

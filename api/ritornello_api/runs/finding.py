@@ -11,16 +11,16 @@ from msgspec import UNSET
 
 from ritornello_api.http.calls import Call, checked
 from ritornello_api.runs import history
-from ritornello_api.runs.answers import Gap
 from ritornello_api.runs.ended import EndedRun, add_result
-from ritornello_api.runs.status import OpenRun
-from ritornello_api.runs.timeline import Turns
-from ritornello_api.runs.values import utc
+from ritornello_api.runs.journals import Turns, open_run
 from ritornello_api.words.answers import SessionView
 from ritornello_api.words.identifiers import A_THEME, session_number, theme_number
 from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_api.words.requests import key_of
 from ritornello_api.words.requests import session_of as id_of
+from ritornello_runs.answers import Gap
+from ritornello_runs.lines import utc
+from ritornello_runs.status import OpenRun
 from ritornello_state import Failure
 from ritornello_state.operations import Target
 
@@ -82,7 +82,7 @@ async def run_of(session: SessionView) -> OpenRun | EndedRun | None:
     """The run in a session, if it is one."""
     if session.phase == "done":
         return EndedRun.of_session(session)
-    return await OpenRun.read(session, Turns())
+    return await open_run(session, Turns())
 
 
 async def find(call: Call, target: Target, wait_ms: int = 0) -> OpenRun | EndedRun:

@@ -12,19 +12,20 @@ from ritornello_api import listing
 from ritornello_api.http.calls import Call, flag_in, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.runs import history
-from ritornello_api.runs.answers import EndedPhase, OpenPhase, Run, RunsAnswer
+from ritornello_api.runs.answers import RunsAnswer
 from ritornello_api.runs.ended import summary_of
 from ritornello_api.runs.finding import session_of, theme_of
+from ritornello_api.runs.journals import Turns, open_run
 from ritornello_api.runs.reading import PAGE, PAGE_MAX
 from ritornello_api.runs.requests import span_in
-from ritornello_api.runs.status import OpenRun
-from ritornello_api.runs.timeline import Turns
 from ritornello_api.words.identifiers import key_text, session_number, session_text
 from ritornello_api.words.problems import bad_request
 from ritornello_api.words.requests import key_of
 from ritornello_api.words.requests import session_of as id_of
 from ritornello_api.words.views import phases_of
 from ritornello_cluster.history import rows
+from ritornello_runs.answers import EndedPhase, OpenPhase, Run
+from ritornello_runs.status import OpenRun
 from ritornello_state import Phase, Session
 from ritornello_state.limits import MIB
 
@@ -161,7 +162,7 @@ async def _open(call: Call, filters: _Filters, before: int) -> RunsAnswer:
         session = await session_of(call, id_of(one.id))
         if session is not None and session.phase != "done":
             await turns.spend(2048)  # for its view
-            run = await OpenRun.read(session, turns)
+            run = await open_run(session, turns)
             if run is not None and _passes(filters, run):
                 runs.append(run.view(with_details=False))
     return RunsAnswer(runs=runs, cursor=cursor_text(place) if place else None, gaps=[])

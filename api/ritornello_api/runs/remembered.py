@@ -1,5 +1,8 @@
-"""The routes that only concern the history: statistics, and deleting."""
+"""The routes that only concern ended runs: statistics, and deleting."""
 
+from typing import Any
+
+import msgspec
 from aiohttp import web
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -7,17 +10,21 @@ from msgspec.structs import replace
 from ritornello_api.http.calls import Call, number_in
 from ritornello_api.runs import history
 from ritornello_api.runs.answers import RunDeletedAnswer, StatsAnswer, StatsBucket
-from ritornello_api.runs.finding import not_found, target_of, theme_of
+from ritornello_api.runs.finding import find, not_found, target_of, theme_of
 from ritornello_api.runs.requests import span_in
-from ritornello_api.words.identifiers import session_text
-from ritornello_api.words.problems import refusal
+from ritornello_api.words import requests as ask
+from ritornello_api.words.identifiers import session_text, theme_number
+from ritornello_api.words.problems import Refusal, refusal
 from ritornello_cluster.history.rows import SLOT_MS, Count, Query
+from ritornello_runs.records import KEPT_STEPS, read_as
+from ritornello_runs.status import OpenRun
 from ritornello_state import Phase, encode
 from ritornello_state.limits import DAY_MS
 from ritornello_state.operations import DeleteHistory
 
 _BUCKETS, _BUCKETS_MAX = 48, 1000
 _STEPS_MS = tuple(SLOT_MS * one for one in (1, 2, 3, 6, 12, 24, 36, 48, 72, 144))  # up to 12 hours
+_entries = msgspec.json.Decoder(list[dict[str, Any]])
 
 
 async def stats(call: Call) -> web.Response:
@@ -62,11 +69,49 @@ def _bucket(count: Count) -> StatsBucket:
     )
 
 
+async def delete(call: Call) -> web.Response:
+    """Delete a run that has ended: its result, its steps and its history.
+
+    Cancel an open run first. If several ended runs have had a key, delete each one by its id.
+    """
+    await call.no_body()
+    target, gateway = target_of(call), call.front.gateway
+    found = await find(call, target)
+    if isinstance(found, OpenRun):
+        raise refusal(409, "wrong_phase", f"the run is {found.phase}: cancel it first")
+    id, function = found.run.id, found.run.function
+    run_id = ask.session_of(id)
+    if not isinstance(target, int) and gateway.knows_declarations:
+        await _refuse_shared_key(call, *target, run_id)
+    answer = call.fields_given = RunDeletedAnswer(id=id)
+    # The history goes last, so that a repeated request finds the run.
+    for one in [*reversed(_kept_steps(call, function, id)), run_id]:
+        try:
+            await call.submit(ask.Remove().encoded_on(one, None))
+        except Refusal as error:
+            if error.problem.code != "session_not_found":
+                raise
+    if gateway.knows_declarations:
+        await call.submit(encode(DeleteHistory(run_id, gateway.history.keep_ms)))
+    return call.answer(answer)
+
+
+def _kept_steps(call: Call, function: str, id: str) -> list[int]:
+    """The sessions with the pages of `keep_steps`. The last entry of each names the next."""
+    gateway, theme = call.front.gateway, theme_number(KEPT_STEPS + function)
+    pages, key = list[int](), id
+    while theme and (page := gateway.session_id((theme, key.encode()))) and page not in pages:
+        pages.append(page)
+        entries = read_as(_entries, gateway.first_chunk(page)) or [{}]
+        key = f"{id}.{entries[-1].get('number')}"
+    return pages
+
+
 async def delete_history(call: Call) -> web.Response:
     """Delete a run from the history of all nodes, with all its rounds so far.
 
-    A result that is still kept stays until you remove its session. If several ended runs have had
-    a key, delete each one by its id.
+    A result that is still kept stays. If several ended runs have had a key, delete each one by its
+    id.
     """
     await call.no_body()
     target, gateway = target_of(call), call.front.gateway

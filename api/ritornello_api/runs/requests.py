@@ -9,10 +9,10 @@ from msgspec import Meta, Raw, Struct
 
 from ritornello_api.http import bodies
 from ritornello_api.http.calls import Call
-from ritornello_api.runs.values import DEPTH_MAX, is_too_deep
 from ritornello_api.words import requests as ask
 from ritornello_api.words.problems import bad_request, refusal
 from ritornello_api.words.times import duration_ms, may_mean_months, utc_date
+from ritornello_runs.values import DEPTH_MAX, is_too_deep
 from ritornello_state.limits import DAY_MS, PRIORITY_DEFAULT, TIME_MAX_MS
 
 S = TypeVar("S", bound=Struct)

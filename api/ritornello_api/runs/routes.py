@@ -7,6 +7,7 @@ from ritornello_api.http.route import Handler, Option, Reply, Route
 from ritornello_api.runs import answers, calling, changing, lists, reading, remembered, requests
 from ritornello_api.security import Scope
 from ritornello_api.words import requests as ask
+from ritornello_runs.answers import Run, RunPhase
 
 _READING = (404, 409, 429, 503, 504)
 _WRITING = (*_READING, 412, 422, 507)
@@ -14,7 +15,7 @@ _TIME = "`90m`, `1d`, `yesterday`, or a date such as `2030-01-31 09:00`, by defa
 
 _END = Option("end", str, "The `end` of an earlier round.")
 _LIMIT = Option("limit", ask.PageSize, "The maximum length of the page.")
-_RUN = Reply(200, answers.Run, "The run.")
+_RUN = Reply(200, Run, "The run.")
 
 
 def _get(path: str, handler: Handler, reply: Reply, *options: Option) -> Route:
@@ -46,6 +47,18 @@ def _post(
         fields=fields,
         headers=("Idempotency-Key", *traced),
         replies=replies,
+        problems=_WRITING,
+        gives=(JSON,),
+    )
+
+
+def _delete(path: str, handler: Handler, done: str) -> Route:
+    return Route(
+        f"DELETE {path}",
+        handler,
+        Scope.ADMIN,
+        "runs",
+        replies=(Reply(200, answers.RunDeletedAnswer, done),),
         problems=_WRITING,
         gives=(JSON,),
     )
@@ -86,15 +99,8 @@ def _of_a_run(path: str) -> tuple[Route, ...]:
         _post(f"{path}/forget", changing.forget, requests.ForgetFields, _RUN),
         _post(f"{path}/unpark", changing.unpark, requests.NoFields, _RUN),
         _post(f"{path}/bring_forward", changing.bring_forward, requests.NoFields, _RUN),
-        Route(
-            f"DELETE {path}/history",
-            remembered.delete_history,
-            Scope.ADMIN,
-            "runs",
-            replies=(Reply(200, answers.RunDeletedAnswer, "The history of the run is deleted."),),
-            problems=_WRITING,
-            gives=(JSON,),
-        ),
+        _delete(path, remembered.delete, "The run is deleted."),
+        _delete(f"{path}/history", remembered.delete_history, "The history of the run is deleted."),
     )
 
 
@@ -122,7 +128,7 @@ RUN_ROUTES = (
             "is enough, in any case.",
         ),
         Option("parent", str, "Only runs that the run with this id has started."),
-        Option("phase", answers.RunPhase, "Only runs in this phase."),
+        Option("phase", RunPhase, "Only runs in this phase."),
         Option("failed", bool, "Only runs that have had a failure. With `false`, only the others."),
         Option("since", str, f"Only runs that have ended, or else changed, since then: {_TIME}"),
         Option("until", str, "Only runs that have ended, or else begun, before then."),

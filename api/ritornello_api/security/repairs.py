@@ -1,31 +1,19 @@
 """Finds the repairs of runs in requests, for the audit log.
 
 A repair is no operation of its own, but a record that a client adds to the journal of a run: see
-`ritornello.functions.core.records`.
+`ritornello_runs.records`.
 """
 
 from collections.abc import Iterator
 from typing import Any
 
-import msgspec
-
 from ritornello_api.gateway import Gateway
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import session_text
-from ritornello_api.words.reserved import question_of
+from ritornello_runs.questions import question_of
+from ritornello_runs.records import call_of, record_of
 
 Act = tuple[str, dict[str, Any]]  # its name and details
-
-
-class _Chunk(msgspec.Struct):
-    """The fields of a call or a record that matter here."""
-
-    function: str | None = None
-    rewind: int | None = None
-    forget: int | None = None
-
-
-_decode = msgspec.json.Decoder(_Chunk).decode
 
 
 def may_repair(request: ask.Append | ask.Replace) -> bool:
@@ -38,7 +26,7 @@ def may_repair(request: ask.Append | ask.Replace) -> bool:
 
 def repairs_in(request: ask.Append | ask.Replace, gateway: Gateway, id: int) -> Iterator[Act]:
     """What a request does to the session `id`, if that is a run. Call it before the change."""
-    if _read(gateway.first_chunk(id)).function is None:
+    if call_of(gateway.first_chunk(id)) is None:
         return
     answers = {
         one.number: f"{session_text(id)}.{question}"
@@ -49,7 +37,7 @@ def repairs_in(request: ask.Append | ask.Replace, gateway: Gateway, id: int) -> 
         yield "runs_replace", {}
         forgotten = sorted(answers.keys() & set(request.taken or ()))
     else:
-        record = _read(_data(request))
+        record = record_of(_data(request))
         if record.rewind is not None:
             yield "runs_rewind", {"records": record.rewind}
         forgotten = [] if record.forget is None else [record.forget]
@@ -60,10 +48,3 @@ def repairs_in(request: ask.Append | ask.Replace, gateway: Gateway, id: int) -> 
 
 def _data(request: ask.Append | ask.Replace) -> bytes:
     return request.data if request.text is None else request.text.encode(errors="replace")
-
-
-def _read(data: bytes) -> _Chunk:
-    try:
-        return _decode(data)
-    except (RecursionError, ValueError):
-        return _Chunk()

@@ -22,7 +22,8 @@ from ritornello_api.words.answers import (
     StoredAnswer,
 )
 from ritornello_api.words.identifiers import key_text, session_text
-from ritornello_state import Acquired, Cause, Created, Phase, Result, Sent, Session, Stored
+from ritornello_state import Acquired, Created, Phase, Result, Sent, Session, Stored
+from ritornello_state.operations import CAUSE_NAMES
 from ritornello_state.records import NEVER, Message, Value
 from ritornello_state.transitions import ACTIVE, DONE, PARKED
 
@@ -35,10 +36,6 @@ _PHASES: Final[dict[Phase, PhaseName]] = {
     Phase.WAITING: "stored",  # stored until the session is due, or gets a message
 }
 _WAITING: Final = frozenset((Phase.STORED, Phase.READY, Phase.WAITING))
-_CAUSES: Final = {int(one): one.name.lower() for one in Cause} | {
-    int(Cause.REPEATED): "requested",
-    int(Cause.PAUSES_GROUP): "requested",
-}
 
 
 def answer_of(result: Result, seq: Seq = UNSET) -> Answer:
@@ -89,7 +86,7 @@ def phases_of(name: str) -> frozenset[Phase]:
 
 def cause_name(cause: int) -> str:
     """A cause as clients see it."""
-    return _CAUSES[cause]
+    return CAUSE_NAMES[cause]
 
 
 def message_view(message: Message) -> MessageView:

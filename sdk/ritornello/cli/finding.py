@@ -9,7 +9,7 @@ from pathlib import Path
 from types import ModuleType
 
 from ritornello.functions.base import AppBase
-from ritornello.lines import one_line
+from ritornello.runs.lines import one_line
 
 
 class NoAppError(ValueError):

@@ -22,8 +22,7 @@ from rich.markup import escape
 from rich.table import Table
 from rich.text import Text
 
-from ritornello.lines import one_line
-from ritornello.times import utc
+from ritornello.runs.lines import one_line, utc
 
 console = Console()
 errors = Console(stderr=True)

@@ -37,8 +37,8 @@ from ritornello.errors import (
     request_error,
 )
 from ritornello.limits import Options
-from ritornello.lines import one_line
 from ritornello.models import SessionView
+from ritornello.runs.lines import one_line
 
 _log = logging.getLogger("ritornello")
 

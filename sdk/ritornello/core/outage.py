@@ -5,7 +5,7 @@ import logging
 
 import aiohttp
 
-from ritornello.lines import one_line
+from ritornello.runs.lines import one_line
 
 _log = logging.getLogger("ritornello")
 

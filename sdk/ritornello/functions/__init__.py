@@ -2,6 +2,7 @@
 
 from ritornello.functions.app import App, FunctionWorker
 from ritornello.functions.calling.function import Function
+from ritornello.functions.calling.lists import RunFilter, RunSummary
 from ritornello.functions.calling.run import Run
 from ritornello.functions.calling.starter import Starter
 from ritornello.functions.core.interruptions import Cancelled, Later
@@ -23,6 +24,8 @@ __all__ = [
     "Later",
     "Message",
     "Run",
+    "RunFilter",
+    "RunSummary",
     "RunView",
     "Starter",
     "Step",

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mappin
 from datetime import UTC, datetime
 from functools import partial
 from random import random
-from typing import Any, Literal, ParamSpec, TypeVar, overload
+from typing import Any, Literal, ParamSpec, TypeVar, Unpack, overload
 from uuid import UUID, uuid4
 
 from ritornello.client import Client
@@ -15,9 +15,10 @@ from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.base import AppBase, WorkerShell
 from ritornello.functions.calling.function import Function
+from ritornello.functions.calling.lists import RunFilter, RunSummary, list_runs
 from ritornello.functions.calling.results import Ends, results_of
+from ritornello.functions.calling.routes import Routes
 from ritornello.functions.calling.run import Run, as_step, check_name, step_for
-from ritornello.functions.core import questions
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.current import step_key
 from ritornello.functions.definition import Definition
@@ -37,6 +38,7 @@ from ritornello.functions.values.readers import write
 from ritornello.functions.world.large import Cleaned
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerOptions
+from ritornello.runs import questions
 from ritornello.session import Session
 from ritornello.times import duration_of, seconds_of
 from ritornello.verdicts import Verdict
@@ -258,6 +260,20 @@ class App(AppBase):
         """
         task, results = current.get(), results_of(self, [*runs], timeout)
         return results if task is None else task.activation.awaitable(results, "app.results")
+
+    async def runs(
+        self, function: str | None = None, **filters: Unpack[RunFilter]
+    ) -> AsyncIterator[RunSummary]:
+        """Yield the open runs and then the ended ones, each with the newest first.
+
+            async for one in app.runs("ship", failed=True, since="1d"):
+                print(one.key, one.summary)
+
+        Without a `function`, these are the runs of all functions in the cluster. `RunFilter` has
+        the filters. If the history lacks a part of the time, a warning is logged.
+        """
+        async for one in list_runs(Routes(await self.opened()), function, filters):
+            yield one
 
     async def clean_large_values(self, keep: Seconds = "7d") -> Cleaned:
         """Clean up this app's unused large values. A value is used while a run or result has it.

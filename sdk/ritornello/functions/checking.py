@@ -18,7 +18,6 @@ from typing import Any, NoReturn
 
 from ritornello.functions.core.ending import Outcome
 from ritornello.functions.core.journal import Diverged, Journal
-from ritornello.functions.core.records import Record
 from ritornello.functions.core.waits import Asleep, Pace, Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation, current
@@ -29,6 +28,7 @@ from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.world.interface import Interrupted, World
 from ritornello.models import SessionView
+from ritornello.runs.records import Record
 from ritornello.sync.front import run
 from ritornello.verdicts import Store, Verdict
 

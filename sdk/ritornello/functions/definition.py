@@ -8,7 +8,6 @@ from typing import Any, Literal, get_args
 
 from ritornello.errors import InvalidMessage, StepFailed
 from ritornello.fields import Seconds
-from ritornello.functions.core.records import Call
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.values.encoding import decode, encode, types_of
 from ritornello.functions.values.final import Final, checked
@@ -17,6 +16,7 @@ from ritornello.functions.world.large import LargeValues
 from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.names import theme_number
 from ritornello.origins import Origin
+from ritornello.runs.records import Call
 from ritornello.times import duration_of
 
 History = Literal["summary", "keep", "full"]

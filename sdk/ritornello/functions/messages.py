@@ -11,7 +11,8 @@ from ritornello.functions.core.waits import Wait
 from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import Task
 from ritornello.functions.values.encoding import check_kind, decode
-from ritornello.functions.values.messages import is_too_deep, read_message, too_deep
+from ritornello.functions.values.messages import read_message, too_deep
+from ritornello.runs.values import is_too_deep
 
 
 class Message(NamedTuple):

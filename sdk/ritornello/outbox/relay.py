@@ -32,11 +32,11 @@ from ritornello.errors import (
 )
 from ritornello.fields import Fields
 from ritornello.functions.base import AppBase
-from ritornello.functions.core.records import Call
 from ritornello.functions.world.large import LARGE_BYTES
 from ritornello.models import SessionView
 from ritornello.names import OUTBOX_THEME
 from ritornello.outbox.rows import TABLE, Row, Table, name_row, start_in, wall_ms
+from ritornello.runs.records import Call
 from ritornello.sync import Client
 from ritornello.sync.front import run
 

@@ -22,7 +22,7 @@ from ritornello.functions.values.final import Final
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerBase, WorkerOptions
 from ritornello.sync.client import Client
-from ritornello.sync.front import blocking, run
+from ritornello.sync.front import blocking, iterating, run
 from ritornello.sync.functions import Function, Run
 from ritornello.sync.mixed import MixedWorker
 from ritornello.sync.session import Session
@@ -137,6 +137,7 @@ class App(AppBase):
     uuid = operation(waiting.App.uuid)
     random = operation(waiting.App.random)
     ask = operation(waiting.App.ask)
+    runs = iterating(waiting.App.runs)
     clean_large_values = blocking(waiting.App.clean_large_values)
 
     async def _pause(self, seconds: float) -> None:

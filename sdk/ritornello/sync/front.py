@@ -95,6 +95,18 @@ def blocking(
     return call
 
 
+def iterated(found: AsyncIterator[T]) -> Iterator[T]:
+    """Iterate over an asynchronous generator that blocks the thread."""
+    generator: Any = found
+    try:
+        while True:
+            yield run(generator.__anext__())
+    except StopAsyncIteration:
+        pass
+    finally:
+        run(generator.aclose())
+
+
 def iterating(
     method: Callable[Concatenate[Any, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Any, P], Iterator[T]]:
@@ -102,14 +114,7 @@ def iterating(
 
     @wraps(method)
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:  # noqa: ANN401 - of either front
-        found: Any = method(self, *args, **kwargs)
-        try:
-            while True:
-                yield run(found.__anext__())
-        except StopAsyncIteration:
-            pass
-        finally:
-            run(found.aclose())
+        yield from iterated(method(self, *args, **kwargs))
 
     shown = signature(method)
     returned = GenericAlias(Iterator, get_args(shown.return_annotation))

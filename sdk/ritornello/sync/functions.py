@@ -62,6 +62,9 @@ class Run(RunBase, Generic[R]):
     steps = operation(waiting.Run.steps)
     rewind = operation(waiting.Run.rewind)
     forget = operation(waiting.Run.forget)
+    unpark = operation(waiting.Run.unpark)
+    bring_forward = operation(waiting.Run.bring_forward)
+    delete = operation(waiting.Run.delete)
 
 
 class Starter(StarterBase[P], Generic[P, R]):
@@ -111,5 +114,7 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
 
     start_many = blocking(waiting.Function[P, R].start_many)
     get = blocking(waiting.Function[P, R].get)
+    runs = front.iterating(waiting.Function.runs)
+    run_now = operation(waiting.Function.run_now)
     cancel_all = operation(waiting.Function.cancel_all)
     send = operation(waiting.Function.send)

@@ -11,7 +11,7 @@ from ritornello.core.thread import CoreThread
 from ritornello.fields import Seconds
 from ritornello.functions.app import App
 from ritornello.limits import Options
-from ritornello.lines import one_line
+from ritornello.runs.lines import one_line
 from ritornello.sync.app import App as SyncApp
 from ritornello.sync.client import Client as SyncClient
 from ritornello.testing import timers

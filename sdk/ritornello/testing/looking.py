@@ -6,8 +6,8 @@ from contextlib import suppress
 import aiohttp
 import msgspec
 
-from ritornello.lines import one_line
 from ritornello.models import SessionPage, SessionView
+from ritornello.runs.lines import one_line
 
 _TIMEOUT = aiohttp.ClientTimeout(total=30)
 

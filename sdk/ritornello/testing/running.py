@@ -19,12 +19,11 @@ from ritornello.fields import Seconds, Target
 from ritornello.front import Front
 from ritornello.functions.app import App
 from ritornello.functions.base import AppBase
-from ritornello.functions.core.records import Record
 from ritornello.functions.definition import Definition
-from ritornello.functions.schedules.times import KEY
 from ritornello.handlers import WorkerOptions
 from ritornello.held import HeldSession
 from ritornello.limits import Options
+from ritornello.runs.records import SCHEDULE, Record
 from ritornello.sync.front import ThreadFront, run
 from ritornello.testing.looking import name_of, sessions_in
 from ritornello.times import seconds_of
@@ -216,7 +215,7 @@ class RunningBase(Generic[A]):
                 f"runs{last} still go on after {self._wake_ups - 1:,} wake-ups, perhaps for ever: "
                 "wait with a `timeout`, or use `advance`"
             )
-        return await self._wait(partial(self._clock_driver.go_on, until_ms, KEY))
+        return await self._wait(partial(self._clock_driver.go_on, until_ms, SCHEDULE))
 
     @property
     def _front(self) -> Front:

@@ -3,14 +3,16 @@
 import asyncio
 from datetime import datetime
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 import ritornello
 from ritornello.testing import LocalServer
+from ritornello_api.runs.journals import Turns, read
 from ritornello_api.runs.requests import time_in
-from ritornello_api.runs.timeline import Turns, read
 from ritornello_api.words.problems import Refusal
+from ritornello_runs.records import record_of
 from tests.api.http.client import Client, client
 from tests.api.security.files import entry
 from tests.api.servers import server
@@ -135,3 +137,21 @@ async def test_a_long_journal_is_read_in_pieces(records: list[bytes]) -> None:
         turns += 1
         await asyncio.sleep(0)
     assert (turns > 15, reading.result().unknown_count) == (True, 0)
+
+
+async def test_the_pages_of_a_long_timeline_need_one_reading_of_its_journal(
+    http: Client, ritornello_server: LocalServer
+) -> None:
+    async with ritornello.Client(ritornello_server.url) as client:
+        run = await client.new("long", b'{"function":"long"}', after=3600)
+        for first in range(1, 301, 50):
+            async with client.txn() as txn:
+                for n in range(first, first + 50):
+                    txn.append(run.id, b'{"n":%d,"step":"a","value":"%s"}' % (n, run.id.encode()))
+        with patch("ritornello_runs.timeline.record_of", wraps=record_of) as decoding:
+            for cursor in (0, 100, 200):
+                page = await http.get(f"/v1/runs/{run.id}/steps?cursor={cursor}")
+                assert page.json["steps"][-1]["number"] == cursor + 100
+        assert decoding.call_count == 300
+        await client.append(run.id, b'{"rewind":1}')
+    assert (await http.get(f"/v1/runs/{run.id}/steps")).json["count"] == 1

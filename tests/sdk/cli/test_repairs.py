@@ -118,7 +118,7 @@ def test_impossible_repairs_are_refused(shell: Shell, pay: Function[[str], int])
     shell.good("new", "bytes-1", "--key", "order-1", "--data", "3 books")
     for words, status, text in (
         (("show", "bytes-1/order-1"), 2, "the session is not a run of a function"),
-        (("show", f"{pay.__name__}/order-2"), 3, "no such session (a run's result is kept for"),
+        (("show", f"{pay.__name__}/order-2"), 3, "no such run (a run's result is kept for"),
         (("rewind", name), 2, "either --to NUMBER or --before STEP"),
         (("rewind", name, "--to", 9), 2, "rewind to a number from 0 to 4"),
         (("rewind", name, "--before", "charge"), 2, "no step charge"),

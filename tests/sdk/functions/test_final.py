@@ -7,7 +7,8 @@ import pytest
 
 import ritornello.sync
 from ritornello.errors import RunParked
-from ritornello.functions.values.final import Raised
+from ritornello.functions.values.final import error_of, raised_of
+from ritornello.runs.records import Raised
 
 LONG = "\x01" * 10_000_000
 
@@ -30,9 +31,9 @@ def error_with(kind: type[Exception], *args: Any, **attributes: Any) -> Exceptio
 
 def recreated(error: Exception) -> Exception:
     """Record an error, and read it as another worker does."""
-    record = msgspec.json.encode(Raised.of(error))
+    record = msgspec.json.encode(raised_of(error))
     assert len(record) < 1_000_000
-    return msgspec.json.decode(record, type=Raised).error(Exception)
+    return error_of(msgspec.json.decode(record, type=Raised), Exception)
 
 
 @pytest.mark.parametrize(

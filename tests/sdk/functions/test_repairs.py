@@ -56,7 +56,7 @@ async def test_the_status_says_what_a_run_waits_for(
         await ship.send("order-1", "paid", {"cents": 999})
         assert await run.result(timeout=60) == "BERLIN {'cents': 999}"
     assert (await run.status()).phase == "returned"
-    assert await run.steps() == []
+    assert [one.kind for one in await run.steps()] == ["step", "sleep", "message"]
     with pytest.raises(WrongPhase, match="has returned already"):
         await run.rewind(to=1)
 

@@ -20,10 +20,10 @@ from ritornello.cli.worker.stopping import tell
 from ritornello.errors import SessionNotFound
 from ritornello.functions.base import AppBase
 from ritornello.functions.checking import Checker, Obstacle
-from ritornello.functions.core.records import Call
 from ritornello.limits import Options
 from ritornello.models import Phase, SessionView, ThemeView
 from ritornello.names import theme_number
+from ritornello.runs.records import Call
 
 _OPEN: tuple[Phase, ...] = ("stored", "ready", "active")
 _PARKED: tuple[Phase, ...] = ("parked",)

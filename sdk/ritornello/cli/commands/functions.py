@@ -5,9 +5,10 @@ from typing import Any
 import click
 
 from ritornello.cli import output
-from ritornello.cli.calling import function_name, with_client
-from ritornello.cli.commands.runs.routes import call, listed, parsed
-from ritornello.sync import Client
+from ritornello.cli.calling import function_name
+from ritornello.cli.routes import with_routes
+from ritornello.functions.calling.routes import Routes, parsed
+from ritornello.sync.front import iterated, run
 
 _COUNTS = ("ready", "active", "stored", "parked")
 _COLUMNS = ("function", "workers", *_COUNTS, "schedule", "next", "status")
@@ -16,8 +17,8 @@ _STARS = {"args": "*", "kwargs": "**"}
 
 @click.command()
 @click.argument("name", metavar="[FUNCTION]", required=False, callback=function_name)
-@with_client
-def functions(client: Client, *, name: str | None, is_json: bool) -> None:
+@with_routes
+def functions(routes: Routes, *, name: str | None, is_json: bool) -> None:
     """List the functions that workers have declared, or show one with its parameters and workers.
 
     \b
@@ -26,9 +27,10 @@ def functions(client: Client, *, name: str | None, is_json: bool) -> None:
       ritornello functions ship
     """
     if name is None:
-        found = [parsed(one, dict) for one in listed(client, "/v1/functions", "functions", {})]
+        listed = iterated(routes.listed("/v1/functions", "functions", {}))
+        found = [parsed(one, dict) for one in listed]
     else:
-        found = [call(client, f"/v1/functions/{name}", dict)]
+        found = [run(routes.get(f"/v1/functions/{name}", dict))]
     if is_json:
         for one in found:
             output.say_json(one)

@@ -15,10 +15,10 @@ from ritornello.client import Client
 from ritornello.core.requests import Request, ignore
 from ritornello.errors import RitornelloError
 from ritornello.functions.base import AppBase
-from ritornello.functions.core.failures import failures_in_a_row
 from ritornello.functions.core.journal import is_same_cluster
 from ritornello.limits import TIMEOUT_S
 from ritornello.models import SessionPage, SessionView
+from ritornello.runs.failures import failures_in_a_row
 from ritornello.session import Session
 
 _log = logging.getLogger("ritornello")

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from ritornello.handlers import WorkerBase
-from ritornello.lines import one_line
+from ritornello.runs.lines import one_line
 
 _log = logging.getLogger("ritornello")
 

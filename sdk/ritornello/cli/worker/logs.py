@@ -4,7 +4,7 @@ import logging
 from contextlib import suppress
 
 from ritornello import logs
-from ritornello.lines import one_line
+from ritornello.runs.lines import one_line
 from ritornello.tracebacks import causes_of
 
 

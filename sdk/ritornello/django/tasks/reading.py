@@ -20,11 +20,11 @@ from ritornello.django.tasks.records import (
     result_of,
 )
 from ritornello.errors import SessionNotFound
-from ritornello.functions.core.records import Call
 from ritornello.functions.definition import Definition
 from ritornello.functions.views import status_of
-from ritornello.functions.world.large import reference_in
 from ritornello.models import SessionView
+from ritornello.runs.records import Call
+from ritornello.runs.values import reference_in
 from ritornello.sync.front import run
 
 _PARKED = "ritornello.errors.RunParked"

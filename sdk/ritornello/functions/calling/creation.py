@@ -10,14 +10,13 @@ from ritornello.client import Client
 from ritornello.errors import BadRequest, Forbidden, LimitExceeded, SessionNotFound, TxnAborted
 from ritornello.fields import Seconds
 from ritornello.functions.calling.run import Run, step_for
-from ritornello.functions.core.records import Call
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Task, Work, current
 from ritornello.functions.execution.elsewhere import refuse_elsewhere
 from ritornello.functions.execution.operations import do
 from ritornello.functions.hooks import carried_by
-from ritornello.functions.schedules.times import KEY
 from ritornello.models import Created
+from ritornello.runs.records import SCHEDULE, Call
 from ritornello.times import seconds_of
 
 _PAGE_RUNS = 127  # the cluster's default limit for operations of a transaction, without the link
@@ -37,8 +36,8 @@ class First(NamedTuple):
 
 def check_key(definition: Definition, key: str | None) -> None:
     """Refuse the key of the function's schedule."""
-    if key == KEY and definition.schedule is not None:
-        raise ValueError(f"the key {KEY!r} is reserved for the schedule of {definition.name}")
+    if key == SCHEDULE and definition.schedule is not None:
+        raise ValueError(f"the key {SCHEDULE!r} is reserved for the schedule of {definition.name}")
 
 
 def check_group(definition: Definition, group: str | None) -> None:

@@ -4,25 +4,35 @@ Apps with and without an event loop use the same coroutines. When a durable func
 calls become steps of its run.
 """
 
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack
 
 from ritornello import fields as say
 from ritornello.client import Client
 from ritornello.errors import IdempotencyMismatch, WrongPhase
 from ritornello.fields import Seconds
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
-from ritornello.functions.calling.run import Run, as_step, awaited, if_missing, watched
+from ritornello.functions.calling.lists import RunFilter, RunSummary, list_runs
+from ritornello.functions.calling.routes import Routes
+from ritornello.functions.calling.run import (
+    Run,
+    as_step,
+    awaited,
+    if_missing,
+    poster,
+    run_not_found,
+    watched,
+)
 from ritornello.functions.calling.starter import StartBase, Starter
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current, doing
 from ritornello.functions.execution.elsewhere import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
-from ritornello.functions.schedules.times import KEY
 from ritornello.functions.values.messages import write_message
 from ritornello.functions.world.others import cancel_these
 from ritornello.models import SessionView
+from ritornello.runs.records import SCHEDULE
 
 if TYPE_CHECKING:
     import ritornello.sync
@@ -130,17 +140,53 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         return await start.many(firsts, (compared,), self._run)
 
     @awaited
-    async def get(self, key: str) -> Run[R]:
-        """Find a run by its key. Raises `SessionNotFound` if the run does not exist."""
+    async def get(
+        self, key: str | None = None, *, id: str | None = None, ended: bool = False
+    ) -> Run[R]:
+        """Find a run by its key, or by its `id`. Raises `RunNotFound` if there is none.
 
-        async def find() -> str:
+        It finds open runs, and those whose result is kept. With `ended`, it also looks in the
+        history, which has cancelled runs too.
+        """
+        if (key is None) == (id is None):
+            raise TypeError("name a run either by its key or by its id")
+        definition = self._definition
+        why = f"there is no run {key or id} of {definition.name}. If there was one, it "
+        why += definition.missing
+
+        async def by_key() -> str:
             client = await self._app.opened()
-            definition = self._definition
-            why = f"there is no run {key} of {definition.name}. If there was one, it"
-            with if_missing(f"{why} {definition.missing}"):
-                return (await Client.get(client, (definition.theme, key))).id
+            with if_missing(why):
+                if ended:
+                    return await Routes(client).find(definition.name, key or "")
+                return (await Client.get(client, (definition.theme, key or ""))).id
 
-        return self._run(await as_step(self._app, f"{self.__name__}.get", find, (key,)), key)
+        async def by_id() -> str | None:
+            with if_missing(why):
+                view, answer = await Routes(await self._app.opened()).read(id or "")
+                if view is not None and view.theme == definition.theme:
+                    return view.key
+                if ended and answer is not None and answer.function == definition.name:
+                    return answer.key or None
+            raise run_not_found(why)
+
+        if id is not None:
+            return self._run(id, await as_step(self._app, f"{self.__name__}.get_id", by_id, (id,)))
+        return self._run(await as_step(self._app, f"{self.__name__}.get", by_key, (key,)), key)
+
+    async def runs(self, **filters: Unpack[RunFilter]) -> AsyncIterator[RunSummary]:
+        """Yield the runs of this function, as `App.runs` does."""
+        async for one in list_runs(Routes(await self._app.opened()), self.__name__, filters):
+            yield one
+
+    @awaited
+    async def run_now(self) -> None:
+        """Start the planned run of this function's schedule now.
+
+        Raises `WrongPhase` if that run has begun, and `RunNotFound` if none is planned.
+        """
+        path = f"/v1/functions/{self.__name__}/run_now"
+        await as_step(self._app, f"{self.__name__}.run_now", poster(self._app, path))
 
     @awaited
     async def cancel_all(
@@ -158,7 +204,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
             count = 0
             page: list[SessionView] = []
             async for one in Client.list(client, self._definition.theme):
-                is_schedule = one.key == KEY and self._definition.schedule is not None
+                is_schedule = one.key == SCHEDULE and self._definition.schedule is not None
                 if one.phase != "done" and not is_schedule:
                     page.append(one)
                 if len(page) == _PAGE_CANCELLED:
@@ -187,7 +233,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
 
         `data` can be any JSON value. Avoid None, which `receive` also returns after its timeout. If
         there is no such run, or it has returned, a new run is started with the arguments in
-        `start`. Without `start`, `SessionNotFound` or `WrongPhase` is raised.
+        `start`. Without `start`, `RunNotFound` or `WrongPhase` is raised.
 
         Calls with the same `idempotency_key` within 24 hours send only one message. Use this key
         for webhooks, which may arrive twice. Another message with that key raises

@@ -23,8 +23,9 @@ from ritornello.functions.execution.awaited import Next, Page, cluster_of_all
 from ritornello.functions.execution.children import PAGE
 from ritornello.functions.execution.operations import OF_RUNS, await_runs
 from ritornello.functions.values.arguments import Arguments
-from ritornello.functions.values.final import Raised
+from ritornello.functions.values.final import error_of
 from ritornello.functions.world.rehearsal import Rehearsal
+from ritornello.runs.records import Raised
 from ritornello.times import seconds_of
 
 R = TypeVar("R", bound=RunBase)
@@ -200,7 +201,7 @@ async def _results_in(task: Task, runs: list[Any], timeout: Seconds | None) -> l
                 if isinstance(one, list):
                     found[place] = runs[place].typed(one[0])
                 else:
-                    found[place] = msgspec.convert(one, Raised).error(OF_RUNS)
+                    found[place] = error_of(msgspec.convert(one, Raised), OF_RUNS)
                 place += 1
             alarm = page.alarm
     return found

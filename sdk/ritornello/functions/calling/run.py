@@ -13,28 +13,31 @@ from math import inf
 from typing import Any, Generic, ParamSpec, TypeVar
 
 import msgspec
+from msgspec import Raw
 
 from ritornello import limits
 from ritornello.calls import session_of
 from ritornello.client import Client
 from ritornello.core.frames import Linked, Message
-from ritornello.errors import DeadlineExceeded, SessionNotFound, WrongPhase
+from ritornello.errors import DeadlineExceeded, RunNotFound, SessionNotFound, WrongPhase
 from ritornello.fields import Seconds
-from ritornello.functions.calling.repairs import Repair, forgetting, repair, rewinding
+from ritornello.functions.calling.repairs import Plan, repair
+from ritornello.functions.calling.routes import Routes, path_of, status_in
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution.activation import Task, current
+from ritornello.functions.execution.activation import Task, current, doing
 from ritornello.functions.execution.awaited import One
 from ritornello.functions.execution.operations import await_runs, do, length_ms, step_of
 from ritornello.functions.values.arguments import arguments_of
 from ritornello.functions.values.encoding import decode
 from ritornello.functions.views import RunView, StepView, parked_error, status_of
-from ritornello.functions.world.kept_steps import forget_steps, read_steps, theme_of_steps
-from ritornello.functions.world.large import reference_in
+from ritornello.functions.world.kept_steps import forget_steps, theme_of_steps
 from ritornello.functions.world.others import ask_to_cancel, linked_of, remove, remove_open
 from ritornello.functions.world.rehearsal import Rehearsal
-from ritornello.lines import one_line
 from ritornello.models import SessionView
+from ritornello.runs.lines import one_line
+from ritornello.runs.repairs import forget, rewind
+from ritornello.runs.values import reference_in
 from ritornello.times import seconds_of
 
 P = ParamSpec("P")
@@ -164,8 +167,7 @@ class RunBase:
     async def read_in(self, found: Linked, *, is_value: bool = False) -> Any:  # noqa: ANN401 - any JSON
         """Return the result or value of a run that has one, or raise its error. Not for users."""
         if found.phase == "removed":
-            fields = {"code": "session_not_found", "outcome": "not_applied", "detail": self._gone}
-            raise SessionNotFound(fields)
+            raise run_not_found(self._gone)
         if found.phase == "parked":
             raise parked_error(repr(self), await self._read())
         if is_value and found.phase != "published":
@@ -187,15 +189,16 @@ class RunBase:
         with if_missing(self._gone):
             return await Client.get(client, self.id)
 
-    async def _repair(
-        self, name: str, which: int, plan: Callable[[SessionView], Repair | None]
-    ) -> None:
+    async def _repair(self, name: str, which: int | str, plan: Plan) -> None:
         async def work() -> None:
             client = await self._app.opened()
             with if_missing(self._gone):
                 await repair(client, self.id, plan)
 
         await self._change(name, work, which)
+
+    async def _post(self, verb: str) -> None:
+        await self._change(verb, poster(self._app, f"{path_of(self.id)}/{verb}"))
 
     async def _change(self, name: str, work: Callable[[], Awaitable[None]], *args: object) -> None:
         """Change the run. In a function, this is a step."""
@@ -215,7 +218,7 @@ class Run(RunBase, Generic[R]):
     async def result(self, timeout: Seconds | None = None) -> R:
         """Wait for the return value of the function. Raises `DeadlineExceeded` after `timeout`.
 
-        Raises `RunParked` if the run is parked, and `SessionNotFound` if it was cancelled or its
+        Raises `RunParked` if the run is parked, and `RunNotFound` if it was cancelled or its
         result has expired. A function can catch these errors. It needs no worker while it waits.
         """
         task = current.get()
@@ -296,10 +299,14 @@ class Run(RunBase, Generic[R]):
 
     @awaited
     async def status(self) -> RunView:
-        """Read the state of the run: its phase, what it waits for, and its last error."""
+        """Read the state of the run: its phase, what it waits for, and its last error.
+
+        A run that has ended comes from the history. Raises `RunNotFound` if that does not have it.
+        """
 
         async def read() -> RunView:
-            return status_of(await self._read())
+            with if_missing(self._gone):
+                return status_in(*await Routes(await self._app.opened()).read(self.id))
 
         return await as_step(self._app, f"{self._definition.name}.status", read, (self.id,))
 
@@ -307,20 +314,26 @@ class Run(RunBase, Generic[R]):
     async def steps(self) -> list[StepView]:
         """Read the timeline of the run: its steps, sleeps and messages, in order.
 
-        The timeline is empty after the run has returned, unless the function has `keep_steps`.
+        After the run has ended, its timeline is kept for the function's `keep`. Then this raises
+        `RunNotFound`. With `history="summary"`, only `keep_steps` keeps it.
         """
 
         async def read() -> list[StepView]:
-            return await read_steps(await self._app.opened(), await self._read())
+            routes = Routes(await self._app.opened())
+            with if_missing(self._gone):
+                view, ended = await routes.read(self.id)
+                if view is None and ended is not None and not ended.has_details:
+                    raise run_not_found(f"the steps of {self!r} are no longer kept")
+                return await routes.steps(view, ended)
 
         return await as_step(self._app, f"{self._definition.name}.steps", read, (self.id,))
 
     @awaited
-    async def rewind(self, to: int) -> None:
+    async def rewind(self, to: int | str) -> None:
         """Forget everything after entry `to` of the timeline, and continue from there at once.
 
-        With `to=0`, the run starts from the top. If a worker has the run, the worker is told to
-        stop. A parked run is unparked.
+        With `to=0`, the run starts from the top. With the name of a step, it continues before that
+        step. If a worker has the run, the worker is told to stop. A parked run is unparked.
 
         The steps after `to` are done again, with the same `step_key` unless their arguments differ.
         Messages that were received after `to` are received again. Runs that the function has
@@ -329,7 +342,7 @@ class Run(RunBase, Generic[R]):
 
         Raises ValueError if there is no such entry, and `WrongPhase` if the run has returned.
         """
-        await self._repair("rewind", to, lambda view: rewinding(view, to))
+        await self._repair("rewind", to, partial(rewind, to=to))
 
     @awaited
     async def forget(self, message: int, *, unpark: bool = False) -> None:
@@ -341,19 +354,61 @@ class Run(RunBase, Generic[R]):
         `status` lists the messages that the run has not received yet, and `steps` the others.
         Raises ValueError if there is no such message, and `WrongPhase` if the run has returned.
         """
-        await self._repair(
-            "forget", message, lambda view: forgetting(view, message, unparks=unpark)
-        )
+        await self._repair("forget", message, partial(forget, number=message, unparks=unpark))
+
+    @awaited
+    async def unpark(self) -> None:
+        """Let a parked run continue. Raises `WrongPhase` for any other run."""
+        await self._post("unpark")
+
+    @awaited
+    async def bring_forward(self) -> None:
+        """Let the run continue now, if it is planned, failing or asleep.
+
+        This ends the `app.sleep` that would end first. Raises `WrongPhase` for any other run.
+        """
+        await self._post("bring_forward")
+
+    @awaited
+    async def delete(self) -> None:
+        """Delete a run that has ended, with its result and its history. This frees its key.
+
+        Raises `WrongPhase` if the run is open: cancel it first. The token needs the scope `admin`.
+        """
+        harmless = () if current.get() is None else (SessionNotFound,)  # a step may be repeated
+
+        async def delete() -> None:
+            with suppress(*harmless):
+                await Routes(await self._app.opened()).delete(self.id)
+
+        await self._change("delete", delete)
+
+
+def poster(app: Any, path: str) -> Callable[[], Awaitable[None]]:  # noqa: ANN401 - of either front
+    """Make the work for a request. If it becomes a step, a repeated step changes nothing."""
+    is_step = current.get() is not None
+
+    async def post() -> None:
+        work = doing.get() if is_step else None
+        await Routes(await app.opened()).post(path, Raw, key=work.key if work else "")
+
+    return post
+
+
+def run_not_found(why: str) -> RunNotFound:
+    """Make the error for a missing run. Earlier programs know it by this code."""
+    return RunNotFound({"code": "session_not_found", "outcome": "not_applied", "detail": why})
 
 
 @contextmanager
 def if_missing(why: str) -> Iterator[None]:
-    """Replace the text of a `SessionNotFound`."""
+    """Raise `RunNotFound` with this text, instead of `SessionNotFound`."""
     try:
         yield
-    except SessionNotFound as error:
-        error.detail = why
+    except RunNotFound:
         raise
+    except SessionNotFound as error:
+        raise RunNotFound({**error.fields, "detail": why}) from None
 
 
 def _said(time: Seconds | None) -> str:

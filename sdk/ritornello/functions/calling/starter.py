@@ -7,9 +7,9 @@ from ritornello import fields as say
 from ritornello.fields import Seconds
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
 from ritornello.functions.calling.run import Run, awaited
-from ritornello.functions.core.records import Call
 from ritornello.functions.definition import Definition
 from ritornello.functions.hooks import carried_by
+from ritornello.runs.records import Call
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -5,9 +5,11 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from ritornello.functions.core.choices import Choices
 from ritornello.functions.core.interruptions import Later, found_in
 from ritornello.functions.values.final import is_final, summary_of
+from ritornello.models import Policy
+from ritornello.runs.choices import Choices
+from ritornello.runs.records import in_a_row, own_reason
 from ritornello.times import seconds_of
 from ritornello.verdicts import Park, Store, Verdict
 
@@ -81,13 +83,14 @@ def ending_of(outcome: Outcome, run: Circumstances) -> Ending:
     if outcome.has_new_cancel:  # undo the steps now, not after a pause
         return Ending(Next.VERDICT, Store(0, "it was cancelled"))
     if parked := found_in(error, Park):
-        return Ending(Next.VERDICT, parked)
+        reason = own_reason(parked.reason)
+        return Ending(Next.VERDICT, parked if reason == parked.reason else Park(reason))
     if later := found_in(error, Later):
         after_s = min(seconds_of(later.after, "after", run.now_ms / 1000), _LATER_MAX_S)
         if run.deadline_ms is not None and run.deadline_ms > run.now_ms:
             after_s = min(after_s, (run.deadline_ms - run.now_ms) / 1000)
         pauses_group = later.group and run.has_group
-        reason = later.reason or (
+        reason = own_reason(later.reason) or (
             "it has paused its group" if pauses_group else "it continues later"
         )
         return Ending(Next.VERDICT, Store(after_s, reason, pause_group=pauses_group))
@@ -105,6 +108,9 @@ def given_up(reason: str, run: Circumstances) -> Ending:
     return Ending(Next.VERDICT, Park(reason))
 
 
-def in_a_row(failures: int, last: str) -> str:
-    """The reason for giving up after too many failures."""
-    return f"{failures} failure{'s' * (failures > 1)} in a row, the last with {last}"
+def longest_pause_ms(policy: Policy, failures: int) -> int:
+    """The longest time until a run is retried after this many failures in a row."""
+    pause_ms = policy.repeat_ms
+    if policy.backoff == "exponential":
+        pause_ms = min(pause_ms << min(failures - 1, 64), policy.repeat_cap_ms)
+    return pause_ms + pause_ms * policy.jitter_permille // 1000

@@ -15,10 +15,8 @@ A replay is stuck if the journal has more, but no task waits for it. The first r
 from enum import auto
 from typing import NamedTuple
 
-from ritornello.functions.core.choices import Choices
 from ritornello.functions.core.events import earliest
 from ritornello.functions.core.journal import Diverged, Journal
-from ritornello.functions.core.records import Record
 from ritornello.functions.core.states import Waits
 from ritornello.functions.core.waits import (
     Asleep,
@@ -31,6 +29,8 @@ from ritornello.functions.core.waits import (
     State,
     Wait,
 )
+from ritornello.runs.choices import Choices
+from ritornello.runs.records import Record
 
 _LATE_MS = 10_000  # the function may cancel a step this much later than before
 _GLANCE_MS = 100  # tasks that wait for I/O can go on without any event

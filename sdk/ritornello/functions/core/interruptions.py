@@ -6,8 +6,8 @@ from email.utils import parsedate_to_datetime
 from typing import TypeVar
 
 from ritornello.fields import Seconds
-from ritornello.functions.core.records import CANCEL
 from ritornello.models import SessionMessage
+from ritornello.runs.records import CANCEL
 from ritornello.times import seconds_of
 
 E = TypeVar("E", bound=BaseException)

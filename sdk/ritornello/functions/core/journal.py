@@ -2,11 +2,12 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from zlib import crc32
 
 import msgspec
 
-from ritornello.functions.core.records import (
+from ritornello.functions.values.arguments import UNKNOWN
+from ritornello.runs.checksums import amounts_of, call_key, digest, variant_key, variants_of
+from ritornello.runs.records import (
     Alarm,
     Kind,
     Place,
@@ -18,7 +19,6 @@ from ritornello.functions.core.records import (
     is_progress,
     kind_of,
 )
-from ritornello.functions.values.arguments import UNKNOWN
 
 _NONE = Record()
 _CHANGED = (
@@ -195,25 +195,19 @@ class Journal:
     def amounts(self) -> dict[int, int]:
         """The `amounts` of the first record of each step, also if a rewind has dropped it."""
         if self._amounts is None:
-            found = {_digest(one): one.amounts for one in reversed(self._records) if one.amounts}
-            self._amounts = found | self.call.amounts
+            self._amounts = amounts_of(self.call, self._records)
         return self._amounts
 
     def has_other_amounts(self, asked: Record) -> bool:
         """Whether this step was done with other decimal numbers before a rewind."""
-        return bool(asked.amounts) and self.amounts.get(_digest(asked), 0) not in {0, asked.amounts}
+        return bool(asked.amounts) and self.amounts.get(digest(asked), 0) not in {0, asked.amounts}
 
     @property
     def variants(self) -> dict[int, tuple[int, int]]:
         """The exact checksums of each variant of each step. Empty if the run was never rewound."""
         if self._variants is None:
             is_rewound = any(one.rewind is not None for one in self._records)
-            found = {
-                _variant_key(one, one.variant[2]): one.variant[:2]
-                for one in reversed(self._records if is_rewound else ())
-                if one.variant
-            }
-            self._variants = found | self.call.variants
+            self._variants = variants_of(self.call, self._records if is_rewound else ())
         return self._variants
 
     def variant_of(self, asked: Record, checksums: tuple[int, int]) -> tuple[int, bool]:
@@ -223,7 +217,7 @@ class Journal:
         differ. Also returns whether values that may be new in each attempt were ignored.
         """
         number = 0
-        while self.variants and (was := self.variants.get(_variant_key(asked, number))):
+        while self.variants and (was := self.variants.get(variant_key(asked, number))):
             if was[0] == checksums[0] or was[1] == checksums[1]:
                 return number, was[0] != checksums[0]
             number += 1
@@ -405,19 +399,6 @@ def check_cluster(found: Record, cluster: str | None) -> None:
 
 def _place(record: Record) -> str:
     return f"operation {record.n}" + (f" of task {record.task}" if record.task else "")
-
-
-def call_key(record: Record) -> object:
-    """Return a key that is equal for steps with the same function and arguments."""
-    return record.step, record.data, *record.args.items()
-
-
-def _digest(record: Record) -> int:
-    return crc32(msgspec.json.encode((call_key(record), record.times)))
-
-
-def _variant_key(record: Record, number: int) -> int:
-    return (_digest(record) ^ record.amounts) + number  # other amounts have their own keys
 
 
 def _change(found: Record, asked: Record) -> str:

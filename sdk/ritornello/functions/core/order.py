@@ -44,7 +44,6 @@ from math import inf
 from msgspec.structs import replace
 
 from ritornello.core.levels import LINKS_LEVEL, NEWEST_LEVEL
-from ritornello.functions.core.choices import Choices
 from ritornello.functions.core.events import Event, earliest
 from ritornello.functions.core.fitting import (
     Admit,
@@ -57,7 +56,6 @@ from ritornello.functions.core.fitting import (
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.core.journal import Diverged, Entry, Journal
 from ritornello.functions.core.leaving import Lull, extra_ticks, stay_or_leave
-from ritornello.functions.core.records import CANCEL, IO, NEWEST_FORMAT, Alarm, Record
 from ritornello.functions.core.states import Waits
 from ritornello.functions.core.unwritten import Item, Unwritten
 from ritornello.functions.core.waits import (
@@ -81,6 +79,8 @@ from ritornello.functions.core.waits import (
     is_timeout,
 )
 from ritornello.models import SessionMessage
+from ritornello.runs.choices import Choices
+from ritornello.runs.records import CANCEL, IO, NEWEST_FORMAT, Alarm, Record
 from ritornello.verdicts import Park, Store
 
 ROOM = 10_000  # chunks that every cluster allows; an empty record tests if this one allows more

@@ -5,9 +5,9 @@ from msgspec.structs import replace
 
 from ritornello.core.levels import LINKS_LEVEL, MARKERS_LEVEL
 from ritornello.functions.core.journal import Journal
-from ritornello.functions.core.records import MARKERS, NEWEST_FORMAT, TIMERS_FORMAT, Alarm, Record
 from ritornello.functions.core.states import Waits
 from ritornello.functions.core.waits import For
+from ritornello.runs.records import MARKERS, NEWEST_FORMAT, TIMERS_FORMAT, Alarm, Record
 
 _READINGS_MAX = 10  # of the loop's clock, between two writes; a loop may poll it
 

@@ -6,8 +6,8 @@ from typing import Any, NamedTuple, Protocol
 
 from msgspec import Struct
 
-from ritornello.functions.core.choices import Choices
-from ritornello.functions.core.records import Alarm, Record
+from ritornello.runs.choices import Choices
+from ritornello.runs.records import Alarm, Record
 from ritornello.verdicts import Store
 
 

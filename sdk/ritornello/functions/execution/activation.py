@@ -26,13 +26,10 @@ import msgspec
 from msgspec.structs import replace
 
 from ritornello.errors import LimitExceeded, RitornelloError
-from ritornello.functions.core import questions
 from ritornello.functions.core.ending import RETURNED, Outcome
-from ritornello.functions.core.failures import SLEEPS
 from ritornello.functions.core.interruptions import Cancelled, Later, follows_cancel
-from ritornello.functions.core.journal import Diverged, Journal, call_key
+from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.core.order import Order, Phase
-from ritornello.functions.core.records import ENDED, NO_VALUE, Call, Record
 from ritornello.functions.core.waits import (
     Asleep,
     Begin,
@@ -55,7 +52,7 @@ from ritornello.functions.hooks import Around
 from ritornello.functions.values.arguments import Known
 from ritornello.functions.values.encoding import NotKept, encode
 from ritornello.functions.values.exact import exact_checksums
-from ritornello.functions.values.final import Raised, summary_of
+from ritornello.functions.values.final import raised_of, summary_of
 from ritornello.functions.values.mutations import (
     Contents,
     changed_in,
@@ -63,9 +60,13 @@ from ritornello.functions.values.mutations import (
     surroundings_in,
 )
 from ritornello.functions.world.interface import Interrupted, Refusal, World
-from ritornello.functions.world.large import ADVICE, LARGE_BYTES, reference_in
-from ritornello.lines import one_line
+from ritornello.functions.world.large import ADVICE, LARGE_BYTES
 from ritornello.models import SessionMessage
+from ritornello.runs import questions
+from ritornello.runs.checksums import call_key
+from ritornello.runs.lines import one_line
+from ritornello.runs.records import ENDED, NO_VALUE, SLEEPS, Call, Record
+from ritornello.runs.values import reference_in
 from ritornello.signals import may_be_ctrl_c
 from ritornello.verdicts import Park, Store
 
@@ -617,7 +618,7 @@ class Activation(ABC):
                 raise
             except self.definition.final as error:
                 step.error = error
-                event = replace(work.record, error=Raised.of(error), took=_ms_since(begun_s))
+                event = replace(work.record, error=raised_of(error), took=_ms_since(begun_s))
             else:
                 event = _with_value(work.record, found, work.kind, _ms_since(begun_s))
                 if self._is_large(event):

@@ -8,15 +8,14 @@ import msgspec
 
 from ritornello import fields as say
 from ritornello.errors import IdempotencyMismatch
-from ritornello.functions.core.questions import (
+from ritornello.functions.execution.activation import Activation
+from ritornello.runs.questions import (
     QUESTION,
-    Question,
-    answer_in,
+    Asked,
     answer_name,
-    open_questions,
+    answers_in,
     questions_in,
 )
-from ritornello.functions.execution.activation import Activation
 
 _REMEMBER_S = 3_600
 
@@ -30,14 +29,16 @@ async def post(
         mine = [one for one in questions_in(messages).items() if one[1].key == key]
         if mine:
             number, question = mine[-1]
-            answer = answer_in(messages, number)
+            answer = answers_in(messages).get(number)
             # After a rewind, ask again if the question has changed, if nobody had answered in time,
             # or if the answer was forgotten.
-            counts = answer is None or (answer[1] and answer[0] not in activation.journal.taken)
+            counts = answer is None or (
+                answer[1].choice and answer[0] not in activation.journal.taken
+            )
             if counts and (question.text, question.choices) == (text, choices):
                 activation.questions.add(number)
                 return {"text": question.text, "question": number, "until": question.until}
-        asked = Question(key, text, choices, until_ms)
+        asked = Asked(key, text, choices, until_ms)
         await _send(activation, QUESTION, asked, f"{key}.{mine[-1][0] if mine else ''}")
     raise RuntimeError("the question was sent, but the run does not have it")
 
@@ -45,19 +46,20 @@ async def post(
 async def close(activation: Activation, number: int) -> str | None:
     """Stop waiting for an answer. Returns the choice if somebody has answered first."""
     messages = await activation.read_messages()
-    if answer_in(messages, number) is None:
+    if number not in answers_in(messages):
         name = answer_name(number)
         key = questions_in(messages)[number].key
         await _send(activation, name, {"choice": None}, f"{name}.{key}")
         messages = await activation.read_messages()
-    _, choice = answer_in(messages, number) or (0, None)
-    return choice
+    answer = answers_in(messages).get(number)
+    return None if answer is None else answer[1].choice
 
 
 async def close_all(activation: Activation, but: Collection[int] = ()) -> None:
     """Close the open questions of a run."""
-    for number in open_questions(activation.messages):
-        if number not in but:
+    answered = answers_in(activation.messages)
+    for number in questions_in(activation.messages):
+        if number not in answered and number not in but:
             await close(activation, number)
 
 

@@ -12,9 +12,14 @@ import msgspec
 from msgspec.structs import replace
 
 from ritornello.client import Client
-from ritornello.errors import BadRequest, LimitExceeded, RitornelloError, UnseenMessages
+from ritornello.errors import (
+    BadRequest,
+    LimitExceeded,
+    RitornelloError,
+    UnseenMessages,
+    needs_newer_server,
+)
 from ritornello.fields import reason_of
-from ritornello.functions.core import questions
 from ritornello.functions.core.ending import (
     Circumstances,
     Ending,
@@ -22,25 +27,37 @@ from ritornello.functions.core.ending import (
     Outcome,
     ending_of,
     given_up,
-    in_a_row,
+    longest_pause_ms,
 )
-from ritornello.functions.core.failures import PAUSES, failures_in_a_row, longest_pause_ms
 from ritornello.functions.core.interruptions import is_cancel_in
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.order import ROOM
-from ritornello.functions.core.records import CANCEL, ENDED, NO_VALUE, Call, Record, Round, Trouble
 from ritornello.functions.current import CurrentRun
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution import asking
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.hooks import Around
-from ritornello.functions.schedules.times import HAND_BACK_S, HANDED_BACK, Plans, Schedule
+from ritornello.functions.schedules.times import HAND_BACK_S, Plans, Schedule
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.world.interface import World
 from ritornello.functions.world.kept_steps import keep_steps
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES
-from ritornello.lines import one_line
+from ritornello.runs import questions
+from ritornello.runs.failures import LOSS, PAUSES, failures_in_a_row
+from ritornello.runs.lines import one_line
+from ritornello.runs.records import (
+    CANCEL,
+    ENDED,
+    HANDED_BACK,
+    NO_VALUE,
+    RESTARTS,
+    Call,
+    Record,
+    Round,
+    Trouble,
+    in_a_row,
+)
 from ritornello.tracebacks import hide_ours
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 
@@ -348,7 +365,7 @@ class Attempt:
         last = next((one for one in reversed(history) if one.cause != "shutdown"), None)
         if last is not None and last.cause == "failed" and last.reason:
             return last.reason
-        return "the loss of its worker"
+        return LOSS
 
     async def _finish(self, activation: Activation) -> Verdict | None:
         """Store the result of a run. Returns None, or a verdict if the run does not end."""
@@ -378,7 +395,7 @@ class Attempt:
         except (BadRequest, LimitExceeded) as error:
             if error.retryable:
                 raise
-            if error.code == "unknown_operation" or "newer server" in error.detail:
+            if needs_newer_server(error):
                 _log.warning("%s cannot be stored yet, and the run is retried: %s", what, error)
                 return Store(_UPGRADE_S, "its result could not be stored yet")
             # Another attempt would not help.
@@ -396,7 +413,7 @@ class Attempt:
             if error.retryable:
                 raise
             return Park(f"the run cannot restart: {error}")
-        return Store(0, "it restarts")
+        return Store(0, RESTARTS)
 
     async def _begin_anew(self, activation: Activation, call: bytes) -> Collection[int]:
         """Replace the journal with a new call. Drops and returns the received messages."""
@@ -405,7 +422,7 @@ class Attempt:
         taken = activation.journal.taken | {
             one.number
             for one in messages
-            if one.name == ENDED or questions.belongs_to_question(one)
+            if one.name == ENDED or questions.belongs_to_question(one.name)
         }
         try:
             await self._world.replace(call, taken)

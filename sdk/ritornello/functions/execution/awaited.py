@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from ritornello.core.frames import Linked
 from ritornello.errors import RunParked, SessionNotFound
-from ritornello.functions.core.records import Record
 from ritornello.functions.execution.children import Awaited, Children
-from ritornello.functions.values.final import Raised
+from ritornello.functions.values.final import raised_of
+from ritornello.runs.records import Record
 
 _RECORD_BYTES = 900_000  # leaves room for other fields: a record can have up to 1 MiB
 
@@ -126,7 +126,7 @@ class Page(Awaited):
             try:
                 found = [await run.read_in(self._found[run])]
             except (RunParked, SessionNotFound) as error:
-                found = msgspec.to_builtins(Raised.of(error))
+                found = msgspec.to_builtins(raised_of(error))
             data = msgspec.json.encode(found)
             size_bytes += len(data) + 1
             if results and size_bytes > _RECORD_BYTES:

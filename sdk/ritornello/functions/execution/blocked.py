@@ -14,8 +14,8 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 from ritornello.functions.core.interruptions import follows_cancel
-from ritornello.functions.core.records import IO
 from ritornello.functions.core.waits import Outside
+from ritornello.runs.records import IO
 
 _LIBRARIES = ("asyncio", "anyio", "contextlib", "ritornello.")
 _OF_ANYIO = frozenset(("acquire", "acquire_on_behalf_of", "wait", "receive", "send"))

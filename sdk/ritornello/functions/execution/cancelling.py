@@ -13,11 +13,11 @@ from functools import partial
 from typing import Any
 
 from ritornello.functions.core.interruptions import Cancelled, found_in
-from ritornello.functions.core.records import Record
 from ritornello.functions.execution.activation import Activation, Task
 from ritornello.functions.execution.blocked import cleans_up, handles_cancel, is_in_wait
 from ritornello.functions.execution.losses import callers
 from ritornello.functions.execution.unread import Unread
+from ritornello.runs.records import Record
 
 _TIMEOUTS = ("asyncio.timeouts", "anyio.", "async_timeout")
 _SKIPPED = (

@@ -14,13 +14,13 @@ from ritornello.core.frames import Linked
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
 from ritornello.functions.core.journal import is_same_cluster
 from ritornello.functions.core.order import Order
-from ritornello.functions.core.records import ENDED, Alarm, Record
 from ritornello.functions.core.waits import Look, State, Wait
 from ritornello.functions.definition import Definition
-from ritornello.functions.values.final import Raised
+from ritornello.functions.values.final import raised_of
 from ritornello.functions.world.interface import World
 from ritornello.functions.world.others import state_of
 from ritornello.models import SessionMessage
+from ritornello.runs.records import ENDED, Alarm, Record
 
 PAGE = 1_000  # the cluster's limit for the targets of a `link`
 
@@ -61,7 +61,7 @@ class Awaited(ABC):
     def late(self, record: Record) -> Record:
         """The event after the timeout."""
         error = DeadlineExceeded(f"{self.text} did not end before the timeout")
-        return replace(record, error=Raised.of(error))
+        return replace(record, error=raised_of(error))
 
 
 class Children:
@@ -175,7 +175,7 @@ class Children:
         try:
             event = await with_result(wait.record, await value(), Any, took_ms)
         except (RunParked, SessionNotFound) as error:
-            event = replace(wait.record, error=Raised.of(error), took=took_ms)
+            event = replace(wait.record, error=raised_of(error), took=took_ms)
         awaited.wait = None
         self._order.ended(
             wait,

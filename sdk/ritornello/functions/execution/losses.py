@@ -11,9 +11,9 @@ from inspect import CO_COROUTINE
 from pathlib import Path
 from types import FrameType
 
-from ritornello.functions.core.records import Record
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.values.mutations import Contents, contents_of, is_argument
+from ritornello.runs.records import Record
 
 _PACKAGE = str(Path(__file__).parents[2])
 _ASYNCIO = str(Path(asyncio.__file__).parent)

@@ -16,8 +16,6 @@ from msgspec.structs import replace
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.core.interruptions import Cancelled
-from ritornello.functions.core.journal import call_key
-from ritornello.functions.core.records import Call, Record
 from ritornello.functions.core.waits import For, State, Wait
 from ritornello.functions.execution.activation import Activation, Task, Work, not_stored
 from ritornello.functions.execution.cancelling import warn_if_clean_up
@@ -27,6 +25,7 @@ from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.copies import edits_in
 from ritornello.functions.values.encoding import check_kind, decode, type_of_answer
+from ritornello.functions.values.final import error_of
 from ritornello.functions.values.kinds import fault_of
 from ritornello.functions.values.mutations import (
     Contents,
@@ -35,7 +34,9 @@ from ritornello.functions.values.mutations import (
     is_argument,
     reachable_by,
 )
-from ritornello.functions.world.large import reference_in
+from ritornello.runs.checksums import call_key
+from ritornello.runs.records import Call, Record
+from ritornello.runs.values import reference_in
 from ritornello.times import seconds_of
 from ritornello.verdicts import Park
 
@@ -147,7 +148,7 @@ def _result_of(
         activation.stop(not_stored(record))
     if record.error is not None:
         try:
-            error = record.error.error(final)
+            error = error_of(record.error, final)
         except LookupError:
             why = f"raised {record.error.types[0]}, which `final` no longer includes"
             activation.stop(Park(f"the step {record.step} {why}"))

@@ -21,7 +21,6 @@ from zlib import crc32
 from ritornello.errors import RitornelloError
 from ritornello.functions.core.interruptions import Cancelled, follows_cancel
 from ritornello.functions.core.journal import Journal
-from ritornello.functions.core.records import IO, Record
 from ritornello.functions.core.waits import For, Outside, State, Stop, Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution import numbering
@@ -41,6 +40,7 @@ from ritornello.functions.execution.threaded import THREADS_PER_RUN, InThread, l
 from ritornello.functions.execution.timers import Timers
 from ritornello.functions.execution.unread import Unread
 from ritornello.functions.world.interface import World
+from ritornello.runs.records import IO, Record
 from ritornello.verdicts import Park
 
 _BLOCKED_S = 1.0  # steps that block the event loop for longer get a warning

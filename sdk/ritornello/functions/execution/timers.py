@@ -15,10 +15,10 @@ from math import ceil, isfinite, ulp
 from types import FrameType
 from typing import Any, NamedTuple
 
-from ritornello.functions.core.records import Alarm
 from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.execution.activation import Activation, Task
 from ritornello.functions.execution.numbering import enter_wait_for
+from ritornello.runs.records import Alarm
 
 # The kind of a timer, by the module of its callback
 _KINDS = {

@@ -11,7 +11,7 @@ from ritornello.errors import Outcome, StepFailed
 from ritornello.fields import Seconds
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.values.final import summary_of
-from ritornello.lines import one_line
+from ritornello.runs.lines import one_line
 from ritornello.times import duration_of
 from ritornello.verdicts import Park
 

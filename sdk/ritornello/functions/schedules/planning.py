@@ -18,11 +18,11 @@ from ritornello.core.frames import Message
 from ritornello.core.requests import Request
 from ritornello.errors import RequestError, RitornelloError, SessionNotFound, TxnAborted
 from ritornello.functions.core.journal import Journal
-from ritornello.functions.core.records import Call
 from ritornello.functions.definition import Definition
-from ritornello.functions.schedules.times import HAND_BACK_S, HANDED_BACK, KEY, Schedule
-from ritornello.lines import one_line
+from ritornello.functions.schedules.times import HAND_BACK_S, Schedule
 from ritornello.models import SessionView, ThemeView
+from ritornello.runs.lines import one_line
+from ritornello.runs.records import HANDED_BACK, SCHEDULE, Call
 
 _log = logging.getLogger("ritornello.functions")
 
@@ -111,7 +111,7 @@ async def _fetch(
 
 
 async def _read(core: Core, definition: Definition) -> SessionView | None:
-    get = Calls(core.options).get((definition.theme, KEY), stale=False, timeout=_TIMEOUT_S)
+    get = Calls(core.options).get((definition.theme, SCHEDULE), stale=False, timeout=_TIMEOUT_S)
     with suppress(SessionNotFound):
         return (await _ask(core, get)).session
     return None
@@ -123,7 +123,7 @@ async def _create(core: Core, definition: Definition, at_ms: int, after_ms: int)
     fields = calls.new(
         definition.theme,
         msgspec.json.encode(Call(definition.name, at=at_ms)),
-        key=KEY,
+        key=SCHEDULE,
         priority=None,
         after=max(after_ms, 0) / 1000,
         on_conflict="return_existing",
@@ -147,14 +147,14 @@ async def _correct(
             definition.name,
             one_line(view.history[-1].reason),
             definition.name,
-            KEY,
+            SCHEDULE,
         )
     elif call.at is None and is_first:
         _log.error(
             "the schedule of %s is not planned, because another run has the key %s: end that "
             "run, and then restart a worker",
             definition.name,
-            KEY,
+            SCHEDULE,
         )
     if view.phase != "stored" or len(view.chunks) > 1 or call.at is None:
         return  # the run has begun, or was started by hand

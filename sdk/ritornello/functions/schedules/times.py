@@ -24,8 +24,6 @@ from ritornello.times import duration_of
 
 Missed = Literal["once", "skip"]
 
-KEY = "schedule"
-HANDED_BACK = "it waits for a worker that has its schedule"
 HAND_BACK_S = 600  # so long does a schedule outlast the last worker that has it
 
 _EVERY_MIN_S = 1.0

@@ -12,7 +12,8 @@ from typing import Any
 
 import msgspec
 
-from ritornello.lines import one_line
+from ritornello.runs.lines import error_line
+from ritornello.runs.records import Raised
 
 Final = type[Exception] | tuple[type[Exception], ...]
 
@@ -22,69 +23,63 @@ _MARK = "_ritornello_final"
 _NO_JSON = (msgspec.MsgspecError, TypeError, ValueError, RecursionError)
 
 
-class Raised(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The record of an error."""
-
-    types: list[str]  # class and base classes: another worker may know only a base class
-    text: str
-    args: list[Any] = []
-    vars: dict[str, Any] = {}
-
-    @classmethod
-    def of(cls, error: Exception) -> "Raised":
-        """Record an error of a step, without attributes that are too large or not JSON."""
-        text = _text(error)
-        args, kept = [text], dict[str, Any]()
+def raised_of(error: Exception) -> Raised:
+    """Record an error of a step, without attributes that are too large or not JSON."""
+    text = _text(error)
+    args, kept = [text], dict[str, Any]()
+    with suppress(*_NO_JSON):
+        args = _plain([*error.args])
+    size = len(msgspec.json.encode((text, args)))
+    members = {name: getattr(error, name, None) for name in _members(type(error))}
+    found = {name: one for name, one in members.items() if one is not None}
+    for name, one in {**vars(error), **found}.items():
         with suppress(*_NO_JSON):
-            args = _plain([*error.args])
-        size = len(msgspec.json.encode((text, args)))
-        members = {name: getattr(error, name, None) for name in _members(type(error))}
-        found = {name: one for name, one in members.items() if one is not None}
-        for name, one in {**vars(error), **found}.items():
-            with suppress(*_NO_JSON):
-                plain = _plain({name: one})
-                size += len(msgspec.json.encode(plain))
-                if size <= _RECORD_BYTES:
-                    kept |= plain
-        return cls(_names(type(error)), text, args, kept)
+            plain = _plain({name: one})
+            size += len(msgspec.json.encode(plain))
+            if size <= _RECORD_BYTES:
+                kept |= plain
+    return Raised(_names(type(error)), text, args, kept)
 
-    def error(self, final: Final) -> Exception:
-        """Recreate the error. Raises LookupError if `final` does not include its type."""
-        known: dict[str, type[Exception]] = {}
-        types = [*checked(final)]
-        while types:
-            found = types.pop()
-            name = _name(found)
-            # A subclass can have the name of its base class, as those that `_made` creates.
-            if name not in known or _names(found) == self.types != _names(known[name]):
-                known[name] = found
-            types += found.__subclasses__()
-        for name in self.types:
-            if name in known:
-                with suppress(Exception):  # fails for some classes, such as `ExceptionGroup`
-                    return self._made(known[name])
-        raise LookupError(self.types[0])
 
-    def _made(self, kind: type[Exception]) -> Exception:
-        """Create an error of this type with the same text, without calling `__init__`."""
-        error = self._filled(kind)
-        if _text(error) == self.text:
-            return error
-        own = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
-        return self._filled(type(kind.__name__, (kind,), {**own, "__str__": lambda _: self.text}))
+def error_of(raised: Raised, final: Final) -> Exception:
+    """Recreate the error. Raises LookupError if `final` does not include its type."""
+    known: dict[str, type[Exception]] = {}
+    types = [*checked(final)]
+    while types:
+        found = types.pop()
+        name = _name(found)
+        # A subclass can have the name of its base class, as those that `_made` creates.
+        if name not in known or _names(found) == raised.types != _names(known[name]):
+            known[name] = found
+        types += found.__subclasses__()
+    for name in raised.types:
+        if name in known:
+            with suppress(Exception):  # fails for some classes, such as `ExceptionGroup`
+                return _made(raised, known[name])
+    raise LookupError(raised.types[0])
 
-    def _filled(self, kind: type[Exception]) -> Exception:
-        error = kind.__new__(kind, *self.args)
-        # `OSError.__new__` does not set `args`. A frozen dataclass refuses a plain assignment.
-        BaseException.__setattr__(error, "args", tuple(self.args))
-        members = _members(kind)
-        for name, one in self.vars.items():
-            if name in members:
-                with suppress(AttributeError, TypeError):  # the attribute refuses this value
-                    BaseException.__setattr__(error, name, one)
-            else:
-                vars(error)[name] = one
+
+def _made(raised: Raised, kind: type[Exception]) -> Exception:
+    """Create an error of this type with the same text, without calling `__init__`."""
+    error = _filled(raised, kind)
+    if _text(error) == raised.text:
         return error
+    own = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
+    return _filled(raised, type(kind.__name__, (kind,), {**own, "__str__": lambda _: raised.text}))
+
+
+def _filled(raised: Raised, kind: type[Exception]) -> Exception:
+    error = kind.__new__(kind, *raised.args)
+    # `OSError.__new__` does not set `args`. A frozen dataclass refuses a plain assignment.
+    BaseException.__setattr__(error, "args", tuple(raised.args))
+    members = _members(kind)
+    for name, one in raised.vars.items():
+        if name in members:
+            with suppress(AttributeError, TypeError):  # the attribute refuses this value
+                BaseException.__setattr__(error, name, one)
+        else:
+            vars(error)[name] = one
+    return error
 
 
 def checked(final: Any) -> tuple[type[Exception], ...]:  # noqa: ANN401 - to be checked
@@ -113,15 +108,10 @@ def first_error(error: Exception) -> Exception:
     return error
 
 
-def summary_of(error: Exception | Raised) -> str:
+def summary_of(error: Exception) -> str:
     """Describe an error in one line: its type, and the first line of its text."""
-    if isinstance(error, Raised):
-        name, text = error.types[0].rpartition(".")[2], error.text
-    else:
-        error = first_error(error)
-        name, text = type(error).__qualname__, _text(error)
-    line = text.strip().partition("\n")[0].rstrip()
-    return one_line(f"{name}: {line}" if line else name)
+    error = first_error(error)
+    return error_line(type(error).__qualname__, _text(error))
 
 
 def _name(kind: type) -> str:

@@ -2,27 +2,12 @@
 
 from codecs import BOM_UTF8
 from contextlib import suppress
-from itertools import accumulate
 from typing import Any
 
 import msgspec
 
 from ritornello.functions.values.encoding import NotKept, encode
-
-# Where Python itself gives up depends on its version and on the stack, so a replay could differ.
-DEPTH_MAX = 500
-
-_OTHERS = bytes(set(range(256)).difference(b'[]{}"'))
-_STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes: 1 and -1
-
-
-def is_too_deep(data: bytes) -> bool:
-    """Whether data begins like JSON, and opens more than `DEPTH_MAX` lists and objects at once."""
-    if len(data) <= DEPTH_MAX or data.removeprefix(BOM_UTF8).lstrip()[:1] not in {b"[", b"{"}:
-        return False
-    signs = data.replace(b"\\\\", b"").replace(b'\\"', b"").translate(_STEPS, _OTHERS)
-    steps = b"".join(signs.split(b'"')[::2])  # outside of texts
-    return len(steps) > DEPTH_MAX and max(accumulate(memoryview(steps).cast("b"))) > DEPTH_MAX
+from ritornello.runs.values import DEPTH_MAX, is_too_deep
 
 
 def too_deep(what: str) -> str:

@@ -13,7 +13,7 @@ import msgspec
 
 from ritornello.functions.definition import Definition
 from ritornello.functions.values.encoding import types_of
-from ritornello.lines import one_line
+from ritornello.runs.lines import one_line
 
 _DOC_CHARS = 500
 _SCHEMA_BYTES = 32_000  # half of the cluster's limit for a declaration

@@ -26,7 +26,7 @@ from ritornello.functions.schedules.planning import Planned, check_plan, plan_fi
 from ritornello.functions.schedules.times import Plans, Schedule
 from ritornello.functions.working.declaration import declaration_of
 from ritornello.functions.working.limits import TOO_OLD
-from ritornello.lines import one_line
+from ritornello.runs.lines import one_line
 
 _log = logging.getLogger("ritornello.functions")
 

@@ -8,7 +8,6 @@ from ritornello.core.clock import now_s
 from ritornello.core.frames import Linked
 from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
-from ritornello.functions.core.records import Record, encoded, format_of, is_progress
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.world.interface import Refusal, World
 from ritornello.functions.world.output import Emitter
@@ -16,6 +15,7 @@ from ritornello.functions.world.slow import slow_steps
 from ritornello.handlers import WorkerBase
 from ritornello.held import HeldSession
 from ritornello.models import SessionMessage
+from ritornello.runs.records import Record, encoded, format_of, is_progress
 from ritornello.verdicts import Park, Verdict
 
 # Timeout for writing a record. It is long, because a step whose record is not written is repeated.

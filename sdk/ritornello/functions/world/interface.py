@@ -8,11 +8,11 @@ from ritornello.core.frames import Linked
 from ritornello.core.levels import NEWEST_LEVEL
 from ritornello.errors import BadRequest, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
-from ritornello.functions.core.failures import failures_in_a_row
-from ritornello.functions.core.records import Record
 from ritornello.functions.core.waits import Pace, Wait
 from ritornello.functions.world.others import cancel_open
 from ritornello.models import SessionMessage, SessionView
+from ritornello.runs.failures import failures_in_a_row
+from ritornello.runs.records import Record
 from ritornello.verdicts import Store, Verdict
 
 

@@ -30,6 +30,8 @@ from ritornello.fields import Fields
 from ritornello.functions.views import StepView, steps_of
 from ritornello.models import SessionView
 from ritornello.names import theme_name, theme_number
+from ritornello.runs.records import KEPT_STEPS
+from ritornello.runs.status import OpenRun
 
 _VALUES_BYTES = 1_000_000  # of all values of a run; one of this size still fits into a chunk
 _PAGE_BYTES = 500_000  # unless the page has only one entry
@@ -40,7 +42,7 @@ _log = logging.getLogger("ritornello.functions")
 
 def theme_of_steps(name: str) -> int:
     """Return the theme for the steps of a function. Raises ValueError if the name is too long."""
-    return theme_number(f"steps.{name}")
+    return theme_number(KEPT_STEPS + name)
 
 
 async def keep_steps(client: Any, name: str, id: str, keep_s: float, now_ms: int) -> None:  # noqa: ANN401 - of either front
@@ -49,7 +51,7 @@ async def keep_steps(client: Any, name: str, id: str, keep_s: float, now_ms: int
     try:
         view = await Client.get(client, id)
         # Use the current time, because a sleep may have ended after the last change of the run.
-        steps = _fitted(steps_of(replace(view, updated_ms=now_ms)))
+        steps = _fitted(steps_of(OpenRun.of(replace(view, updated_ms=now_ms))))
         for number, page in _pages(steps):
             key = _key(id, number)
             try:
@@ -130,9 +132,7 @@ async def _read(client: Any, theme: int, id: str) -> tuple[list[StepView], list[
 
 
 async def read_steps(client: Any, view: SessionView) -> list[StepView]:  # noqa: ANN401 - of either front
-    """Read the steps of a run. Empty if the run has returned and its steps were not kept."""
-    if view.phase != "done":
-        return steps_of(view)
+    """Read the steps of a run that has returned. Empty if they were not kept."""
     name = view.theme_name or theme_name(view.theme) or str(view.theme)
     try:
         return (await _read(client, theme_of_steps(name), view.id))[0]

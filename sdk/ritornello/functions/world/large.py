@@ -20,15 +20,15 @@ from msgspec.structs import replace
 
 from ritornello.client import Client
 from ritornello.errors import LargeValueMissing
-from ritornello.functions.core.records import Call
 from ritornello.functions.world.others import read_all
 from ritornello.functions.world.stores import Store
+from ritornello.runs.records import Call
+from ritornello.runs.values import LARGE
 
 LARGE_BYTES = 1_000_000  # a little less than the limit of a chunk, which also has other fields
 ADVICE = "name a store for large values, with App(large_values=...)"
-_PREFIX = "ritornello:large:sha256:"
 _HASH = re.compile("[0-9a-f]{64}")
-_REFERENCE = re.compile(f"{_PREFIX}({_HASH.pattern})".encode())
+_REFERENCE = re.compile(f"{LARGE}({_HASH.pattern})".encode())
 _AT_ONCE = 32  # runs to read at a time
 
 Blocking = Callable[[Callable[[], Any]], Awaitable[Any]]
@@ -40,11 +40,6 @@ class Cleaned(NamedTuple):
     used: int
     unused: int  # a later clean-up deletes them
     deleted: int
-
-
-def reference_in(data: bytes) -> str | None:
-    """Return a result or message as text if it is a reference, and otherwise None."""
-    return data.decode() if _REFERENCE.fullmatch(data) else None
 
 
 class LargeValues:
@@ -91,11 +86,11 @@ class LargeValues:
         digest = sha256(data).hexdigest()
         # Also if it exists: a clean-up may be about to delete that copy.
         store.put(f"{self._function}/{digest}", data)
-        return _PREFIX + digest
+        return LARGE + digest
 
     async def get(self, reference: str) -> bytes:
         """Read a value. Raises `LargeValueMissing`, and errors of the store."""
-        digest = reference.removeprefix(_PREFIX)
+        digest = reference.removeprefix(LARGE)
         if self._store is None or not _HASH.fullmatch(digest):
             raise LargeValueMissing(
                 f"a run of {self._function} has a large value, but this app has no store: name "

@@ -14,9 +14,9 @@ from ritornello.errors import (
     SessionNotFound,
     WrongPhase,
 )
-from ritornello.fields import Fields
-from ritornello.functions.core.records import CANCEL
 from ritornello.models import SessionView
+from ritornello.runs.records import CANCEL
+from ritornello.runs.repairs import removal, waking
 
 _PAGE = 500
 _CHANGED = (LeaseLost, RevisionMismatch, WrongPhase)  # the run has changed since it was read
@@ -83,16 +83,9 @@ async def remove_open(client: Client, id: str) -> bool:
     """Remove a run unless it has returned. Returns whether it was removed."""
     while (view := await Client.get(client, id)).phase != "done":
         with suppress(*_CHANGED):
-            await client.ask(_removal_of(view))
+            await client.ask(removal(view))
             return True
     return False
-
-
-def _removal_of(view: SessionView) -> Fields:
-    """The conditions protect the result of a run that has returned since it was read."""
-    if view.phase == "active":
-        return {"op": "remove", "id": view.id, "epoch": view.epoch}
-    return {"op": "remove", "id": view.id, "if_revision": view.revision}
 
 
 async def ask_to_cancel(client: Client, id: str) -> None:
@@ -105,10 +98,8 @@ async def ask_to_cancel(client: Client, id: str) -> None:
     # The message wakes only sleeping and waiting runs. Make a failed or postponed run due, too.
     with suppress(RevisionMismatch, SessionNotFound, WrongPhase):  # a worker has taken it
         view = await Client.get(client, id)
-        if view.phase == "parked":
-            await Client.unpark(client, id, if_revision=view.revision)
-        elif view.phase == "stored":
-            await Client.store(client, id, if_revision=view.revision)
+        if view.phase in {"parked", "stored"}:
+            await client.ask(waking(view))
 
 
 async def cancel_open(client: Client, ids: Sequence[str], *, asks: bool) -> None:
@@ -128,7 +119,7 @@ async def cancel_these(client: Client, found: Sequence[SessionView], *, asks: bo
                 await ask_to_cancel(client, one.id)
                 count += 1
         return count
-    changes = [_removal_of(one) for one in found]
+    changes = [removal(one) for one in found]
     for one, answer in zip(found, await client.ask_all(changes), strict=True):
         with suppress(SessionNotFound):
             if isinstance(answer, _CHANGED):

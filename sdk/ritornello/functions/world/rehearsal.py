@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from typing import Any, Protocol
 
 from ritornello.core.clock import now_s
-from ritornello.functions.core.records import Record
 from ritornello.functions.core.waits import Pace
 from ritornello.functions.world.cluster import ClusterWorld
 from ritornello.functions.world.interface import Interrupted, Refusal, World
 from ritornello.handlers import WorkerBase
 from ritornello.held import HeldSession
+from ritornello.runs.records import Record
 from ritornello.verdicts import Store
 
 _LOCAL = re.compile(r"https?://(localhost|127\.[0-9.]+|\[::1\])(:|/|$)", re.IGNORECASE)

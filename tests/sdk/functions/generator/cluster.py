@@ -7,8 +7,8 @@ from typing import Any
 from ritornello.core.frames import Linked, Message, Result
 from ritornello.core.requests import Request
 from ritornello.errors import request_error
-from ritornello.functions.core.records import ENDED
 from ritornello.models import Cause, SessionMessage, SessionView
+from ritornello.runs.records import ENDED
 from ritornello.verdicts import Finish, Park, Store, Verdict
 from tests.sdk.functions.generator.clock import Clock, Wrong
 

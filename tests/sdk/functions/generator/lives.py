@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ritornello.core.frames import Linked, Message
 from ritornello.core.requests import Request
-from ritornello.functions.core.records import CANCEL, Record, encoded
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.world.interface import World
 from ritornello.models import SessionMessage
+from ritornello.runs.records import CANCEL, Record, encoded
 from ritornello.verdicts import Store, Verdict
 from tests.sdk.functions.generator.cluster import Session
 

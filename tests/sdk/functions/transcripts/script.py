@@ -4,7 +4,6 @@ import msgspec
 
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.core.order import Order
-from ritornello.functions.core.records import CANCEL, Record, encoded
 from ritornello.functions.core.waits import (
     Asleep,
     Begin,
@@ -20,6 +19,7 @@ from ritornello.functions.core.waits import (
     Write,
 )
 from ritornello.models import SessionMessage
+from ritornello.runs.records import CANCEL, Record, encoded
 from ritornello.times import duration_of
 from ritornello.verdicts import Store
 

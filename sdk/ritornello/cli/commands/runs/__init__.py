@@ -2,9 +2,7 @@
 
 import click
 
-from ritornello.cli.commands.runs.calls import cancel, result, send, start
-from ritornello.cli.commands.runs.lists import list_runs
-from ritornello.cli.commands.runs.repairs import follow, forget, rewind, show
+from ritornello.cli.commands.runs import calls, lists, repairs, show
 
 
 @click.group()
@@ -20,5 +18,10 @@ def runs() -> None:
     """
 
 
-for _command in (list_runs, start, result, send, cancel, show, follow, rewind, forget):
+runs.add_command(lists.list_runs)
+for _command in (calls.start, calls.result, calls.send, show.show, show.follow):
+    runs.add_command(_command)
+for _command in (repairs.unpark, repairs.bring_forward, repairs.rewind, repairs.forget):
+    runs.add_command(_command)
+for _command in (repairs.cancel, repairs.delete):
     runs.add_command(_command)

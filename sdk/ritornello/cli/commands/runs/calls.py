@@ -1,9 +1,8 @@
-"""Commands for callers of functions: start a run, wait for it, send it a message, cancel it."""
+"""Commands for callers of functions: start a run, wait for it, and send it a message."""
 
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from math import inf
 from pathlib import Path
 from typing import Any
@@ -14,10 +13,17 @@ from msgspec import Raw
 
 from ritornello import errors
 from ritornello.cli import output
-from ritornello.cli.calling import Seconds, confirm, function_name, say_done, utf8, with_client
-from ritornello.cli.commands.runs.routes import Run, call, find, in_one_line, parsed, segment
+from ritornello.cli.calling import Seconds, function_name, say_done, utf8
 from ritornello.cli.commands.runs.values import arguments_of, value_of
-from ritornello.sync import Client
+from ritornello.cli.routes import about, in_one_line, tell, with_routes
+from ritornello.functions.calling.routes import (
+    Answer,
+    Routes,
+    parsed,
+    path_of,
+    segment,
+)
+from ritornello.sync.front import run
 
 _POLL_S = 5.0  # the client gives up on a node that is silent for 8 s
 _FAILED, _NOT_NOW = 1, 4  # exit statuses
@@ -27,17 +33,6 @@ end_option = click.option(
     callback=utf8,
     help="An earlier round of a schedule or a restarted run: its `end` in `runs list`.",
 )
-
-
-@contextmanager
-def _about(name: str) -> Iterator[None]:
-    """Add the name of the run to errors."""
-    try:
-        yield
-    except errors.RequestError as error:
-        is_missing = error.code == "session_not_found"
-        error.detail = f"{output.plain(name)}: {'no such run' if is_missing else error.detail}"
-        raise
 
 
 @click.command()
@@ -62,9 +57,9 @@ def _about(name: str) -> Iterator[None]:
     help="Wait this long for the result, and print it like `runs result`.",
 )
 @click.option("--no-check", is_flag=True, help="Start even if the arguments fit no worker.")
-@with_client
+@with_routes
 def start(
-    client: Client,
+    routes: Routes,
     *,
     function: str,
     words: tuple[str, ...],
@@ -87,19 +82,19 @@ def start(
     path = f"/v1/functions/{function}"
     declaration: dict[str, Any] = {}
     with suppress(errors.SessionNotFound):
-        declaration = call(client, path, dict[str, Any])["declaration"]
+        declaration = run(routes.get(path, dict[str, Any]))["declaration"]
     fields = arguments_of(words, keywords, declaration)
     fields |= {name: value for name, value in options.items() if value is not None}
     if no_check:
         fields["check"] = False
-    answer = call(client, f"{path}/runs", Raw, body=msgspec.json.encode(fields))
-    found = parsed(answer, Run)
+    answer = run(routes.post(f"{path}/runs", Raw, msgspec.json.encode(fields)))
+    found = parsed(answer, Answer)
     if found.note:
-        output.note(f"ritornello: {output.plain(found.note)}")
+        tell(found.note)
     if wait_s is not None:
         if not found.created:
-            output.note(f"ritornello: run {found.id} has this key already")
-        _say_result(client, found.id, None, wait_s, is_json=is_json)
+            tell(f"run {found.id} has this key already")
+        _say_result(routes, found.id, None, wait_s, is_json=is_json)
     elif is_json:
         output.say_json(in_one_line(answer))
     else:
@@ -110,9 +105,9 @@ def start(
 @click.argument("name", metavar="RUN", callback=utf8)
 @click.option("--wait", "wait_s", type=Seconds(min=0), help="Wait at most this long.")
 @end_option
-@with_client
+@with_routes
 def result(
-    client: Client, *, name: str, wait_s: float | None, end: str | None, is_json: bool
+    routes: Routes, *, name: str, wait_s: float | None, end: str | None, is_json: bool
 ) -> None:
     """Wait until a run has returned, and print its result.
 
@@ -125,36 +120,37 @@ def result(
       ritornello runs result ship/order-1
       ritornello runs result ship/order-1 --wait 20
     """
-    with _about(name):
-        id = find(client, name)
-        _say_result(client, id, end, inf if wait_s is None else wait_s, is_json=is_json)
+    with about(routes, name) as id:
+        _say_result(routes, id, end, inf if wait_s is None else wait_s, is_json=is_json)
 
 
-def _say_result(client: Client, id: str, end: str | None, wait_s: float, *, is_json: bool) -> None:
+def _say_result(routes: Routes, id: str, end: str | None, wait_s: float, *, is_json: bool) -> None:
     end_s, told = time.monotonic() + wait_s, ""
     while True:
         poll_s = min(max(end_s - time.monotonic(), 0), _POLL_S)
         query = {"wait": f"{poll_s:.3f}"} if end is None else {"end": end}
-        answer = call(client, f"/v1/runs/{segment(id)}", Raw, query, wait_s=poll_s)
-        found = parsed(answer, Run)
-        if found.ended_ms is not None or found.phase == "parked" or time.monotonic() >= end_s:
+        answer = run(routes.get(path_of(id), Raw, query, poll_s))
+        found = parsed(answer, Answer)
+        if found.ended_ms or found.phase == "parked" or time.monotonic() >= end_s:
             break
-        if found.phase == "failing" and found.error != told:  # its retries can take hours
+        if (
+            found.phase == "failing" and found.error and found.error != told
+        ):  # its retries can take hours
             told = found.error
-            output.note(f"ritornello: still waiting: {output.plain(found.summary)}")
+            tell(f"still waiting: {found.summary}")
     if is_json:
         output.say_json(in_one_line(answer))
-    elif bytes(found.result).startswith(b'"'):
+    elif found.result and bytes(found.result).startswith(b'"'):
         text = parsed(found.result, str)
         output.write(text if text.endswith("\n") else text + "\n")
     elif found.result:
         output.say_json(in_one_line(found.result))
     if not found.result:
-        output.note(f"ritornello: run {found.id}: {output.plain(_why_no_result(found))}")
-        click.get_current_context().exit(_NOT_NOW if found.ended_ms is None else _FAILED)
+        tell(f"run {found.id}: {_why_no_result(found)}")
+        click.get_current_context().exit(_FAILED if found.ended_ms else _NOT_NOW)
 
 
-def _why_no_result(found: Run) -> str:
+def _why_no_result(found: Answer) -> str:
     if found.result_reference:
         return "its result is a large value: read it with the Python client, from your store"
     if found.phase == "returned":
@@ -171,9 +167,9 @@ def _why_no_result(found: Run) -> str:
     type=click.Path(exists=True, dir_okay=False, allow_dash=True),
     help="A file with the message, which is sent unchanged; - is standard input.",
 )
-@with_client
+@with_routes
 def send(
-    client: Client, *, name: str, message: str, word: str | None, file: str | None, is_json: bool
+    routes: Routes, *, name: str, message: str, word: str | None, file: str | None, is_json: bool
 ) -> None:
     """Send a message to a run, for its `app.receive(NAME)`.
 
@@ -190,51 +186,10 @@ def send(
         body = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
     else:
         raise click.UsageError("give a VALUE or --file, not both")
-    with _about(name):
-        path = f"/v1/runs/{segment(find(client, name))}/messages/{segment(message)}"
-        answer = call(client, path, dict[str, Any], body=body)
+    with about(routes, name) as id:
+        path = f"{path_of(id)}/messages/{segment(message)}"
+        answer = run(routes.post(path, dict[str, Any], body))
     if is_json:
         output.say_json({"session": name, "done": "sent", **answer})
     else:
         say_done(name, "sent", is_json=False)
-
-
-@click.command()
-@click.argument("name", metavar="RUN", callback=utf8)
-@click.option("--undo", is_flag=True, help="Ask the run to undo its steps.")
-@click.option("--force", is_flag=True, help="Remove the run at once, without its undo steps.")
-@click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
-@with_client
-def cancel(
-    client: Client, *, name: str, undo: bool, force: bool, is_sure: bool, is_json: bool
-) -> None:
-    """Cancel a run. If its function has `undo`, the run first undoes its steps.
-
-    If no worker has declared the function, choose --undo or --force. On a terminal, the command
-    asks for confirmation.
-
-    \b
-    Example:
-      ritornello runs cancel ship/order-1
-    """
-    if undo and force:
-        raise click.UsageError("give --undo or --force, not both")
-    fields = {"undo": True} if undo else {"force": True} if force else {}
-    with _about(name):
-        path = f"/v1/runs/{segment(find(client, name))}"
-        if not is_sure and sys.stdin.isatty():
-            found = call(client, path, Run)
-            what = f"run {found.id} of {found.function}, key {found.key or '-'} ({found.phase})"
-            confirm(f"Cancel {output.plain(what)}?", is_sure=False)
-        try:
-            answer = call(
-                client, f"{path}/cancel", dict[str, Any], body=msgspec.json.encode(fields)
-            )
-        except errors.BadRequest as error:
-            if error.code != "undo_unknown":
-                raise
-            raise click.UsageError(
-                "no worker has declared the function, so it may have undo steps: add --undo to "
-                "run them, or --force to remove the run at once"
-            ) from error
-    say_done(name, "undoing" if answer["undoes"] else "cancelled", is_json=is_json)

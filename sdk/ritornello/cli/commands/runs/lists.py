@@ -1,17 +1,24 @@
 """The command that lists open and ended runs."""
 
 from collections.abc import Iterator
+from typing import get_args
 
 import click
 from msgspec import Raw
 
 from ritornello.cli import output
-from ritornello.cli.calling import function_name, utf8, with_client
-from ritornello.cli.commands.runs.routes import NoHistoryError, Run, in_one_line, listed, parsed
-from ritornello.sync import Client
+from ritornello.cli.calling import function_name, utf8
+from ritornello.cli.routes import in_one_line, tell, with_routes
+from ritornello.errors import RequestError
+from ritornello.functions.calling.lists import queries_of
+from ritornello.functions.calling.routes import (
+    Answer,
+    Routes,
+    parsed,
+)
+from ritornello.runs.answers import RunPhase
+from ritornello.sync.front import iterated
 
-_OPEN = ("planned", "ready", "running", "sleeping", "waiting", "failing", "parked")
-_ENDED = ("returned", "cancelled", "restarted", "failed", "skipped", "unknown")
 _COLUMNS = ("id", "function", "key", "phase", "failures", "created", "ended", "end", "status")
 _PAGE_MAX = 1000
 
@@ -21,7 +28,7 @@ _PAGE_MAX = 1000
 @click.option("--open", "is_open", is_flag=True, help="Only open runs.")
 @click.option("--ended", "is_ended", is_flag=True, help="Only ended runs.")
 @click.option("--failed", is_flag=True, help="Only runs that had a failure.")
-@click.option("--phase", type=click.Choice([*_OPEN, *_ENDED]))
+@click.option("--phase", type=click.Choice(get_args(RunPhase)))
 @click.option("--key", callback=utf8, help="Only runs with this key.")
 @click.option("--group", callback=utf8, help="Only runs of this group.")
 @click.option("--parent", metavar="ID", callback=utf8, help="Only runs that this run has started.")
@@ -40,9 +47,9 @@ _PAGE_MAX = 1000
     show_default=True,
     help="Maximum number of open runs, and of ended runs.",
 )
-@with_client
+@with_routes
 def list_runs(
-    client: Client,
+    routes: Routes,
     *,
     is_open: bool,
     is_ended: bool,
@@ -58,48 +65,38 @@ def list_runs(
       ritornello runs list --failed --since yesterday
       ritornello runs list ship --open --group customer-2
     """
-    query = {name: value for name, value in filters.items() if value is not None}
-    query["limit"] = str(min(limit + 1, _PAGE_MAX))
-    if failed:
-        query["failed"] = "true"
-    phase = query.get("phase")
-    kinds = [
-        kind
-        for kind, phases, is_asked in (("open", _OPEN, is_open), ("ended", _ENDED, is_ended))
-        if (is_asked or is_open == is_ended) and phase in {None, *phases}
-    ]
-    if not kinds:
-        raise click.UsageError(f"a run that is {phase} is not {'open' if is_open else 'ended'}")
-    found = _each(client, kinds, query, limit)
+    ended = None if is_open == is_ended else is_ended
+    page = str(min(limit + 1, _PAGE_MAX))
+    try:
+        queries = queries_of({**filters, "ended": ended, "failed": failed or None, "limit": page})
+    except ValueError as error:
+        raise click.UsageError(str(error)) from error
+    found = _newest(routes, queries, limit)
     if is_json:
         for one in found:
             output.say_json(in_one_line(one))
     else:
-        output.table(_COLUMNS, (_row(parsed(one, Run)) for one in found))
+        output.table(_COLUMNS, (_row(parsed(one, Answer)) for one in found))
 
 
-def _each(client: Client, kinds: list[str], query: dict[str, str], limit: int) -> Iterator[Raw]:
+def _newest(routes: Routes, queries: dict[str, dict[str, str]], limit: int) -> Iterator[Raw]:
     try:
-        for kind in kinds:
-            yield from _newest(client, kind, query, limit)
-    except NoHistoryError as error:
-        if "open" not in kinds:
+        for kind, query in queries.items():
+            for count, one in enumerate(iterated(routes.listed("/v1/runs", "runs", query))):
+                if count == limit:
+                    tell(f"there are more than {limit} {kind} runs; raise --limit")
+                    break
+                yield one
+    except RequestError as error:
+        if error.code != "no_history" or "open" not in queries:
             raise
-        output.note(f"ritornello: these are only the open runs: {output.plain(error.detail)}")
+        tell(f"these are only the open runs: {error.detail}")
 
 
-def _newest(client: Client, kind: str, query: dict[str, str], limit: int) -> Iterator[Raw]:
-    query = {**query, "ended": "true" if kind == "ended" else "false"}
-    for count, one in enumerate(listed(client, "/v1/runs", "runs", query)):
-        if count == limit:
-            output.note(f"ritornello: there are more than {limit} {kind} runs; raise --limit")
-            return
-        yield one
-
-
-def _row(one: Run) -> tuple[object, ...]:
+def _row(one: Answer) -> tuple[object, ...]:
     status = one.summary
     if one.error and one.error not in status:
         status += f"; its last error was {one.error}"
-    created, ended = output.moment(one.created_ms), output.moment(one.ended_ms)
-    return one.id, one.function, one.key, one.phase, one.failures, created, ended, one.end, status
+    times = output.moment(one.created_ms), output.moment(one.ended_ms or None)
+    names = one.id, one.function, one.key or None
+    return *names, one.phase, one.failures, *times, one.end or None, status

@@ -1,185 +1,38 @@
-"""Commands for runs of functions: show and follow them, rewind them, and drop wrong messages."""
+"""Commands that change runs."""
 
+import sys
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import click
 import msgspec
+from msgspec import UNSET, Raw
 from msgspec.structs import replace
 
+from ritornello import errors
 from ritornello.cli import output
-from ritornello.cli.calling import confirm, say_done, utf8, with_client
-from ritornello.cli.commands.runs import routes as run_routes
-from ritornello.cli.commands.runs.calls import end_option
-from ritornello.cli.commands.sessions import about, target_of
+from ritornello.cli.calling import confirm, say_done, utf8
 from ritornello.cli.parked import Parked, Wanted, chosen, of_theme
+from ritornello.cli.routes import about, with_routes
+from ritornello.client import Client
 from ritornello.errors import SessionNotFound
-from ritornello.functions.calling.repairs import (
-    Repair,
-    entries_before,
-    forgetting,
-    repair,
-    repair_all,
-    rewinding,
+from ritornello.functions.calling.repairs import repair, repair_all
+from ritornello.functions.calling.routes import (
+    Answer,
+    Routes,
+    path_of,
 )
-from ritornello.functions.views import RunView, StepView, status_of
-from ritornello.functions.world.kept_steps import read_steps
-from ritornello.models import Ended, Missed, SessionView
-from ritornello.sync import Client
+from ritornello.models import SessionView
+from ritornello.runs import repairs
+from ritornello.runs.answers import Step
+from ritornello.runs.status import OpenRun
 from ritornello.sync.front import run
 
-_SHOWN_BYTES = 200  # results are cut to this size in a table
 _NAMED_MAX = 5  # maximum of names in a list; the others are only counted
-_KEPT = "a run's result is kept for the `keep` of its function, a day by default"
 _PAGE = 100  # runs that are repaired at a time
-
-
-@contextmanager
-def _about(name: str) -> Iterator[None]:
-    """Add the name of the run to errors."""
-    try:
-        with about(name):
-            try:
-                yield
-            except SessionNotFound as error:
-                error.detail += f" ({_KEPT})"
-                raise
-    except (TypeError, ValueError) as error:
-        raise click.UsageError(f"{output.plain(name)}: {error}") from error
-
-
-@click.command()
-@click.argument("name", metavar="RUN", callback=utf8)
-@end_option
-@with_client
-def show(client: Client, *, name: str, end: str | None, is_json: bool) -> None:
-    """Show what a run waits for, its timeline, and the traceback of its last failure.
-
-    A run that has ended comes from the history, with its arguments and its result.
-
-    \b
-    Example:
-      ritornello runs show ship/order-1
-    """
-    with _about(name):
-        status, steps, more = _read(client, name, end)
-    if is_json:
-        output.say_json({**msgspec.structs.asdict(status), "steps": steps, **more})
-        return
-    output.table(
-        ("id", "key", "phase", "failures", "goes on", "worker", "status"),
-        [
-            (
-                status.id,
-                status.key,
-                status.phase,
-                status.failures,
-                output.moment(status.due_ms),
-                status.worker or None,
-                status.summary,
-            )
-        ],
-    )
-    if steps:
-        columns = ("step", "kind", "name", "began", "took", "worker", "result")
-        output.table(columns, map(_row, steps))
-    if status.messages:
-        rows = [(one.number, one.name, _short(one.data)) for one in status.messages]
-        output.table(("message", "name", "not received yet"), rows)
-    if more:
-        values = ((field, _short(bytes(more[field]))) for field in more if field != "end")
-        output.table(("field", "value"), values)
-    for line in status.trace.splitlines():
-        output.say(output.plain(line))
-
-
-def _read(
-    client: Client, name: str, end: str | None
-) -> tuple[RunView, list[StepView], dict[str, msgspec.Raw]]:
-    """The state of a run, its steps, and what only the history knows."""
-    if end is not None:
-        return run_routes.remembered(client, run_routes.find(client, name), end)
-    try:
-        view = client.get(target_of(name))
-    except SessionNotFound:
-        with suppress(run_routes.OldServerError):
-            return run_routes.remembered(client, run_routes.find(client, name))
-        raise
-    status, steps = status_of(view), run(read_steps(client, view))
-    if view.phase == "done":
-        with suppress(run_routes.OldServerError, SessionNotFound):
-            ended, its_steps, more = run_routes.remembered(client, view.id)
-            if "end" in more:
-                return ended, steps or its_steps, more
-    return status, steps, {}
-
-
-@click.command()
-@click.argument("name", metavar="RUN", callback=utf8)
-@with_client
-def follow(client: Client, *, name: str, is_json: bool) -> None:
-    """Print the live output of a run, until it returns, or is parked or removed.
-
-    Text is printed as it is, and other values as lines of JSON. Standard error says if chunks are
-    missing, or if the run has ended without a result.
-    With --json, each line is {"chunk": ...} or {"missed": ...}.
-
-    \b
-    Example:
-      ritornello runs follow ship/order-1
-    """
-    output.when_unread()
-    is_mid_line = False
-    with _about(name):
-        for chunk in client.follow(target_of(name), ended=True):
-            if isinstance(chunk, Ended):
-                if chunk.how != "done":
-                    output.note(f"ritornello: the run is {chunk.how}")
-            elif is_json:
-                is_missed = isinstance(chunk, Missed)
-                output.say_json({"missed": chunk.count} if is_missed else {"chunk": chunk})
-            elif isinstance(chunk, Missed):
-                output.note(f"ritornello: {chunk}")
-            elif chunk != "":
-                text = chunk
-                if not isinstance(chunk, str):
-                    text = "\n" * is_mid_line + msgspec.json.encode(chunk).decode() + "\n"
-                output.write(text)
-                is_mid_line = not text.endswith("\n")
-    output.write("\n" * is_mid_line)
-
-
-def _row(one: StepView) -> tuple[object, ...]:
-    if one.error:
-        result = one.error
-    elif one.is_left_out:
-        result = "left out: too large to keep"
-    elif one.message is not None:
-        result = f"message {one.message}: {_short(msgspec.json.encode(one.value))}"
-    elif not one.is_over:
-        result = f"until {output.moment(one.until_ms)}" if one.until_ms else "no result yet"
-    elif one.kind == "message":
-        result = "no message in time"
-    elif one.kind not in {"sleep", "patch"}:
-        result = _short(msgspec.json.encode(one.value))
-    else:
-        result = ""
-    return (
-        one.number,
-        one.kind,
-        one.label or one.name or None,
-        output.moment(one.begun_ms),
-        output.duration(one.took_ms),
-        one.worker or None,
-        result or None,
-    )
-
-
-def _short(data: bytes) -> str:
-    return output.text_of(data[:_SHOWN_BYTES])
 
 
 @click.command()
@@ -187,9 +40,9 @@ def _short(data: bytes) -> str:
 @click.option("--to", type=click.IntRange(min=0), help="The last step to keep; 0 for none.")
 @click.option("--before", callback=utf8, metavar="STEP", help="The first step to forget, by name.")
 @of_theme
-@with_client
+@with_routes
 def rewind(
-    client: Client,
+    routes: Routes,
     *,
     name: str | None,
     to: int | None,
@@ -213,22 +66,20 @@ def rewind(
     if (to is None) == (before is None):
         raise click.UsageError("use either --to NUMBER or --before STEP")
 
-    def plan(view: SessionView) -> Repair:
-        return rewinding(view, entries_before(view, before or "") if to is None else to)
-
+    step = before or "" if to is None else to
+    client: Any = routes.client
     wanted = Wanted(reason, older_s)
     match chosen(name, theme, wanted):
         case str(one):
-            with _about(one):
-                target = target_of(one)
-                view = client.get(target)
+            with about(routes, one) as id:
+                view = run(Client.get(client, id))
                 if view.phase != "done":  # for a run that is done, `repair` raises an error
-                    _preview([plan(view)])
+                    _preview(_planned(view, step)[1])
                     confirm("Continue?", is_sure=is_sure)
-                run(repair(client, target, plan))
+                run(repair(client, id, partial(repairs.rewind, to=step)))
             say_done(one, "rewound", is_json=is_json)
         case of:
-            many = _Many(client, plan)
+            many = _Many(client, step)
             names = ("run", "function")
             found = Parked(client, of, wanted, is_sure=is_sure, preview=many.preview, names=names)
             found.change(many.repair, "rewound", is_json=is_json)
@@ -238,40 +89,143 @@ def rewind(
 @click.argument("name", metavar="RUN", callback=utf8)
 @click.argument("message", type=click.IntRange(min=0))
 @click.option("--unpark", is_flag=True, help="If the run is parked, let it continue.")
-@with_client
-def forget(client: Client, *, name: str, message: int, unpark: bool, is_json: bool) -> None:
+@with_routes
+def forget(routes: Routes, *, name: str, message: int, unpark: bool, is_json: bool) -> None:
     """Drop an unwanted message by its number. A run that has received the message is rewound.
 
     \b
     Example:
       ritornello runs forget ship/order-1 0
     """
-    with _about(name):
-        plan = partial(forgetting, message=message, unparks=unpark)
-        run(repair(client, target_of(name), plan))
+    with about(routes, name) as id:
+        run(repair(routes.client, id, partial(repairs.forget, number=message, unparks=unpark)))
     say_done(name, "forgotten", is_json=is_json)
+
+
+@click.command()
+@click.argument("name", metavar="RUN", callback=utf8)
+@with_routes
+def unpark(routes: Routes, *, name: str, is_json: bool) -> None:
+    """Let a parked run continue.
+
+    \b
+    Example:
+      ritornello runs unpark ship/order-1
+    """
+    with about(routes, name) as id:
+        run(routes.post(f"{path_of(id)}/unpark", Raw))
+    say_done(name, "unparked", is_json=is_json)
+
+
+@click.command()
+@click.argument("name", metavar="RUN", callback=utf8)
+@with_routes
+def bring_forward(routes: Routes, *, name: str, is_json: bool) -> None:
+    """Let a run continue now, if it is planned, failing or asleep.
+
+    \b
+    Examples:
+      ritornello runs bring-forward ship/order-1
+      ritornello runs bring-forward report/schedule
+    """
+    with about(routes, name) as id:
+        run(routes.post(f"{path_of(id)}/bring_forward", Raw))
+    say_done(name, "brought forward", is_json=is_json)
+
+
+@click.command()
+@click.argument("name", metavar="RUN", callback=utf8)
+@click.option("--undo", is_flag=True, help="Ask the run to undo its steps.")
+@click.option("--force", is_flag=True, help="Remove the run at once, without its undo steps.")
+@click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
+@with_routes
+def cancel(
+    routes: Routes, *, name: str, undo: bool, force: bool, is_sure: bool, is_json: bool
+) -> None:
+    """Cancel a run. If its function has `undo`, the run first undoes its steps.
+
+    If no worker has declared the function, choose --undo or --force. On a terminal, the command
+    asks for confirmation.
+
+    \b
+    Example:
+      ritornello runs cancel ship/order-1
+    """
+    if undo and force:
+        raise click.UsageError("give --undo or --force, not both")
+    fields = {"undo": True} if undo else {"force": True} if force else {}
+    with about(routes, name) as id:
+        _confirm(routes, id, "Cancel", is_sure=is_sure)
+        try:
+            body = msgspec.json.encode(fields)
+            answer = run(routes.post(f"{path_of(id)}/cancel", dict[str, Any], body))
+        except errors.BadRequest as error:
+            if error.code != "undo_unknown":
+                raise
+            raise click.UsageError(
+                "no worker has declared the function, so it may have undo steps: add --undo to "
+                "run them, or --force to remove the run at once"
+            ) from error
+    say_done(name, "undoing" if answer["undoes"] else "cancelled", is_json=is_json)
+
+
+@click.command()
+@click.argument("name", metavar="RUN", callback=utf8)
+@click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
+@with_routes
+def delete(routes: Routes, *, name: str, is_sure: bool, is_json: bool) -> None:
+    """Delete a run that has ended, with its result and its history.
+
+    On a terminal, the command asks for confirmation.
+
+    \b
+    Example:
+      ritornello runs delete ship/order-1
+    """
+    with about(routes, name) as id:
+        _confirm(routes, id, "Delete", is_sure=is_sure)
+        run(routes.delete(id))
+    say_done(name, "deleted", is_json=is_json)
+
+
+def _confirm(routes: Routes, id: str, verb: str, *, is_sure: bool) -> None:
+    if not is_sure and sys.stdin.isatty():
+        found = run(routes.get(path_of(id), Answer))
+        what = f"run {found.id} of {found.function}, key {found.key or '-'} ({found.phase})"
+        confirm(f"{verb} {output.plain(what)}?", is_sure=False)
+
+
+def _planned(view: SessionView, to: int | str) -> tuple[list[repairs.Operation], list[Step]]:
+    """The operations of a rewind, and the entries that it drops."""
+    found = OpenRun.of(view)
+    operations, kept = repairs.rewind(found, to), repairs.entries_kept(found, to)
+    dropped = enumerate(found.timeline.entries[kept:], kept + 1)
+    # The values of many runs together may be large, so they are not kept.
+    return operations, [replace(found.steps.view(*one), value=Raw()) for one in dropped]
 
 
 class _Many:
     """Parked runs that are rewound together."""
 
-    def __init__(self, client: Client, plan: Callable[[SessionView], Repair]) -> None:
+    def __init__(self, client: Client, to: int | str) -> None:
         self._client = client
-        self._plan = plan
-        self._plans: list[tuple[SessionView, Repair]] = []
+        self._to = to
+        self._plans: list[tuple[str, list[repairs.Operation]]] = []
 
     def preview(self, found: list[SessionView]) -> None:
         """Read the runs, and print the effects of rewinding them."""
+        dropped: list[Step] = []
         for one in found:
             with suppress(SessionNotFound, TypeError, ValueError):
-                view = self._client.get(one.id)
+                view = run(Client.get(self._client, one.id))
                 if view.phase == "parked":
-                    # The data of all runs together may be large, so it is not kept.
-                    self._plans.append((replace(view, chunks=(), messages=()), self._plan(view)))
+                    operations, steps = _planned(view, self._to)
+                    self._plans.append((view.key or view.id, operations))
+                    dropped += steps
         others = len(found) - len(self._plans)
         if others:
             output.note(f"unchanged, because they have no such step: {others}")
-        _preview([one for _, one in self._plans])
+        _preview(dropped)
 
     def repair(self, *_: object, progress: Callable[[int], object], **__: Any) -> int:  # noqa: ANN401
         """Rewind the runs that have not changed since they were read. Returns how many."""
@@ -282,17 +236,15 @@ class _Many:
         return count
 
 
-def _preview(repairs: Iterable[Repair]) -> None:
-    """Print the effects of repairs before they are done."""
-    steps = [step for one in repairs for step in one.forgotten]
-    again = Counter(
-        one.label or one.name for one in steps if one.kind == "step" and not _children(one)
-    )
-    children = [f"{one.name.rpartition('.')[0]} {id}" for one in steps for id in _children(one)]
-    messages = Counter(one.name for one in steps if one.message is not None)
-    sleeps = sum(
-        one.kind == "sleep" or (one.kind == "message" and one.message is None) for one in steps
-    )
+def _preview(steps: list[Step]) -> None:
+    """Print the effects of dropping these entries."""
+    done = (one for one in steps if one.kind == "step" and not one.children)
+    again = Counter(one.label or one.name or "" for one in done)
+    children = [
+        f"{(one.name or '').rpartition('.')[0]} {id}" for one in steps for id in one.children or ()
+    ]
+    messages = Counter(one.name or "" for one in steps if one.message is not UNSET)
+    sleeps = sum(one.kind in {"sleep", "message"} and one.message is UNSET for one in steps)
     for what, names in (
         ("steps that are done again", _counted(again)),
         ("runs that were started by forgotten steps, and are not stopped", children),
@@ -306,10 +258,3 @@ def _preview(repairs: Iterable[Repair]) -> None:
 
 def _counted(names: Counter[str]) -> list[str]:
     return [f"{count} {name}" for name, count in names.most_common()]
-
-
-def _children(one: StepView) -> list[str]:
-    """The ids of runs that a step has started."""
-    if one.name.endswith(".start"):
-        return [str(one.value)]
-    return [*map(str, one.value)] if one.name.endswith(".start_many") and one.value else []

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from ritornello.functions.core.order import Order
-from ritornello.functions.core.records import Alarm, Record
 from ritornello.functions.core.waits import Decision, Driver, For, Give, State, Wait
+from ritornello.runs.records import Alarm, Record
 from tests.sdk.functions.generator.clock import Clock
 
 

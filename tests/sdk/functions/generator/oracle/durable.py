@@ -9,8 +9,8 @@ from unittest.mock import patch
 import msgspec
 
 import ritornello
-from ritornello.functions.core.records import CANCEL, decoded
 from ritornello.functions.execution import activation as activations
+from ritornello.runs.records import CANCEL, decoded
 from ritornello.verdicts import Finish, Park, Store, Verdict
 from tests.sdk.functions.generator.clock import Wrong
 from tests.sdk.functions.generator.cluster import Session

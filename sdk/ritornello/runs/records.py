@@ -85,23 +85,40 @@ call says how the round before it has ended. A rewind to 0 keeps `at` and `anew`
     {"function": "report", "at": 1790000000000, "last": {"outcome": "returned", "result": 3}}
 """
 
+import re
 from collections.abc import Sequence
 from enum import auto
-from typing import Literal
+from operator import itemgetter
+from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
-from ritornello.functions.core.choices import Choices
-from ritornello.functions.values.final import Raised
+from .choices import Choices
+
+T = TypeVar("T")
 
 CANCEL = "ritornello.cancel"  # name of the message that asks a run to undo its steps
 ENDED = "ritornello.ended"  # name of the message in which the cluster reports another run's end
+SCHEDULE = "schedule"  # the key of a function's scheduled run
+KEPT_STEPS = "steps."  # begins the names of the themes for `keep_steps`
 IO = "asyncio.Future"  # stands for an interrupted wait that is no lock, event, queue or sleep
+
+# Reasons with which workers store a run, and which readers act on. Earlier workers send them too,
+# so their wording is fixed. See `own_reason` for the reasons of users.
+RESTARTS = "it restarts"
+SLEEPS = "it sleeps"  # a run that a message can wake has no reason
+HANDED_BACK = "it waits for a worker that has its schedule"
+_IN_A_ROW = re.compile("[0-9]+ failures? in a row, the last with ")
 
 Place = tuple[str, int]  # an operation's task and number
 Alarm = tuple[str, str, int]  # a timer's task and label, and its number among those timers
 
 NO_VALUE = msgspec.Raw()
+NO_RUN = (
+    "the session is not a run of a function: start one with `start`, or create a session with a "
+    'first chunk such as {"function": "ship", "args": ["order-1"]}'
+)
 
 
 class Round(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -133,7 +150,7 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def with_context(self, context: dict[str, str]) -> "Call":
         """Return the call with this context instead of its own."""
-        return self if context == self.context else msgspec.structs.replace(self, context=context)
+        return self if context == self.context else replace(self, context=context)
 
 
 class Trouble(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -143,6 +160,16 @@ class Trouble(msgspec.Struct, frozen=True, omit_defaults=True):
     trace: str
     step: str = ""  # the failed step, if any
     key: tuple[str, int, int] | None = None  # its task and number, and a checksum of its key
+
+
+class Raised(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A final error of a step."""
+
+    # Its class and base classes: another worker may know only a base class
+    types: Annotated[list[str], msgspec.Meta(min_length=1)]
+    text: str
+    args: list[Any] = []
+    vars: dict[str, Any] = {}
 
 
 class Kind(Choices):
@@ -157,7 +184,7 @@ class Kind(Choices):
     NAME = auto()  # an earlier step has a name now
     PUT_BACK = auto()  # a recorded message was not received after all
     NOTE = auto()  # no operation
-    NEWER = auto()  # an operation of a newer release
+    UNKNOWN = auto()  # of a newer release, or invalid
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -232,8 +259,10 @@ MARKERS = {number: Record(0, line=f"format {number}") for number in (TIMERS_FORM
 _MARKERS = {b'{"n":"format %d"}' % number: one for number, one in MARKERS.items()}
 _FORMATS = {id(one): number for number, one in MARKERS.items()}
 
-_decode_call = msgspec.json.Decoder(Call).decode
-_decode_record = msgspec.json.Decoder(Record).decode
+_UNKNOWN = Record()
+
+_calls, _records = msgspec.json.Decoder(Call), msgspec.json.Decoder(Record)
+_decode_call, _decode_record = _calls.decode, _records.decode
 _encode = msgspec.json.Encoder().encode
 
 
@@ -251,12 +280,15 @@ def kind_of(record: Record) -> Kind:
             return Kind.SLEEP
         if record.receive is not None:
             return Kind.RECEIVE
-        return Kind.NEWER if record.wait is None else Kind.WAIT
+        return Kind.UNKNOWN if record.wait is None else Kind.WAIT
     if record.of is not None and not record.failed:
         return Kind.PUT_BACK if record.name is None else Kind.NAME
     if record.patch is not None:
         return Kind.PATCH
-    return Kind.NOTE if record.forget is None else Kind.FORGET
+    if record.forget is not None:
+        return Kind.FORGET
+    is_note = record.n == 0 or record.rewind is not None or record.anew
+    return Kind.NOTE if is_note else Kind.UNKNOWN
 
 
 def is_progress(record: Record, failing: str = "") -> bool:
@@ -274,11 +306,11 @@ def encoded(record: Record, at_ms: int, worker: str) -> bytes:
     """Encode a record with its time and worker."""
     if record.line and format_of(record):
         return _encode({"n": record.line})
-    return _encode(msgspec.structs.replace(record, at=at_ms, worker=worker))
+    return _encode(replace(record, at=at_ms, worker=worker))
 
 
 def decoded(chunks: Sequence[bytes]) -> tuple[Call, list[Record]]:
-    """Decode the call and the records of a run. Raises TypeError if the session is not a run."""
+    """Decode a journal for a worker, which must understand all of it. Raises TypeError."""
     try:
         if len(chunks) == 1:
             return _decode_call(chunks[0]), []
@@ -287,10 +319,27 @@ def decoded(chunks: Sequence[bytes]) -> tuple[Call, list[Record]]:
     except (IndexError, msgspec.MsgspecError) as error:
         if any(one.startswith(b'{"n":"format ') and one not in _MARKERS for one in chunks):
             raise TypeError("a newer release has written this run: upgrade this program") from None
-        raise TypeError(
-            "the session is not a run of a function: start one with `start`, or create a session "
-            'with a first chunk such as {"function": "ship", "args": ["order-1"]}'
-        ) from error
+        raise TypeError(NO_RUN) from error
+
+
+def read_as(decoder: msgspec.json.Decoder[T], data: bytes) -> T | None:
+    """Decode JSON that any client may have written; None unless it has the decoder's type."""
+    try:
+        if not data.isascii():
+            data.decode()  # msgspec does not check the text of a `Raw`
+        return decoder.decode(data)
+    except (RecursionError, ValueError):
+        return None
+
+
+def call_of(chunk: bytes) -> Call | None:
+    """Decode a first chunk; None if its session is not a run."""
+    return read_as(_calls, chunk)
+
+
+def record_of(chunk: bytes) -> Record:
+    """Decode a record. An invalid one has the kind `UNKNOWN`."""
+    return _MARKERS.get(chunk) or read_as(_records, chunk) or _UNKNOWN
 
 
 def apply_rewinds(found: Sequence[Record]) -> list[tuple[int, Record]]:
@@ -299,13 +348,37 @@ def apply_rewinds(found: Sequence[Record]) -> list[tuple[int, Record]]:
     A rewind keeps `forget`, and keeps `anew`, because `step_key` needs it. Timers begin anew.
     """
     records: list[tuple[int, Record]] = []
+    lasting: list[tuple[int, Record]] = []
+    last_rewind = 0
     for position, one in enumerate(found):
         if one.rewind is None:
-            records.append((position, one))
+            (lasting if one.forget is not None or one.anew else records).append((position, one))
         else:
-            records = [
-                (at, msgspec.structs.replace(each, deadlines=()) if each.deadlines else each)
-                for at, each in records
-                if at < one.rewind or each.forget is not None or each.anew
-            ]
-    return records
+            last_rewind = position
+            while records and records[-1][0] >= one.rewind:
+                records.pop()
+    if lasting:
+        records = sorted(records + lasting, key=itemgetter(0))
+    if not last_rewind:
+        return records
+    return [
+        (at, replace(one, deadlines=()) if one.deadlines and at < last_rewind else one)
+        for at, one in records
+    ]
+
+
+def in_a_row(failures: int, last: str) -> str:
+    """The reason for giving up after too many failures."""
+    return f"{failures} failure{'s' * (failures > 1)} in a row, the last with {last}"
+
+
+def error_in(reason: str) -> str:
+    """The last error in a reason of `in_a_row`. Any other reason is returned as it is."""
+    found = _IN_A_ROW.match(reason)
+    return reason if found is None else reason[found.end() :]
+
+
+def own_reason(reason: str) -> str:
+    """Quote the reason of a user if readers would take it for the worker's."""
+    is_taken = reason in {RESTARTS, SLEEPS, HANDED_BACK} or _IN_A_ROW.match(reason)
+    return f'"{reason}"' if is_taken else reason

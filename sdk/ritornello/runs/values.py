@@ -1,22 +1,23 @@
-"""Values of users in answers: results, messages, and texts in summaries."""
+"""Values of users: results and messages, which can come from any program."""
 
 import re
 from codecs import BOM_UTF8
-from datetime import UTC, datetime
 from itertools import accumulate
 from typing import Any
 
 import msgspec
 from msgspec import Raw
 
-from ritornello_api.runs.records import json_of
+from .records import read_as
 
-DEPTH_MAX = 500  # workers refuse messages that are nested more deeply
+# Where Python itself gives up depends on its version and on the stack, so a replay could differ.
+DEPTH_MAX = 500
+LARGE = "ritornello:large:sha256:"  # begins the reference to a large value
 
-_REFERENCE = re.compile(rb"ritornello:large:sha256:[0-9a-f]{64}")
+_REFERENCE = re.compile(LARGE.encode() + b"[0-9a-f]{64}")
 _OTHERS = bytes(set(range(256)).difference(b'[]{}"'))
 _LEVELS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes: 1 and -1
-_UNSAFE = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+_values = msgspec.json.Decoder(Raw)
 
 
 def reference_in(data: bytes) -> str | None:
@@ -26,13 +27,18 @@ def reference_in(data: bytes) -> str | None:
 
 def is_too_deep(data: bytes) -> bool:
     """Whether data begins like JSON, and has more than `DEPTH_MAX` levels."""
-    if data.removeprefix(BOM_UTF8).lstrip()[:1] not in {b"[", b"{"}:
+    if len(data) <= DEPTH_MAX or data.removeprefix(BOM_UTF8).lstrip()[:1] not in {b"[", b"{"}:
         return False
     if data.count(b"[") + data.count(b"{") <= DEPTH_MAX:
         return False
     signs = data.replace(b"\\\\", b"").replace(b'\\"', b"").translate(_LEVELS, _OTHERS)
     outside = b"".join(signs.split(b'"')[::2])  # of texts
-    return max(accumulate(memoryview(outside).cast("b"))) > DEPTH_MAX
+    return max(accumulate(memoryview(outside).cast("b")), default=0) > DEPTH_MAX
+
+
+def json_of(data: bytes) -> Raw | None:
+    """Data as a part of an answer; None unless it is JSON."""
+    return read_as(_values, data)
 
 
 def shown(data: bytes) -> dict[str, Any]:
@@ -47,16 +53,3 @@ def shown(data: bytes) -> dict[str, Any]:
         return {"value": Raw(msgspec.json.encode(data.decode("utf-8-sig")))}
     except UnicodeDecodeError:
         return {"value_base64": data}
-
-
-def one_line(text: str) -> str:
-    """Replace line breaks and other control characters, so that a terminal can show the text."""
-    return text if text.isprintable() else _UNSAFE.sub("\N{REPLACEMENT CHARACTER}", text)
-
-
-def utc(at_ms: int) -> str:
-    """A time in a summary."""
-    try:
-        return f"{datetime.fromtimestamp(at_ms / 1000, UTC):%Y-%m-%d %H:%M:%S}Z"
-    except (OSError, OverflowError, ValueError):
-        return "after the year 9999" if at_ms > 0 else "before the year 1"

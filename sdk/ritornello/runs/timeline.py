@@ -1,34 +1,15 @@
 """Reads a journal into a timeline, with one entry for each operation of the function.
 
-The entries have the same numbers as in `ritornello.functions.views`, because people name
-them in repairs. tests/journals has the cases that both readers must pass.
+Steps and messages are ordered by the time when they ended, sleeps by the time when they began, and
+pending waits for messages come last. So entries keep their numbers when others are added.
+
+Any client can write a journal, so nothing here raises for bad data.
 """
 
-import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from heapq import merge
-from operator import itemgetter
 
-from ritornello_api.runs.records import MARKER, Call, Kind, Record, call_of, kind_of, record_of
-
-_TURN_BYTES = 128 << 10  # about a millisecond of work
-_ITEM_BYTES = 256  # the work for an item, apart from its data
-
-
-class Turns:
-    """Lets the event loop do other work during a long read."""
-
-    def __init__(self) -> None:
-        self.spent_bytes = 0
-        self._until_bytes = _TURN_BYTES
-
-    async def spend(self, size_bytes: int = 0) -> None:
-        """Count the work for one item of this size."""
-        self.spent_bytes += size_bytes + _ITEM_BYTES
-        if self.spent_bytes > self._until_bytes:
-            self._until_bytes = self.spent_bytes + _TURN_BYTES
-            await asyncio.sleep(0)
+from .records import Call, Kind, Record, apply_rewinds, format_of, kind_of, record_of
 
 
 @dataclass(slots=True)
@@ -63,12 +44,32 @@ class Timeline:
     line: str = ""  # where a task waits for something that is no event of the run
     anew: str = ""
 
-    def take(self, places: dict[tuple[str, int], Entry], found: Entry) -> None:
+    def read(self, chunks: Sequence[bytes]) -> Iterator[int]:
+        """Add the records of a journal. Yields the size of each piece, so a server can pause."""
+        self.received, self.anew = set(self.call.received), self.call.anew
+        for chunk in chunks[1:]:
+            one = record_of(chunk)
+            self.records.append(one)
+            self.worker = one.worker or self.worker
+            self.unknown_count += kind_of(one) is Kind.UNKNOWN
+            yield len(chunk)
+        worker = ""
+        places: dict[tuple[str, int], Entry] = {}
+        for index, one in apply_rewinds(self.records):
+            position, worker = index + 1, one.worker or worker
+            if one.published:
+                self.publishing[position] = one
+            unknown = chunks[position] if kind_of(one) is Kind.UNKNOWN else None
+            self._take(places, Entry(one, one, position, worker, unknown=unknown))
+            yield 0
+        self.entries.sort(key=lambda one: (one.last.wait is not None, one.end))
+
+    def _take(self, places: dict[tuple[str, int], Entry], found: Entry) -> None:
         """Add a record that counts."""
         one = found.last
         self.slow.pop(one.task, None)
         self.awaits = self.awaits if one.line else one.awaits
-        self.line = "" if one is MARKER else one.line
+        self.line = "" if format_of(one) else one.line
         match kind := kind_of(one):
             case Kind.NOTE:
                 if one.begun:
@@ -97,36 +98,3 @@ class Timeline:
                     entry.is_over, entry.woken_ms = True, one.sleep
                 else:  # the end of the wait for a message, or a cancellation
                     entry.last, entry.end, entry.is_over = one, found.end, True
-
-
-async def read(chunks: Sequence[bytes], turns: Turns) -> Timeline | None:
-    """Read a journal; None if the chunks are not those of a run."""
-    call = call_of(chunks[0]) if chunks else None
-    if call is None:
-        return None
-    await turns.spend(len(chunks[0]))
-    made = Timeline(call, received=set(call.received), anew=call.anew)
-    kept: list[tuple[int, Record]] = []  # with their positions, from 1
-    lasting: list[tuple[int, Record]] = []  # no rewind drops these
-    for position in range(1, len(chunks)):
-        one = record_of(chunks[position])
-        made.records.append(one)
-        made.worker = one.worker or made.worker
-        made.unknown_count += kind_of(one) is Kind.UNKNOWN
-        if one.rewind is None:
-            (lasting if one.forget is not None or one.anew else kept).append((position, one))
-        else:
-            while kept and kept[-1][0] > one.rewind:
-                kept.pop()
-        await turns.spend(len(chunks[position]))
-    worker = ""
-    places: dict[tuple[str, int], Entry] = {}
-    for position, one in merge(kept, lasting, key=itemgetter(0)):
-        worker = one.worker or worker
-        if one.published:
-            made.publishing[position] = one
-        unknown = chunks[position] if kind_of(one) is Kind.UNKNOWN else None
-        made.take(places, Entry(one, one, position, worker, unknown=unknown))
-        await turns.spend()
-    made.entries.sort(key=lambda one: (one.last.wait is not None, one.end))
-    return made

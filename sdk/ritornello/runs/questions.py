@@ -12,27 +12,38 @@ The server refuses all other answers from clients. Earlier releases took any, so
 
 import re
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
-from ritornello.models import SessionMessage
+from .records import read_as
+from .sessions import Message
 
 ASK, CLOSE = "app.ask", "app.ask.close"  # names of steps
 QUESTION = "ritornello.question"
-_ANSWER = "ritornello.answer."
-_ANSWER_NAME = re.compile(re.escape(_ANSWER) + "(0|[1-9][0-9]*)")
+ANSWER = "ritornello.answer."
+_ANSWER_NAME = re.compile(re.escape(ANSWER) + "(0|[1-9][0-9]{0,17})")
 _TEXT_CHARS, _CHOICE_CHARS, _CHOICES = 10_000, 100, 20
 
 
-class Question(msgspec.Struct):
+class Asked(msgspec.Struct):
     """The data of the message that asks."""
 
     key: str  # of the step that asks
     text: str
     choices: list[str]
-    until: int | None = None
+    until: Annotated[int, msgspec.Meta(ge=0)] | None = None  # ms since 1970
+
+
+class Answered(msgspec.Struct):
+    """The data of an answer."""
+
+    choice: str | None = None
+    by: str = ""
+    request: str = ""  # a random text, so that only a repeated request is the same operation
+
+
+_asked, _answered = msgspec.json.Decoder(Asked), msgspec.json.Decoder(Answered)
 
 
 def checked(text: str, choices: Iterable[str]) -> list[str]:
@@ -52,18 +63,18 @@ def checked(text: str, choices: Iterable[str]) -> list[str]:
 
 def answer_name(question: int) -> str:
     """The name of the message that answers the question in this message."""
-    return f"{_ANSWER}{question}"
+    return f"{ANSWER}{question}"
 
 
-def question_of(message: SessionMessage) -> int | None:
-    """The number of the question that a message answers, or None for other messages."""
-    found = _ANSWER_NAME.fullmatch(message.name)
+def question_of(name: str) -> int | None:
+    """The number of the question that a message with this name answers; None for other names."""
+    found = _ANSWER_NAME.fullmatch(name)
     return None if found is None else int(found[1])
 
 
-def belongs_to_question(message: SessionMessage) -> bool:
-    """Whether a message is a question or an answer."""
-    return message.name == QUESTION or question_of(message) is not None
+def belongs_to_question(name: str) -> bool:
+    """Whether a message with this name is a question or an answer."""
+    return name == QUESTION or question_of(name) is not None
 
 
 def choice_in(data: Any) -> str | None:  # noqa: ANN401 - any JSON
@@ -77,29 +88,16 @@ def asked_in(results: Iterable[msgspec.Raw]) -> set[int]:
     return {msgspec.json.decode(one)["question"] for one in results}
 
 
-def open_questions(messages: Sequence[SessionMessage]) -> list[int]:
-    """The numbers of the questions that have no answer."""
-    answered = set(map(question_of, messages))
-    return [one for one in questions_in(messages) if one not in answered]
+def questions_in(messages: Iterable[Message]) -> dict[int, Asked]:
+    """The questions among the messages, by their numbers. Any client can send this name."""
+    found = ((one.number, read_as(_asked, one.data)) for one in messages if one.name == QUESTION)
+    return {number: asked for number, asked in found if asked is not None}
 
 
-def questions_in(messages: Sequence[SessionMessage]) -> dict[int, Question]:
-    """The questions among the messages, by their numbers."""
-    found: dict[int, Question] = {}
-    for one in messages:
-        if one.name == QUESTION:
-            with suppress(
-                RecursionError, ValueError
-            ):  # any client can send a message with this name
-                found[one.number] = msgspec.json.decode(one.data, type=Question)
-    return found
-
-
-def answer_in(messages: Sequence[SessionMessage], question: int) -> tuple[int, str | None] | None:
-    """The number and the choice of the answer to a question, if it has one."""
-    for one in messages:
-        if question_of(one) == question:
-            with suppress(RecursionError, ValueError):
-                return one.number, choice_in(msgspec.json.decode(one.data))
-            return one.number, None
-    return None
+def answers_in(messages: Sequence[Message]) -> dict[int, tuple[int, Answered]]:
+    """The first answer to each question, with the number of its message."""
+    return {
+        question: (one.number, read_as(_answered, one.data) or Answered())
+        for one in reversed(messages)
+        if (question := question_of(one.name)) is not None
+    }

@@ -1,48 +1,47 @@
 """Says what an open run does, from its session and its journal."""
 
-from dataclasses import dataclass
+from collections.abc import Iterator
 from itertools import islice
 
 from msgspec import UNSET
 
-from ritornello_api.questions import QUESTION
-from ritornello_api.runs.answers import NO_VALUE, OpenPhase, Run, RunMessage, Step
-from ritornello_api.runs.records import Record
-from ritornello_api.runs.steps import Steps
-from ritornello_api.runs.timeline import Timeline, Turns, read
-from ritornello_api.runs.values import one_line, shown, utc
-from ritornello_api.words.answers import CauseView, SessionView
-from ritornello_api.words.reserved import question_of
-from ritornello_state.limits import DAY_MS, MIB
-from ritornello_state.records import NOTICE
+from .answers import NO_VALUE, OpenPhase, Run, RunMessage, Step
+from .failures import FAILURES, failures_in_a_row, last_failure, last_round
+from .lines import one_line, utc
+from .questions import belongs_to_question
+from .records import ENDED, NO_RUN, Record, call_of
+from .sessions import Cause, Message, Session
+from .steps import Steps
+from .timeline import Timeline
+from .values import shown
 
-_PAUSES = frozenset(("requested", "parked"))  # causes that end a series of failures
-_LOST = frozenset(("stale", "disconnected"))
-FAILURES = _LOST | {"failed"}
-_RESTARTS = ("requested", "it restarts")  # how a worker stores a run after `app.restart`
-_FOR_EVER_MS = 2 * 365 * DAY_MS  # a sleep takes a year at most
+_FOR_EVER_MS = 2 * 365 * 86_400_000  # a sleep takes a year at most
 _WAITS_MAX, _MESSAGES_MAX = 20, 100
+_VALUES_BYTES = 1 << 20
 
 
-@dataclass(slots=True)
 class OpenRun:
     """A run that has not ended."""
 
-    session: SessionView
-    timeline: Timeline
-    steps: Steps
-
-    @classmethod
-    async def read(cls, session: SessionView, turns: Turns) -> "OpenRun | None":
-        """Read the journal of a session that is not done; None if it is not a run."""
-        timeline = await read(session.chunks or (), turns)
-        if timeline is None:
-            return None
+    def __init__(self, session: Session, timeline: Timeline) -> None:
+        self.session = session
+        self.timeline = timeline
         now_ms = session.updated_ms
         if session.phase == "ready":
             now_ms = max(now_ms, session.due_ms or 0)
-        await turns.spend(64 * len(session.messages or ()))
-        return cls(session, timeline, Steps(session.id, session.messages or (), now_ms))
+        self.steps = Steps(session.id, session.messages or (), now_ms)
+
+    @classmethod
+    def of(cls, session: Session) -> "OpenRun":
+        """Read a session that is not done, in one piece. Raises TypeError if it is not a run."""
+        chunks = session.chunks or ()
+        call = call_of(chunks[0]) if chunks else None
+        if call is None:
+            raise TypeError(NO_RUN)
+        timeline = Timeline(call)
+        for _ in timeline.read(chunks):
+            pass
+        return cls(session, timeline)
 
     @property
     def phase(self) -> OpenPhase:
@@ -50,7 +49,7 @@ class OpenRun:
         if session.phase == "active":
             return "running"
         if session.phase in {"parked", "ready"}:
-            return session.phase
+            return "parked" if session.phase == "parked" else "ready"
         if session.history and session.history[-1].cause in FAILURES:
             return "failing"
         if timeline.awaits or any(
@@ -69,15 +68,8 @@ class OpenRun:
         return has_waited and (session.due_ms or 0) - session.updated_ms > _FOR_EVER_MS
 
     @property
-    def _causes(self) -> list[CauseView]:
-        """The history of the session, without earlier rounds."""
-        at_ms, causes = self.timeline.call.at, list[CauseView]()
-        for one in self.session.history:
-            if (one.cause, one.reason) == _RESTARTS:
-                causes.clear()
-            elif at_ms is None or one.last_ms >= at_ms:
-                causes.append(one)
-        return causes
+    def _causes(self) -> list[Cause]:
+        return last_round(self.session.history, self.timeline.call.at)[1]
 
     @property
     def has_failed(self) -> bool:
@@ -91,30 +83,22 @@ class OpenRun:
     @property
     def _failures(self) -> int:
         """The failures in a row, without the current attempt."""
-        session = self.session
-        history, attempts = session.history, session.attempts - (session.phase == "active")
-        is_parked = session.phase == "parked" and bool(history) and history[-1].cause == "parked"
-        count, noted = int(is_parked), self.timeline.failures
-        for one in reversed(history[:-1] if is_parked else history):
-            if noted and one.cause == "requested" and one.reason in {"", "it sleeps"}:
-                return noted[0] + min(count, max(attempts - noted[1], 0) + 1)
-            if one.cause in _PAUSES:
-                return count
-            count += one.times * (one.cause != "shutdown")
-        return attempts  # the history may be cut short
+        session, noted = self.session, self.timeline.failures
+        history = session.history
+        if session.phase == "parked" and history and history[-1].cause == "parked":
+            return failures_in_a_row(history[:-1], session.attempts, noted)
+        return failures_in_a_row(history, session.attempts + (session.phase != "active"), noted) - 1
 
-    def _last_failure(self) -> tuple[str, Record | None]:
-        """The last error, and the record with its traceback."""
-        causes = self._causes
-        last = next((one for one in reversed(causes) if one.cause != "shutdown"), None)
-        if last is not None and last.cause in _LOST:
-            return "the loss of its worker", None
-        reason = last.reason if last is not None and last.cause == "failed" else ""
-        note = self.timeline.trouble
-        # A note that does not begin with the reason belongs to an earlier failure.
-        if note is not None and note.trouble is not None and note.trouble.error.startswith(reason):
-            return note.trouble.error, note
-        return next((one.reason for one in reversed(causes) if one.cause == "failed"), ""), None
+    @property
+    def unreceived(self) -> Iterator[Message]:
+        """The messages that the function can still receive."""
+        return (
+            one
+            for one in self.steps.messages.values()
+            if one.number not in self.timeline.received
+            and one.name != ENDED
+            and not belongs_to_question(one.name)
+        )
 
     def view(self, *, with_details: bool) -> Run:
         """The run as clients see it."""
@@ -128,13 +112,13 @@ class OpenRun:
         if phase == "waiting" and (self._is_for_ever or timeline.line):
             times_ms = (one.last.sleep or one.first.until for _, one in waits)
             due_ms = min(filter(None, times_ms), default=None)
-        error, note = self._last_failure()
+        error, note = last_failure(self._causes, timeline.trouble)
         at_ms = timeline.call.at
         run = Run(
             id=session.id,
             function=session.theme_name or timeline.call.function,
             key=session.key or UNSET,
-            group=session.group,
+            group=session.group or UNSET,
             parent=timeline.call.parent or UNSET,
             phase=phase,
             summary="",
@@ -186,15 +170,8 @@ class OpenRun:
 
     def _messages(self) -> list[RunMessage]:
         """The first messages that the run has not received. Beyond a MiB, they have no values."""
-        waiting = (
-            one
-            for one in self.steps.messages.values()
-            if one.number not in self.timeline.received
-            and one.name not in {NOTICE, QUESTION}
-            and question_of(one.name) is None
-        )
-        found, room_bytes = [], MIB
-        for one in islice(waiting, _MESSAGES_MAX):
+        found, room_bytes = [], _VALUES_BYTES
+        for one in islice(self.unreceived, _MESSAGES_MAX):
             value = shown(one.data) if room_bytes > 0 else {"value": NO_VALUE}
             found.append(RunMessage(number=one.number, name=one.name, at_ms=one.at_ms, **value))
             room_bytes -= len(one.data)

@@ -1,28 +1,42 @@
 """Plans changes of an open run, each as the operations of one transaction.
 
-The transaction fails if the run has changed since it was read. Rewinding and forgetting write the
-same bytes as `ritornello.functions.calling.repairs`.
+The transaction fails if the run has changed since it was read. A rewind to 0 deletes all records,
+so it also helps if the journal is full.
 """
 
 from dataclasses import dataclass, field
-from zlib import crc32
+from itertools import islice
+from typing import Any
 
 import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
-from ritornello_api.runs.records import SCHEDULE, Record
-from ritornello_api.runs.status import FAILURES, OpenRun
-from ritornello_api.runs.steps import asked_by
-from ritornello_api.words import requests as ask
-from ritornello_api.words.problems import Refusal, bad_request, refusal
-from ritornello_api.words.reserved import question_of
+from .checksums import amounts_of, variants_of
+from .failures import FAILURES
+from .lines import one_line
+from .questions import question_of
+from .records import SCHEDULE, SLEEPS, Record
+from .sessions import Session
+from .status import OpenRun
+from .steps import asked_by
 
-Operations = list[ask.TxnRequest]
+Operation = dict[str, Any]  # as in a request
+
+# A transaction that fails with one of these codes needs a new plan: the run has changed.
+CHANGED = frozenset(("lease_lost", "revision_mismatch", "session_not_found", "wrong_phase"))
+FULL = frozenset(("session_chunks", "session_bytes"))  # limits that a long journal can reach
 
 _REASON_CHARS = 256
-_SLEEPS = "it sleeps"  # a worker's reason, also for timers of asyncio, which no record can end
 _encode = msgspec.json.encode
+
+
+class RefusedError(ValueError):
+    """The run cannot be changed like this. `code` is that of the server's answer."""
+
+    def __init__(self, detail: str, code: str = "bad_request") -> None:
+        super().__init__(detail)
+        self.code = code
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,37 +49,45 @@ class _Repair:
     call: bytes = b""  # if set, replaces the whole journal first
     values: dict[str, bytes | None] = field(default_factory=dict)  # published ones, to set back
 
-    def operations(self, run: OpenRun) -> Operations:
+    def operations(self, run: OpenRun) -> list[Operation]:
         session = run.session
-        id, epoch = session.id, session.epoch if session.phase == "active" else None
-        found: list[ask.Append | ask.Replace | ask.Unpark | ask.Take | ask.Park | ask.Store] = []
-        if session.phase == "parked":
-            found.append(ask.Unpark(id=id))
+        on: Operation = {"id": session.id}
+        if session.phase == "active":  # changes of an active run need its epoch
+            on["epoch"] = session.epoch
+        found = [{"op": "unpark", **on}] if session.phase == "parked" else []
         if self.call:
-            found.append(ask.Replace(id=id, epoch=epoch, data=self.call))
-        found += [ask.Append(id=id, epoch=epoch, data=_encode(one)) for one in self.records]
+            found.append({"op": "replace", **on, "data": self.call})
+        found += [{"op": "append", **on, "data": _encode(one)} for one in self.records]
         if session.phase == "parked":
             if not self.goes_on:  # only the holder can park a run, so take it first
                 reason = session.history[-1].reason[:_REASON_CHARS] if session.history else ""
-                found += [ask.Take(id=id), ask.Park(id=id, epoch=session.epoch + 1, reason=reason)]
+                found.append({"op": "take", **on})
+                found.append({"op": "park", **on, "epoch": session.epoch + 1, "reason": reason})
         elif session.phase == "active":  # take the run from its worker, which has the old journal
-            found.append(ask.Store(id=id, epoch=epoch, repeat_after=0, reason=self.reason))
+            found.append({"op": "store", **on, "repeat_after": 0.0, "reason": self.reason})
         elif self.goes_on:
-            found.append(ask.Store(id=id, repeat_after=0))
-        found[0].if_revision = session.revision
-        if not self.values:
-            return [*found]
-        # After the first operation, the run is not parked, and its worker still has it.
-        return [found[0], ask.SetValues(id=id, epoch=epoch, values=self.values), *found[1:]]
+            found.append({"op": "store", **on, "repeat_after": 0.0})
+        found[0]["if_revision"] = session.revision
+        if self.values:  # at this place, the run is not parked, and its worker still has it
+            found.insert(1, {"op": "set_values", **on, "values": self.values})
+        return found
 
 
-def rewind(run: OpenRun, to: int | str) -> Operations:
+def without_values(operations: list[Operation]) -> list[Operation]:
+    """The same repair for a cluster below level 8, where published values stay as they are."""
+    return [one for one in operations if one["op"] != "set_values"]
+
+
+def rewind(run: OpenRun, to: int | str) -> list[Operation]:
     """Keep only the first `to` entries, or the entries before the step with this name."""
     _check_known(run)
-    return _rewinding(run, _before(run, to) if isinstance(to, str) else to).operations(run)
+    return _rewinding(run, entries_kept(run, to)).operations(run)
 
 
-def _before(run: OpenRun, step: str) -> int:
+def entries_kept(run: OpenRun, step: int | str) -> int:
+    """The number of entries that a rewind keeps."""
+    if isinstance(step, int):
+        return step
     timeline = run.timeline
     for number, entry in enumerate(timeline.entries):
         if step in {entry.last.step, entry.label}:
@@ -73,13 +95,14 @@ def _before(run: OpenRun, step: str) -> int:
     note = timeline.trouble
     if note is not None and note.trouble is not None and note.trouble.step == step:
         return len(timeline.entries)  # a failed step has no entry
-    raise bad_request(f"the run has no step {step[:100]!a}")
+    raise RefusedError(f"the run has no step {one_line(step[:100])}")
 
 
 def _rewinding(run: OpenRun, to: int) -> _Repair:
     entries = run.timeline.entries
-    if to > len(entries):
-        raise bad_request(f"`to` is {to}; rewind to a number from 0 to {len(entries)}")
+    if not 0 <= to <= len(entries):
+        steps = "1 step" if len(entries) == 1 else f"{len(entries)} steps"
+        raise RefusedError(f"the run has {steps}: rewind to a number from 0 to {len(entries)}")
     count = max((one.end for one in entries[:to]), default=0)
     return _Repair(
         (Record(rewind=count),),
@@ -108,29 +131,20 @@ def _call(run: OpenRun) -> bytes:
     timeline = run.timeline
     call, records = timeline.call, timeline.records
     forgotten = {one.forget for one in records if one.forget is not None}
-    amounts = {_digest(one): one.amounts for one in reversed(records) if one.amounts}
-    variants = {
-        (_digest(one) ^ one.amounts) + one.variant[2]: one.variant[:2]
-        for one in reversed(records)
-        if one.variant
-    }
-    call = replace(call, amounts=amounts | call.amounts, variants=variants | call.variants)
+    call = replace(call, amounts=amounts_of(call, records), variants=variants_of(call, records))
     received = sorted({*call.received, *forgotten})
     return _encode(replace(call, received=received, anew=timeline.anew))
 
 
-def _digest(step: Record) -> int:
-    return crc32(_encode(((step.step, step.data, *step.args.items()), step.times)))
-
-
-def forget(run: OpenRun, number: int, *, unparks: bool) -> Operations:
+def forget(run: OpenRun, number: int, *, unparks: bool) -> list[Operation]:
     """Drop a message, and rewind the run if it has received it. Empty if it is dropped already."""
     _check_known(run)
     timeline, message = run.timeline, run.steps.messages.get(number)
     if message is None:
-        raise bad_request(f"the run has no message {number}")
+        there = ", ".join(map(str, islice(run.steps.messages, 100))) or "none"
+        raise RefusedError(f"the run has no message {number}: it has {there}")
     if number in timeline.call.received:
-        raise bad_request(f"the run has restarted since it received or dropped message {number}")
+        raise RefusedError(f"the run has restarted since it received or dropped message {number}")
     is_parked = run.session.phase == "parked"
     record, reason = Record(forget=number), f"message {number} forgotten"
     question = question_of(message.name)
@@ -149,14 +163,29 @@ def forget(run: OpenRun, number: int, *, unparks: bool) -> Operations:
     return _Repair((record,), reason, goes_on).operations(run)
 
 
-def unpark(run: OpenRun) -> Operations:
+def unpark(run: OpenRun) -> list[Operation]:
     """Make a parked run due."""
     if run.session.phase != "parked":
         raise _wrong_phase(run, "only a parked one can be unparked")
-    return [ask.Unpark(id=run.session.id, if_revision=run.session.revision)]
+    return [waking(run.session)]
 
 
-def bring_forward(run: OpenRun, now_ms: int) -> Operations:
+def waking(session: Session) -> Operation:
+    """Make a run due that is parked or stored."""
+    on = {"id": session.id, "if_revision": session.revision}
+    if session.phase == "parked":
+        return {"op": "unpark", **on}
+    return {"op": "store", **on, "repeat_after": 0.0}
+
+
+def removal(session: Session) -> Operation:
+    """Remove an open run. The conditions protect the result of a run that has just returned."""
+    if session.phase == "active":
+        return {"op": "remove", "id": session.id, "epoch": session.epoch}
+    return {"op": "remove", "id": session.id, "if_revision": session.revision}
+
+
+def bring_forward(run: OpenRun, now_ms: int) -> list[Operation]:
     """Let a run go on now. For a run that sleeps, this ends the sleep that would end first."""
     session, phase = run.session, run.phase
     if phase == "ready":
@@ -165,10 +194,11 @@ def bring_forward(run: OpenRun, now_ms: int) -> Operations:
         return run_now(run, now_ms)
     waits = (one for one in run.timeline.entries if not run.steps.is_over(one))
     sleeps = [one.last for one in waits if one.last.sleep is not None]
-    is_timer = bool(session.history) and session.history[-1].reason == _SLEEPS
+    # No record can end a timer of asyncio.
+    is_timer = bool(session.history) and session.history[-1].reason == SLEEPS
     is_put_off = phase == "sleeping" and not sleeps and not is_timer  # a step has raised `Later`
     if phase in {"planned", "failing"} or is_put_off:
-        return [ask.Store(id=session.id, repeat_after=0, if_revision=session.revision)]
+        return [waking(session)]
     if phase not in {"sleeping", "waiting"} or not sleeps:
         raise _wrong_phase(run, "only a start, a retry or an app.sleep can be brought forward")
     _check_known(run)
@@ -177,21 +207,21 @@ def bring_forward(run: OpenRun, now_ms: int) -> Operations:
     return _Repair((over,), "", goes_on=True).operations(run)
 
 
-def run_now(run: OpenRun, now_ms: int) -> Operations:
+def run_now(run: OpenRun, now_ms: int) -> list[Operation]:
     """Replace the planned call of a schedule with one for now."""
     session, call = run.session, run.timeline.call
     if call.at is None or not _is_schedule(run):
-        raise refusal(404, "run_not_found", "the function has no schedule")
+        raise RefusedError("the function has no schedule", "run_not_found")
     has_failed = bool(session.history) and session.history[-1].cause in FAILURES
     is_planned = session.phase in {"stored", "ready"} and not run.timeline.records
     if not is_planned or call.restarted or has_failed:
         summary = run.view(with_details=False).summary
-        raise refusal(409, "run_begun", f"the scheduled run has begun: {summary}")
+        raise RefusedError(f"the scheduled run has begun: {summary}", "run_begun")
     fields = msgspec.json.decode((session.chunks or [b""])[0], type=dict[str, Raw])
     planned = _encode({**fields, "at": min(call.at, now_ms), "by_hand": True})
     return [
-        ask.Replace(id=session.id, data=planned, if_revision=session.revision),
-        ask.Store(id=session.id, repeat_after=0),
+        {"op": "replace", "id": session.id, "data": planned, "if_revision": session.revision},
+        {"op": "store", "id": session.id, "repeat_after": 0.0},
     ]
 
 
@@ -201,13 +231,12 @@ def _is_schedule(run: OpenRun) -> bool:
 
 def _check_known(run: OpenRun) -> None:
     if run.timeline.unknown_count:
-        raise refusal(
-            409,
+        raise RefusedError(
+            "the journal has records that this release cannot read, so a repair could damage it. "
+            "If a newer worker has written them, upgrade the server and this program",
             "unknown_records",
-            "the journal has records that this server cannot read, so a repair could damage it. "
-            "If a newer worker has written them, upgrade the server",
         )
 
 
-def _wrong_phase(run: OpenRun, rule: str) -> Refusal:
-    return refusal(409, "wrong_phase", f"the run is {run.phase}, and {rule}")
+def _wrong_phase(run: OpenRun, rule: str) -> RefusedError:
+    return RefusedError(f"the run is {run.phase}, and {rule}", "wrong_phase")

@@ -1,22 +1,22 @@
 """Shows the entries of a timeline."""
 
-from collections.abc import Iterable
+import re
+from collections.abc import Sequence
 from itertools import chain, islice
 from typing import Any
 
 import msgspec
 from msgspec import UNSET
 
-from ritornello_api.questions import QUESTION, Answered, Asked
-from ritornello_api.runs.answers import Step, StepQuestion
-from ritornello_api.runs.records import Record, decoded
-from ritornello_api.runs.timeline import Entry
-from ritornello_api.runs.values import one_line, shown
-from ritornello_api.words.answers import MessageView
-from ritornello_api.words.identifiers import session_number, session_text
-from ritornello_api.words.reserved import question_of
+from .answers import Step, StepQuestion
+from .lines import error_line
+from .questions import ASK, Answered, answers_in, question_of, questions_in
+from .records import Record, read_as
+from .sessions import Message
+from .timeline import Entry
+from .values import shown
 
-_ASK = "app.ask"
+_IDS = re.compile("([1-9a-f][0-9a-f]{0,15})(?:-([1-9a-f][0-9a-f]{0,15}))?")
 _STARTS = (".start", ".start_many")
 _CHILDREN_MAX = 100
 _ITEMS_MAX = 2000  # ids and ranges to parse, which takes a few ms
@@ -27,18 +27,15 @@ class _Posted(msgspec.Struct):
 
 
 _posted = msgspec.json.Decoder(_Posted)
-_asked = msgspec.json.Decoder(Asked)
-_answered = msgspec.json.Decoder(Answered)
 _ids: msgspec.json.Decoder[str | list[str]] = msgspec.json.Decoder(str | list[str])
 
 
 class Steps:
     """Shows the entries of one run, as they are at the time `now_ms`."""
 
-    def __init__(self, run_id: str, messages: Iterable[MessageView], now_ms: int) -> None:
+    def __init__(self, run_id: str, messages: Sequence[Message], now_ms: int) -> None:
         self.messages = {one.number: one for one in messages}
-        # The first answer counts.
-        self._answers = {question_of(one.name): one for one in reversed(self.messages.values())}
+        self._questions, self._answers = questions_in(messages), answers_in(messages)
         self._run_id = run_id
         self._now_ms = now_ms
 
@@ -104,9 +101,7 @@ class Steps:
         took_ms = last.cancelled if isinstance(last.cancelled, int) else last.took
         error = f"its result could not be stored: {last.lost}" if last.lost else ""
         if last.error is not None:
-            kind = last.error.types[0].rpartition(".")[2]
-            line = last.error.text.strip().partition("\n")[0].rstrip()
-            error = one_line(f"{kind}: {line}" if line else kind)
+            error = error_line(last.error.types[0].rpartition(".")[2], last.error.text)
         elif last.cancelled is not None:
             error = "cancelled by the function"
         return {
@@ -119,12 +114,10 @@ class Steps:
         }
 
     def _question(self, number: int | None) -> StepQuestion | None:
-        message = None if number is None else self.messages.get(number)
-        asked = decoded(_asked, message.data) if message and message.name == QUESTION else None
-        if asked is None:
+        asked = self._questions.get(number) if number is not None else None
+        if number is None or asked is None:
             return None
-        answer = self._answers.get(number)
-        answered = (answer and decoded(_answered, answer.data)) or Answered()
+        _, answered = self._answers.get(number) or (0, Answered())
         return StepQuestion(
             id=f"{self._run_id}.{number}",
             text=asked.text,
@@ -136,7 +129,7 @@ class Steps:
 
 def asked_by(record: Record) -> int | None:
     """The number of the question that a step has asked, if any."""
-    posted = decoded(_posted, bytes(record.value)) if record.step == _ASK else None
+    posted = read_as(_posted, bytes(record.value)) if record.step == ASK else None
     return None if posted is None else posted.question
 
 
@@ -144,17 +137,17 @@ def _children(record: Record) -> dict[str, Any]:
     """The runs that a step has started in this cluster. Many ids are recorded as ranges: 5-8f."""
     if record.cluster or not (record.step or "").endswith(_STARTS):
         return {}
-    value = decoded(_ids, bytes(record.value)) or []
+    value = read_as(_ids, bytes(record.value)) or []
     items = [value] if isinstance(value, str) else value
     ranges: list[range] = []
     for one in items[:_ITEMS_MAX]:
-        first, _, last = one.partition("-")
-        start, end = session_number(first), session_number(last or first)
-        if start is None or end is None or end < start:
+        found = _IDS.fullmatch(one)
+        ids = range(int(found[1], 16), int(found[2] or found[1], 16) + 1) if found else range(0)
+        if not ids:
             return {}  # a method of the user's with such a name
-        ranges.append(range(start, end + 1))
-    ids = [session_text(one) for one in islice(chain(*ranges), _CHILDREN_MAX)]
+        ranges.append(ids)
+    first = [f"{one:x}" for one in islice(chain(*ranges), _CHILDREN_MAX)]
     rest = items[_ITEMS_MAX:]
     count = sum(one.stop - one.start for one in ranges) + len(rest)
-    is_counted = bool(ids) and "-" not in "".join(rest)
-    return {"children": ids or None, "child_count": count if is_counted else None}
+    is_counted = bool(first) and "-" not in "".join(rest)
+    return {"children": first or None, "child_count": count if is_counted else None}

@@ -1,0 +1,57 @@
+"""Reads journals, without keeping the event loop from other work."""
+
+import asyncio
+from collections.abc import Sequence
+
+from ritornello_api.words.answers import SessionView
+from ritornello_runs.records import call_of
+from ritornello_runs.status import OpenRun
+from ritornello_runs.timeline import Timeline
+
+_LONG_CHUNKS, _LONG_MAX = 200, 4
+_TURN_BYTES = 128 << 10  # about a millisecond of work
+_ITEM_BYTES = 256  # the work for an item, apart from its data
+
+
+class Turns:
+    """Lets the event loop do other work during a long read."""
+
+    def __init__(self) -> None:
+        self.spent_bytes = 0
+        self._until_bytes = _TURN_BYTES
+
+    async def spend(self, size_bytes: int = 0) -> None:
+        """Count the work for one item of this size."""
+        self.spent_bytes += size_bytes + _ITEM_BYTES
+        if self.spent_bytes > self._until_bytes:
+            self._until_bytes = self.spent_bytes + _TURN_BYTES
+            await asyncio.sleep(0)
+
+
+# Long journals that were read last, so that the pages of their steps need one reading together.
+_long: list[tuple[list[bytes], Timeline]] = []
+
+
+async def read(chunks: Sequence[bytes], turns: Turns) -> Timeline | None:
+    """Read a journal; None if the chunks are not those of a run."""
+    chunks = [*chunks]
+    for known, timeline in _long:
+        if known == chunks:
+            return timeline
+    call = call_of(chunks[0]) if chunks else None
+    if call is None:
+        return None
+    await turns.spend(len(chunks[0]))
+    timeline = Timeline(call)
+    for size_bytes in timeline.read(chunks):
+        await turns.spend(size_bytes)
+    if len(chunks) > _LONG_CHUNKS:
+        _long[:] = (chunks, timeline), *_long[: _LONG_MAX - 1]
+    return timeline
+
+
+async def open_run(session: SessionView, turns: Turns) -> OpenRun | None:
+    """Read a session that is not done; None if it is not a run."""
+    timeline = await read(session.chunks or (), turns)
+    await turns.spend(64 * len(session.messages or ()))
+    return None if timeline is None else OpenRun(session, timeline)

@@ -1,0 +1,148 @@
+"""Commands that show a run, and follow its output."""
+
+import click
+import msgspec
+from msgspec import UNSET, Raw
+
+from ritornello.cli import output
+from ritornello.cli.calling import utf8
+from ritornello.cli.commands.runs.calls import end_option
+from ritornello.cli.routes import about, in_one_line, tell, with_routes
+from ritornello.client import Client
+from ritornello.functions.calling.routes import Answer, Routes, path_of, status_in
+from ritornello.functions.views import StepView
+from ritornello.models import Ended, Missed
+from ritornello.sync.front import iterated, run
+
+_SHOWN_BYTES = 200  # results are cut to this size in a table
+_ONLY_IN_HISTORY = ("end", "args", "kwargs", "args_reference", "result", "result_reference")
+
+
+@click.command()
+@click.argument("name", metavar="RUN", callback=utf8)
+@end_option
+@with_routes
+def show(routes: Routes, *, name: str, end: str | None, is_json: bool) -> None:
+    """Show what a run waits for, its timeline, and the traceback of its last failure.
+
+    A run that has ended comes from the history, with its arguments and its result.
+
+    \b
+    Example:
+      ritornello runs show ship/order-1
+    """
+    with about(routes, name) as id:
+        view, ended = (
+            run(routes.read(id))
+            if end is None
+            else (None, run(routes.get(path_of(id), Answer, {"end": end})))
+        )
+        status, steps = status_in(view, ended), run(routes.steps(view, ended))
+    more = _further(ended)
+    if is_json:
+        output.say_json({**msgspec.structs.asdict(status), "steps": steps, **more})
+        return
+    output.table(
+        ("id", "key", "phase", "failures", "goes on", "worker", "status"),
+        [
+            (
+                status.id,
+                status.key,
+                status.phase,
+                status.failures,
+                output.moment(status.due_ms),
+                status.worker or None,
+                status.summary,
+            )
+        ],
+    )
+    if steps:
+        columns = ("step", "kind", "name", "began", "took", "worker", "result")
+        output.table(columns, map(_row, steps))
+    if status.messages:
+        rows = [(one.number, one.name, _short(one.data)) for one in status.messages]
+        output.table(("message", "name", "not received yet"), rows)
+    if more:
+        values = ((field, _short(bytes(more[field]))) for field in more if field != "end")
+        output.table(("field", "value"), values)
+    for line in status.trace.splitlines():
+        output.say(output.plain(line))
+
+
+def _further(ended: Answer | None) -> dict[str, Raw]:
+    """What only the history knows of a run."""
+    if ended is None or not ended.end:
+        return {}
+    if not ended.has_details:
+        tell("the history does not have the arguments and steps of this run")
+    values = {name: getattr(ended, name) for name in _ONLY_IN_HISTORY}
+    return {
+        name: in_one_line(Raw(msgspec.json.encode(value)))
+        for name, value in values.items()
+        if value is not UNSET
+    }
+
+
+@click.command()
+@click.argument("name", metavar="RUN", callback=utf8)
+@with_routes
+def follow(routes: Routes, *, name: str, is_json: bool) -> None:
+    """Print the live output of a run, until it returns, or is parked or removed.
+
+    Text is printed as it is, and other values as lines of JSON. Standard error says if chunks are
+    missing, or if the run has ended without a result.
+    With --json, each line is {"chunk": ...} or {"missed": ...}.
+
+    \b
+    Example:
+      ritornello runs follow ship/order-1
+    """
+    output.when_unread()
+    is_mid_line = False
+    with about(routes, name) as id:
+        for chunk in iterated(Client.follow(routes.client, id, ended=True)):
+            if isinstance(chunk, Ended):
+                if chunk.how != "done":
+                    output.note(f"ritornello: the run is {chunk.how}")
+            elif is_json:
+                is_missed = isinstance(chunk, Missed)
+                output.say_json({"missed": chunk.count} if is_missed else {"chunk": chunk})
+            elif isinstance(chunk, Missed):
+                output.note(f"ritornello: {chunk}")
+            elif chunk != "":
+                text = chunk
+                if not isinstance(chunk, str):
+                    text = "\n" * is_mid_line + msgspec.json.encode(chunk).decode() + "\n"
+                output.write(text)
+                is_mid_line = not text.endswith("\n")
+    output.write("\n" * is_mid_line)
+
+
+def _row(one: StepView) -> tuple[object, ...]:
+    if one.error:
+        result = one.error
+    elif one.is_left_out:
+        result = "left out: too large to keep"
+    elif one.message is not None:
+        result = f"message {one.message}: {_short(msgspec.json.encode(one.value))}"
+    elif not one.is_over:
+        result = f"until {output.moment(one.until_ms)}" if one.until_ms else "no result yet"
+    elif one.kind == "message":
+        result = "no message in time"
+    elif one.kind not in {"sleep", "patch"}:
+        result = _short(msgspec.json.encode(one.value))
+    else:
+        result = ""
+    return (
+        one.number,
+        one.kind,
+        one.label or one.name or None,
+        output.moment(one.begun_ms),
+        output.duration(one.took_ms),
+        one.worker or None,
+        result or None,
+    )
+
+
+def _short(data: bytes) -> str:
+    return output.text_of(data[:_SHOWN_BYTES])

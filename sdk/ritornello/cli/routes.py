@@ -1,0 +1,72 @@
+"""Shared by the commands for functions and runs, which use the server's routes for these."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import wraps
+from typing import Any
+
+import click
+import msgspec
+from msgspec import Raw
+
+from ritornello.cli import output
+from ritornello.cli.calling import with_client
+from ritornello.errors import RequestError, RitornelloError, RunNotFound, SessionNotFound
+from ritornello.fields import theme_of
+from ritornello.functions.calling.routes import Routes
+from ritornello.sync.front import run
+
+_TOO_OLD = "the server is too old for this command: upgrade it to a release after 0.6.0"
+_NO_RUN = "no such run (a run's result is kept for the `keep` of its function, a day by default)"
+
+
+def with_routes(call: Callable[..., Any]) -> Callable[..., Any]:
+    """Pass the routes, and the option --json, to a command."""
+
+    @with_client
+    @wraps(call)
+    def called(client: Any, /, **arguments: Any) -> Any:  # noqa: ANN401 - click's
+        try:
+            return call(Routes(client, tell), **arguments)
+        except RequestError as error:
+            if error.code != "not_found":
+                raise
+            raise RitornelloError(_TOO_OLD) from error
+
+    return called
+
+
+def tell(text: str) -> None:
+    """Print a note on standard error."""
+    output.note(f"ritornello: {output.plain(text)}")
+
+
+@contextmanager
+def about(routes: Routes, name: str) -> Iterator[str]:
+    """Find the id of a run, from its ID or FUNCTION/KEY. Adds the name to errors."""
+    shown, (function, slash, key) = output.plain(name), name.partition("/")
+    try:
+        if not name or (slash and not _is_function(function)):
+            raise click.UsageError(f"{name!r} is not the ID of a run, or FUNCTION/KEY")
+        yield run(routes.find(function, key)) if slash else name
+    except SessionNotFound as error:
+        detail = error.detail if isinstance(error, RunNotFound) else _NO_RUN
+        raise RunNotFound({**error.fields, "detail": f"{shown}: {detail}"}) from error
+    except RequestError as error:
+        error.detail = f"{shown}: {error.detail}"
+        raise
+    except (TypeError, ValueError) as error:
+        raise click.UsageError(f"{shown}: {error}") from error
+
+
+def _is_function(text: str) -> bool:
+    try:
+        theme_of(text)
+    except ValueError:
+        return False
+    return True
+
+
+def in_one_line(value: Raw) -> Raw:
+    """Values are JSON as their sender wrote it, so they may have line breaks."""
+    return Raw(msgspec.json.format(bytes(value), indent=-1))

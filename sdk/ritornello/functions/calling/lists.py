@@ -1,0 +1,93 @@
+"""Lists open and ended runs."""
+
+from collections.abc import AsyncIterator, Mapping
+from datetime import datetime, timedelta
+from typing import TypedDict, get_args
+
+from msgspec import Struct
+
+from ritornello.functions.calling.routes import Routes, parsed
+from ritornello.functions.execution.activation import current
+from ritornello.runs.answers import EndedPhase, OpenPhase, RunPhase
+
+
+class RunFilter(TypedDict, total=False):
+    """Selects runs. A run must pass all filters that you give.
+
+    With `ended`, you get only ended runs, or only open ones. `failed` selects the runs that have
+    had a failure. `parent` is the id of the run that has started them. `since` and `until` are
+    dates with a time zone, or times ago, such as `"2h"` or `"yesterday"`. An ended run counts with
+    its end. An open one counts from its start to its last change.
+    """
+
+    ended: bool | None
+    phase: RunPhase | None
+    failed: bool | None
+    key: str | None
+    group: str | None
+    parent: str | None
+    since: str | datetime | timedelta | None
+    until: str | datetime | timedelta | None
+
+
+class RunSummary(Struct, frozen=True, kw_only=True):
+    """A run in a list, with fields as in `RunView`. `Function.get` finds the run by its `id`."""
+
+    id: str
+    function: str
+    key: str | None = None
+    group: str = ""
+    parent: str = ""  # id of the run that has started this one
+    phase: str
+    summary: str
+    created_ms: int
+    due_ms: int | None = None
+    ended_ms: int | None = None
+    failures: int
+    error: str = ""
+    failed_step: str = ""
+
+
+def queries_of(filters: Mapping[str, object]) -> dict[str, dict[str, str]]:
+    """The queries for the `open` and the `ended` runs, if these can pass the filters."""
+    query = {name: _text(name, one) for name, one in filters.items() if one is not None}
+    phase, ended = query.get("phase"), query.get("ended")
+    kinds = (("open", "false", OpenPhase), ("ended", "true", EndedPhase))
+    found = {
+        kind: query | {"ended": is_ended}
+        for kind, is_ended, phases in kinds
+        if ended in {None, is_ended} and phase in {None, *get_args(phases)}
+    }
+    if found:
+        return found
+    if phase in get_args(RunPhase):
+        raise ValueError(f"a run that is {phase} is not {'ended' if ended == 'true' else 'open'}")
+    raise ValueError(f"phase is {phase!r}; use one of {', '.join(get_args(RunPhase))}")
+
+
+def _text(name: str, value: object) -> str:
+    if name in {"ended", "failed"}:
+        return "true" if value else "false"
+    if isinstance(value, timedelta):
+        return f"{value.total_seconds():.3f}s"
+    if isinstance(value, datetime):
+        if value.utcoffset() is None:
+            raise ValueError(f"{name} has no time zone: add one, such as tzinfo=UTC")
+        return value.isoformat()
+    if not isinstance(value, str):
+        raise TypeError(f"{name} must be text, not {type(value).__name__}")
+    return value
+
+
+async def list_runs(
+    routes: Routes, function: str | None, filters: RunFilter
+) -> AsyncIterator[RunSummary]:
+    """The open runs, and then the ended ones."""
+    if current.get() is not None:
+        raise RuntimeError("a list differs each time, so a function must read it in a step")
+    if unknown := filters.keys() - RunFilter.__optional_keys__:
+        known = ", ".join(RunFilter.__annotations__)
+        raise TypeError(f"there is no filter {min(unknown)}; use {known}")
+    for query in queries_of({**filters, "function": function, "limit": "500"}).values():
+        async for one in routes.listed("/v1/runs", "runs", query):
+            yield parsed(one, RunSummary)

@@ -1,0 +1,167 @@
+"""The server's HTTP routes for runs. Only the server knows the runs that have ended."""
+
+import logging
+import secrets
+from collections.abc import AsyncIterator, Callable, Mapping
+from typing import Any, TypeVar
+from urllib.parse import quote
+
+import msgspec
+from msgspec import Raw, Struct
+
+from ritornello.client import Client
+from ritornello.core.rest import Ask
+from ritornello.errors import ProtocolError, RequestError, SessionNotFound
+from ritornello.functions.views import RunView, StepView, run_view, status_of, step_view, steps_of
+from ritornello.functions.world.kept_steps import read_steps
+from ritornello.models import SessionView
+from ritornello.runs import answers
+from ritornello.runs.lines import one_line, utc
+from ritornello.runs.status import OpenRun
+
+T = TypeVar("T")
+
+NO_HISTORY = frozenset(("not_found", "no_history"))  # codes of an old server, and of a low level
+_NOT_KNOWN = NO_HISTORY | {"run_not_found", "forbidden"}
+
+_log = logging.getLogger("ritornello.functions")
+
+
+class Answer(answers.Run, kw_only=True):
+    """A run, also one that was just started. Values stay JSON, so that no digit is lost."""
+
+    phase: Any  # a later server may know more phases
+    created: bool = True
+    note: str = ""
+
+
+class _Step(answers.Step, kw_only=True):
+    kind: Any
+
+
+class _Page(Struct):
+    cursor: str | None
+    gaps: list[answers.Gap] = []
+    note: str = ""
+
+
+def parsed(answer: Raw, kind: type[T]) -> T:
+    """Decode a part of an answer. Raises `ProtocolError`."""
+    try:
+        return msgspec.json.decode(answer, type=kind)
+    except msgspec.DecodeError as error:
+        raise ProtocolError(f"cannot decode an answer: {error}") from error
+
+
+def segment(text: str) -> str:
+    """Encode a part of a path. Raises ValueError."""
+    if text in {"", ".", ".."}:  # these would lead to another path
+        raise ValueError(f"{text!r} is not a valid name")
+    return quote(text, safe="")
+
+
+def path_of(id: str) -> str:
+    """The path of a run. Keys stay out of paths, because proxies change them."""
+    return f"/v1/runs/{segment(id)}"
+
+
+class Routes:
+    """Sends requests about runs. `tell` gets the warnings that come with answers."""
+
+    def __init__(self, client: Client, tell: Callable[[str], object] = _log.warning) -> None:
+        self.client = client
+        self._tell = tell
+
+    async def get(
+        self, path: str, kind: type[T], query: Mapping[str, str] | None = None, wait_s: float = 0
+    ) -> T:
+        """Read something. The server may need `wait_s` longer than usual."""
+        return await self._ask(Ask("GET", path, query, is_json=True), kind, wait_s)
+
+    async def post(self, path: str, kind: type[T], body: bytes = b"{}", key: str = "") -> T:
+        """Change something once, also if the request is repeated with the same `key`."""
+        key = key or secrets.token_hex(16)
+        ask = Ask("POST", path, body=body, idempotency_key=key, is_json=True)
+        return await self._ask(ask, kind)
+
+    async def delete(self, id: str) -> None:
+        """Delete a run that has ended."""
+        await self._ask(Ask("DELETE", path_of(id), is_json=True), Raw)
+
+    async def _ask(self, ask: Ask, kind: type[T], wait_s: float = 0) -> T:
+        core = self.client.core
+        return await self.client.front.wait(core.rest(ask, kind, core.options.timeout_s + wait_s))
+
+    async def listed(self, path: str, name: str, query: Mapping[str, str]) -> AsyncIterator[Raw]:
+        """The items of all pages of a list."""
+        told = {""}
+        while True:
+            answer = await self.get(path, Raw, query)
+            page = parsed(answer, _Page)
+            for text in (one_line(page.note), *map(_lacking, page.gaps)):
+                if text not in told:
+                    told.add(text)
+                    self._tell(text)
+            for one in parsed(parsed(answer, dict[str, Raw])[name], list[Raw]):
+                yield one
+            if page.cursor is None:
+                return
+            query = {**query, "cursor": page.cursor}
+
+    async def find(self, function: str, key: str) -> str:
+        """The id of the newest run with a key, open or ended. Raises `SessionNotFound`."""
+        try:
+            return (await Client.get(self.client, (function, key))).id
+        except SessionNotFound:
+            query = {"ended": "true", "function": function, "key": key, "limit": "1"}
+            try:
+                async for one in self.listed("/v1/runs", "runs", query):
+                    return parsed(one, Answer).id
+            except RequestError as error:
+                if error.code not in NO_HISTORY:
+                    raise
+            raise
+
+    async def read(self, id: str) -> tuple[SessionView | None, Answer | None]:
+        """The session of a run, and the server's answer if it has ended. Raises `SessionNotFound`.
+
+        An open run is read from its session, which works with servers of any release.
+        """
+        try:
+            view = await Client.get(self.client, id)
+        except SessionNotFound:
+            if (ended := await self._ended(id)) is None:
+                raise
+            return None, ended
+        return view, await self._ended(id) if view.phase == "done" else None
+
+    async def _ended(self, id: str) -> Answer | None:
+        try:
+            return await self.get(path_of(id), Answer)
+        except RequestError as error:
+            if error.code not in _NOT_KNOWN or error.fields.get("gaps"):
+                raise
+            return None
+
+    async def steps(self, view: SessionView | None, ended: Answer | None) -> list[StepView]:
+        """The timeline of a run that `read` has found."""
+        if view is not None and view.phase != "done":
+            return steps_of(OpenRun.of(view))
+        kept = [] if view is None else await read_steps(self.client, view)
+        if kept or ended is None or not ended.has_details:
+            return kept
+        query = {"limit": "1000"} | ({"end": ended.end} if ended.end else {})
+        found = self.listed(f"{path_of(ended.id)}/steps", "steps", query)
+        return [step_view(parsed(one, _Step)) async for one in found]
+
+
+def status_in(view: SessionView | None, ended: Answer | None) -> RunView:
+    """The state of a run that `Routes.read` has found."""
+    if ended is not None:
+        return run_view(ended, [], ())
+    assert view is not None  # noqa: S101 - for mypy
+    return status_of(view)
+
+
+def _lacking(gap: answers.Gap) -> str:
+    return f"this node's history lacks runs that ended from {utc(gap.from_ms)} to {utc(gap.to_ms)}"

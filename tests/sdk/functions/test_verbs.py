@@ -1,0 +1,131 @@
+"""Runs are listed, found and deleted, also by functions. tests/doors compares all doors."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+import ritornello
+from ritornello.errors import RunNotFound, WrongPhase
+from ritornello.testing import LocalServer
+from tests.sdk.functions.working import parked, stored, until, working
+
+
+@pytest.fixture
+def app(ritornello_server: LocalServer) -> ritornello.App:
+    return ritornello.App(ritornello_server.url)
+
+
+async def test_runs_are_listed_and_found_again(app: ritornello.App) -> None:
+    @app.function
+    async def ship(address: str) -> str:
+        return address
+
+    @app.function
+    async def bill() -> None: ...
+
+    async with working(app):
+        done = await ship.start("Berlin", key="done", group="a")
+        await done.result(timeout=60)
+        planned, gone = [await ship.start("Paris", key=one, after="1h") for one in ("open", "gone")]
+        other = await bill.start(after="1h")
+        await gone.cancel()
+
+    async def ids(**filters) -> list[str]:
+        return [one.id async for one in ship.runs(**filters)]
+
+    assert await ids() == [planned.id, gone.id, done.id]
+    assert await ids(ended=False) == await ids(phase="planned") == [planned.id]
+    assert await ids(group="a", since=timedelta(days=1)) == [done.id]
+    assert await ids(until=datetime(2001, 1, 1, tzinfo=UTC)) == await ids(failed=True) == []
+    assert [one.function async for one in app.runs(ended=False)] == ["bill", "ship"]
+    for filters, kind, text in (
+        ({"phase": "parked", "ended": True}, ValueError, "parked is not ended"),
+        ({"phase": "stored"}, ValueError, "use one of planned"),
+        ({"since": datetime(2030, 1, 1)}, ValueError, "no time zone"),  # noqa: DTZ001
+        ({"since": 2026}, TypeError, "since must be text"),
+        ({"faild": True}, TypeError, "no filter faild"),
+    ):
+        with pytest.raises(kind, match=text):
+            await ids(**filters)
+
+    assert (await ship.get(id=planned.id)).key == "open"
+    assert await ship.get("gone", ended=True) == await ship.get(id=gone.id, ended=True) == gone
+    for names in ({"key": "gone"}, {"id": gone.id}, {"id": other.id, "ended": True}):
+        with pytest.raises(RunNotFound, match=r"^there is no run \w+ of ship"):
+            await ship.get(**names)
+
+
+async def test_deleting_leaves_nothing_of_a_run(
+    app: ritornello.App, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ritornello.functions.world.kept_steps._PAGE_BYTES", 1)
+
+    @app.function(keep_steps=True)
+    async def count() -> list[str]:
+        return [await app.step(str, one) for one in range(3)]
+
+    client = await app.opened()
+    async with working(app):
+        run = await count.start(key="once")
+        await run.result(timeout=60)
+    assert len([one async for one in client.list("steps.count")]) == 3
+    await run.delete()
+    assert [one async for one in client.list()] == [one async for one in app.runs()] == []
+    with pytest.raises(RunNotFound):
+        await run.status()
+    again = await count.start(key="once")
+    assert again.created
+    with pytest.raises(WrongPhase, match="cancel it first"):
+        await again.delete()
+
+
+async def test_a_function_unparks_a_run_once_although_its_step_is_repeated(
+    app: ritornello.App,
+) -> None:
+    attempts = []
+
+    @app.function
+    async def stuck() -> None:
+        attempts.append(1)
+        raise ritornello.Park("no")
+
+    @app.function
+    async def helper() -> None:
+        await (await stuck.get("it")).unpark()
+        await app.receive("end")
+
+    async with working(app):
+        run = await stuck.start(key="it")
+        await parked(app, run)
+        helping = await helper.start(key="it")
+        await stored(app, helping)
+        await parked(app, run)
+        await helping.rewind("stuck.unpark")
+        await helper.send("it", "end")
+        await helping.result(timeout=60)
+        await parked(app, run)
+    assert len(attempts) == 2
+
+
+@pytest.mark.parametrize("reason", ["it restarts", "it sleeps"])
+async def test_a_reason_of_a_user_is_not_taken_for_the_workers(
+    app: ritornello.App, reason: str
+) -> None:
+    errors = [ritornello.Later("1h", reason), ValueError("no"), ValueError("no")]
+
+    def charge() -> None:
+        if errors:
+            raise errors.pop()
+
+    @app.function
+    async def pay() -> None:
+        await app.step(charge)
+
+    async with working(app):
+        run = await pay.start()
+        for left in (2, 1, 0):
+            await until(app, run, lambda _, left=left: len(errors) == left)
+            await stored(app, run)
+            await run.bring_forward()
+        await run.result(timeout=60)
+    assert (await run.status()).failures == 2
