@@ -502,6 +502,12 @@ class Gateway:
         theme = self._machine.theme(theme_id)
         return 0 if theme is None else theme.available_count
 
+    def ready_by_turn(self, theme_ids: Iterable[int]) -> list[int]:
+        """Those themes in which an Acquire would find sessions, least recently served first."""
+        known = filter(None, map(self._machine.theme, theme_ids))
+        turns = sorted((one.served, one.theme_id) for one in known if one.can_serve)
+        return [theme_id for _, theme_id in turns]
+
     def theme(self, theme_id: int, *, has_name: bool = False) -> ThemeView:
         """A theme. If the state does not know the theme, returns an empty one with default policy.
 

@@ -11,6 +11,9 @@ together. The same holds for a message that wakes a session. If such an early Ac
 perhaps because the session is not due yet, the next one for this theme is sent a second later at
 the earliest.
 
+A waiter can have more themes than one Acquire may name. Its Acquire then names those with ready
+sessions whose turn is next.
+
 The node always waits for the answer of an Acquire, even if the caller has given up, because the
 answer may contain sessions that must then be stored again.
 """
@@ -180,14 +183,8 @@ class Waiters:
 
     def _refused(self, waiter: Waiter) -> Failure | None:
         """The failure if the waiter exceeds a limit of the cluster or of this node, else None."""
-        limits = self._gateway.limits()
-        for limit, value in (
-            ("acquire_count", waiter.count),
-            ("acquire_themes", len(waiter.themes)),
-        ):
-            bound = getattr(limits, limit)
-            if value > bound:
-                return LimitExceeded(limit, value, bound)
+        if waiter.count > self.count_max:
+            return LimitExceeded("acquire_count", waiter.count, self.count_max)
         places = len(waiter.themes)
         theirs = 0 if waiter.consumer is None else self._places_of.get(waiter.consumer, 0)
         if self._places + places > PLACES_MAX or theirs + places > CONSUMER_PLACES_MAX:
@@ -251,15 +248,21 @@ class Waiters:
             if not line.idle and not line.asked:
                 del self._lines[theme]
 
-    def _acquire(self, waiter: Waiter, early: _Line | None) -> None:
-        """Send an Acquire for a waiter. `early` is the line of the expected session, if any."""
+    def _acquire(self, waiter: Waiter, cause: int, early: _Line | None) -> None:
+        """Send an Acquire for a waiter, because the theme `cause` has sessions or expects one.
+
+        `early` is the line of the expected session, if any.
+        """
         waiter.asks = True
         self.acquires += 1
         for theme in waiter.themes:
             line = self._lines[theme]
             del line.idle[waiter]
             line.asked += waiter.count
-        encoded = encode(Acquire(waiter.themes, waiter.count, waiter.consumer))
+        named, bound = waiter.themes, self._gateway.limits().acquire_themes
+        if len(named) > bound:
+            named = (*self._gateway.ready_by_turn(named), cause)[:bound]
+        encoded = encode(Acquire(named, waiter.count, waiter.consumer))
 
         def answered(result: list[SessionView] | Failure) -> None:
             waiter.asks = False
@@ -273,6 +276,8 @@ class Waiters:
                 early.early_from_s = self._loop.time() + _IN_VAIN_S
             if isinstance(result, NoLeader):
                 result = []
+            elif not result and not waiter.is_leaving and len(named) < len(waiter.themes):
+                self._check(list(set(waiter.themes).difference(named)))  # may be ready by now
             if result or waiter.is_leaving:
                 self._forget(waiter)
                 waiter.answer(result)
@@ -307,7 +312,7 @@ class Waiters:
             chosen.append(waiter)
         for waiter in chosen:
             if not waiter.asks and not waiter.is_over:
-                self._acquire(waiter, early)
+                self._acquire(waiter, theme, early)
 
     def _check_all(self) -> None:
         """Check all themes for due sessions that no batch has reported."""

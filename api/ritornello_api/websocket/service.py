@@ -69,7 +69,7 @@ from ritornello_cluster.failures import Overloaded
 from ritornello_cluster.queues import Callback
 from ritornello_state import Acquired, Created, Done, Failure, Linked, Result, encode
 from ritornello_state import operations as op
-from ritornello_state.errors import LeaseLost, LimitExceeded, SessionNotFound
+from ritornello_state.errors import LeaseLost, SessionNotFound
 
 _log = logging.getLogger(__name__)
 
@@ -746,10 +746,6 @@ class Service:
         themes = tuple(dict.fromkeys(request.themes))
         if themes and request.count:
             self._may_be_given(request)
-            count, bound = len(themes), self._gateway.limits().acquire_themes
-            if count > bound:  # with so many themes, every Acquire would fail
-                self._answered(request.seq, LimitExceeded("acquire_themes", count, bound))
-                return
         self._knows_messages |= request.messages
         self._out.answer(DoneAnswer(seq=request.seq))
         if self._pusher is None and not self._consumer.is_gone:

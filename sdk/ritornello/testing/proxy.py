@@ -131,7 +131,8 @@ class Proxy:
     async def _serve_http(
         self, request: web.BaseRequest, client: aiohttp.ClientSession
     ) -> web.StreamResponse:
-        body = await request.read() if request.body_exists else None
+        # `request.read` would refuse bodies above 1 MiB, which the server accepts.
+        body = await request.content.read() if request.body_exists else None
         headers = [(key, one) for key, one in request.headers.items() if key.lower() not in _HOP]
         async with client.request(
             request.method,

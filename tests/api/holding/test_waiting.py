@@ -230,6 +230,29 @@ def test_the_cost_of_many_requests_depends_on_their_sessions(
     assert at.waiters.empty_answers == 0
 
 
+@pytest.mark.parametrize("bound", [1, 2])
+def test_more_themes_than_an_acquire_can_name_take_turns(at: Setting, bound: int) -> None:
+    at.cluster.do(op.SetLimits((("acquire_themes", bound),)))
+    for theme in range(1, 6):
+        at.store(3, theme)
+    served = []
+    for _ in range(15):
+        _, answers = at.wait(*range(9))
+        at.node.commit()
+        served += [one.theme for one in answers[0]]
+    assert served == [1, 2, 3, 4, 5] * 3
+
+
+def test_a_theme_that_an_empty_acquire_has_left_out_is_served_at_once(at: Setting) -> None:
+    at.cluster.do(op.SetLimits((("acquire_themes", 1),)))
+    at.store()
+    _, answers = at.wait(THEME, OTHER)
+    at.cluster.do(op.Acquire((THEME,)), op.New(OTHER, repeat_after_ms=0))  # of another node
+    at.node.commit()
+    at.node.commit()
+    assert ids(answers) == ["2"]
+
+
 def test_the_number_of_places_in_queues_is_limited(
     at: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:

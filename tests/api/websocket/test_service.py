@@ -584,15 +584,11 @@ async def test_credit_limits_the_number_of_pushed_sessions(ws: Client) -> None:
     assert first[0]["session"]["epoch"] == 1
 
 
-async def test_credit_for_too_many_themes_is_refused_and_a_large_count_is_served_in_parts(
+async def test_credit_for_many_themes_and_sessions_is_served_in_parts(
     node: Running, ws: Client
 ) -> None:
-    error = await ws.error("credit", themes=list(range(257)), count=1)
-    assert (error["code"], error["limit"]) == ("limit_exceeded", "acquire_themes")
-    one_theme = await ws.ask("credit", themes=[OTHER] * 257, count=1)
-    assert "error" not in one_theme
     await do(node, SetLimits((("acquire_count", 2),)))
-    await ws.ask("credit", themes=[THEME], count=5)
+    await ws.ask("credit", themes=[*range(1000, 5095), THEME], count=5)
     for _ in range(5):
         await ws.ask("new", theme=THEME, repeat_after=0)
     for _ in range(5):

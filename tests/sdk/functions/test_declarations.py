@@ -116,6 +116,31 @@ def test_an_annotation_without_a_schema_stops_no_worker(ritornello_server: Local
     assert len(worker["functions"]) == len(kinds)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("style", ["async", "def", "mixed"])
+def test_a_worker_has_more_functions_than_one_acquire_can_name(
+    ritornello_server: LocalServer, style: str
+) -> None:
+    async def with_loop() -> int:
+        return 7
+
+    def with_thread() -> int:
+        return 7
+
+    app, functions = ritornello.sync.App(), []
+    for number in range(300):
+        options = {"name": f"job{number}", "max_active": number % 3 or None}
+        if style == "async" or (style == "mixed" and number % 2):
+            functions.append(app.aio.function(**options)(with_loop).sync)
+        else:
+            functions.append(app.function(**options)(with_thread))
+    with ritornello_server.run(app):
+        runs = [one.start() for one in functions[::23]]
+        assert {one.result() for one in runs} == {7}
+        assert len(get(ritornello_server, "workers")["workers"][0]["functions"]) == 300
+        assert get(ritornello_server, "themes/job299")["policy"]["max_active"] == 2
+
+
 async def test_a_worker_renews_its_record_while_its_event_loop_is_blocked(
     ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

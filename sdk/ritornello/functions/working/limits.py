@@ -21,6 +21,7 @@ _log = logging.getLogger("ritornello.functions")
 
 _TELL_S = 60.0
 _AGAIN_S = 0.5
+_AT_ONCE = 32  # requests for limits; they must leave connections for other requests
 TOO_OLD = frozenset(("not_found", "unknown_operation"))  # errors until the cluster is upgraded
 _TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
 
@@ -92,36 +93,51 @@ async def send_limits(
 ) -> None:
     """Send the limits of each function. Retries until a node answers."""
     _log_long_times(client, definitions)
-    for one in definitions:
-        await _send_defaults(client, one, is_over)
+    unlimited = [one for one in definitions if not one.defaults]
+    removing = client.core.run(lambda: _remove_defaults(client, unlimited))
+    removing.add_done_callback(lambda done: done.cancelled() or done.exception())
+    for page in _pages([one for one in definitions if one.defaults]):
+        await _send_defaults(client, page, is_over)
+
+
+def _pages(definitions: list[Definition]) -> list[list[Definition]]:
+    return [definitions[at : at + _AT_ONCE] for at in range(0, len(definitions), _AT_ONCE)]
+
+
+def _put(client: Client, definition: Definition, timeout_s: float) -> Future[ThemeView]:
+    ask = rest.defaults(definition.theme, definition.newest.defaults)
+    return client.core.rest(ask, ThemeView, timeout_s)
+
+
+async def _remove_defaults(client: Client, definitions: list[Definition]) -> None:
+    """Remove what earlier code may have had. Errors do not matter: the server may be older."""
+    for page in _pages(definitions):
+        sent = [asyncio.wrap_future(_put(client, one, _TELL_S)) for one in page]
+        await asyncio.gather(*sent, return_exceptions=True)
 
 
 async def _send_defaults(
-    client: Client, definition: Definition, is_over: Callable[[], bool]
+    client: Client, unsent: list[Definition], is_over: Callable[[], bool]
 ) -> None:
-    """Send the defaults of a function's policy. No run may begin before its limits count."""
-    ask = rest.defaults(definition.theme, definition.defaults)
-    if not definition.defaults:
-        # Earlier code may have had some. Errors do not matter: the server may be an older one.
-        removing = client.core.rest(ask, ThemeView, _TELL_S)
-        removing.add_done_callback(lambda done: done.cancelled() or done.exception())
-        return
+    """Send the defaults of the functions' policies. No run may begin before its limits count."""
     told_s = -inf
-    while not is_over():
-        try:
-            await client.front.wait(client.core.rest(ask, ThemeView, _TIMEOUT_S))
-        except RitornelloError as error:
-            if not error.retryable and error.code not in TOO_OLD:
-                error.detail = f"cannot set the limits of {definition.name}: {error.detail}"
-                raise
-            if time.monotonic() > told_s + _TELL_S:
-                told_s = time.monotonic()
-                _log.warning(
-                    "no run begins until the limits of %s are set: %s", definition.name, error
-                )
+    while unsent and not is_over():
+        for one, answer in [(one, _put(client, one, _TIMEOUT_S)) for one in unsent]:
+            try:
+                await client.front.wait(answer)
+            except RitornelloError as error:
+                if not error.retryable and error.code not in TOO_OLD:
+                    error.detail = f"cannot set the limits of {one.name}: {error.detail}"
+                    raise
+                if time.monotonic() > told_s + _TELL_S:
+                    told_s = time.monotonic()
+                    _log.warning(
+                        "no run begins until the limits of %s are set: %s", one.name, error
+                    )
+            else:
+                unsent.remove(one)
+        if unsent:
             await client.front.wait(client.core.run(lambda: asyncio.sleep(_AGAIN_S)))
-        else:
-            return
 
 
 def send_limits_again(client: Client, definition: Definition, is_over: Callable[[], bool]) -> None:
