@@ -32,10 +32,12 @@ whether the same request may succeed later. The client has already retried such 
 call's deadline.
 """
 
+import re
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any, TypeVar
 
+from ritornello.names import theme_name
 from ritornello.runs.lines import one_line
 
 E = TypeVar("E", bound="RitornelloError")
@@ -363,6 +365,7 @@ _NEWER = "this may need a newer server"
 # The server's errors explain how to send a token and an epoch. Python users need other advice,
 # because the client sends both.
 _HEADER = "send 'Authorization: Bearer rit_...'"
+_THEME = re.compile("theme ([0-9]+)$")
 _HELD = "the session is held. If you hold it, use its `Session` object, or `resume` it"
 
 
@@ -381,6 +384,8 @@ def request_error(fields: Mapping[str, Any]) -> RequestError:
         fields = {**fields, "detail": f"{_NEWER}: {detail}"}
     if code == "unauthenticated":
         fields = {**fields, "detail": detail.replace(_HEADER, "token='rit_...'")}
+    if code == "forbidden" and (found := _THEME.search(detail)):  # the request has only its number
+        fields = {**fields, "detail": _THEME.sub(theme_name(int(found[1])) or found[0], detail)}
     if code == "wrong_phase" and fields.get("phase") == "active":
         fields = {**fields, "detail": _HELD}
     return _BY_CODE.get(code, RequestError)(fields)

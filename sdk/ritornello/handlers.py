@@ -89,12 +89,12 @@ class Failures:
         """Reset the count after a success."""
         self._count = 0
 
-    def failed(self, name: str) -> TooManyFailures | None:
+    def failed(self, name: str, noun: str) -> TooManyFailures | None:
         """Count a session that failed with the error `name`. Returns an error at the limit."""
         self._count += 1
         if self._most is None or self._count < self._most:
             return None
-        return TooManyFailures(f"{self._count} sessions failed in a row, the last with {name}")
+        return TooManyFailures(f"{self._count} {noun}s failed in a row, the last with {name}")
 
 
 class WorkerBase(Generic[Handle, Around]):
@@ -259,7 +259,7 @@ class WorkerBase(Generic[Handle, Around]):
         with self._counting:
             if failure is not None or is_forgotten:
                 name = "no verdict" if error is None else type(error).__qualname__
-                too_many = self._failures.failed(name)
+                too_many = self._failures.failed(name, self._noun)
             elif error is None and not is_lost:
                 self._failures.succeeded()
         if too_many is not None:
@@ -285,10 +285,16 @@ class WorkerBase(Generic[Handle, Around]):
             drop_frames(error)
         return too_many is not None
 
+    @property
+    def _noun(self) -> str:
+        """What the worker's user calls its work. Only workers of functions hear messages."""
+        return "run" if self.hears_messages else "session"
+
     def _name_of(self, session: HeldSession) -> str:
         """Describe a session for the log."""
         key = "" if session.key is None else f", key {session.key!r}"
-        return f"session {session.id} of theme {self._names[session.theme]}{key}"
+        of = "of" if self.hears_messages else "of theme"
+        return f"{self._noun} {session.id} {of} {self._names[session.theme]}{key}"
 
     def _log_no_verdict(self, session: HeldSession, error: NotAVerdict | None) -> None:
         """Log each missing verdict, because the handler will do the same work again."""

@@ -13,8 +13,9 @@ from ritornello_api.http.calls import Call, checked
 from ritornello_api.runs import history
 from ritornello_api.runs.ended import EndedRun, add_result
 from ritornello_api.runs.journals import Turns, open_run
+from ritornello_api.security.errors import Forbidden
 from ritornello_api.words.answers import SessionView
-from ritornello_api.words.identifiers import A_THEME, session_number, theme_number
+from ritornello_api.words.identifiers import A_NAME, session_number, theme_number
 from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_api.words.requests import key_of
 from ritornello_api.words.requests import session_of as id_of
@@ -25,7 +26,7 @@ from ritornello_state import Failure
 from ritornello_state.operations import Target
 
 _OPTIONAL_MS = 1000  # for a read of the history that a request can do without
-_NO_RUN = "this session is not a run of a function"
+_NO_RUN = "this is not a run of a function"
 
 
 def not_found(detail: str = "there is no such run", gaps: Sequence[Gap] = ()) -> Refusal:
@@ -45,8 +46,9 @@ def theme_of(call: Call, function: str) -> int:
     """The theme of a function that the caller may use. Raises `Refusal`."""
     number = theme_number(function)
     if number is None:
-        raise bad_request(f"{function[:80]!a} is not a function: {A_THEME}")
-    call.principal.require_themes(number)
+        raise bad_request(f"{function[:80]!a} is not a function: write {A_NAME}")
+    if not call.principal.may_theme(number):
+        raise Forbidden(f"this token is not for {function}")
     return call.front.names.number(function)
 
 

@@ -158,7 +158,8 @@ class WarningList:
         now_ms = self._gateway.time_ms
         for one in self._gateway.themes(islice(filter(may_theme, self._themes), THEMES_MAX)):
             is_stuck = one.oldest_due_ms == self._themes[one.theme]
-            yield from warnings.of_theme(one, now_ms, is_stuck=is_stuck)
+            is_function = self._gateway.is_declared(one.theme)
+            yield from warnings.of_theme(one, now_ms, is_stuck=is_stuck, is_function=is_function)
         for theme in islice(filter(may_theme, self._failing), THEMES_MAX):
             name = str(self._gateway.theme_label(theme))
             yield from warnings.of_schedule(name, plan_of(self._gateway, theme).error)

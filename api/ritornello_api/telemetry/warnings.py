@@ -284,16 +284,16 @@ def of_state(used_bytes: int, limit_bytes: int) -> Found:
         )
 
 
-def of_theme(one: ThemeView, now_ms: int, *, is_stuck: bool) -> Found:
+def of_theme(one: ThemeView, now_ms: int, *, is_stuck: bool, is_function: bool = False) -> Found:
     """Check a theme. `is_stuck`: its oldest due session has been the same for seconds."""
-    name = one.name or str(one.theme)
+    name, noun = one.name or str(one.theme), "run" if is_function else "session"
     if one.parked:
         yield ClusterWarning(
             "sessions_parked",
             "warn",
-            f"{_sessions(one.parked)} of {name} {'is' if one.parked == 1 else 'are'} parked",
-            f"`ritornello sessions list {name} --phase parked` shows why. When the cause is fixed, "
-            f"run `ritornello sessions unpark --parked {name}`.",
+            f"{_many(one.parked, noun)} of {name} {'is' if one.parked == 1 else 'are'} parked",
+            f"`ritornello {noun}s list {name} --phase parked` shows why. When the cause is fixed, "
+            f"run `ritornello {noun}s unpark --parked {name}`.",
             theme=name,
         )
     if one.paused:
@@ -301,19 +301,19 @@ def of_theme(one: ThemeView, now_ms: int, *, is_stuck: bool) -> Found:
             "theme_paused",
             "info",
             f"{name} is paused",
-            f"Its sessions wait until you run `ritornello themes resume {name}`.",
+            f"Its {noun}s wait until you run `ritornello themes resume {name}`.",
             theme=name,
         )
     elif one.oldest_due_ms is not None:
         waited_ms = now_ms - one.oldest_due_ms
-        waiting = f"{_sessions(one.ready)} due, the oldest for {_duration(waited_ms)}"
+        waiting = f"{_many(one.ready, noun)} due, the oldest for {_duration(waited_ms)}"
         limit = _limit_of(one)
         if waited_ms > IDLE_MS and is_stuck and not one.active and not limit:
             yield ClusterWarning(
                 "no_workers",
                 "bad",
-                f"No worker takes sessions of {name}: {waiting}",
-                "Start a worker for this theme, or find out why its workers do not run.",
+                f"No worker takes {noun}s of {name}: {waiting}",
+                "Start a worker for it, or find out why its workers do not run.",
                 theme=name,
                 since_ms=one.oldest_due_ms,
             )
@@ -354,8 +354,8 @@ def _limit_of(one: ThemeView) -> str:
 # Numbers for people
 
 
-def _sessions(count: int) -> str:
-    return f"{count} session{'' if count == 1 else 's'}"
+def _many(count: int, noun: str) -> str:
+    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def _size(size_bytes: float) -> str:

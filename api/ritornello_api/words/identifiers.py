@@ -17,10 +17,8 @@ SESSION_TEXT_MAX: Final = 16  # characters
 SESSION_TEXT_PATTERN: Final = "^[1-9a-f][0-9a-f]{0,15}$"
 
 THEME_PATTERN: Final = "^([A-Za-z_][A-Za-z0-9_.-]{0,99}|[0-9]{1,10})$"
-A_THEME: Final = (
-    f"a theme is a number up to {THEME_MAX}, or a name: a letter or '_', then up to 99 letters, "
-    "digits, '_', '.' and '-'"
-)
+A_NAME: Final = "a letter or '_', then up to 99 letters, digits, '_', '.' and '-'"
+A_THEME: Final = f"a theme is a number up to {THEME_MAX}, or a name: {A_NAME}"
 NAMED_THEMES: Final = 2**31  # lowest number for a theme with a name
 
 _hexadecimal: Final = "%x".__mod__  # compiled f-strings with a format are slow

@@ -152,7 +152,10 @@ THEME = Theme()
 def function_name(ctx: click.Context, param: click.Parameter, value: str | None) -> str | None:
     """A click callback, which checks the name of a function."""
     if value is not None:
-        THEME.convert(value, param, ctx)
+        try:
+            theme_of(value)
+        except ValueError as error:
+            raise click.BadParameter(str(error).replace("theme", "function"), ctx, param) from None
     return value
 
 

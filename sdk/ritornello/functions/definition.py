@@ -48,7 +48,8 @@ class Definition:
         try:
             self.theme = theme_number(found)
         except ValueError as error:
-            raise ValueError(f"{error}; choose another with function(name=...)") from None
+            why = str(error).replace("theme", "function")
+            raise ValueError(f"{why}; choose another with function(name=...)") from None
         if not attempts >= 1:  # refuses `nan`, too
             raise ValueError(f"attempts is {attempts!r}; it must be 1 or more")
         self.name = found

@@ -185,7 +185,7 @@ class Worker(WorkerBase[Handle, Middleware]):
                 self._name_of(session),
                 "after its time limit, so another thread takes its place"
                 if session.is_overdue
-                else "after the session was lost, and keeps its thread",
+                else f"after the {self._noun} was lost, and keeps its thread",
                 "".join(traceback.format_stack(frame, _FRAMES_SHOWN)).rstrip() if frame else "",
             )
             if session.is_overdue:

@@ -1,12 +1,16 @@
 """Runs are listed, found and deleted, also by functions. tests/doors compares all doors."""
 
+import re
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 
 import ritornello
 from ritornello.errors import RunNotFound, WrongPhase
 from ritornello.testing import LocalServer
+from tests.api.security.files import entry
+from tests.api.servers import server
 from tests.sdk.functions.working import parked, stored, until, working
 
 
@@ -129,3 +133,23 @@ async def test_a_reason_of_a_user_is_not_taken_for_the_workers(
             await run.bring_forward()
         await run.result(timeout=60)
     assert (await run.status()).failures == 2
+
+
+async def test_errors_speak_of_runs_and_functions(tmp_path: Path) -> None:
+    token = "rit_" + "a" * 43
+    line = entry(token, "shop", '["admin"]', 'themes = ["ship"]')
+    async with server(tmp_path, tokens=line) as running:
+        app = ritornello.App(running.url, token=token)
+
+        async def nothing() -> None: ...
+
+        ship, bill = app.function(name="ship")(nothing), app.function(name="bill")(nothing)
+        run = await ship.start()
+        await run.cancel()
+        calls = (bill.start, bill.run_now, run.result, run.unpark, run.cancel, ship.run_now)
+        for call in (*calls, lambda: ship.get("none"), lambda: ship.send("none", "paid")):
+            with pytest.raises(ritornello.RitornelloError) as raised:
+                await call()
+            assert not re.search("session|theme", str(raised.value))
+    with pytest.raises(ValueError, match="not a valid function name"):
+        app.function(name="1st")(nothing)

@@ -357,7 +357,9 @@ class Attempt:
             self._error = TimeoutError(str(loss))
         else:
             _log.warning(
-                "this worker has lost %s, which will continue on any worker: %s", self._run, loss
+                "this worker has lost %s, which will continue on any worker: %s",
+                self._run,
+                str(loss).replace("the session", "it"),
             )
 
     def _last_failure(self) -> str:

@@ -103,18 +103,36 @@ def forget(routes: Routes, *, name: str, message: int, unpark: bool, is_json: bo
 
 
 @click.command()
-@click.argument("name", metavar="RUN", callback=utf8)
+@click.argument("name", metavar="[RUN]", required=False, callback=utf8)
+@of_theme
 @with_routes
-def unpark(routes: Routes, *, name: str, is_json: bool) -> None:
-    """Let a parked run continue.
+def unpark(
+    routes: Routes,
+    *,
+    name: str | None,
+    theme: int | None,
+    reason: str | None,
+    older_s: float | None,
+    is_sure: bool,
+    is_json: bool,
+) -> None:
+    """Let a parked run continue, or all parked runs of a function.
 
     \b
-    Example:
+    Examples:
       ritornello runs unpark ship/order-1
+      ritornello runs unpark --parked ship --reason 'no answer'
     """
-    with about(routes, name) as id:
-        run(routes.post(f"{path_of(id)}/unpark", Raw))
-    say_done(name, "unparked", is_json=is_json)
+    client: Any = routes.client
+    wanted = Wanted(reason, older_s)
+    match chosen(name, theme, wanted):
+        case str(one):
+            with about(routes, one) as id:
+                run(routes.post(f"{path_of(id)}/unpark", Raw))
+            say_done(one, "unparked", is_json=is_json)
+        case of:
+            found = Parked(client, of, wanted, is_sure=is_sure, names=("run", "function"))
+            found.change(client.unpark_all, "unparked", is_json=is_json)
 
 
 @click.command()
