@@ -6,7 +6,7 @@ from ritornello import fields as say
 from ritornello import limits
 from ritornello.core.core import Core
 from ritornello.core.frames import Message, Result
-from ritornello.core.requests import Held, Home, Request, Way, ignore, new_key
+from ritornello.core.requests import Held, Home, Request, Way, new_key
 from ritornello.errors import (
     Outcome,
     ProtocolError,
@@ -80,7 +80,7 @@ class Calls:
         else:
             way = Way.ONCE
         known_until_s = now_s + remember_s - limits.LATE_S
-        return Request(fields, now_s + timeout_s, ignore, way=way, known_until_s=known_until_s)
+        return Request(fields, now_s + timeout_s, way=way, known_until_s=known_until_s)
 
     def acquire(
         self,
@@ -94,15 +94,15 @@ class Calls:
         timeout_s = wait_s + limits.WAIT_SLACK_S if timeout is None else self.timeout_s(timeout)
         fields = {"op": "acquire", "themes": say.themes_of(themes), "count": say.count_of(count)}
         until_s = now_s + wait_s if wait_s else 0.0
-        return Request(fields, now_s + timeout_s, ignore, gives=True, until_s=until_s)
+        return Request(fields, now_s + timeout_s, gives=True, until_s=until_s)
 
     def take(self, target: Target, timeout: Seconds | None) -> Request:
         fields = {"op": "take", **say.target_of(target)}
-        return Request(fields, self._deadline_s(timeout), ignore, gives=True)
+        return Request(fields, self._deadline_s(timeout), gives=True)
 
     def resume(self, id: str, epoch: int, timeout: Seconds | None) -> Request:
         fields = {"op": "resume", "sessions": [{"id": id, "epoch": epoch}]}
-        return Request(fields, self._deadline_s(timeout), ignore, gives=True)
+        return Request(fields, self._deadline_s(timeout), gives=True)
 
     def get(
         self, target: Target, *, stale: bool, timeout: Seconds | None, wait: Seconds = 0
@@ -115,14 +115,14 @@ class Calls:
         if wait_s:
             fields["wait"] = wait_s
             deadline_s += wait_s if timeout is None else 0
-        return Request(fields, deadline_s, ignore, weight=0 if wait_s else 1)
+        return Request(fields, deadline_s, weight=0 if wait_s else 1)
 
     def follow(self, target: Target, place: str | None) -> Request:
         fields: Fields = {"op": "follow", **say.target_of(target)}
         if place is None:  # the first answer comes at once, with the session's id
-            return Request(fields, self._deadline_s(None), ignore)
+            return Request(fields, self._deadline_s(None))
         fields |= {"after": place, "wait": limits.WAIT_MAX_S}
-        return Request(fields, self._deadline_s(None) + limits.WAIT_MAX_S, ignore)
+        return Request(fields, self._deadline_s(None) + limits.WAIT_MAX_S)
 
     def txn(
         self,

@@ -11,7 +11,7 @@ from typing import Any, ClassVar
 from ritornello import fields as say
 from ritornello import limits
 from ritornello.core.frames import Message
-from ritornello.core.requests import Bounds, Held, Request, Stage, ignore
+from ritornello.core.requests import Bounds, Held, Request, Stage
 from ritornello.errors import LeaseLost, RitornelloError
 from ritornello.fields import Data, Fields, Seconds, StoreCause
 from ritornello.front import Front
@@ -228,7 +228,6 @@ class HeldSession:
         return Request(
             {**fields, "id": self._held.id, "epoch": self._held.epoch},
             self._deadline_s(timeout),
-            ignore,
             held=(self._held,),
             changes=changes,
             is_verdict=is_verdict,
@@ -379,7 +378,7 @@ class HeldSession:
 
     async def ask_about(self, fields: Fields) -> Message:
         """Send a request about this session that changes no revision. Not for users."""
-        request = Request({**fields, "id": self.id}, self._deadline_s(None), ignore)
+        request = Request({**fields, "id": self.id}, self._deadline_s(None))
         return await self._front.ask(request)
 
     async def _end(self, request: Request) -> Message:

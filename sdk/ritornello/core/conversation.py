@@ -14,7 +14,8 @@ import itertools
 import logging
 import random
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from typing import Any
 
@@ -23,7 +24,7 @@ from ritornello.core import frames, levels, naming
 from ritornello.core.credit import Credit
 from ritornello.core.frames import Message, Result
 from ritornello.core.leases import Leases
-from ritornello.core.requests import Bounds, Held, Request, Slot, Stage, Way, ignore
+from ritornello.core.requests import FOREVER, Bounds, Held, Request, Slot, Stage, Way, ignore
 from ritornello.core.turns import Turns, count_failure, is_asked_again
 from ritornello.errors import (
     ClientClosed,
@@ -42,8 +43,6 @@ from ritornello.runs.lines import one_line
 
 _log = logging.getLogger("ritornello")
 
-FOREVER = float("inf")
-
 _HEAD_BYTES = 5  # maximum size of the header of a request list
 _LEASE_S = 30.0  # default: older servers do not send the length of leases
 _CLAIMING = frozenset({"touch", "txn"})  # requests that may move a session to this connection
@@ -57,99 +56,58 @@ _WAIT_END_S = 0.2  # do not repeat an `acquire` with less time left
 OnSession = Callable[[Held, SessionView], None]
 
 
+# Without slots, Python needs longer for each use of an object with more than 30 attributes.
+@dataclass(slots=True, eq=False, repr=False)
 class Conversation:
     """The requests and sessions of one consumer."""
 
-    # Without slots, Python needs longer for each use of an object with more than 30 attributes.
-    __slots__ = (
-        "_begun_s",
-        "_bounding_s",
-        "_chance",
-        "_connections",
-        "_credit",
-        "_expiring_s",
-        "_frame_bytes",
-        "_frame_requests",
-        "_in_flight",
-        "_is_closed",
-        "_later",
-        "_laters",
-        "_leases",
-        "_log_refusals_s",
-        "_must_reconnect",
-        "_naming",
-        "_now",
-        "_open",
-        "_options",
-        "_ready",
-        "_sent",
-        "_seqs",
-        "_soonest_s",
-        "_turns",
-        "_urgent",
-        "_wake",
-        "_window",
-        "held",
-        "is_awaited",
-        "is_connected",
-        "is_draining",
-        "level",
-        "node",
-        "on_connected",
-        "on_session",
-        "trouble",
-    )
+    options: Options
+    _: KW_ONLY
+    now: Callable[[], float]  # a clock in seconds, which never goes back
+    chance: random.Random
+    wake: Callable[[], None]  # called when there may be work
 
-    def __init__(
-        self,
-        options: Options,
-        *,
-        now: Callable[[], float],
-        chance: random.Random,
-        wake: Callable[[], None],
-    ) -> None:
-        """`now` is a clock in seconds, which never goes back.
+    held: dict[str, Held] = field(default_factory=dict)
+    on_session: OnSession | None = None
+    # Called with the name of each new connection, and with "" when this object is closed
+    on_connected: Callable[[str], object] | None = None
+    is_connected: bool = False
+    is_draining: bool = False  # the node will stop soon, but still serves held sessions
+    is_awaited: bool = False  # call `wake` after each answer, because it may be the last one
+    _must_reconnect: bool = False  # heartbeats may renew sessions that the client gave up
+    _begun_s: float = 0.0  # when this connection began
+    node: str = ""  # the current or last node
+    level: int = levels.FIRST_LEVEL  # the cluster has reached at least this level
+    trouble: str = ""  # why there is no connection
+    _connections: int = 0  # opened so far
+    # By error code: when to log the error again
+    _log_refusals_s: dict[str, float] = field(default_factory=dict)
+    _seqs: Iterator[int] = field(default_factory=partial(itertools.count, 1))
+    _window: int = limits.IN_FLIGHT
+    _frame_bytes: int = limits.FRAME_BYTES
+    _frame_requests: int = limits.FRAME_REQUESTS
+    _in_flight: int = 0
+    _open: set[Request] = field(default_factory=set)  # requests with a waiting caller
+    _urgent: deque[Request] = field(default_factory=deque)
+    _ready: deque[Request] = field(default_factory=deque)
+    _sent: dict[int, Request] = field(default_factory=dict)
+    _later: list[tuple[float, int, Callable[[], None]]] = field(default_factory=list)
+    _laters: Iterator[int] = field(default_factory=itertools.count)
+    # When to check next for each kind of event. A check may come too early, but never too late.
+    _soonest_s: float = FOREVER  # deadline
+    _expiring_s: float = FOREVER  # end of a lease
+    _bounding_s: float = FOREVER  # time limit of a session
+    _is_closed: bool = False
+    _turns: Turns = field(init=False)
+    _leases: Leases = field(init=False)
+    _credit: Credit = field(init=False)
+    _naming: naming.Naming = field(init=False)
 
-        `wake` is called when there may be work.
-        """
-        self._options = options
-        self._now = now
-        self._chance = chance
-        self._wake = wake
-        self.held: dict[str, Held] = {}
-        self.on_session: OnSession | None = None
-        # Called with the name of each new connection, and with "" when this object is closed
-        self.on_connected: Callable[[str], object] | None = None
-        self.is_connected = False
-        self.is_draining = False  # the node will stop soon, but still serves held sessions
-        self.is_awaited = False  # call `wake` after each answer, because it may be the last one
-        self._must_reconnect = False  # heartbeats may renew sessions that the client gave up
-        self._begun_s = 0.0  # when this connection began
-        self.node = ""  # the current or last node
-        self.level = levels.FIRST_LEVEL  # the cluster has reached at least this level
-        self.trouble = ""  # why there is no connection
-        self._connections = 0  # opened so far
+    def __post_init__(self) -> None:
         self._turns = Turns(self)
-        self._leases = Leases(self.held, self._send_first, now)
+        self._leases = Leases(self.held, self._send_first, self.now)
         self._credit = Credit(self._send_first, self.try_later)
         self._naming = naming.Naming(self._send_first)
-        self._log_refusals_s: dict[str, float] = {}  # by error code: when to log the error again
-        self._seqs = itertools.count(1)
-        self._window = limits.IN_FLIGHT
-        self._frame_bytes = limits.FRAME_BYTES
-        self._frame_requests = limits.FRAME_REQUESTS
-        self._in_flight = 0
-        self._open: set[Request] = set()  # requests with a waiting caller
-        self._urgent: deque[Request] = deque()
-        self._ready: deque[Request] = deque()
-        self._sent: dict[int, Request] = {}
-        self._later: list[tuple[float, int, Callable[[], None]]] = []
-        self._laters = itertools.count()
-        # When to check next for each kind of event. A check may come too early, but never too late.
-        self._soonest_s = FOREVER  # deadline
-        self._expiring_s = FOREVER  # end of a lease
-        self._bounding_s = FOREVER  # time limit of a session
-        self._is_closed = False
 
     # For callers
 
@@ -157,7 +115,7 @@ class Conversation:
         """Send a request. `request.done` gets the answer, or an error at the deadline."""
         request.is_asked = True
         if request.held:
-            self._check_leases(self._now())
+            self._check_leases(self.now())
         error = self._refusal(request)
         if error is not None:
             count_failure(request)
@@ -169,7 +127,7 @@ class Conversation:
             self.queue(request)
             return
         for held in request.held:
-            held.moved_s = self._now()
+            held.moved_s = self.now()
         error = self._turns.ask(request)
         if error is not None:
             count_failure(request)
@@ -186,7 +144,7 @@ class Conversation:
         if len(self._open) >= limits.REQUESTS_MAX:
             detail = f"this client already has {limits.REQUESTS_MAX} pending requests"
             return _refused("overloaded", detail, retryable=True)
-        if self._now() >= request.deadline_s:
+        if self.now() >= request.deadline_s:
             return DeadlineExceeded("the deadline had already passed")
         return None
 
@@ -263,12 +221,8 @@ class Conversation:
 
     def give_back(self, held: Held, reason: str = "") -> None:
         """Give a session back to the cluster, without counting the attempt."""
-        if held.stage is not Stage.HELD:
-            return
-        fields = {"op": "store", "id": held.id, "epoch": held.epoch, "cause": "shutdown"}
-        if reason:
-            fields["reason"] = reason
-        self._end_it(held, fields)
+        if held.stage is Stage.HELD:
+            self._end_it(held, "shutdown", reason)
 
     def give_back_unused(self, held: Held, reason: str = "") -> None:
         """Give a session back to the cluster, unless it has a user or is about to get one."""
@@ -280,18 +234,12 @@ class Conversation:
         for held in self._claimed_by(request):
             self.give_back_unused(held)
 
-    def _end_it(self, held: Held, fields: dict[str, Any]) -> None:
+    def _end_it(self, held: Held, cause: str, reason: str) -> None:
         """Give the client's own verdict for a session."""
-        self.ask(
-            Request(
-                fields,
-                FOREVER,
-                ignore,
-                held=(held,),
-                is_verdict=True,
-                is_unconditional=True,
-            )
-        )
+        fields = {"op": "store", "id": held.id, "epoch": held.epoch, "cause": cause}
+        if reason:
+            fields["reason"] = reason
+        self.ask(Request(fields, held=(held,), is_verdict=True, is_unconditional=True))
         if held.stage is Stage.ENDING:
             held.stage = Stage.GIVEN_BACK
 
@@ -302,9 +250,9 @@ class Conversation:
         is blocked.
         """
         held.bounds = bounds
-        held.begun_s = held.moved_s = self._now()
+        held.begun_s = held.moved_s = self.now()
         self._bounding_s = min(self._bounding_s, held.bound_s)
-        self._wake()
+        self.wake()
 
     def _check_bounds(self, now_s: float) -> None:
         """End the sessions that have exceeded a time limit."""
@@ -323,13 +271,11 @@ class Conversation:
 
     def _overdue(self, held: Held) -> None:
         bounds = held.bounds
-        if bounds.total_s is not None and held.begun_s + bounds.total_s <= self._now():
+        if bounds.total_s is not None and held.begun_s + bounds.total_s <= self.now():
             reason = f"not done within {bounds.total_s:g} s"
         else:
             reason = f"no progress for {bounds.progress_s:g} s"
-        fields = {"op": "store", "id": held.id, "epoch": held.epoch, "cause": "failed"}
-        fields["reason"] = reason
-        self._end_it(held, fields)
+        self._end_it(held, "failed", reason)
         held.loss = held.lost("overdue", reason)  # the error for later requests
         held.tell_loss(held.loss)
 
@@ -356,7 +302,7 @@ class Conversation:
         """
         if not self._must_reconnect:
             return False
-        return self.is_resumed or self._now() >= self._begun_s + limits.RECONNECT_S
+        return self.is_resumed or self.now() >= self._begun_s + limits.RECONNECT_S
 
     @property
     def is_quiet(self) -> bool:
@@ -384,11 +330,11 @@ class Conversation:
         self._connections += 1
         self.trouble = ""
         self._must_reconnect = False
-        self._begun_s = self._now()
+        self._begun_s = self.now()
         self._resume(list(self.held.values()))
         self._leases.begin()
         self._credit.begin()
-        self._wake()
+        self.wake()
 
     def disconnected(self, why: str) -> None:
         """Handle a lost connection. Requests that were sent may have been done."""
@@ -411,7 +357,7 @@ class Conversation:
                 self._turns.fail(request, _not_answered(why))
             if request.held or request.is_over or request.is_own:
                 continue
-            if request.way is Way.AGAIN and self._options.retries:
+            if request.way is Way.AGAIN and self.options.retries:
                 request.is_queued = True
                 again.append(request)
             else:
@@ -425,7 +371,7 @@ class Conversation:
 
     def _note_claims(self, request: Request) -> None:
         """Record that an unanswered request may still resume its sessions."""
-        until_s = self._now() + limits.CLAIM_S
+        until_s = self.now() + limits.CLAIM_S
         for held in self._claimed_by(request):
             held.claimed(1, until_s)
 
@@ -437,7 +383,7 @@ class Conversation:
     def unreachable(self, error: RitornelloError) -> None:
         """Handle a failed connection attempt. A permanent error fails all unsent requests."""
         self.trouble = error.detail
-        if not self._options.retries or not error.retryable:
+        if not self.options.retries or not error.retryable:
             for request in list(self._open):
                 if request.may_be_done:
                     continue
@@ -466,13 +412,13 @@ class Conversation:
             else:
                 self._succeeded(request, message)
         if must_wake or self._ready or self._urgent:
-            self._wake()
+            self.wake()
 
     def take(self, *, is_own: bool = False) -> bytes | None:
         """The next frame to send, if any. With `is_own`, only the client's own requests."""
         if not self.is_connected:
             return None
-        now_s = self._now()
+        now_s = self.now()
         parts: list[bytes] = []
         size_bytes = _HEAD_BYTES
         while len(parts) < self._frame_requests:
@@ -504,7 +450,7 @@ class Conversation:
 
     def tick(self) -> float:
         """Do everything that is due. Returns the time by which to call `tick` again."""
-        now_s = self._now()
+        now_s = self.now()
         while self._later and self._later[0][0] <= now_s:
             heapq.heappop(self._later)[2]()
         if now_s >= self._soonest_s:
@@ -535,12 +481,12 @@ class Conversation:
         if not request.is_queued and not request.is_sent:
             request.is_queued = True
             self._ready.append(request)
-            self._wake()
+            self.wake()
 
     def _send_first(self, request: Request) -> None:
         """Queue one of the client's own requests, such as a heartbeat, before all others."""
         self._urgent.append(request)
-        self._wake()
+        self.wake()
 
     def _next(self, *, is_own: bool) -> Request | None:
         if self._urgent and self._in_flight < self._window + limits.IN_FLIGHT_SPARE:
@@ -636,7 +582,7 @@ class Conversation:
         """Whether to repeat an `acquire` that got no session but still has time."""
         if not request.until_s or request.given or request.is_over:
             return False
-        return request.until_s - self._now() > _WAIT_END_S
+        return request.until_s - self.now() > _WAIT_END_S
 
     def _failed(self, request: Request, error: RequestError) -> None:
         if error.outcome is Outcome.UNKNOWN:
@@ -662,7 +608,7 @@ class Conversation:
         """Whether to repeat a request after this error."""
         if request.is_over and not request.may_be_done and not request.is_verdict:
             return False  # the request was never done, and its caller no longer waits
-        if not self._options.retries and not request.is_unconditional:
+        if not self.options.retries and not request.is_unconditional:
             return False
         if request.is_verdict:
             return error.retryable or error.outcome is Outcome.UNKNOWN
@@ -674,7 +620,7 @@ class Conversation:
 
     def try_later(self, request: Request, error: RequestError | None = None) -> None:
         """Repeat a request after a pause: exponential backoff with full jitter."""
-        pause_s = limits.pause_s(self._options, request.failures, self._chance)
+        pause_s = limits.pause_s(self.options, request.failures, self.chance)
         request.failures += 1
         if error is not None:
             request.last_refusal = error
@@ -684,11 +630,11 @@ class Conversation:
             again = partial(self._send_first_again, request, self._connections)
         else:
             again = partial(self._again, request)
-        self.at(self._now() + pause_s + (after_s or 0), again)
+        self.at(self.now() + pause_s + (after_s or 0), again)
 
     def _log_refusal(self, request: Request, error: RequestError) -> None:
         """Log why requests are repeated, once a minute for each reason."""
-        now_s = self._now()
+        now_s = self.now()
         if request.failures >= _LOGGED_FAILURES and now_s >= self._log_refusals_s.get(
             error.code, 0
         ):
@@ -720,7 +666,7 @@ class Conversation:
     def at(self, time_s: float, call: Callable[[], None]) -> None:
         """Schedule a call for this time."""
         heapq.heappush(self._later, (time_s, next(self._laters), call))
-        self._wake()
+        self.wake()
 
     def check_verdict(self, request: Request) -> None:
         """Read the session of a verdict, to find out whether the verdict was done."""
@@ -766,7 +712,7 @@ class Conversation:
             case "new" if message.epoch:
                 held = self._hold(message, since_s)
                 if request.doubts:
-                    held.claimed(request.doubts, self._now() + limits.CLAIM_S)
+                    held.claimed(request.doubts, self.now() + limits.CLAIM_S)
                 request.given.append((held, None))
             case "resume":
                 request.results = frames.results_of(message.sessions)
@@ -783,9 +729,8 @@ class Conversation:
 
     def _hold(self, found: Message | Result, since_s: float) -> Held:
         """Hold a session that a request got. The lease began after the request was sent."""
-        lease_ms = found.lease_ms
-        lease_s = _LEASE_S if lease_ms is None else lease_ms / 1000
-        held = Held(self, found.id, found.epoch, found.revision, lease_s=lease_s, since_s=since_s)
+        lease_s = _LEASE_S if found.lease_ms is None else found.lease_ms / 1000
+        held = Held(self, found.id, found.epoch, found.revision, lease_s, since_s)
         held.lasts_until(since_s + lease_s)
         if not lease_s:
             detail = "this idempotency key was used before, and its session is no longer held"
@@ -796,7 +741,7 @@ class Conversation:
     def _hold_view(self, view: SessionView) -> Held:
         """Hold a session that was handed out at an unknown time after this connection began."""
         lease_s = _LEASE_S if view.lease_ms is None else view.lease_ms / 1000
-        held = Held(self, view.id, view.epoch, view.revision, lease_s=lease_s, since_s=self._now())
+        held = Held(self, view.id, view.epoch, view.revision, lease_s, self.now())
         held.lasts_until(self._leases.ends_s(lease_s, view.deadline_ms))
         if view.messages:
             held.next_message = view.messages[-1].number + 1
@@ -848,17 +793,18 @@ class Conversation:
     def _reconnect_soon(self) -> None:
         """Close the connection soon, so that it cannot renew the lease of a lost session."""
         self._must_reconnect = self.is_connected
-        self._wake()
+        self.wake()
 
     def _resume(self, sessions: Sequence[Held]) -> None:
         """Resume sessions over this connection."""
         for start in range(0, len(sessions), limits.RESUME_MAX):
-            part = sessions[start : start + limits.RESUME_MAX]
-            shown = [{"id": one.id, "epoch": one.epoch} for one in part]
-            fields: dict[str, Any] = {"op": "resume", "sessions": shown}
-            request = Request(fields, FOREVER, ignore, weight=len(part), is_own=True)
-            request.done = partial(self._resumed, part, request)
-            self._send_first(request)
+            self._send_first(self._resuming(sessions[start : start + limits.RESUME_MAX]))
+
+    def _resuming(self, sessions: Sequence[Held]) -> Request:
+        shown = [{"id": one.id, "epoch": one.epoch} for one in sessions]
+        request = Request({"op": "resume", "sessions": shown}, weight=len(sessions), is_own=True)
+        request.done = partial(self._resumed, sessions, request)
+        return request
 
     def _resumed(
         self, asked: Sequence[Held], request: Request, found: Message | RitornelloError
@@ -886,16 +832,14 @@ class Conversation:
                 continue
             error = request_error(result.error)
             if error.outcome is Outcome.UNKNOWN:
-                held.claimed(1, self._now() + limits.CLAIM_S)
+                held.claimed(1, self.now() + limits.CLAIM_S)
             if error.retryable or error.outcome is Outcome.UNKNOWN:
                 again.append(held)
             else:
                 self._turns.over(held, error)
         if again:
-            later = Request({**request.fields, "sessions": []}, FOREVER, ignore, is_own=True)
-            later.failures, later.weight = request.failures, len(again)
-            later.fields["sessions"] = [{"id": one.id, "epoch": one.epoch} for one in again]
-            later.done = partial(self._resumed, again, later)
+            later = self._resuming(again)
+            later.failures = request.failures
             self.try_later(later)
 
     # Pushes
@@ -946,7 +890,7 @@ class Conversation:
                 self.level = message.level
             case "draining":
                 self.is_draining = True
-                self._wake()
+                self.wake()
             case _:
                 pass
 
@@ -954,7 +898,7 @@ class Conversation:
         held = self.held.get(message.id)
         if held is None or held.epoch != message.epoch:
             return
-        if message.cause == _RESUMED and held.claims and self._now() < held.claims_until_s:
+        if message.cause == _RESUMED and held.claims and self.now() < held.claims_until_s:
             held.claims -= 1
             held.is_resumed = False
             self._resume([held])

@@ -5,10 +5,8 @@ from functools import partial
 
 from ritornello import limits
 from ritornello.core.frames import Message
-from ritornello.core.requests import Request, ignore
+from ritornello.core.requests import Request
 from ritornello.errors import BadRequest, RequestError, RitornelloError
-
-FOREVER = float("inf")
 
 
 class Credit:
@@ -72,9 +70,8 @@ class Credit:
         if not (self._is_on and self._told):
             return
         self._is_on, self.is_settled = False, False
-        request = Request({"op": "credit", "themes": (), "count": 0}, FOREVER, ignore, is_own=True)
-        request.done = self._paused
-        self._send_first(request)
+        fields = {"op": "credit", "themes": (), "count": 0}
+        self._send_first(Request(fields, done=self._paused, is_own=True))
 
     def _paused(self, found: Message | RitornelloError) -> None:
         if isinstance(found, Message):
@@ -84,9 +81,7 @@ class Credit:
 
     def _settle(self) -> None:
         """Wait for sessions in flight: all of them arrive before the answer to a heartbeat."""
-        beat = Request({"op": "heartbeat"}, FOREVER, ignore, is_own=True)
-        beat.done = self._settled
-        self._send_first(beat)
+        self._send_first(Request({"op": "heartbeat"}, done=self._settled, is_own=True))
 
     def end(self) -> None:
         """Reset the credit, because the connection is closed."""
@@ -127,7 +122,7 @@ class Credit:
         fields = {"op": "credit", "themes": self._themes, "count": count}
         if self._wants_messages:
             fields["messages"] = True
-        request = Request(fields, FOREVER, ignore, is_own=True)
+        request = Request(fields, is_own=True)
         request.done = partial(self._answered, request, is_new=is_new)
         self._asked = request
         self._send_first(request)

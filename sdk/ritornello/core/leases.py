@@ -13,10 +13,8 @@ from collections.abc import Callable, Mapping
 
 from ritornello import limits
 from ritornello.core.frames import Message
-from ritornello.core.requests import Held, Request, ignore
+from ritornello.core.requests import FOREVER, Held, Request
 from ritornello.errors import RequestError, RitornelloError
-
-FOREVER = float("inf")
 
 # The cluster's clock advances only with each batch of operations, so it may lag by this much.
 _CLOCK_STEP_S = 0.2
@@ -78,12 +76,10 @@ class Leases:
             return FOREVER
         now_s = self._now()
         if self._beating is None and now_s >= self._next_s:
-            request = Request({"op": "heartbeat"}, FOREVER, ignore, is_own=True)
-            request.done = self._answered
-            self._beating = request
+            self._beating = Request({"op": "heartbeat"}, done=self._answered, is_own=True)
             if self._unheard_since_s is None:
                 self._unheard_since_s = now_s
-            self._send_first(request)
+            self._send_first(self._beating)
         return FOREVER if self._beating is not None else self._next_s
 
     @property

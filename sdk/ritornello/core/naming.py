@@ -6,7 +6,7 @@ Requests contain only the numbers, which earlier releases understand too.
 from collections.abc import Callable, Collection
 from typing import Any
 
-from ritornello.core.requests import Request, ignore
+from ritornello.core.requests import Request
 from ritornello.names import NAMED, theme_name
 
 # Before these operations, the client sends the name of the theme. Reading a theme needs no name.
@@ -45,4 +45,4 @@ class Naming:
         if self._is_understood and self._untold:
             fields = {"op": "name", "themes": self._untold}
             self._untold = []
-            self._send_first(Request(fields, float("inf"), ignore, is_own=True))
+            self._send_first(Request(fields, is_own=True))

@@ -6,7 +6,7 @@ import secrets
 import sys
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
 from typing import Any, Protocol
 
@@ -23,7 +23,13 @@ from ritornello.models import SessionView
 # Requests that can be repeated safely, even if an unanswered copy was done.
 _HARMLESS = frozenset({"get", "link", "follow", "acquire", "resume", "touch", "reset_failures"})
 
+FOREVER = float("inf")
+
 Done = Callable[[Message | RitornelloError], None]
+
+
+def ignore(_result: Message | RitornelloError) -> None:
+    """Ignore an answer."""
 
 
 class Home(Protocol):
@@ -55,100 +61,55 @@ class Way(Enum):
     TRY = auto()  # like `ONCE`, and do not wait for a limit either
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Request:
-    """One request, until its caller gets the answer."""
+    """One request, until its caller gets the answer. Times are those of `ritornello.core.clock`."""
 
-    __slots__ = (
-        "changes",
-        "deadline_s",
-        "done",
-        "doubts",
-        "expected",
-        "failure_numbers",
-        "failures",
-        "fields",
-        "given",
-        "gives",
-        "held",
-        "is_asked",
-        "is_kept",
-        "is_over",
-        "is_own",
-        "is_queued",
-        "is_sent",
-        "is_unconditional",
-        "is_verdict",
-        "known_until_s",
-        "last_refusal",
-        "mismatches",
-        "op",
-        "results",
-        "seen_failures",
-        "sent_s",
-        "seq",
-        "until_s",
-        "way",
-        "weight",
-    )
+    fields: dict[str, Any]  # sent unchanged
+    deadline_s: float = FOREVER
+    done: Done = ignore
+    _: KW_ONLY
+    op: str = field(init=False)
+    way: Way = Way.AGAIN
+    held: "tuple[Held, ...]" = ()  # the request's sessions; several only for a transaction
+    is_verdict: bool = False
+    # Set for the verdict of a session without a user. This verdict is sent even if earlier
+    # requests failed. Otherwise, heartbeats would renew the session's lease for ever.
+    is_unconditional: bool = False
+    changes: int = 0  # by how much the request raises the session's revision
+    gives: bool = False  # whether the answer hands out sessions
+    until_s: float = 0.0  # when an `acquire` stops waiting
+    # For each session, the number of failures that the caller knew of when it made the request.
+    # If the session has had more failures, the request is skipped. If this is empty, the
+    # request is never skipped.
+    seen_failures: tuple[int, ...] = ()
+    weight: int = 1  # its share of the server's limit for requests in flight
+    # The cluster remembers the idempotency key at least until this time. After that, the
+    # request is not repeated, because it could be done twice.
+    known_until_s: float = FOREVER
+    is_own: bool = False  # sent by the client itself, for this connection only
+    is_kept: bool = False  # the request is done even if its caller is cancelled
 
-    def __init__(
-        self,
-        fields: dict[str, Any],
-        deadline_s: float,
-        done: Done,
-        *,
-        way: Way = Way.AGAIN,
-        held: "tuple[Held, ...]" = (),
-        is_verdict: bool = False,
-        is_unconditional: bool = False,
-        changes: int = 0,
-        gives: bool = False,
-        until_s: float = 0.0,
-        seen_failures: tuple[int, ...] = (),
-        weight: int = 1,
-        is_own: bool = False,
-        known_until_s: float = float("inf"),
-    ) -> None:
-        """`fields` are sent unchanged. Times are those of `ritornello.core.clock`."""
-        self.fields = fields
-        self.op: str = fields["op"]
-        self.deadline_s = deadline_s
-        self.done = done
-        self.way = way
-        self.held = held  # the request's sessions; several only for a transaction
-        self.is_verdict = is_verdict
-        # Set for the verdict of a session without a user. This verdict is sent even if earlier
-        # requests failed. Otherwise, heartbeats would renew the session's lease for ever.
-        self.is_unconditional = is_unconditional
-        self.changes = changes  # by how much the request raises the session's revision
-        self.gives = gives  # whether the answer hands out sessions
-        self.until_s = until_s  # when an `acquire` stops waiting
-        # For each session, the number of failures that the caller knew of when it made the request.
-        # If the session has had more failures, the request is skipped. If this is empty, the
-        # request is never skipped.
-        self.seen_failures = seen_failures
-        self.weight = weight  # its share of the server's limit for requests in flight
-        # The cluster remembers the idempotency key at least until this time. After that, the
-        # request is not repeated, because it could be done twice.
-        self.known_until_s = known_until_s
-        self.is_own = is_own  # sent by the client itself, for this connection only
-        self.is_kept = False  # the request is done even if its caller is cancelled
-        self.seq = -1
-        self.sent_s = 0.0
-        self.is_asked = False  # `Home.ask` was called with this request
-        self.is_queued = False  # waiting to be sent
-        self.is_sent = False  # in flight over the current connection
-        self.is_over = False  # the caller has the answer, or no longer waits
-        self.doubts = 0  # number of unanswered copies that may have been done
-        self.failures = 0  # number of temporary refusals
-        self.last_refusal: RequestError | None = None
-        self.mismatches = 0
-        self.expected: int | None = None  # revision that the session must have
-        # The answer sets the next three fields. After a failure, `failure_numbers` has the number
-        # of failures of each session, including the current failure.
-        self.failure_numbers: tuple[int, ...] = ()
-        self.given: list[tuple[Held, SessionView | None]] = []
-        self.results: list[Result] = []
+    # Set by the core:
+    seq: int = -1
+    sent_s: float = 0.0
+    is_asked: bool = False  # `Home.ask` was called with this request
+    is_queued: bool = False  # waiting to be sent
+    is_sent: bool = False  # in flight over the current connection
+    is_over: bool = False  # the caller has the answer, or no longer waits
+    doubts: int = 0  # number of unanswered copies that may have been done
+    failures: int = 0  # number of temporary refusals
+    last_refusal: RequestError | None = None
+    mismatches: int = 0
+    expected: int | None = None  # revision that the session must have
+    # The answer sets the next three fields. After a failure, `failure_numbers` has the number
+    # of failures of each session, including the current failure.
+    failure_numbers: tuple[int, ...] = ()
+    given: "list[tuple[Held, SessionView | None]]" = field(default_factory=list)
+    results: list[Result] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self.op = self.fields["op"]
 
     def take_given(self) -> "list[Held]":
         """Return the sessions in `given`, and clear it, because the caller no longer needs it."""
@@ -183,6 +144,9 @@ class Bounds:
     total_s: float | None = None
 
 
+_NO_BOUNDS = Bounds()
+
+
 class Stage(Enum):
     """The stages of a held session, in order. Only a refused verdict leads back to `HELD`."""
 
@@ -201,6 +165,7 @@ class Slot(Enum):
     FREE = auto()  # the work has ended, or the session was not pushed
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Held:
     """A held session, in one epoch. The session's requests are done one after another.
 
@@ -208,79 +173,51 @@ class Held:
     changes were done.
     """
 
-    __slots__ = (
-        "ahead",
-        "begun_s",
-        "bounds",
-        "claims",
-        "claims_until_s",
-        "current",
-        "epoch",
-        "expires_s",
-        "failures",
-        "has_mail",
-        "home",
-        "id",
-        "is_doubtful",
-        "is_expired",
-        "is_resumed",
-        "lease_s",
-        "loss",
-        "moved_s",
-        "next_message",
-        "on_mail",
-        "presumed_loss",
-        "revision",
-        "since_s",
-        "slot",
-        "stage",
-        "users",
-        "waiting",
-        "watchers",
-    )
+    home: Home
+    id: str
+    epoch: int
+    revision: int  # last known revision
+    lease_s: float
+    since_s: float
+    _: KW_ONLY
+    expires_s: float = field(init=False)  # earliest time at which the lease can expire
+    # Set if the program was told that the lease has expired. Then no answer extends it.
+    is_expired: bool = False
+    current: Request | None = None  # the oldest unanswered request
+    # Requests sent before `current` was answered
+    ahead: deque[Request] = field(default_factory=deque)
+    waiting: deque[Request] = field(default_factory=deque)  # not sent yet
+    failures: int = 0  # permanently failed requests: see `Request.seen_failures`
+    # Number of requests that were sent over lost connections, and may still resume the session.
+    # If the server does one of them, it reports the session as lost, as if another client had
+    # resumed it.
+    claims: int = 0
+    claims_until_s: float = 0.0
+    # Set when the client gives up a request that may still be done. Then an unexpected revision
+    # does not prove that the current request was done. Reset by the next answered change.
+    is_doubtful: bool = False
+    stage: Stage = Stage.HELD
+    # Number of `Session` objects in use, and of answered `resume` calls that have none yet,
+    # because they read the session first.
+    users: int = 0
+    # Whether messages may have arrived since the user has last reset this. It is only reliable
+    # if the server pushes messages: see `Credit.subscribe`.
+    has_mail: bool = False
+    next_message: int = 0  # messages with lower numbers came with the session
+    on_mail: Callable[[], None] | None = None  # called when `has_mail` is set
+    is_resumed: bool = True  # whether the current connection holds the session
+    loss: LeaseLost | None = None  # why the session ended, if not by a verdict
+    # Becomes `loss`, unless it turns out that a transaction has ended the session.
+    presumed_loss: LeaseLost | None = None
+    # Called after a loss
+    watchers: dict[Callable[[LeaseLost], None], None] = field(default_factory=dict)
+    slot: Slot = Slot.FREE
+    begun_s: float = 0.0  # when its time limits were set
+    moved_s: float = 0.0  # when the user made the last request
+    bounds: Bounds = _NO_BOUNDS
 
-    def __init__(
-        self, home: Home, id: str, epoch: int, revision: int, *, lease_s: float, since_s: float
-    ) -> None:
-        self.home = home
-        self.id = id
-        self.epoch = epoch
-        self.revision = revision  # last known revision
-        self.lease_s = lease_s
-        self.since_s = since_s
-        self.expires_s = since_s  # earliest time at which the lease can expire
-        # Set if the program was told that the lease has expired. Then no answer extends it.
-        self.is_expired = False
-        self.current: Request | None = None  # the oldest unanswered request
-        self.ahead: deque[Request] = deque()  # requests sent before `current` was answered
-        self.waiting: deque[Request] = deque()  # not sent yet
-        self.failures = 0  # permanently failed requests: see `Request.seen_failures`
-        # Number of requests that were sent over lost connections, and may still resume the session.
-        # If the server does one of them, it reports the session as lost, as if another client had
-        # resumed it.
-        self.claims = 0
-        self.claims_until_s = since_s
-        # Set when the client gives up a request that may still be done. Then an unexpected revision
-        # does not prove that the current request was done. Reset by the next answered change.
-        self.is_doubtful = False
-        self.stage = Stage.HELD
-        # Number of `Session` objects in use, and of answered `resume` calls that have none yet,
-        # because they read the session first.
-        self.users = 0
-        # Whether messages may have arrived since the user has last reset this. It is only reliable
-        # if the server pushes messages: see `Credit.subscribe`.
-        self.has_mail = False
-        self.next_message = 0  # messages with lower numbers came with the session
-        self.on_mail: Callable[[], None] | None = None  # called when `has_mail` is set
-        self.is_resumed = True  # whether the current connection holds the session
-        self.loss: LeaseLost | None = None  # why the session ended, if not by a verdict
-        # Becomes `loss`, unless it turns out that a transaction has ended the session.
-        self.presumed_loss: LeaseLost | None = None
-        self.watchers: dict[Callable[[LeaseLost], None], None] = {}  # called after a loss
-        self.slot = Slot.FREE
-        self.begun_s = since_s  # when the work on the session began
-        self.moved_s = since_s  # when the user made the last request
-        self.bounds = Bounds()
+    def __post_init__(self) -> None:
+        self.expires_s = self.since_s
 
     def claimed(self, times: int, until_s: float) -> None:
         """Count requests that were sent over a lost connection, and may still resume the session.
@@ -322,7 +259,7 @@ class Held:
     @property
     def bound_s(self) -> float:
         """The time at which the session exceeds its first time limit; infinite without limits."""
-        ends_s = [float("inf")]
+        ends_s = [FOREVER]
         if self.bounds.progress_s is not None:
             ends_s.append(self.moved_s + self.bounds.progress_s)
         if self.bounds.total_s is not None:
@@ -370,10 +307,6 @@ class Held:
                 "cause": cause,
             }
         )
-
-
-def ignore(_result: Message | RitornelloError) -> None:
-    """Ignore an answer."""
 
 
 class _Keys:

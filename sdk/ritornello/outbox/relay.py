@@ -19,7 +19,7 @@ import msgspec
 
 from ritornello import fields as say
 from ritornello.core.clock import now_s
-from ritornello.core.requests import Request, Way, ignore
+from ritornello.core.requests import Request, Way
 from ritornello.errors import (
     BadRequest,
     Forbidden,
@@ -152,7 +152,7 @@ class Relay:
         note = say.change("replace", receipt.id, msgspec.json.encode(uids), receipt.revision)
         fields = {"op": "txn", "operations": [note, *(one for _, one in page)]}
         try:
-            run(client.front.ask(Request(fields, now_s() + _TIMEOUT_S, ignore, way=Way.TRY)))
+            run(client.front.ask(Request(fields, now_s() + _TIMEOUT_S, way=Way.TRY)))
         except TxnAborted as error:
             cause, position = error.cause or error, error.position
             if position:

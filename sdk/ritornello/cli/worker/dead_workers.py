@@ -12,7 +12,7 @@ from ritornello import rest
 from ritornello.calls import resumed
 from ritornello.cli.worker.processes import Loss
 from ritornello.client import Client
-from ritornello.core.requests import Request, ignore
+from ritornello.core.requests import Request
 from ritornello.errors import RitornelloError
 from ritornello.functions.base import AppBase
 from ritornello.functions.core.journal import is_same_cluster
@@ -82,7 +82,7 @@ async def _held_by(client: Client, consumer: str, timeout_s: float) -> AsyncIter
 async def _store(client: Client, view: SessionView, consumer: str, reason: str) -> bool:
     """Store a session, if this connection still holds it. Returns whether it was stored."""
     fields = {"op": "resume", "sessions": [{"id": view.id, "epoch": _NO_EPOCH}], "was": [consumer]}
-    request = Request(fields, client.core.now_s() + TIMEOUT_S, ignore, gives=True)
+    request = Request(fields, client.core.now_s() + TIMEOUT_S, gives=True)
     try:
         await client.front.ask(request)
         session = Session(client.front, resumed(request), view)

@@ -37,6 +37,7 @@ sometimes paused. The rules:
 """
 
 from collections.abc import Iterable
+from dataclasses import KW_ONLY, InitVar, dataclass, field
 from enum import auto
 from itertools import islice
 from math import inf
@@ -103,106 +104,71 @@ class Phase(Choices):
     OVER = auto()
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Order:
     """Decides the order of events in one activation. Times are the cluster's, in ms."""
 
-    __slots__ = (
-        "_begun_ms",
-        "_created_ms",
-        "_cut_off",
-        "_deferred",
-        "_dropped",
-        "_empty_polls",
-        "_has_tasks",
-        "_held_ms",
-        "_is_cancelled",
-        "_is_passed_on",
-        "_is_past",
-        "_is_stale",
-        "_last_ms",
-        "_leaving",
-        "_looked",
-        "_moved_ms",
-        "_number",
-        "_pace",
-        "_passed",
-        "_poll_ms",
-        "_received",
-        "_room",
-        "_ticks",
-        "_turn",
-        "_unlooked",
-        "_untold",
-        "_unwritten",
-        "_waits",
-        "can_undo",
-        "cancel_ms",
-        "end",
-        "failure",
-        "is_told",
-        "journal",
-        "length",
-        "needs_all_messages",
-        "phase",
-        "seen",
-        "unawaited",
-    )
+    journal: Journal
+    _pace: Pace
+    _begun_ms: int
+    _created_ms: int  # of the run
+    _: KW_ONLY
+    can_undo: bool = False  # whether the function gets `Cancelled` if its run is cancelled
+    deadline_ms: InitVar[int | None] = None
+    level: InitVar[int] = NEWEST_LEVEL
 
-    def __init__(
-        self,
-        journal: Journal,
-        pace: Pace,
-        now_ms: int,
-        created_ms: int,
-        *,
-        can_undo: bool = False,
-        deadline_ms: int | None = None,
-        level: int = NEWEST_LEVEL,
-    ) -> None:
-        self.journal = journal
-        self._pace = pace
-        self.phase = Phase.OPEN
-        self.end: End | None = None
-        self.failure: Wait | None = None  # the first failed step whose error the function has got
-        self.unawaited: BaseException | None = None  # of a step; counts if the function returns
-        self._has_tasks = False  # whether the function has started a task
-        self._leaving: Store | None = None  # the verdict, if the run must leave its worker
-        self._waits = Waits()
-        self._dropped: list[Wait] = []  # cancelled steps whose tasks wait, the first one last
-        self._cut_off: dict[Wait, Record] = {}  # cancelled after they began; with unwritten notes
-        self._number = 0
-        self._begun_ms = self._moved_ms = now_ms  # `_moved_ms`: the function's last call or event
-        self._ticks = 0  # timers since the last other event
-        self._passed = 0  # threads that have given their results
-        self._held_ms: int | None = None  # since when threads hold up events
-        # The replay
-        self._turn: float = 0  # of the last event; infinite after a new operation without a name
-        self._is_past = False  # whether a new operation may come before the recorded ones
-        self._deferred: list[Item] = []  # notes that wait until the code is known to fit
-        # Messages and other runs
-        self.seen = 0  # number of the next message
-        self.needs_all_messages = False  # whether the run must not end if it has unseen messages
-        self._received: dict[object, SessionMessage] = {}  # in earlier activations, by number
-        self._is_stale = False  # whether the cluster has announced a message that is not read yet
-        self._unlooked: list[Wait] = []  # new waits for runs
-        self._looked = now_ms, -1  # the last `Look`, as an event's time and number
-        self._poll_ms: int | None = None  # when to ask again about runs in other clusters
-        self._empty_polls: dict[str | None, int] = {}  # since the last write, by name
-        # Cancellation
-        self.can_undo = can_undo  # whether the function gets `Cancelled` if its run is cancelled
+    phase: Phase = Phase.OPEN
+    end: End | None = None
+    failure: Wait | None = None  # the first failed step whose error the function has got
+    unawaited: BaseException | None = None  # of a step; counts if the function returns
+    _has_tasks: bool = False  # whether the function has started a task
+    _leaving: Store | None = None  # the verdict, if the run must leave its worker
+    _waits: Waits = field(default_factory=Waits)
+    # Cancelled steps whose tasks wait, the first one last
+    _dropped: list[Wait] = field(default_factory=list)
+    # Cancelled after they began; with unwritten notes
+    _cut_off: dict[Wait, Record] = field(default_factory=dict)
+    _number: int = 0
+    _moved_ms: int = field(init=False)  # of the function's last call or event
+    _ticks: int = 0  # timers since the last other event
+    _passed: int = 0  # threads that have given their results
+    _held_ms: int | None = None  # since when threads hold up events
+    # The replay
+    _turn: float = 0  # of the last event; infinite after a new operation without a name
+    _is_past: bool = False  # whether a new operation may come before the recorded ones
+    # Notes that wait until the code is known to fit
+    _deferred: list[Item] = field(default_factory=list)
+    # Messages and other runs
+    seen: int = 0  # number of the next message
+    needs_all_messages: bool = False  # whether the run must not end if it has unseen messages
+    # In earlier activations, by number
+    _received: dict[object, SessionMessage] = field(default_factory=dict)
+    _is_stale: bool = False  # whether the cluster has announced a message that is not read yet
+    _unlooked: list[Wait] = field(default_factory=list)  # new waits for runs
+    _looked: tuple[int, int] = field(init=False)  # the last `Look`, as an event's time and number
+    _poll_ms: int | None = None  # when to ask again about runs in other clusters
+    # Since the last write, by name
+    _empty_polls: dict[str | None, int] = field(default_factory=dict)
+    # Cancellation
+    cancel_ms: int | None = field(init=False)
+    is_told: bool = False  # whether an operation has raised `Cancelled`
+    _is_cancelled: bool = False  # whether the cancellation has had its turn
+    _is_passed_on: bool = False  # whether there was a `PassOn`
+    _untold: list[Wait] = field(default_factory=list)  # doomed waits that no `PassOn` has named
+    # Writing
+    length: int = field(init=False)
+    _room: int = ROOM
+    _last_ms: int = field(init=False)  # of the run's last record
+    _unwritten: Unwritten = field(init=False)
+
+    def __post_init__(self, deadline_ms: int | None, level: int) -> None:
+        self._moved_ms, self._looked = self._begun_ms, (self._begun_ms, -1)
         self.cancel_ms = deadline_ms
-        self.is_told = False  # whether an operation has raised `Cancelled`
-        self._is_cancelled = False  # whether the cancellation has had its turn
-        self._is_passed_on = False  # whether there was a `PassOn`
-        self._untold: list[Wait] = []  # doomed waits that no `PassOn` has named
-        # Writing
-        self.length = journal.length
-        self._room = ROOM
+        self.length = self.journal.length
         while self.length >= self._room:
             self._room += _MORE_ROOM
-        self._last_ms = journal.last.at or created_ms  # of the run's last record
-        self._unwritten = Unwritten(journal, self._waits, level)
-        self._created_ms = created_ms
+        self._last_ms = self.journal.last.at or self._created_ms
+        self._unwritten = Unwritten(self.journal, self._waits, level)
 
     # What the function does
 

@@ -7,6 +7,7 @@
 The function can cancel a wait at any time. So each state also leads to `OVER`.
 """
 
+from dataclasses import dataclass, field
 from heapq import heappop, heappush
 
 from ritornello.functions.core.events import Events
@@ -40,38 +41,25 @@ _LISTS = {
 }
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Waits:
     """The waits of an activation, by their states. Each dict is a set that keeps its order."""
 
-    __slots__ = (
-        "_recorded",
-        "cleaning",
-        "doomed",
-        "events",
-        "failed",
-        "listening",
-        "new",
-        "open",
-        "running",
-        "starting",
-        "threads",
-        "unnoted",
-    )
-
-    def __init__(self) -> None:
-        self.open: dict[Wait, None] = {}  # all that a task waits for
-        self.new: dict[Wait, None] = {}
-        self.starting: dict[Wait, None] = {}
-        self.running: dict[Wait, None] = {}  # with the steps that have ended
-        self.failed: dict[Wait, None] = {}
-        self.doomed: dict[Wait, None] = {}
-        self.cleaning: dict[Wait, None] = {}
-        self.threads: dict[Wait, None] = {}
-        self._recorded: list[tuple[int, int, Wait]] = []  # a heap, also of waits that are over
-        # About the waits in `WAITING`:
-        self.events = Events()
-        self.listening = 0  # how many wait for messages and runs
-        self.unnoted: dict[Wait, None] = {}  # their beginning or deadline is not written
+    open: dict[Wait, None] = field(default_factory=dict)  # all that a task waits for
+    new: dict[Wait, None] = field(default_factory=dict)
+    starting: dict[Wait, None] = field(default_factory=dict)
+    running: dict[Wait, None] = field(default_factory=dict)  # with the steps that have ended
+    failed: dict[Wait, None] = field(default_factory=dict)
+    doomed: dict[Wait, None] = field(default_factory=dict)
+    cleaning: dict[Wait, None] = field(default_factory=dict)
+    threads: dict[Wait, None] = field(default_factory=dict)
+    # A heap, also of waits that are over
+    _recorded: list[tuple[int, int, Wait]] = field(default_factory=list)
+    # About the waits in `WAITING`:
+    events: Events = field(default_factory=Events)
+    listening: int = 0  # how many wait for messages and runs
+    # Their beginning or deadline is not written
+    unnoted: dict[Wait, None] = field(default_factory=dict)
 
     def add(self, wait: Wait) -> None:
         """Add a wait that is `NEW`."""

@@ -1,5 +1,7 @@
 """What a function has got, but its journal does not have yet."""
 
+from dataclasses import dataclass, field
+
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -25,33 +27,20 @@ class Item(Struct):
     timeout: Alarm | None = None  # a deadline that has passed: of a wait for runs, or an origin
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Unwritten:
     """Events in the order in which the function got them, and the waits that have begun."""
 
-    __slots__ = (
-        "_followed",
-        "_format",
-        "_journal",
-        "_readings",
-        "_waits",
-        "firm",
-        "is_needed",
-        "items",
-        "level",
-        "wait_for",
-    )
-
-    def __init__(self, journal: Journal, waits: Waits, level: int) -> None:
-        self._journal = journal
-        self._waits = waits
-        self.level = level  # of the cluster
-        self.items: list[Item] = []
-        self.firm = 0  # number of items up to the last firm one
-        self.is_needed = False  # whether a replay could take another path without the items
-        self.wait_for = ""  # for the next record
-        self._format = 0  # of the marker that the next records need
-        self._readings: list[Deadline] = []  # of the loop's clock
-        self._followed = 0  # how many of them an event has followed
+    _journal: Journal
+    _waits: Waits
+    level: int  # of the cluster
+    items: list[Item] = field(default_factory=list)
+    firm: int = 0  # number of items up to the last firm one
+    is_needed: bool = False  # whether a replay could take another path without the items
+    wait_for: str = ""  # for the next record
+    _format: int = 0  # of the marker that the next records need
+    _readings: list[Deadline] = field(default_factory=list)  # of the loop's clock
+    _followed: int = 0  # how many of them an event has followed
 
     def add(self, item: Item) -> None:
         """Add an item after the others."""

@@ -1,6 +1,7 @@
 """What a function waits for, and what `Order` decides about it."""
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
 from enum import IntEnum, auto
 from typing import Any, NamedTuple, Protocol
 
@@ -11,33 +12,23 @@ from ritornello.runs.records import Alarm, Record
 from ritornello.verdicts import Store
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Branch:
     """A task of a function."""
 
-    __slots__ = (
-        "asked",
-        "begun",
-        "failure",
-        "is_aside",
-        "is_told",
-        "parent",
-        "path",
-        "timers",
-        "undoes",
-    )
+    parent: "Branch | None" = None
+    path: str = ""
+    asked: int = 0  # number of operations
+    begun: int = 0  # number of child tasks
+    timers: dict[str, int] = field(default_factory=dict)  # number of timers, by label
+    # The failed step of this task or of a child task, with its error
+    failure: tuple[str, BaseException] | None = None
+    undoes: bool = False  # whether no later operation of this task raises `Cancelled`
+    is_told: bool = False  # whether one of its waits has raised `Cancelled`
+    is_aside: bool = False  # whether the main task has started it, or a parent, in a clean-up
 
-    def __init__(self, parent: "Branch | None" = None) -> None:
-        self.parent = parent
-        self.path = ""
-        self.asked = 0  # number of operations
-        self.begun = 0  # number of child tasks
-        self.timers: dict[str, int] = {}  # number of timers, by label
-        # The failed step of this task or of a child task, with its error
-        self.failure: tuple[str, BaseException] | None = None
-        self.undoes = False  # whether no later operation of this task raises `Cancelled`
-        self.is_told = False  # whether one of its waits has raised `Cancelled`
-        self.is_aside = False  # whether the main task has started it, or a parent, in a clean-up
-        if parent is not None:
+    def __post_init__(self) -> None:
+        if (parent := self.parent) is not None:
             parent.begun += 1
             self.path = f"{parent.path}.{parent.begun}" if parent.path else str(parent.begun)
             self.failure = parent.failure

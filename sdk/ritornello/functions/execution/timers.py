@@ -11,6 +11,7 @@ import sys
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context, copy_context
+from dataclasses import dataclass
 from math import ceil, isfinite, ulp
 from types import FrameType
 from typing import Any, NamedTuple
@@ -34,31 +35,18 @@ _ORIGINS_MAX = 100
 _FRACTION_S, _FRACTIONS = 1e-7, 9_973  # together less than a millisecond
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Timer:
     """Stands in for a `TimerHandle`."""
 
-    __slots__ = (
-        "_is_cancelled",
-        "_timers",
-        "_when",
-        "at_exit",
-        "call",
-        "context",
-        "handle",
-        "wait",
-    )
-
-    def __init__(
-        self, timers: "Timers", wait: Wait, when: float, call: tuple[Any, ...], context: Context
-    ) -> None:
-        self._timers = timers
-        self._when = when
-        self._is_cancelled = False
-        self.call = call  # the callback and its arguments
-        self.context = context
-        self.wait: Wait | None = wait  # until the timer has fired, or is a real one
-        self.handle: asyncio.Handle | None = None  # from then on
-        self.at_exit: Callable[[], None] | None = None  # of its timeout
+    _timers: "Timers"
+    wait: Wait | None  # until the timer has fired, or is a real one
+    _when: float
+    call: tuple[Any, ...]  # the callback and its arguments
+    context: Context
+    handle: asyncio.Handle | None = None  # once it has no `wait`
+    at_exit: Callable[[], None] | None = None  # of its timeout
+    _is_cancelled: bool = False
 
     def when(self) -> float:
         """As in `TimerHandle`."""
