@@ -16,6 +16,8 @@ _PART = re.compile(rf"\s*(\d+(?:\.\d+)?|\.\d+)\s*{_UNIT}(?![a-z])\s*")
 _ONE_DIGIT = re.compile(r"(?<![0-9.,])[0-9](?![0-9])")  # as in 2030-1-31
 # `M` can mean months, except after another unit or before seconds, as in 1H30M and 5M30S.
 _MONTHS = re.compile(r"\s*[\d.]+\s*M(?![a-zA-Z]|\s*[\d.]+\s*[mM]?[sS])")
+# Not seconds, although it is a number: 20300131, perhaps with a time.
+_COMPACT_DATE = re.compile(r"\s*(19|20)\d\d(0[1-9]|1[0-2])(0[1-9]|[12]\d|3[01])(\d{4}|\d{6})?\s*")
 # `fromisoformat` would read 09.30 as 09:00:00.30, and the zone of 2030-01-31+01:00 as a time.
 _MISREAD = re.compile(r"[0-9-]{8,10}([T ][0-9]{1,2}(:?[0-9]{2})?[.,]|[+][0-9:]+$)")
 _OR_DATE = ", or a date such as 2030-01-31T09:00+01:00"
@@ -67,7 +69,7 @@ def _read_text(text: str, name: str, also: str) -> float | datetime:
     except ValueError:
         pass
     else:
-        if isfinite(found):  # `float` accepts `nan` and `inf`
+        if isfinite(found) and not _COMPACT_DATE.fullmatch(text):  # `float` accepts `nan`, `inf`
             return found
     parts, end, plain = [], 0, text.lower()
     while part := _PART.match(plain, end):

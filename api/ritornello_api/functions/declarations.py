@@ -4,6 +4,7 @@ The state keeps a declaration as the JSON of `Declaration`. Unknown fields are d
 workers of later releases can declare their functions too.
 """
 
+from difflib import get_close_matches
 from functools import lru_cache
 from typing import Annotated, Any, Literal, NamedTuple
 
@@ -11,11 +12,13 @@ import msgspec
 from msgspec import Meta, Struct
 
 from ritornello_api.gateway import Gateway
+from ritornello_api.security import Principal
 from ritornello_api.words.problems import bad_request
 from ritornello_state.limits import TIME_MAX_MS
 
 _Text = Annotated[str, Meta(max_length=500)]
 _SCHEMA_DEPTH_MAX = 64  # so that no answer is too deep to encode
+_nearest = lru_cache(64)(get_close_matches)  # it is slow, and callers repeat their mistakes
 
 
 class Parameter(Struct, frozen=True, kw_only=True):
@@ -42,7 +45,7 @@ class Declaration(Struct, frozen=True, kw_only=True):
     `attempts` is null if there is no limit. With `undo`, a cancelled run undoes its steps.
     `history` says how long the details of ended runs are kept: not at all (`summary`), for
     `keep_ms` (`keep`), or as long as the summary (`full`). `schema` is a JSON Schema of the
-    arguments, for forms.
+    arguments, for forms and checks.
     """
 
     parameters: list[Parameter]
@@ -74,6 +77,13 @@ def declared(gateway: Gateway, theme: int) -> Declared | None:
         return None
     live = tuple(without_schema(one.body) for one in function.live)
     return Declared(without_schema(function.deciding.body), live)
+
+
+def undeclared(gateway: Gateway, user: Principal, name: str) -> str:
+    """Say that a function is unknown, with the nearest one that the caller may use."""
+    themes = filter(user.may_theme, gateway.declared_themes())
+    nearest = _nearest(name, tuple(str(gateway.theme_label(one)) for one in themes), 1)
+    return f"no worker has declared {name}" + (f" (did you mean {nearest[0]}?)" if nearest else "")
 
 
 decoded = msgspec.json.Decoder(Declaration).decode

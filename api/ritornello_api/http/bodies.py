@@ -7,6 +7,7 @@ plain bytes of a session.
 
 import base64
 import re
+from codecs import BOM_UTF8
 from collections.abc import Callable, Mapping
 from functools import cache, lru_cache, reduce
 from itertools import product
@@ -34,7 +35,7 @@ _encode_json = msgspec.json.Encoder().encode
 _encode_msgpack = msgspec.msgpack.Encoder().encode
 
 _DECODERS: dict[str, Callable[..., Any]] = {
-    JSON: msgspec.json.decode,
+    JSON: lambda body, **how: msgspec.json.decode(body.removeprefix(BOM_UTF8), **how),
     MSGPACK: msgspec.msgpack.decode,
 }
 # Generated clients for Java and Go send null if the caller gives no body.

@@ -119,6 +119,11 @@ class Call:
         return number
 
     @property
+    def content_type(self) -> str:
+        """The media type of the body; empty if it has none."""
+        return bodies.media_type(self.request.headers.get("Content-Type", ""))
+
+    @property
     def query(self) -> dict[str, str]:
         """The fields of the query. Raises `Refusal`."""
         if not self._query:
@@ -168,8 +173,7 @@ class Call:
         data = await self.data()
         if not data and kind in _PLAIN and headers.get("Content-Length") == "0":
             codings.check_empty(headers)
-        content_type = headers.get("Content-Type")
-        media = "" if content_type is None else bodies.media_type(content_type)
+        media = self.content_type
         if kind in _PLAIN and not self._query and media not in bodies.STRUCTURED:
             given["data"] = data
             found = kind(**given)  # the common case, in which nothing has to be decoded
@@ -211,8 +215,7 @@ class Call:
         """Decode a body in which all fields are optional. Raises `Refusal`."""
         self.options()
         data = await self.data()
-        media = bodies.media_type(self.request.headers.get("Content-Type", ""))
-        self.fields_given = found = bodies.read_fields(kind, media, data)
+        self.fields_given = found = bodies.read_fields(kind, self.content_type, data)
         return found
 
     async def no_body(self, *options: str) -> dict[str, str]:
@@ -270,8 +273,7 @@ class Call:
         settings = self.front.settings
         bound = Bound(settings.request_bytes, "http.request_bytes")
         batch_bytes = self.front.gateway.limits().batch_bytes
-        media = bodies.media_type(headers.get("Content-Type", ""))
-        if batch_bytes < bound.size_bytes and media not in bodies.STRUCTURED:
+        if batch_bytes < bound.size_bytes and self.content_type not in bodies.STRUCTURED:
             bound = Bound(batch_bytes, "batch_bytes of /v1/cluster/limits")
         return await receive(request, bound, settings.request_timeout_ms)
 

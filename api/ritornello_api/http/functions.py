@@ -12,6 +12,7 @@ from ritornello_api.functions.declarations import (
     Schedule,
     declared,
     decoded,
+    undeclared,
 )
 from ritornello_api.functions.schedules import RemovedBy, plan_of
 from ritornello_api.gateway import Gateway
@@ -190,7 +191,7 @@ async def forget(call: Call) -> web.Response:
 
 
 def _not_found(call: Call) -> Refusal:
-    detail = f"no worker has declared {call.parameters['function']}"
+    detail = undeclared(call.front.gateway, call.principal, call.parameters["function"])
     if not call.front.gateway.knows_declarations:
         detail += "; that needs level 7, so upgrade all nodes"
     return refusal(404, "function_not_found", detail)

@@ -1,5 +1,6 @@
 """Starts runs, and sends them messages. The scope `call` allows only these changes."""
 
+from codecs import BOM_UTF8
 from contextlib import suppress
 
 import msgspec
@@ -7,10 +8,10 @@ from aiohttp import web
 from msgspec import UNSET
 from msgspec.structs import asdict
 
-from ritornello_api.functions.declarations import declared
+from ritornello_api.functions.declarations import undeclared, without_schema
 from ritornello_api.http.calls import Call
 from ritornello_api.runs.answers import RunSentAnswer, StartedRun
-from ritornello_api.runs.arguments import mismatch
+from ritornello_api.runs.arguments import problem_with
 from ritornello_api.runs.finding import (
     find_ended,
     find_open,
@@ -39,7 +40,7 @@ _RESERVED = "ritornello."
 async def start(call: Call) -> web.Response:
     """Start a run.
 
-    The names and the number of the arguments must fit a declaration of the function.
+    The names, the number and the types of the arguments must fit a declaration of the function.
     """
     function = call.parameters["function"]
     theme = theme_of(call, function)
@@ -71,7 +72,7 @@ async def start(call: Call) -> web.Response:
         )
     answer = StartedRun(**asdict(run), created=created.created, declared=gateway.is_declared(theme))
     if not answer.declared:
-        answer.note = f"no worker has declared {function}, so check its name and its arguments"
+        answer.note = f"{undeclared(gateway, call.principal, function)}; the run waits for one"
     location = {"Location": f"{call.prefix}/v1/runs/{run.id}"}
     return call.answer(answer, 201 if created.created else 200, location)
 
@@ -109,15 +110,15 @@ def _check(call: Call, function: str, theme: int, fields: StartFields) -> None:
     """Refuse a start that the Python client would refuse. Raises `Refusal`."""
     if fields.group is None and call.front.gateway.theme(theme).policy.in_order:
         raise bad_request(f"the runs of {function} are done in order, so each needs a `group`")
-    known = declared(call.front.gateway, theme)
+    known = call.front.gateway.function(theme)
     if known is None:
         return
-    declarations = known.live or (known.deciding,)
-    if fields.key == records.SCHEDULE and any(one.schedule for one in declarations):
+    bodies = [one.body for one in known.live or [known.deciding]]
+    if fields.key == records.SCHEDULE and any(without_schema(one).schedule for one in bodies):
         raise bad_request(f"the key {fields.key} is for the schedule of {function}: use run_now")
-    problems = [mismatch(one, len(fields.args), fields.kwargs) for one in declarations]
-    if fields.check and all(problems):
-        raise refusal(422, "arguments_mismatch", f"{function}{problems[0]}")
+    problems = (problem_with(one, fields.args, fields.kwargs) for one in bodies)
+    if fields.check and (first := next(problems)) and all(problems):
+        raise refusal(422, "arguments_mismatch", f"{function}{first}")
 
 
 async def _started(call: Call, session_id: int, wait_ms: int) -> Run | None:
@@ -134,17 +135,14 @@ async def _started(call: Call, session_id: int, wait_ms: int) -> Run | None:
 async def send(call: Call) -> web.Response:
     """Send a message to a run.
 
-    The body is the message, unchanged. The function gets JSON as a value, and other data as text
-    or bytes. An empty body is `true`.
+    The body is the message. The function gets JSON as a value, and other data as text or bytes. An
+    empty body is `true`. As `text/plain`, a number, `true`, `false` and `null` are text.
     """
     call.options()
     target, name = target_of(call), call.parameters["message"]
     if not name or name.startswith(_RESERVED):
         raise bad_request(f"the name of a message cannot be empty, or begin with {_RESERVED}")
-    data = await call.data()
-    if is_too_deep(data):
-        raise bad_request(f"the message has more than {DEPTH_MAX} levels of lists and objects")
-    asked = ask.Send(name=name, data=data, idempotency_key=idempotency_key(call))
+    asked = ask.Send(name=name, data=await _message_of(call), idempotency_key=idempotency_key(call))
     await call.catch_up()
     gateway = call.front.gateway
     found = gateway.outline(target)
@@ -163,6 +161,25 @@ async def send(call: Call) -> web.Response:
             raise has_ended("it cannot get messages") from error
         raise
     return call.answer(RunSentAnswer(id=session_text(sent.session_id), number=sent.number))
+
+
+async def _message_of(call: Call) -> bytes:
+    """Read a message. Workers decode whatever is JSON, as they get no type. Raises `Refusal`."""
+    data, media = await call.data(), call.content_type
+    if is_too_deep(data):
+        raise bad_request(f"the message has more than {DEPTH_MAX} levels of lists and objects")
+    is_json = media.endswith(("/json", "+json"))
+    if data and (is_json or media == "text/plain"):
+        try:
+            value = msgspec.json.decode(data.removeprefix(BOM_UTF8))
+        except ValueError as error:
+            if is_json:
+                raise bad_request(f"the message is not {media}: {error}") from error
+        else:
+            # Browsers and many webhooks send JSON as text/plain, so only bare words stay text.
+            if not is_json and not isinstance(value, dict | list | str):
+                return msgspec.json.encode(data.decode("utf-8-sig"))
+    return data
 
 
 def _is_unused(call: Call, target: Target) -> bool:

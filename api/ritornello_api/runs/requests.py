@@ -1,6 +1,7 @@
 """Requests about runs: their bodies, idempotency keys and times."""
 
 import re
+from codecs import BOM_UTF8
 from hashlib import sha256
 from typing import Annotated, TypeVar
 
@@ -19,6 +20,8 @@ S = TypeVar("S", bound=Struct)
 
 _DAYS_AGO = {"today": 0, "yesterday": 1}
 _FIELDS_MAX = 1000
+_FORM = re.compile(rb"[\w%.\[\]]+=|--.+\r\n")  # as from `curl -d a=1`, or `curl -F a=1`
+_YEAR = re.compile(r"(19[7-9][0-9]|20[0-9]{2})(\.?(0[1-9]|1[0-2]))?")  # perhaps with a month
 
 
 class StartFields(Struct, kw_only=True, forbid_unknown_fields=True):
@@ -79,40 +82,45 @@ _decode_names = msgspec.json.Decoder(dict[_Name, Raw], dec_hook=lambda _, text: 
 
 
 async def fields_of(call: Call, kind: type[S]) -> S:
-    """Decode a body as JSON, whatever its content type. Raises `Refusal`."""
+    """Decode a body as JSON, whatever its content type. Null is the default. Raises `Refusal`."""
     call.options()
     if "If-Match" in call.request.headers:
         raise bad_request("this request does not support If-Match")
-    data = await call.data()
+    data = (await call.data()).removeprefix(BOM_UTF8)
     if data.strip() in {b"", b"null"}:
         return kind()
-    if bodies.media_type(call.request.headers.get("Content-Type", "")) == bodies.MSGPACK:
+    if call.content_type == bodies.MSGPACK:
         raise refusal(415, "unsupported_media", f"send the fields as {bodies.JSON}")
     # The call must fit into a chunk. The rest is for indentation.
     if len(data) > (most := 2 * call.front.gateway.limits().chunk_bytes + 4096):
         raise refusal(413, "too_large", f"the body has more than {most} bytes")
+    if _FORM.match(data):
+        raise bad_request("the body is a form; send its fields as a JSON object")
     if is_too_deep(data):
         raise bad_request(f"the body has more than {DEPTH_MAX} levels of lists and objects")
     try:
         data.decode()  # msgspec does not check the text of a `Raw`
-        found = msgspec.json.decode(data, type=kind)
+        given = msgspec.json.decode(data, type=dict[str, Raw])
+        for name in kind.__struct_fields__:
+            if given.get(name) == Raw(b"null"):
+                del given[name]
+        found = msgspec.json.decode(msgspec.json.encode(given), type=kind)
     except (RecursionError, ValueError) as error:
         raise bodies.unreadable(error, kind, with_advice=False) from error
     _check_names(data)
+    _check_names(given.get("kwargs", b"{}"))
     return found
 
 
-def _check_names(data: bytes | Raw, *, is_outer: bool = True) -> None:
+def _check_names(data: bytes | Raw) -> None:
     """Refuse a field or a named argument that is there twice, since only the last would count."""
     seen: set[str] = set()
-    for name, value in _decode_names(data).items():
+    for name in _decode_names(data):
         if name.text in seen:
             raise bad_request(f"the request has {name.text[:40]!a} twice")
         if len(seen) == _FIELDS_MAX:
             raise bad_request(f"a run can have {_FIELDS_MAX} named arguments")
         seen.add(name.text)
-        if is_outer and name.text == "kwargs":
-            _check_names(value, is_outer=False)
 
 
 def idempotency_key(call: Call, *parts: object) -> str | None:
@@ -159,6 +167,8 @@ def _time_ms(text: str, now_ms: int) -> int | None:
         return (now_ms // DAY_MS - _DAYS_AGO[plain]) * DAY_MS
     if plain == "now":
         return now_ms
+    if _YEAR.fullmatch(text):  # more likely than so many seconds ago
+        return None
     if re.fullmatch("[0-9]{10}|[0-9]{13}", text):  # seconds or ms since 1970
         return int(text.ljust(13, "0"))
     # In a query, the + of a time zone arrives as a space.

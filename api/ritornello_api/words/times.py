@@ -17,6 +17,8 @@ _DATE = rf"{_DAY}T{_HOUR}(:[0-5][0-9](\.[0-9]{{1,9}})?)?(Z|[+-]{_HOUR})"
 TIME_PATTERN = rf"^({DURATION_PATTERN[1:-1]}|{_DATE})$"  # the usual form of dates; others work, too
 # `M` can mean months, except after another unit or before seconds, as in 1H30M and 5M30S.
 _MONTHS = re.compile(r"\s*[\d.]+\s*M(?![a-zA-Z]|\s*[\d.]+\s*[mM]?[sS])")
+# Not seconds, although it is a number: 20300131, perhaps with a time.
+_COMPACT_DATE = re.compile(r"\s*(19|20)\d\d(0[1-9]|1[0-2])(0[1-9]|[12]\d|3[01])(\d{4}|\d{6})?\s*")
 # `fromisoformat` would read 09.30 as 09:00:00.30, and the zone of 2030-01-31+01:00 as a time.
 _MISREAD = re.compile(r"[0-9-]{8,10}([T ][0-9]{1,2}(:?[0-9]{2})?[.,]|[+][0-9:]+$)")
 
@@ -24,7 +26,7 @@ _MISREAD = re.compile(r"[0-9-]{8,10}([T ][0-9]{1,2}(:?[0-9]{2})?[.,]|[+][0-9:]+$
 def duration_ms(text: str) -> int | None:
     """Parse a duration; None if it is invalid."""
     plain = " ".join(text.lower().split())
-    if not re.fullmatch(DURATION_PATTERN[1:-1], plain):
+    if not re.fullmatch(DURATION_PATTERN[1:-1], plain) or _COMPACT_DATE.fullmatch(plain):
         return None
     if plain[-1].isdigit():
         return round(float(plain) * 1000)
@@ -76,6 +78,6 @@ def _date(text: str) -> datetime | None:
 
 def _lasting_ms(text: str) -> float | None:
     try:
-        return float(text) * 1000
+        return None if _COMPACT_DATE.fullmatch(text) else float(text) * 1000
     except ValueError:
         return duration_ms(text)

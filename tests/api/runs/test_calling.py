@@ -1,6 +1,7 @@
 """Start runs over HTTP, send them messages, and read them."""
 
 import asyncio
+from codecs import BOM_UTF8
 from typing import Any
 
 import pytest
@@ -78,6 +79,12 @@ BAD_STARTS = {
     b'{"wait": "soon"}': "not a time",
     b'{"key": ""}': "key",
     b"[1]": "Expected `object`",
+    b'{"kwargs": 1, "kwargs": null}': "'kwargs' twice",
+    b'{"kwarg": null}': "unknown field `kwarg`",
+    b"args=%5B1%5D&key=a": "is a form",
+    b'--x\r\nContent-Disposition: form-data; name="args"\r\n\r\n1\r\n--x--\r\n': "is a form",
+    b'{"after": "20270101"}': "not a time",
+    b'{"wait": "20270101"}': "not a time",
 }
 
 
@@ -90,6 +97,58 @@ async def test_an_invalid_start_starts_nothing(http: Client) -> None:
     # Clients take `not_found` for a server that lacks the route.
     assert (await http.post("/v1/functions/my%20ship/runs")).problem == (400, "bad_request")
     assert (await http.get("/v1/sessions")).json["sessions"] == []
+
+
+async def test_a_byte_order_mark_and_null_change_nothing(http: Client) -> None:
+    nulls = dict.fromkeys(("args", "kwargs", "key", "priority", "after", "wait", "check"))
+    plain = (await http.post(START)).json
+    for answer in (await http.post(START, json=nulls), await http.post(START, BOM_UTF8 + b"{}")):
+        assert (answer.status, answer.json["phase"]) == (201, "ready")
+        assert await chunks_of(http, answer.json["id"]) == await chunks_of(http, plain["id"])
+    kept = await http.post(START, BOM_UTF8 + b'{"args": [null], "kwargs": {"key": null}}')
+    assert b'"args":[null],"kwargs":{"key":null}' in (await chunks_of(http, kept.json["id"]))[0]
+    assert (await http.post("/v1/runs/1/cancel", BOM_UTF8 + b'{"force": true}')).status == 200
+    json = {"Content-Type": "application/json"}
+    made = await http.post("/v1/themes/a/sessions", BOM_UTF8 + b'{"text": "a"}', headers=json)
+    data = await http.post("/v1/themes/a/sessions", BOM_UTF8 + b"a")
+    assert await chunks_of(http, made.json["id"]) == [b"a"]
+    assert await chunks_of(http, data.json["id"]) == [BOM_UTF8 + b"a"]
+
+
+REFUSED = object()
+MESSAGES = [
+    ("application/json", b'{"cents":900,}', REFUSED),
+    ("application/json; charset=utf-8", b"card", REFUSED),
+    ("application/cloudevents+json", b'"\xff"', REFUSED),
+    ("application/json", b"1e999", REFUSED),
+    ("application/json", BOM_UTF8 + b'{"cents":900}', {"cents": 900}),
+    ("application/json", b"", True),
+    ("text/plain", b"12e3", "12e3"),
+    ("text/plain; charset=utf-8", BOM_UTF8 + b"null\n", "null\n"),
+    ("text/plain", b"{card", "{card"),
+    ("text/plain;charset=UTF-8", b'{"cents":900}', {"cents": 900}),  # the default of `fetch`
+    (FORM["Content-Type"], b"900", 900),
+    (FORM["Content-Type"], b"a=1", "a=1"),
+]
+
+
+async def test_a_message_is_what_its_content_type_says(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+    expected = [value for *_, value in MESSAGES if value is not REFUSED]
+
+    @app.function
+    async def ship() -> Any:
+        return [await app.receive("m") for _ in expected]
+
+    await http.post(START)
+    for media, data, value in MESSAGES:
+        answer = await http.post("/v1/runs/1/messages/m", data, headers={"Content-Type": media})
+        assert answer.status == (400 if value is REFUSED else 200), (media, data)
+    async with ritornello_server.run(app) as running:
+        await running.advance(0)
+    assert (await http.get("/v1/runs/1")).json["result"] == expected
 
 
 async def test_repeated_requests_are_done_once_even_after_the_run_has_gone(http: Client) -> None:

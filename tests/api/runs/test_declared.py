@@ -2,13 +2,17 @@
 
 import inspect
 from itertools import combinations
+from pathlib import Path
 from typing import Any
 
 import msgspec
+import pytest
 
 from ritornello_api.functions.declarations import Declaration
 from ritornello_api.runs.arguments import mismatch
-from tests.api.http.client import Client
+from tests.api.http.client import Client, client
+from tests.api.security.files import entry
+from tests.api.servers import server
 
 START = "/v1/functions/ship/runs"
 
@@ -37,6 +41,70 @@ async def test_arguments_must_fit_a_live_declaration_or_else_the_deciding_one(ht
     await http.delete("/v1/workers/old")
     await http.delete("/v1/workers/new")
     assert [await start(args=[1] * count) for count in (1, 2)] == [422, 201]
+
+
+async def test_types_must_fit_any_live_worker(http: Client) -> None:
+    async def start(cents: Any, **fields: Any) -> int:
+        return (await http.post(START, json={"args": [cents], **fields})).status
+
+    def typed(kind: str) -> dict[str, Any]:
+        return declaration("cents", schema={"properties": {"cents": {"type": kind}}})
+
+    await declare(http, "old", typed("integer"))
+    assert [await start(900), await start("900"), await start("9", check=False)] == [201, 422, 201]
+    await declare(http, "new", typed("string"))
+    assert [await start(one) for one in (900, "900", None)] == [201, 201, 422]
+    await declare(http, "untyped", declaration("cents"))
+    assert await start(None) == 201
+
+
+def doubling(kind: Any) -> dict[str, Any]:
+    """A small schema whose references stand for 2**60 parts."""
+    parts = {str(one): kind({"$ref": f"#/$defs/{one + 1}"}) for one in range(60)}
+    return {"properties": {"a": {"$ref": "#/$defs/0"}}, "$defs": parts | {"60": {}}}
+
+
+@pytest.mark.slow
+async def test_no_schema_hangs_or_fails_a_start(http: Client) -> None:
+    schemas = [
+        {"properties": 7},
+        {"properties": {"a": {"$ref": "#/$defs/a"}}, "$defs": {"a": {"$ref": "#/$defs/a"}}},
+        {"properties": {"a": {"$ref": "other.json"}}},
+        {"properties": {"a": {"type": ["string", 1], "enum": {}, "format": []}}},
+        {"properties": {"a": {"type": "string", "pattern": "^(a+)+$"}}},
+        doubling(lambda ref: {"anyOf": [ref, ref]}),
+        doubling(lambda ref: {"prefixItems": [ref, ref], "items": False}),
+        doubling(lambda ref: {"properties": {"a": ref, "b": ref}}),
+    ]
+    found = []
+    for schema in schemas:
+        await declare(http, "w", declaration("a", schema=schema))
+        found.append((await http.post(START, json={"args": ["a" * 64 + "!"]})).status)
+    assert found == [201] * 6 + [422] * 2
+
+
+async def test_an_unknown_function_is_named_with_the_nearest_one(http: Client) -> None:
+    await declare(http, "w", declaration())
+    started = await http.post("/v1/functions/shipp/runs")
+    assert started.status == 201
+    assert "no worker has declared shipp (did you mean ship?)" in started.json["note"]
+    assert "did you mean ship?" in (await http.get("/v1/functions/shipp")).json["detail"]
+    assert "mean" not in (await http.post("/v1/functions/bill/runs")).json["note"]
+
+
+async def test_a_token_is_not_told_the_names_of_other_functions(tmp_path: Path) -> None:
+    own, other = "rit_" + "a" * 43, "rit_" + "b" * 43
+    tokens = entry(own, "own", '["admin"]') + entry(other, "b", '["call"]', 'themes = ["shop"]')
+    async with (
+        server(tmp_path, tokens=tokens) as node,
+        client(node, token=own) as owner,
+        client(node, token=other) as stranger,
+    ):
+        await declare(owner, "w", declaration())
+        notes = [
+            (await one.post("/v1/functions/shop/runs")).json["note"] for one in (owner, stranger)
+        ]
+    assert ["ship" in one for one in notes] == [True, False]
 
 
 def test_arguments_fit_exactly_if_python_binds_them() -> None:

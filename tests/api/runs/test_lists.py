@@ -87,7 +87,8 @@ def test_times_are_read_as_people_type_them() -> None:
     }.items():
         for text in texts:
             assert time_in({"since": text}, "since", now_ms) == ms(date), text
-    for text in ("", "soon", "6M", "30.01.2030", "01/02/2030", "2030-02-30", "nan", "9" * 5000):
+    dates = ("30.01.2030", "01/02/2030", "2030-02-30", "2026", "202612", "2026.12", "2026-12")
+    for text in ("", "soon", "6M", "nan", "9" * 5000, *dates):
         with pytest.raises(Refusal):
             time_in({"since": text}, "since", now_ms)
 

@@ -10,7 +10,7 @@ from ritornello.times import seconds_of
 from ritornello_api.security import TokensError
 from ritornello_api.security.command import new_token_command
 from ritornello_api.security.tokens_file import parse_tokens
-from ritornello_api.words.times import until_ms
+from ritornello_api.words.times import duration_ms, until_ms
 from tests.api.security.files import entry
 
 JANUARY = datetime(2901, 1, 31, tzinfo=UTC)
@@ -41,6 +41,8 @@ def expiry(value: str) -> datetime:
         "5M30S",
         "6M",
         "1 M 2d",
+        "31536000",
+        "20270101s",
     ],
 )
 def test_client_and_server_read_the_same_durations(text: str) -> None:
@@ -60,10 +62,18 @@ def test_client_and_server_read_the_same_dates(text: str) -> None:
     assert until_ms(text) == pytest.approx(1000 * left_s, abs=10_000)
 
 
-def test_client_and_server_refuse_a_date_without_a_time_zone() -> None:
+@pytest.mark.parametrize("text", ["2901-1-31", "20270101", " 20270101 ", "20270101T0900"])
+def test_client_and_server_refuse_a_date_without_a_time_zone(text: str) -> None:
     with pytest.raises(ValueError, match="no time zone"):
-        seconds_of("2901-1-31", "after")
-    assert until_ms("2901-1-31") is None
+        seconds_of(text, "after")
+    assert (until_ms(text), duration_ms(text)) == (None, None)
+
+
+@pytest.mark.parametrize("text", ["202701010900", "20270101090000"])
+def test_a_date_and_time_in_digits_are_not_seconds(text: str) -> None:
+    with pytest.raises(ValueError, match=r"not a time|no time zone"):
+        seconds_of(text, "after")
+    assert until_ms(text) is None
 
 
 @pytest.mark.parametrize(

@@ -40,7 +40,8 @@ export function Actions({ run, reload }) {
   const [verb, action] = NUDGES[phase] ?? [];
   const act = action && (() => change("POST", path`v1/runs/${id}/${action}`));
   const wake = () => change("POST", path`v1/runs/${id}/bring_forward`);
-  const send = (message, body) => change("POST", path`v1/runs/${id}/messages/${message}`, { body });
+  // As text/plain, a number would stay text.
+  const send = (message, text) => change("POST", path`v1/runs/${id}/messages/${message}`, { body: new Blob([text]) });
   return html`<div class="buttons">
     ${
       act &&

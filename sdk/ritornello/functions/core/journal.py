@@ -173,6 +173,11 @@ class Journal:
         return bool(self.length) or self.call.restarted
 
     @property
+    def has_operations(self) -> bool:
+        """Whether the function has recorded anything, or has restarted."""
+        return bool(self._places or self._named or self.call.restarted)
+
+    @property
     def has_timed_out(self) -> bool:
         """Whether a timeout has failed an attempt since the last progress, and began anew."""
         for one in reversed(self._records):

@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ritornello.client import Client
+from ritornello.core.rest import Ask
 from ritornello.errors import (
     BadRequest,
     LimitExceeded,
@@ -39,7 +40,7 @@ from ritornello.functions.execution.activation import Activation
 from ritornello.functions.hooks import Around
 from ritornello.functions.schedules.times import HAND_BACK_S, Plans, Schedule
 from ritornello.functions.values.encoding import encode
-from ritornello.functions.values.final import summary_of
+from ritornello.functions.values.final import mark_final, summary_of
 from ritornello.functions.world.interface import World
 from ritornello.functions.world.kept_steps import keep_steps
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES
@@ -62,6 +63,7 @@ from ritornello.tracebacks import hide_ours
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 
 _log = logging.getLogger("ritornello.functions")
+_ASK_S = 3.0  # for the declarations of a function
 _UPGRADE_S = 10.0  # retry delay for storing a result while the cluster is being upgraded
 _RESULT_BYTES = 1 << 20  # default, if the cluster does not report its limit
 _TRACE_CHARS = 8_000
@@ -192,7 +194,7 @@ class Attempt:
         was_cancelled = bool(messages) and is_cancel_in(messages, journal.taken)
         if was_cancelled and not definition.can_undo:
             raise TypeError(_CANNOT_UNDO)
-        outcome = await activation.execute(await function_of(activation))
+        outcome = await activation.execute(await self._function(activation))
         # After a timeout that has failed the attempt, the next one waits for the same answer.
         if activation.inbox and outcome.error is None:
             await asking.close_all(activation, but=activation.questions)
@@ -216,6 +218,22 @@ class Attempt:
         if is_put_off and journal.call.at is not None and not activation.order.length:
             await world.append([Record(0)])  # so that the scheduled run does not count as missed
         return ending
+
+    async def _function(self, activation: Activation) -> Callable[[], Any]:
+        """Bind the arguments. The error is final if no live worker has other code to try."""
+        try:
+            return await function_of(activation)
+        except TypeError as error:
+            is_unfit = isinstance(error.__cause__, msgspec.ValidationError | None)
+            # A worker that stops may have withdrawn its declaration.
+            if is_unfit and not activation.journal.has_operations and not self._world.is_stopping:
+                with suppress(RitornelloError):
+                    client = await self._definition.app.opened()
+                    ask = Ask("GET", f"/v1/functions/{self._definition.name}", is_json=True)
+                    found = await client.front.wait(client.core.rest(ask, dict, _ASK_S))
+                    if sum(one["worker_count"] > 0 for one in found["declarations"]) == 1:
+                        mark_final(error)
+            raise
 
     def _is_late(self, activation: Activation) -> bool:
         return activation.deadline_ms is not None and activation.deadline_ms <= activation.clock_ms

@@ -6,8 +6,9 @@ as newer code. So there are no default values, which may be a time, a host or a 
 
 import inspect
 from contextlib import suppress
+from datetime import datetime
 from math import ceil
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -27,6 +28,9 @@ _KINDS = {
 }
 _MANY = ("args", "kwargs")
 _BY_NAME = ("properties", "$defs")  # parts of a schema whose keys are the user's
+# msgspec names no format, because `date-time` would require a time zone.
+_DATE_TIME = Annotated[datetime, msgspec.Meta(extra_json_schema={"format": "iso-date-time"})]
+_DATED = ((datetime, _DATE_TIME), (datetime | None, _DATE_TIME | None))
 
 
 def declaration_of(definition: Definition) -> dict[str, Any]:
@@ -62,14 +66,14 @@ def _schema(types: dict[str, Any], parameters: list[dict[str, Any]]) -> Any:  # 
     def of_model(kind: Any) -> Any:  # noqa: ANN401 - Pydantic's
         found = kind.model_json_schema()
         models.update(found.pop("$defs", {}))
-        return found
+        return {"title": kind.__name__} | found  # the server checks no part with a title
 
     named = [one for one in parameters if one["kind"] not in _MANY]
     known: dict[str, Any] = {}
     for name in (one["name"] for one in named):
         with suppress(Exception):  # of any class: then the parameter takes any JSON
             msgspec.json.schema(types[name], schema_hook=of_model)
-            known[name] = types[name]
+            known[name] = next((new for old, new in _DATED if old == types[name]), types[name])
     if not known:
         return None
     schemas, classes = msgspec.json.schema_components(known.values(), schema_hook=of_model)
