@@ -142,13 +142,13 @@ class Calls:
         return request
 
 
-def created_of(message: Message | Result) -> Created:
+def created_of(message: Result) -> Created:
     return Created(
         id=message.id, epoch=message.epoch, revision=message.revision, created=message.created
     )
 
 
-def stored_of(message: Message | Result) -> Stored:
+def stored_of(message: Result) -> Stored:
     return Stored(
         id=message.id, revision=message.revision, due_ms=message.due_ms, parked=message.parked
     )

@@ -24,7 +24,17 @@ from ritornello.core import frames, levels, naming
 from ritornello.core.credit import Credit
 from ritornello.core.frames import Message, Result
 from ritornello.core.leases import Leases
-from ritornello.core.requests import FOREVER, Bounds, Held, Request, Slot, Stage, Way, ignore
+from ritornello.core.requests import (
+    FOREVER,
+    Bounds,
+    Held,
+    Request,
+    Slot,
+    Stage,
+    Way,
+    ignore,
+    own_error,
+)
 from ritornello.core.turns import Turns, count_failure, is_asked_again
 from ritornello.errors import (
     ClientClosed,
@@ -143,7 +153,7 @@ class Conversation:
             return None
         if len(self._open) >= limits.REQUESTS_MAX:
             detail = f"this client already has {limits.REQUESTS_MAX} pending requests"
-            return _refused("overloaded", detail, retryable=True)
+            return own_error("overloaded", detail, retryable=True)
         if self.now() >= request.deadline_s:
             return DeadlineExceeded("the deadline had already passed")
         return None
@@ -635,9 +645,8 @@ class Conversation:
     def _log_refusal(self, request: Request, error: RequestError) -> None:
         """Log why requests are repeated, once a minute for each reason."""
         now_s = self.now()
-        if request.failures >= _LOGGED_FAILURES and now_s >= self._log_refusals_s.get(
-            error.code, 0
-        ):
+        is_due = now_s >= self._log_refusals_s.get(error.code, 0)
+        if request.failures >= _LOGGED_FAILURES and is_due:
             self._log_refusals_s[error.code] = now_s + _LOG_AGAIN_S
             _log.warning("refused, trying again: %s: %s", error.code, one_line(error.detail))
 
@@ -727,7 +736,7 @@ class Conversation:
             for held in request.take_given():
                 self.give_back_unused(held)
 
-    def _hold(self, found: Message | Result, since_s: float) -> Held:
+    def _hold(self, found: Result, since_s: float) -> Held:
         """Hold a session that a request got. The lease began after the request was sent."""
         lease_s = _LEASE_S if found.lease_ms is None else found.lease_ms / 1000
         held = Held(self, found.id, found.epoch, found.revision, lease_s, since_s)
@@ -953,20 +962,12 @@ def _resumes(request: Request, held: Held) -> bool:
     return any(one == shown for one in request.fields["sessions"])
 
 
-def _refused(code: str, detail: str, *, retryable: bool = False, **more: object) -> RequestError:
-    """Create an error for a request that was not sent, in the form of the cluster's errors."""
-    outcome = Outcome.NOT_APPLIED.value
-    return request_error(
-        {"code": code, "outcome": outcome, "retryable": retryable, "detail": detail, **more}
-    )
-
-
 def _too_many_followers() -> RequestError:
     bound = _FOLLOWERS_MAX
     detail = f"a client can wait for output in {bound:,} calls of `follow`: use another client"
-    return _refused("limit_exceeded", detail, limit="followers", bound=bound, value=bound + 1)
+    return own_error("limit_exceeded", detail, limit="followers", bound=bound, value=bound + 1)
 
 
 def _too_large(size_bytes: int, bound_bytes: int) -> RequestError:
     detail = f"the request has {size_bytes} bytes; the limit is {bound_bytes}"
-    return _refused("too_large", detail)
+    return own_error("too_large", detail)

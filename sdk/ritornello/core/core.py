@@ -190,13 +190,11 @@ class Core:
         self._tls = tls
         self.urls = urls
         self._token = token
-        self._chance = random.Random()  # noqa: S311 - for jitter
         self._thread = CoreThread("ritornello", self._abort)
         self._forks = process.forks
         self._closing: Future[None] | None = None
         self._is_closed = False
         self._links: list[Link] = []
-        self._outage = Outage()
         self._thread.start()
         process.add(self)
         self._thread.run(self._begin).result(_START_S)
@@ -213,14 +211,9 @@ class Core:
             raise_for_status=check,
             trace_configs=[redirects.refusing()],
         )
-        self._rest = Rest(
-            self._http,
-            self._nodes(),
-            self.options,
-            token=self._token_now,
-            chance=self._chance,
-            outage=self._outage,
-        )
+        chance = random.Random()  # noqa: S311 - for jitter
+        nodes = Nodes(self.urls, chance)
+        self._rest = Rest(self._http, nodes, self.options, self._token_now, chance, Outage())
         self._main = self._new_link()
 
     def close(self) -> "Future[None]":
@@ -274,9 +267,6 @@ class Core:
         """Whether the core belongs to the parent of this process: threads do not survive a fork."""
         return self._forks != process.forks
 
-    def _nodes(self) -> Nodes:
-        return Nodes(self.urls, self._chance)
-
     async def _token_now(self) -> str | None:
         """Get the current token. Raises `NotConnected` if that fails."""
         if not callable(self._token):
@@ -291,15 +281,7 @@ class Core:
             raise NotConnected(detail) from error
 
     def _new_link(self) -> Link:
-        link = Link(
-            self._http,
-            self._nodes(),
-            self.options,
-            token=self._token_now,
-            find_leader=self._rest.leader,
-            chance=self._chance,
-            outage=self._outage,
-        )
+        link = Link(self._rest)
         link.conversation.on_connected = partial(
             process.connected, next(process.links), ",".join(self.urls)
         )
@@ -412,10 +394,7 @@ class Core:
     def cancel(self, request: Request, home: Home | None = None) -> None:
         """Stop waiting for a request. An unsent request is dropped."""
         with contextlib.suppress(ClientClosed):
-            self.post(self._cancel if home is None else home.cancel, request)
-
-    def _cancel(self, request: Request) -> None:
-        self._main.conversation.cancel(request)
+            self.post((home or self._main.conversation).cancel, request)
 
     def give_back(self, held: Held, reason: str = "") -> None:
         """Give a session back to the cluster, without counting the attempt."""
@@ -439,8 +418,7 @@ class Core:
 
     def rest(self, ask: Ask, kind: type[T], timeout_s: float) -> "Future[T]":
         """Send a request over HTTP."""
-        outcome = Outcome.NOT_APPLIED if ask.method == "GET" else Outcome.UNKNOWN
-        return self.run(lambda: self._rest.call(ask, kind, timeout_s), outcome)
+        return self.run(lambda: self._rest.call(ask, kind, timeout_s), ask.outcome)
 
     def follow(self, query: dict[str, str], place: str | int | None) -> EventStream:
         """Create a stream of events. Call its methods in the core's thread."""
@@ -462,5 +440,4 @@ class Core:
 
         if self._is_closed:
             raise ClientClosed("the client is closed")
-        found: Intake = self.run(begin).result(_START_S)
-        return found
+        return self.run(begin).result(_START_S)

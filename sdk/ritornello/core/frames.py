@@ -28,46 +28,6 @@ class Linked(Struct, frozen=True):
     data: bytes = b""  # the result or value
 
 
-class Message(Struct, kw_only=True):
-    """A message of the server. Answers have a `seq`, and pushes a name in `push`."""
-
-    seq: int = -1
-    push: str = ""
-    error: dict[str, Any] | None = None
-
-    # Answers
-    id: str = ""
-    epoch: int = 0
-    revision: int = 0
-    created: bool = False
-    due_ms: int = 0
-    parked: bool = False
-    number: int = 0  # the number of a message that was sent to a session
-    lease_ms: int | None = None
-    session: SessionView | None = None
-    sessions: Raw = Raw()  # a list, whose element type depends on the request
-    results: Raw = Raw()
-    linked: tuple[Linked, ...] = ()
-    held: int = 0
-    now_ms: int | None = None
-    output: Raw = Raw()  # chunks of live output; the next three fields belong to them
-    missed: int | None = 0
-    place: str = ""
-    ended: str = ""
-
-    # Pushes
-    node: str = ""
-    consumer: str = ""
-    frame_bytes: int = 0
-    frame_requests: int = 0
-    requests_in_flight: int = 0
-    unread_bytes: int = 0
-    knows: tuple[str, ...] = ()
-    level: int = 0
-    cause: str = ""
-    within_ms: int = 0
-
-
 class Result(Struct, kw_only=True):
     """The answer for one operation of a transaction, or for one session of a `resume`."""
 
@@ -80,6 +40,34 @@ class Result(Struct, kw_only=True):
     lease_ms: int | None = None
     linked: tuple[Linked, ...] = ()
     error: dict[str, Any] | None = None
+
+
+class Message(Result, kw_only=True):
+    """A message of the server. Answers have a `seq`, and pushes a name in `push`."""
+
+    seq: int = -1
+    push: str = ""
+
+    # Answers
+    number: int = 0  # the number of a message that was sent to a session
+    session: SessionView | None = None
+    sessions: Raw = Raw()  # a list, whose element type depends on the request
+    results: Raw = Raw()
+    now_ms: int | None = None
+    output: Raw = Raw()  # chunks of live output; the next three fields belong to them
+    missed: int | None = 0
+    place: str = ""
+    ended: str = ""
+
+    # Pushes
+    node: str = ""
+    consumer: str = ""
+    frame_bytes: int = 0
+    frame_requests: int = 0
+    requests_in_flight: int = 0
+    knows: tuple[str, ...] = ()
+    level: int = 0
+    cause: str = ""
 
 
 encode = msgspec.msgpack.Encoder().encode

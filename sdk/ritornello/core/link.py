@@ -7,8 +7,7 @@ then closes the old connection.
 import asyncio
 import contextlib
 import logging
-import random
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Coroutine
 
 import aiohttp
 from aiohttp import ClientWebSocketResponse, WSCloseCode, WSMsgType
@@ -17,7 +16,8 @@ from ritornello import limits
 from ritornello.core import clock, frames
 from ritornello.core.conversation import Conversation
 from ritornello.core.nodes import Nodes
-from ritornello.core.outage import Outage, cause_of
+from ritornello.core.outage import cause_of
+from ritornello.core.rest import Rest
 from ritornello.errors import (
     NotConnected,
     ProtocolError,
@@ -25,14 +25,9 @@ from ritornello.errors import (
     RitornelloError,
     request_error,
 )
-from ritornello.limits import Options
 from ritornello.runs.lines import one_line
 
 _log = logging.getLogger("ritornello")
-
-Token = Callable[[], Awaitable[str | None]]
-# Returns the leader's address, if known. The argument is the address of the node to ask first.
-FindLeader = Callable[[str], Awaitable[str | None]]
 
 _TICK_S = 0.5  # maximum time between two checks of deadlines and leases
 _QUIET_S = 3.0  # how long to wait for pending answers before changing nodes
@@ -82,26 +77,15 @@ class Socket:
 class Link:
     """Keeps a conversation connected."""
 
-    def __init__(
-        self,
-        http: aiohttp.ClientSession,
-        nodes: Nodes,
-        options: Options,
-        *,
-        token: Token,
-        find_leader: FindLeader,
-        chance: random.Random,
-        outage: Outage,
-    ) -> None:
-        self._http = http
-        self._nodes = nodes
-        self._options = options
-        self._token = token
-        self._find_leader = find_leader
-        self._chance = chance
-        self._outage = outage
+    def __init__(self, rest: Rest) -> None:
+        self._rest = rest
+        self._nodes = Nodes(rest.nodes.urls, rest.chance)  # each link has its own order
+        self._options = rest.options
+        self._outage = rest.outage
         self._loop = asyncio.get_running_loop()
-        self.conversation = Conversation(options, now=clock.now_s, chance=chance, wake=self._wake)
+        self.conversation = Conversation(
+            rest.options, now=clock.now_s, chance=rest.chance, wake=self._wake
+        )
         self._changed = asyncio.Event()  # set when there may be requests to send
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
@@ -204,14 +188,10 @@ class Link:
                 if self._loop.time() - begun_s >= limits.STEADY_S:
                     failures = 0
                     continue
-            await self._pause(failures)
+            await asyncio.sleep(self._rest.pause_s(None, failures))
             failures += 1
         if socket is not None:
             self._in_background(socket.leave(WSCloseCode.OK))
-
-    async def _pause(self, failures: int) -> None:
-        """Wait before the next attempt to connect: exponential backoff with full jitter."""
-        await asyncio.sleep(limits.pause_s(self._options, failures, self._chance))
 
     async def _try_to_connect(self, nodes: Nodes) -> Socket | None:
         """Connect to the preferred node. Returns None if that fails."""
@@ -220,7 +200,7 @@ class Link:
                 case "nearest" if len(nodes.urls) > 1:
                     return await self._race(nodes)
                 case "leader" if len(nodes.urls) > 1:
-                    leader = await self._find_leader("")
+                    leader = await self._rest.leader("")
                     if leader is None:
                         _log.debug("none of the configured nodes is the leader")
                     elif leader != self.url:
@@ -237,12 +217,11 @@ class Link:
 
     async def _connect(self, url: str) -> Socket:
         """Open a WebSocket to one node. Raises `RitornelloError`."""
-        token = await self._token()
-        headers = {} if token is None else {"Authorization": f"Bearer {token}"}
+        headers = await self._rest.credentials()
         silence_s = self._options.silence_s
         try:
             async with asyncio.timeout(self._options.connect_s):
-                ws = await self._http.ws_connect(
+                ws = await self._rest.http.ws_connect(
                     f"{url}/v1/operate",
                     protocols=(frames.SUBPROTOCOL,),
                     headers=headers,
@@ -282,13 +261,17 @@ class Link:
                         return found
         finally:
             for task in pending:
-                task.add_done_callback(self._came_second)
-                task.cancel()
+                self._give_up(task)
         raise error
 
-    def _came_second(self, task: asyncio.Task[Socket]) -> None:
-        if not task.cancelled() and task.exception() is None:
-            self._in_background(task.result().leave(WSCloseCode.OK))
+    def _give_up(self, connecting: asyncio.Task[Socket | None]) -> None:
+        """Cancel a task that connects. If it has connected all the same, disconnect."""
+        connecting.add_done_callback(self._came_after_all)
+        connecting.cancel()
+
+    def _came_after_all(self, task: asyncio.Task[Socket | None]) -> None:
+        if not task.cancelled() and task.exception() is None and (found := task.result()):
+            self._in_background(found.leave(WSCloseCode.OK))
 
     def _in_background(self, coroutine: Coroutine[None, None, None]) -> None:
         """Run a coroutine in the background. Only `close` waits for the coroutine."""
@@ -407,15 +390,11 @@ class Link:
         task.add_done_callback(lambda _: self._wake())
         return task
 
-    def _give_up(self, moving: asyncio.Task[Socket | None]) -> None:
-        moving.add_done_callback(self._came_after_all)
-        moving.cancel()
-
     async def _follow_leader(self) -> Socket | None:
         """Wait until another node is the leader, and connect to it."""
         while True:
-            await asyncio.sleep(self._chance.uniform(0.5, 1.5) * self._options.follow_s)
-            leader = await self._find_leader(self.url)
+            await asyncio.sleep(self._rest.chance.uniform(0.5, 1.5) * self._options.follow_s)
+            leader = await self._rest.leader(self.url)
             if leader is not None and leader != self.url:
                 with contextlib.suppress(RitornelloError):
                     return await self._connect(leader)
@@ -431,7 +410,7 @@ class Link:
             for url in sorted(self._nodes.order, key=lambda url: url == self.url):
                 with contextlib.suppress(RitornelloError):
                     return await self._connect(url)
-            await self._pause(failures)
+            await asyncio.sleep(self._rest.pause_s(None, failures))
             failures += 1
 
     async def _quiet(self, socket: Socket, reading: asyncio.Task[str]) -> None:
@@ -453,12 +432,6 @@ class Link:
             await asyncio.sleep(0.01)  # polling is good enough: this wait is rare and short
         resumed = self.conversation.is_resumed
         await socket.leave(WSCloseCode.OK if resumed else _LEFT)
-
-    def _came_after_all(self, task: asyncio.Task[Socket | None]) -> None:
-        if not task.cancelled() and task.exception() is None:
-            found = task.result()
-            if found is not None:
-                self._in_background(found.leave(WSCloseCode.OK))
 
 
 async def _end(task: asyncio.Task[None]) -> None:

@@ -16,6 +16,7 @@ from ritornello.errors import (
     Outcome,
     RequestError,
     RitornelloError,
+    request_error,
     with_unknown_outcome,
 )
 from ritornello.models import SessionView
@@ -307,6 +308,12 @@ class Held:
                 "cause": cause,
             }
         )
+
+
+def own_error(code: str, detail: str, **more: object) -> RequestError:
+    """Create an error in the form of the cluster's. By default, it is final and without effect."""
+    fields = {"code": code, "outcome": "not_applied", "retryable": False, "detail": detail}
+    return request_error(fields | more)
 
 
 class _Keys:

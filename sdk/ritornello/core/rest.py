@@ -29,14 +29,13 @@ from ritornello.errors import (
     request_error,
     with_unknown_outcome,
 )
-from ritornello.limits import Options, pause_s
+from ritornello.limits import Options
 from ritornello.models import Event
 
 T = TypeVar("T")
 
 _JSON, _MSGPACK = "application/json", "application/msgpack"
 _ERROR, _TOO_MANY, _BROKEN = 400, 429, 500
-_PAGE_EVENTS = 1000
 _SILENCE_S = 60.0  # an event stream without data for this time counts as broken
 
 
@@ -55,42 +54,34 @@ class Ask:
     idempotency_key: str = ""
     is_json: bool = False  # ask for an answer in JSON
 
+    @property
+    def outcome(self) -> Outcome:
+        """The outcome to report if the request was sent, and its answer is lost."""
+        return Outcome.NOT_APPLIED if self.method == "GET" else Outcome.UNKNOWN
 
+
+@dataclass(eq=False, repr=False)
 class Rest:
-    """Sends requests to nodes over HTTP."""
+    """Sends requests to nodes over HTTP. Event streams and links share its parts."""
 
-    def __init__(
-        self,
-        http: aiohttp.ClientSession,
-        nodes: Nodes,
-        options: Options,
-        *,
-        token: Callable[[], Awaitable[str | None]],
-        chance: random.Random,
-        outage: Outage,
-    ) -> None:
-        self._http = http
-        self._nodes = nodes
-        self._options = options
-        self._token = token
-        self._chance = chance
-        self.outage = outage
-        self._patient = aiohttp.ClientTimeout(total=None, sock_connect=options.connect_s)
-        self._bounded = aiohttp.ClientTimeout(
-            total=None, sock_connect=options.connect_s, sock_read=options.silence_s
-        )
+    http: aiohttp.ClientSession
+    nodes: Nodes
+    options: Options
+    token: Callable[[], Awaitable[str | None]]
+    chance: random.Random
+    outage: Outage
 
     async def call(self, ask: Ask, kind: type[T], timeout_s: float) -> T:
         """Send a request to one node after another until one answers. Raises `RitornelloError`."""
         why: RitornelloError | None = None  # the last refusal, or else the last connection error
         failures = 0
         may_be_done = False
-        url = self._nodes.first
+        url = self.nodes.first
         connection = object()
         try:
             async with asyncio.timeout(timeout_s):
                 while True:
-                    url = self._nodes.first
+                    url = self.nodes.first
                     before, may_be_done = may_be_done, True
                     try:
                         return _decoded(await self._once(url, ask), kind, ask)
@@ -105,7 +96,7 @@ class Rest:
                         if why is None or not isinstance(found, NotConnected):
                             why = found
                         if found.retryable:
-                            self._nodes.avoid(url)
+                            self.nodes.avoid(url)
                         may_be_done = before or found.outcome is Outcome.UNKNOWN
                         if not self._may_try_again(ask, found):
                             if before and ask.method != "GET":
@@ -113,10 +104,10 @@ class Rest:
                             raise
                     if isinstance(error, NotConnected):
                         self.outage.begun(connection, error.detail)
-                    await asyncio.sleep(self._pause_s(error, failures))
+                    await asyncio.sleep(self.pause_s(error, failures))
                     failures += 1
         except TimeoutError:
-            self._nodes.avoid(url)  # the next call starts with another node
+            self.nodes.avoid(url)  # the next call starts with another node
             is_doubtful = may_be_done and ask.method != "GET"
             if isinstance(why, RequestError) and is_doubtful:
                 detail = f"no answer in time; refused before: {why.code}: {why.detail}"
@@ -130,23 +121,22 @@ class Rest:
             self.outage.over(connection)
 
     def _may_try_again(self, ask: Ask, error: RitornelloError) -> bool:
-        if not self._options.retries or not error.retryable:
+        if not self.options.retries or not error.retryable:
             return False
         return error.outcome is Outcome.NOT_APPLIED or not ask.is_once
 
-    def _pause_s(self, error: RitornelloError | None, failures: int) -> float:
+    def pause_s(self, error: RitornelloError | None, failures: int) -> float:
+        """How long to wait before the next attempt: exponential backoff with full jitter."""
         after_s = error.retry_after_s if isinstance(error, RequestError) else None
-        return pause_s(self._options, failures, self._chance) + (after_s or 0)
+        return limits.pause_s(self.options, failures, self.chance) + (after_s or 0)
 
-    async def _headers(self, accept: str) -> dict[str, str]:
-        headers = {"Accept": accept}
-        token = await self._token()
-        if token is not None:
-            headers["Authorization"] = f"Bearer {token}"
-        return headers
+    async def credentials(self) -> dict[str, str]:
+        """The header with the current token, if there is one. Raises `NotConnected`."""
+        token = await self.token()
+        return {} if token is None else {"Authorization": f"Bearer {token}"}
 
     async def _once(self, url: str, ask: Ask) -> bytes:
-        headers = await self._headers(_JSON if ask.is_json else _MSGPACK)
+        headers = {"Accept": _JSON if ask.is_json else _MSGPACK, **await self.credentials()}
         if ask.idempotency_key:
             headers["Idempotency-Key"] = ask.idempotency_key
         body = ask.body
@@ -156,23 +146,22 @@ class Rest:
             except (OverflowError, TypeError, UnicodeEncodeError) as error:
                 raise encoding_error(error) from error
             headers["Content-Type"] = _MSGPACK
-        is_bounded = self._options.retries and not ask.is_once
+        silence_s = self.options.silence_s if self.options.retries and not ask.is_once else None
+        timeout = aiohttp.ClientTimeout(sock_connect=self.options.connect_s, sock_read=silence_s)
         try:
-            async with self._http.request(
+            async with self.http.request(
                 ask.method,
                 url + ask.path,
                 params=ask.query,
                 data=body,
                 headers=headers,
-                timeout=self._bounded if is_bounded else self._patient,
+                timeout=timeout,
             ) as response:
                 return await response.read()
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             raise NotConnected(f"{url}: {cause_of(error)}") from error
         except (aiohttp.ClientError, OSError, ValueError) as error:
-            outcome = Outcome.NOT_APPLIED if ask.method == "GET" else Outcome.UNKNOWN
-            detail = f"{url}: {cause_of(error)}"
-            raise NotConnected(detail, outcome=outcome) from error
+            raise NotConnected(f"{url}: {cause_of(error)}", outcome=ask.outcome) from error
 
     async def leader(self, near: str = "") -> str | None:
         """The address of the leader; None if no node that answers is the leader.
@@ -181,23 +170,18 @@ class Rest:
         """
         ask = Ask("GET", "/v1/cluster")
 
-        async def node_and_leader(url: str) -> tuple[str, str, str | None]:
-            found = _decoded(await self._once(url, ask), _Leading, ask)
-            return url, found.node, found.leader
-
-        if near:
+        async def if_leader(url: str) -> str | None:
             with contextlib.suppress(RitornelloError):
-                _, node, leader = await node_and_leader(near)
-                if node == leader:
-                    return near
-        tasks = [asyncio.ensure_future(node_and_leader(url)) for url in self._nodes.urls]
+                found = _decoded(await self._once(url, ask), _Leading, ask)
+                return url if found.node == found.leader else None
+            return None
+
+        if near and await if_leader(near):
+            return near
+        tasks = [asyncio.ensure_future(if_leader(url)) for url in self.nodes.urls]
         try:
-            for done in asyncio.as_completed(tasks, timeout=self._options.connect_s):
-                try:
-                    url, node, leader = await done
-                except RitornelloError:
-                    continue
-                if node == leader:
+            for done in asyncio.as_completed(tasks, timeout=self.options.connect_s):
+                if url := await done:
                     return url
         except TimeoutError:
             pass
@@ -239,12 +223,12 @@ class EventStream:
     async def begin(self) -> None:
         """Connect for the first time. Raises `RitornelloError`."""
         self._enter()
-        timeout_s = self._rest._options.timeout_s  # noqa: SLF001 - of one module
+        timeout_s = self._rest.options.timeout_s
         try:
             async with asyncio.timeout(timeout_s):
                 await self._open(timeout_s)
         except TimeoutError as error:
-            self._rest._nodes.avoid(self.url)  # noqa: SLF001
+            self._rest.nodes.avoid(self.url)
             raise DeadlineExceeded(f"no answer in time; {self.url}: no answer yet") from error
 
     def end(self) -> None:
@@ -269,15 +253,15 @@ class EventStream:
         end_s = None if within_s is None else time.monotonic() + within_s
         failures = 0
         while True:
-            url = self.url = rest._nodes.first  # noqa: SLF001
+            url = self.url = rest.nodes.first
             try:
                 self._response = await self._ask(url)
             except RitornelloError as error:
-                if not rest._options.retries or not error.retryable:  # noqa: SLF001
+                if not rest.options.retries or not error.retryable:
                     raise
-                rest._nodes.avoid(url)  # noqa: SLF001
+                rest.nodes.avoid(url)
                 rest.outage.begun(self, error.detail)
-                pause_s = rest._pause_s(error, failures)  # noqa: SLF001
+                pause_s = rest.pause_s(error, failures)
                 if end_s is not None and time.monotonic() + pause_s >= end_s:
                     raise
                 await asyncio.sleep(pause_s)
@@ -293,21 +277,18 @@ class EventStream:
         # The second type asks for errors as JSON. If it were missing, an overloaded node would take
         # the client for a browser's `EventSource`, and only tell it to reconnect.
         accept = "text/event-stream, application/problem+json"
-        headers = await rest._headers(accept)  # noqa: SLF001
+        headers = {"Accept": accept, **await rest.credentials()}
         if self.place is not None:
             headers["Last-Event-ID"] = self.place
-        options = rest._options  # noqa: SLF001
-        timeout = aiohttp.ClientTimeout(
-            total=None, sock_connect=options.connect_s, sock_read=_SILENCE_S
-        )
+        options = rest.options
+        timeout = aiohttp.ClientTimeout(sock_connect=options.connect_s, sock_read=_SILENCE_S)
         try:
             async with asyncio.timeout(options.silence_s if options.retries else None):
-                response = await rest._http.get(  # noqa: SLF001
+                return await rest.http.get(
                     f"{url}/v1/events", params=self._query, headers=headers, timeout=timeout
                 )
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
             raise NotConnected(f"{url}: {cause_of(error)}") from error
-        return response
 
     async def read(self) -> list[Event]:
         """Wait for the next events. Continues at another node if the connection is lost."""
@@ -333,11 +314,11 @@ class EventStream:
         """Close a lost connection. Pause before the next connection if this one was short."""
         rest = self._rest
         self._close()
-        rest._nodes.avoid(self.url)  # noqa: SLF001
+        rest.nodes.avoid(self.url)
         if time.monotonic() - self._begun_s >= limits.STEADY_S:
             self._failures = 0
             return
-        await asyncio.sleep(rest._pause_s(None, self._failures))  # noqa: SLF001
+        await asyncio.sleep(rest.pause_s(None, self._failures))
         self._failures += 1
 
     def _event(self, part: bytes) -> Event | None:
@@ -360,16 +341,7 @@ class EventStream:
             found = msgspec.json.decode(data, type=_EventData)
         except msgspec.DecodeError as error:
             raise ProtocolError(f"cannot decode an event: {error}") from error
-        return Event(
-            kind=kind,
-            place=self.place or "",
-            log_index=found.log_index,
-            theme=found.theme,
-            theme_name=found.theme_name,
-            id=found.id,
-            key=found.key,
-            revision=found.revision,
-        )
+        return Event(kind=kind, place=self.place or "", **msgspec.structs.asdict(found))
 
     def _close(self) -> None:
         """Close the connection."""
@@ -385,8 +357,7 @@ def _decoded(found: bytes, kind: type[T], ask: Ask) -> T:
             return msgspec.json.decode(found, type=kind)
         return msgspec.msgpack.decode(found, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        outcome = Outcome.NOT_APPLIED if ask.method == "GET" else Outcome.UNKNOWN
-        raise ProtocolError(f"cannot decode an answer: {error}", outcome=outcome) from error
+        raise ProtocolError(f"cannot decode an answer: {error}", outcome=ask.outcome) from error
 
 
 async def check(response: aiohttp.ClientResponse) -> None:

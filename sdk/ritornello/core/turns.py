@@ -17,9 +17,8 @@ from collections.abc import Iterable
 from typing import Any, Protocol
 
 from ritornello import limits
-from ritornello.core import frames
 from ritornello.core.frames import Message, Result
-from ritornello.core.requests import Held, Request, Stage, Way
+from ritornello.core.requests import Held, Request, Stage, Way, own_error
 from ritornello.errors import (
     LeaseLost,
     Outcome,
@@ -28,10 +27,8 @@ from ritornello.errors import (
     RevisionMismatch,
     RitornelloError,
     SessionNotFound,
-    Skipped,
     TxnAborted,
     WrongPhase,
-    request_error,
 )
 
 VERDICTS = frozenset({"remove", "finish", "store", "park"})
@@ -308,13 +305,10 @@ class Turns:
             self._done(request, held, Message(revision=revision))
             return
         detail = "the session has changed, perhaps because of this request"
-        unknown = Outcome.UNKNOWN.value
-        fields = {"code": "internal", "outcome": unknown, "retryable": False, "detail": detail}
-        self.fail(request, request_error(fields))
+        self.fail(request, own_error("internal", detail, outcome=Outcome.UNKNOWN.value))
 
     def _txn_done(self, request: Request, message: Message) -> None:
-        results = frames.results_of(message.results)
-        operations = request.fields["operations"]
+        results, operations = request.results, request.fields["operations"]
         if len(results) != len(operations):
             raise ProtocolError("a transaction must have one result for each operation")
         by_id = {one.id: one for one in request.held}
@@ -322,7 +316,6 @@ class Turns:
             held = by_id.get(operation.get("id"))
             if held is not None and held.stage is not Stage.OVER:
                 self._part_done(request, held, operation, result)
-        request.results = results
         self._host.answer(request, message)
         self._free(request)
 
@@ -496,12 +489,6 @@ def count_failure(request: Request) -> None:
     request.failure_numbers = tuple(held.failures for held in request.held)
 
 
-def _skipped() -> Skipped:
-    return Skipped(
-        {
-            "code": "skipped",
-            "outcome": "not_applied",
-            "retryable": True,
-            "detail": "an earlier request for the same session has failed",
-        }
-    )
+def _skipped() -> RequestError:
+    detail = "an earlier request for the same session has failed"
+    return own_error("skipped", detail, retryable=True)

@@ -77,7 +77,7 @@ def client_of_both(hung: HungNode, local: LocalServer, silence_s: float) -> Clie
 def try_first(client: Client, url: str) -> None:
     rest = client.core._rest  # noqa: SLF001
     assert rest is not None
-    rest._nodes.favour(url)  # noqa: SLF001
+    rest.nodes.favour(url)
 
 
 async def create_session(local: LocalServer) -> None:

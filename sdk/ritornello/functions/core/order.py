@@ -133,11 +133,13 @@ class Order:
     _ticks: int = 0  # timers since the last other event
     _passed: int = 0  # threads that have given their results
     _held_ms: int | None = None  # since when threads hold up events
+
     # The replay
     _turn: float = 0  # of the last event; infinite after a new operation without a name
     _is_past: bool = False  # whether a new operation may come before the recorded ones
     # Notes that wait until the code is known to fit
     _deferred: list[Item] = field(default_factory=list)
+
     # Messages and other runs
     seen: int = 0  # number of the next message
     needs_all_messages: bool = False  # whether the run must not end if it has unseen messages
@@ -149,12 +151,14 @@ class Order:
     _poll_ms: int | None = None  # when to ask again about runs in other clusters
     # Since the last write, by name
     _empty_polls: dict[str | None, int] = field(default_factory=dict)
+
     # Cancellation
     cancel_ms: int | None = field(init=False)
     is_told: bool = False  # whether an operation has raised `Cancelled`
     _is_cancelled: bool = False  # whether the cancellation has had its turn
     _is_passed_on: bool = False  # whether there was a `PassOn`
     _untold: list[Wait] = field(default_factory=list)  # doomed waits that no `PassOn` has named
+
     # Writing
     length: int = field(init=False)
     _room: int = ROOM
