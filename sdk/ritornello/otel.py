@@ -26,7 +26,8 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 from opentelemetry import trace
-from opentelemetry.context import Context
+from opentelemetry.baggage.propagation import W3CBaggagePropagator
+from opentelemetry.context import Context, attach, detach
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from ritornello.functions.current import CurrentRun
@@ -39,30 +40,42 @@ from ritornello.sync.session import Session as SyncSession
 from ritornello.verdicts import Verdict
 
 _propagator = TraceContextTextMapPropagator()
+_baggage = W3CBaggagePropagator()
+_BAGGAGE_CHARS = 8192  # the limit of W3C Baggage
 
 
 class Tracing(Hooks):
     """Hooks that make a span for each attempt of a run, and one inside it for each try of a step.
 
     The spans are called like `process ship` and `step charge`. A step that returns its recorded
-    result has no span. Attributes name the run's id, key and group, and the step.
+    result has no span. Attributes name the run's id, key and group, and the step. The baggage
+    of a start is current in the run's function and steps.
     """
 
     def carry(self) -> Mapping[str, str]:
         """Not for users: the app calls it."""
         carrier: dict[str, str] = {}
         _propagator.inject(carrier)
+        _baggage.inject(carrier)
+        if len(text := carrier.get("baggage", "")) > _BAGGAGE_CHARS:  # old releases cut nothing
+            carrier["baggage"] = text[: _BAGGAGE_CHARS + 1].rpartition(",")[0]
         return carrier
 
-    def attempt(self, run: CurrentRun) -> AbstractContextManager[object]:
+    @contextmanager
+    def attempt(self, run: CurrentRun) -> Iterator[None]:
         """Not for users: the app calls it."""
-        return _recorded(
-            f"process {run.function}",
-            {**_of_message(run.function, run.id), **_of_run(run)},
-            kind=trace.SpanKind.CONSUMER,
-            links=_links(run.context) or _links(_carrier_of(run.trace)),
-            context=Context(),  # not the span in which the worker was started
-        )
+        # Without the span in which the worker was started
+        token = attach(trace.set_span_in_context(trace.INVALID_SPAN, _baggage.extract(run.context)))
+        try:
+            with _recorded(
+                f"process {run.function}",
+                {**_of_message(run.function, run.id), **_of_run(run)},
+                kind=trace.SpanKind.CONSUMER,
+                links=_links(run.context) or _links(_carrier_of(run.trace)),
+            ):
+                yield
+        finally:
+            detach(token)
 
     def step(self, run: CurrentRun, name: str) -> AbstractContextManager[object]:
         """Not for users: the app calls it."""

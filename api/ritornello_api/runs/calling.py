@@ -22,7 +22,13 @@ from ritornello_api.runs.finding import (
     target_of,
     theme_of,
 )
-from ritornello_api.runs.requests import StartFields, fields_of, idempotency_key, is_repeated
+from ritornello_api.runs.requests import (
+    StartFields,
+    context_of,
+    fields_of,
+    idempotency_key,
+    is_repeated,
+)
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import Refusal, bad_request, refusal
@@ -78,11 +84,11 @@ async def start(call: Call) -> web.Response:
 
 
 def _new(call: Call, function: str, theme: int, fields: StartFields) -> ask.New:
-    first = msgspec.json.encode(records.Call(function, fields.args, fields.kwargs))
+    first = records.Call(function, fields.args, fields.kwargs, context=context_of(call))
     new = ask.New(
         theme=theme,
         key=fields.key,
-        data=msgspec.json.format(first, indent=-1),
+        data=msgspec.json.format(msgspec.json.encode(first), indent=-1),
         priority=fields.priority,
         repeat_after=fields.after,
         on_conflict="reject" if fields.key is None else "return_existing",

@@ -22,6 +22,7 @@ _DAYS_AGO = {"today": 0, "yesterday": 1}
 _FIELDS_MAX = 1000
 _FORM = re.compile(rb"[\w%.\[\]]+=|--.+\r\n")  # as from `curl -d a=1`, or `curl -F a=1`
 _YEAR = re.compile(r"(19[7-9][0-9]|20[0-9]{2})(\.?(0[1-9]|1[0-2]))?")  # perhaps with a month
+_BAGGAGE_CHARS = 8192  # the limit of W3C Baggage
 
 
 class StartFields(Struct, kw_only=True, forbid_unknown_fields=True):
@@ -132,6 +133,15 @@ def idempotency_key(call: Call, *parts: object) -> str | None:
     if given is None:
         return None
     return "runs:" + sha256(ascii((call.principal.name, given, *parts)).encode()).hexdigest()
+
+
+def context_of(call: Call) -> dict[str, str]:
+    """The context of a new run: the header `baggage` (W3C Baggage), if it is ASCII and fits."""
+    baggage = call.request.listed("baggage") or ""
+    # The cluster would take a repeat with other baggage for another request.
+    if call.idempotency_key is None and baggage.isascii() and 0 < len(baggage) <= _BAGGAGE_CHARS:
+        return {"baggage": baggage}
+    return {}
 
 
 def is_repeated(call: Call, key: str | None) -> bool:

@@ -2,14 +2,16 @@
 
 import asyncio
 import inspect
+import json
 import logging
 import threading
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from urllib.request import Request, urlopen
 
 import pytest
 import sentry_sdk
 import structlog
-from opentelemetry import trace
+from opentelemetry import baggage, context, trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -171,6 +173,69 @@ def test_a_run_that_is_started_without_hooks_links_to_its_session(ritornello_ser
         job.get("a").result()
     (span,) = exporter.get_finished_spans()
     assert span.links[0].context.span_id == 7
+
+
+@contextmanager
+def carrying(**entries):
+    before = context.attach(context.get_current())
+    for name, value in entries.items():
+        context.attach(baggage.set_baggage(name, value))
+    try:
+        yield
+    finally:
+        context.detach(before)
+
+
+def test_baggage_arrives_in_each_try_of_a_step(run_job):
+    seen = []
+
+    def work():
+        seen.append(dict(baggage.get_all()))
+        fails_once()
+
+    class AtTheStart(otel.Tracing):  # so that the worker cannot inherit it
+        def carry(self):
+            with carrying(tenant="Zoë, Inc.", **dict.fromkeys("abcde", "x" * 4000)):
+                return super().carry()
+
+    run_job(work, "a", hooks=[AtTheStart()])
+    assert seen == [{"tenant": "Zoë, Inc.", "a": "x" * 4000, "b": "x" * 4000}] * 2
+
+
+@pytest.mark.slow
+def test_baggage_reaches_children_and_a_repeated_start_may_have_other_baggage(ritornello_server):
+    app = ritornello.sync.App(hooks=[otel.Tracing()])
+
+    def tenant() -> str | None:
+        return baggage.get_baggage("tenant")
+
+    @app.function
+    def child() -> str | None:
+        return app.step(tenant)
+
+    @app.function
+    def parent() -> str | None:
+        return child.start().result()
+
+    def post(header, **more):
+        """Start a run over HTTP, and wait for it."""
+        headers = {"baggage": header, "Content-Type": "application/json", **more}
+        url = f"{ritornello_server.url}/v1/functions/parent/runs"
+        request = Request(url, b'{"wait": 30}', headers)  # noqa: S310 - our own server
+        with urlopen(request) as answer:  # noqa: S310
+            return json.load(answer)
+
+    with ritornello_server.run(app):
+        for name in "ab":
+            with carrying(tenant=name):
+                run = parent.start(key="once")
+            assert run.result() == "a"
+        assert parent.start().result() is None
+        assert post("user=7, tenant=a%20b;p=1")["result"] == "a b"
+        for odd in ("tenant=é".encode(), "nonsense", "tenant=" + "x" * 8000):
+            assert post(odd)["result"] is None
+        first, second = (post(f"tenant={one}", **{"Idempotency-Key": "k"}) for one in "ab")
+        assert first["id"] == second["id"]
 
 
 class InMemory(Transport):
