@@ -13,5 +13,5 @@ def test_a_history_of_format_1_opens(tmp_path):
     owner = "formats/3507789119217327982"  # the cluster and the disk
     with closing(HistoryFile(str(tmp_path / "history.db"), owner)) as file:
         page = file.search(Query(themes=frozenset([8])))
+        assert file.gaps() == []
     assert [(one.id, one.outcome) for one in page.runs] == [(18, Outcome.RETURNED)]
-    assert page.gaps == []

@@ -19,7 +19,7 @@ class StartedRun(Run, kw_only=True):
 class RunsAnswer(Struct, kw_only=True):
     """A page of runs, newest first. Only the last page has no `cursor`; others may be empty.
 
-    Runs that ended before `kept_since_ms` were dropped.
+    A gap that ends at `kept_since_ms` stays: those runs were dropped.
     """
 
     runs: list[Run]

@@ -19,6 +19,7 @@ from ritornello_api.words.identifiers import A_NAME, session_number, theme_numbe
 from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_api.words.requests import key_of
 from ritornello_api.words.requests import session_of as id_of
+from ritornello_cluster.history import keeper
 from ritornello_runs.answers import Gap
 from ritornello_runs.lines import utc
 from ritornello_runs.status import OpenRun
@@ -29,12 +30,15 @@ _OPTIONAL_MS = 1000  # for a read of the history that a request can do without
 _NO_RUN = "this is not a run of a function"
 
 
-def not_found(detail: str = "there is no such run", gaps: Sequence[Gap] = ()) -> Refusal:
+def not_found(detail: str = "there is no such run", gaps: Sequence[keeper.Gap] = ()) -> Refusal:
     """Make the error for a missing run, which may have ended in one of the gaps."""
-    if gaps:
-        detail += f", but this node lacks the runs that ended from {utc(gaps[0].from_ms)} to "
-        detail += f"{utc(gaps[-1].to_ms)}: try again later, or use another node"
-    extra = {"gaps": list(gaps)} if gaps else {}
+    if missed := [one for one in gaps if one.cause == "missed"]:
+        detail += f", but this node lacks the runs that ended from {utc(missed[0].from_ms)} to "
+        detail += f"{utc(missed[-1].to_ms)}: try again later, or use another node"
+    if gaps and gaps[0].cause == "no_room":
+        detail += f"; this node has dropped the runs that ended until {utc(gaps[0].to_ms)}: to "
+        detail += "keep more, enlarge its disk, or raise history.size_bytes"
+    extra = {"gaps": named} if (named := history.gaps_of(gaps, None, None)) else {}
     return Refusal(replace(refusal(404, "run_not_found", detail).problem, extra=extra))
 
 
@@ -130,7 +134,7 @@ async def find_ended(
     """Find a run in the history, or its round with this `end`. Raises `Refusal`."""
     row = await history.row_of(call, target, end, within_ms)
     if row.value is None:
-        raise not_found(gaps=history.gaps_of(row.gaps, None, None))
+        raise not_found(gaps=row.gaps)
     summary = row.value.summary
     found = await EndedRun.of_row(row.value, str(call.front.gateway.theme_label(summary.theme)))
     if end is None and (summary.is_round or not isinstance(target, int)):  # one may be newer

@@ -48,12 +48,14 @@ def _unavailable(why: str) -> Refusal:
 
 
 def gaps_of(found: Iterable[keeper.Gap], since_ms: int | None, until_ms: int | None) -> list[Gap]:
-    """The gaps that overlap a time."""
+    """The gaps that overlap a time. Expired runs are no news, unless the time names them."""
+    named_ms = until_ms if since_ms is None else since_ms
     return [
         Gap(from_ms=one.from_ms, to_ms=one.to_ms)
         for one in found
         if (since_ms is None or one.to_ms >= since_ms)
         and (until_ms is None or one.from_ms < until_ms)
+        and (one.cause != "expired" or (named_ms is not None and named_ms <= one.to_ms))
     ]
 
 

@@ -123,7 +123,7 @@ async def _ended(call: Call, filters: _Filters, before: int) -> RunsAnswer:
         runs=[summary_of(by_end[one], str(gateway.theme_label(by_end[one].theme))) for one in ends],
         cursor=cursor_text(cursor, 0) if cursor else None,
         gaps=history.gaps_of(found.gaps, filters.since_ms, filters.until_ms),
-        kept_since_ms=found.value.since_ms or UNSET,
+        kept_since_ms=next((one.to_ms for one in found.gaps if one.cause != "missed"), UNSET),
         note=history.note_on(call, filters.theme),
     )
 

@@ -53,7 +53,7 @@ async def stats(call: Call) -> web.Response:
             function=str(gateway.theme_name(theme) or call.parameters["function"]),
             bucket_ms=step_ms,
             buckets=[_bucket(counts.get(one) or Count(one)) for one in starts],
-            gaps=history.gaps_of(found.gaps, starts.start, stop_ms),
+            gaps=history.gaps_of(found.gaps, since_ms, stop_ms),
             note=history.note_on(call, theme),
         )
     )
@@ -130,12 +130,12 @@ async def delete_history(call: Call) -> web.Response:
             run_id = row.value.summary.id
             if not isinstance(target, int):
                 await _refuse_shared_key(call, *target, run_id)
-        elif row.gaps and is_own and isinstance(target, int):  # other nodes may have its rows
-            run_id = target
+        elif history.gaps_of(row.gaps, None, None) and is_own and isinstance(target, int):
+            run_id = target  # other nodes may have its rows
         elif session is not None:
             raise refusal(409, "wrong_phase", "the run is open, so it has no history yet")
         else:
-            raise not_found(gaps=history.gaps_of(row.gaps, None, None))
+            raise not_found(gaps=row.gaps)
     answer = call.fields_given = RunDeletedAnswer(id=session_text(run_id))
     await call.submit(encode(DeleteHistory(run_id, gateway.history.keep_ms)))
     return call.answer(answer)

@@ -215,13 +215,7 @@ class HistoryFile:
     def search(self, query: Query, limit_s: float = 0.25) -> Page:
         with self._using("read") as connection:
             search = Search(connection, self._blocks, self._classes, query)
-            runs, cursor = search.page(self._contents.dropped.stop, limit_s)
-            since_ms = query.since_ms or 0
-            until_ms = END_MAX if query.until_ms is None else query.until_ms
-            gaps = [
-                one for one in self.gaps() if since_ms <= one.stop_ms and one.start_ms < until_ms
-            ]
-            return Page(runs, cursor, gaps, self.since_ms)
+            return Page(*search.page(self._contents.dropped.stop, limit_s))
 
     def read(self, id: int, end: int | None = None, *, now_ms: int) -> Run | None:
         """The newest row of a session, or the one with this end."""

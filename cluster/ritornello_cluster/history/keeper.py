@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.failures import ClusterError
@@ -67,10 +67,15 @@ class HistoryUnavailableError(ClusterError):
 
 
 class Gap(NamedTuple):
-    """A time, with both borders, from which this node may lack ended runs."""
+    """A time, with both borders, from which this node may lack ended runs.
+
+    The node copies the runs that it has `missed`. Dropped runs never return: they have `expired`,
+    or there was `no_room` for them.
+    """
 
     from_ms: int  # 0: unknown
     to_ms: int
+    cause: Literal["missed", "expired", "no_room"] = "missed"
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +93,7 @@ class HistoryStatus(NamedTuple):
     size_bytes: int
     rows: int
     queued_bytes: int
-    gaps: tuple[Gap, ...]
+    gaps: tuple[Gap, ...]  # only the missed ones
     short_ms: int | None  # how far it reaches back, if there was no room for `keep_ms`
 
 
@@ -343,15 +348,23 @@ class Keeper:
     async def read(self, call: Callable[[HistoryFile], T]) -> Found[T]:
         """Like `ask`, with the gaps. Raises `HistoryUnavailableError`, and what `call` raises."""
         answer: asyncio.Future[Found[T] | Exception] = asyncio.get_running_loop().create_future()
-        now = self._now
+        stop, now_ms = self._now
         self.ask(
-            lambda file: Found(call(file), _times(file.gaps(*now))),
+            lambda file: Found(
+                call(file), (*self._dropped(file, now_ms), *_times(file.gaps(stop, now_ms)))
+            ),
             lambda found: None if answer.done() else answer.set_result(found),
         )
         found = await answer
         if isinstance(found, Exception):
             raise found
         return found
+
+    def _dropped(self, file: HistoryFile, now_ms: int) -> tuple[Gap, ...]:
+        """The gap before the oldest row, if rows were dropped."""
+        if not (to_ms := file.since_ms):
+            return ()
+        return (Gap(0, to_ms, "no_room" if now_ms - to_ms < self.keep_ms else "expired"),)
 
     def gaps(self) -> list[Span]:
         """The parts of the log that are neither in the file nor on their way to it."""
@@ -377,12 +390,10 @@ class Keeper:
         file, problem = self._writer.file, self._problem
         if self._busy_s > _STALLED_S:
             problem = "its file does not respond"
-        size_bytes, rows, since_ms = (
-            (0, 0, 0) if file is None else (file.size_bytes, file.rows, file.since_ms)
-        )
+        size_bytes, rows = (0, 0) if file is None else (file.size_bytes, file.rows)
         queued_bytes = self._queued_bytes + self._work_bytes
-        kept_ms = self.now_ms - since_ms
-        short_ms = kept_ms if since_ms and kept_ms < self.keep_ms else None
+        dropped = () if file is None else self._dropped(file, self.now_ms)
+        short_ms = next((self.now_ms - it.to_ms for it in dropped if it.cause == "no_room"), None)
         return HistoryStatus(problem, size_bytes, rows, queued_bytes, _times(self.gaps()), short_ms)
 
 

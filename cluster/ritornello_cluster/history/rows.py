@@ -121,8 +121,6 @@ class Page(Struct, frozen=True):
 
     runs: list[Summary]
     cursor: int | None
-    gaps: list[Span]  # within the times of the query
-    since_ms: int  # older runs were dropped
 
 
 class Count(Struct):

@@ -14,7 +14,7 @@ NO_VALUE: Raw = UNSET  # type: ignore[assignment] # msgspec allows no union with
 
 
 class Gap(Struct, kw_only=True):
-    """A time for which this node may lack ended runs. It copies them from the other nodes."""
+    """A time for which this node may lack ended runs, because it has missed or dropped them."""
 
     from_ms: int
     to_ms: int

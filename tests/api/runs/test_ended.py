@@ -11,6 +11,7 @@ import ritornello
 from ritornello.testing import LocalServer
 from ritornello_api.gateway import Gateway
 from ritornello_cluster.history.keeper import Found, Gap, HistoryUnavailableError, Keeper
+from ritornello_cluster.history.writer import Writer
 from tests.api.http.client import Client, client
 from tests.api.runs.test_declared import START, declaration, declare
 from tests.api.runs.test_lists import listed
@@ -166,6 +167,46 @@ async def test_answers_name_gaps_and_a_result_needs_no_history(
     assert (await http.get("/v1/runs/2")).problem == (503, "history_unavailable")
     assert (await http.get("/v1/runs/1")).json["result"] == 7
     assert (await http.get("/v1/runs/1/steps")).json["gaps"]
+
+
+async def gaps_in(http: Client, *paths: str) -> list[list[tuple[int, int]]]:
+    answers = [(await http.get(f"/v1/{one}")).json for one in paths]
+    return [[(gap["from_ms"], gap["to_ms"]) for gap in one.get("gaps", ())] for one in answers]
+
+
+async def test_answers_name_the_time_for_which_there_was_no_room(
+    ritornello_server: LocalServer, http: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Writer, "budget", lambda *_: 1)
+    await declare(http, "w", declaration())
+    await finished(http, keep="0", key="k")
+    ritornello_server.clock.advance("2h")
+    page = (await http.get("/v1/runs?ended=true")).json
+    assert (page["runs"], page["gaps"]) == ([], [{"from_ms": 0, "to_ms": page["kept_since_ms"]}])
+    paths = "runs?ended=true&since=1d", "functions/ship/stats", "functions/ship/keys/k", "runs/1"
+    assert await gaps_in(http, *paths) == [[(0, page["kept_since_ms"])]] * 4
+    paths = "runs?ended=true&since=1h", "functions/ship/stats?since=1h", "runs/99"
+    assert await gaps_in(http, *paths) == [[]] * 3
+    detail = (await http.get("/v1/runs/1")).json["detail"]
+    assert "history.size_bytes" in detail
+    assert "again" not in detail
+    assert (await http.delete("/v1/runs/1/history")).status == 200  # a peer may have more room
+
+
+async def test_an_expired_time_is_named_only_if_a_request_asks_for_it(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    await declare(http, "w", declaration())
+    await finished(http, keep="0")
+    ritornello_server.clock.advance(30 * 86_400 + 120)
+    kept_since_ms = (await http.get("/v1/runs?ended=true")).json["kept_since_ms"]
+    paths = "runs?ended=true", "runs?ended=true&until=1d", "functions/ship/stats?since=30d"
+    assert await gaps_in(http, *paths, "runs/1") == [[]] * 4
+    paths = "runs?ended=true&since=40d", "runs?ended=true&until=40d"
+    assert (
+        await gaps_in(http, *paths, "functions/ship/stats?since=40d") == [[(0, kept_since_ms)]] * 3
+    )
+    assert (await http.delete("/v1/runs/1/history")).status == 404
 
 
 @pytest.mark.parametrize(

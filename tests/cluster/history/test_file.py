@@ -203,12 +203,10 @@ def test_counts_add_up_the_runs_of_a_theme(file):
     assert file.counts(9, 0, END_MAX, SLOT_MS) == []
 
 
-def test_answers_name_the_gaps_within_their_times(file):
+def test_what_was_not_written_is_a_gap(file):
     fill(file, 0, 4)
     fill(file, 10, 12)
-    assert file.search(Query()).gaps == [span(5, 9)]
-    assert file.search(Query(since_ms=10 * STEP_MS)).gaps == []
-    assert file.search(Query(until_ms=4 * STEP_MS)).gaps == []
+    assert file.gaps() == [span(5, 9)]
     assert file.gaps(end_of(15), 14 * STEP_MS) == [span(5, 9), span(13, 14)]
 
 

@@ -235,7 +235,7 @@ async def test_a_node_says_that_it_has_no_room_for_old_summaries(tmp_path: Path)
         assert node.history.status().short_ms is None
         await end(node)
         await until(lambda: node.history.status().short_ms is not None)
-        assert await ended(node) == ([], False)
+        assert await ended(node) == ([], True)
 
 
 async def test_a_read_never_finds_an_expired_run() -> None:
@@ -244,10 +244,10 @@ async def test_a_read_never_finds_an_expired_run() -> None:
     gateway.submit(encode(SetPolicy(THEME, (("history", History.FULL + 1),))), lambda _: None)
     run = New(THEME, b"key", repeat_after_ms=0), Remove((THEME, b"key"), None)
     gateway.submit(encode(Txn(run)), lambda _: None)
-    for days, count in ((29, 1), (2, 0)):
+    for days, count, causes in ((29, 1, []), (2, 0, ["expired"])):
         await gateway.memory.advance(days * DAY_MS, None)
         found = await gateway.history.read(lambda file: file.search(Query(), 60))
-        assert (len(found.value.runs), found.gaps) == (count, ())
+        assert (len(found.value.runs), [one.cause for one in found.gaps]) == (count, causes)
     assert gateway.history.status().short_ms is None
     await gateway.stop()
 

@@ -9,9 +9,12 @@ from typing import Any
 
 import pytest
 
+from ritornello.errors import SessionNotFound
 from ritornello.sync import App
+from ritornello.testing import LocalServer
 from ritornello_api.http import app as http
 from ritornello_api.http.routes import ROUTES
+from ritornello_cluster.history.writer import Writer
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import LONG_S, Shell
 
@@ -194,3 +197,23 @@ def test_an_old_server_is_named(
         assert "too old" in shell("functions", url=node.url).errors
         assert shell("runs", "show", "ship/a", url=node.url).status == 0
         assert shell("runs", "show", "ship/b", url=node.url).status == 3
+
+
+def test_commands_say_which_runs_the_history_has_dropped(
+    ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Writer, "budget", lambda *_: 1)
+    app, shell = App(), Shell(ritornello_server.url)
+
+    @app.function(keep=0)
+    def pay() -> None: ...
+
+    with ritornello_server.run(app) as running:
+        run = pay.start()
+        running.advance("1h")
+        with pytest.raises(SessionNotFound):
+            run.status()
+    found = shell("runs", "list", "pay", "--failed", "--since", "yesterday")
+    assert (found.status, found.out) == (0, "")
+    assert "has dropped the runs that ended until 20" in found.errors
+    assert "history.size_bytes" in shell("runs", "show", run.id).errors

@@ -42,6 +42,7 @@ class _Step(answers.Step, kw_only=True):
 class _Page(Struct):
     cursor: str | None
     gaps: list[answers.Gap] = []
+    kept_since_ms: int | None = None
     note: str = ""
 
 
@@ -98,7 +99,7 @@ class Routes:
         while True:
             answer = await self.get(path, Raw, query)
             page = parsed(answer, _Page)
-            for text in (one_line(page.note), *map(_lacking, page.gaps)):
+            for text in (one_line(page.note), *(_lacking(page, one) for one in page.gaps)):
                 if text not in told:
                     told.add(text)
                     self._tell(text)
@@ -139,8 +140,10 @@ class Routes:
         try:
             return await self.get(path_of(id), Answer)
         except RequestError as error:
-            if error.code not in _NOT_KNOWN or error.fields.get("gaps"):
+            if error.code not in _NOT_KNOWN:
                 raise
+            if error.fields.get("gaps"):
+                self._tell(one_line(error.detail))
             return None
 
     async def steps(self, view: SessionView | None, ended: Answer | None) -> list[StepView]:
@@ -163,5 +166,7 @@ def status_in(view: SessionView | None, ended: Answer | None) -> RunView:
     return status_of(view)
 
 
-def _lacking(gap: answers.Gap) -> str:
+def _lacking(page: _Page, gap: answers.Gap) -> str:
+    if gap.to_ms == page.kept_since_ms:
+        return f"this node's history has dropped the runs that ended until {utc(gap.to_ms)}"
     return f"this node's history lacks runs that ended from {utc(gap.from_ms)} to {utc(gap.to_ms)}"
