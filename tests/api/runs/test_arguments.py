@@ -264,24 +264,20 @@ async def test_arguments_that_no_worker_takes_park_their_run_at_once(
     function = (app.sync if is_sync else app).function(name="ship")(blocking if is_sync else ship)
     await start(http, "early", {"cents": "many"})
     async with ritornello_server.run(app) as running:
-        await start(http, "none")
+        await start(http, "ahead", {"cents": 1}, "an argument of the next deployment")
         await running.advance(0)
-        assert await state_of(http, "early") == await state_of(http, "none") == ("parked", 1)
+        assert await state_of(http, "early") == ("parked", 1)
+        assert await state_of(http, "ahead") == ("failing", 1)
 
-        await declare(http, "new", declaration("order", "weight"))
-        await start(http, "newer", {"cents": 1}, 2)
+        await declare(http, "new", declaration("order"))
+        await start(http, "newer", {"cents": "many"})
         await running.advance(0)
         assert await state_of(http, "newer") == ("failing", 1)
         await http.delete("/v1/workers/new")
         await running.advance("1m")
         assert await state_of(http, "newer") == ("parked", 2)
-        for key, error in {
-            "early": "argument order",
-            "none": "missing",
-            "newer": "too many",
-        }.items():
-            with pytest.raises(RunParked, match=f"ship: {error}"):
-                await (await function.aio.get(key)).result()
+        with pytest.raises(RunParked, match="ship: argument order"):
+            await (await function.aio.get("early")).result()
 
 
 @dataclass

@@ -220,11 +220,14 @@ class Attempt:
         return ending
 
     async def _function(self, activation: Activation) -> Callable[[], Any]:
-        """Bind the arguments. The error is final if no live worker has other code to try."""
+        """Bind the arguments. A wrong type is final if no live worker has other code to try.
+
+        Other names or another number are not: their caller may be deployed before its workers.
+        """
         try:
             return await function_of(activation)
         except TypeError as error:
-            is_unfit = isinstance(error.__cause__, msgspec.ValidationError | None)
+            is_unfit = isinstance(error.__cause__, msgspec.ValidationError)
             # A worker that stops may have withdrawn its declaration.
             if is_unfit and not activation.journal.has_operations and not self._world.is_stopping:
                 with suppress(RitornelloError):
