@@ -69,6 +69,11 @@ class Declared(NamedTuple):
         """The schedule of the newest live declaration that has one."""
         return next((one.schedule for one in self.live if one.schedule is not None), None)
 
+    @property
+    def last_schedule(self) -> Schedule | None:
+        """Like `schedule`, but it stays when the last worker goes."""
+        return self.schedule or self.deciding.schedule
+
 
 def declared(gateway: Gateway, theme: int) -> Declared | None:
     """The declarations of a function; None if it has none."""

@@ -1,26 +1,33 @@
-"""Reads the state of a schedule: the session with the key `schedule`, whose call has a time."""
+"""The schedules of functions. Each is the session with the key `schedule`, whose call has a time.
+
+The cluster cannot tell a deleted function from one whose workers are down. So it ends a schedule
+without workers only if it can bring that schedule back as it was.
+"""
 
 import asyncio
+import logging
 import sys
+from collections.abc import Iterator
 from typing import Literal, NamedTuple
 
 import msgspec
-from msgspec import Struct
+from msgspec.structs import replace
 
+from ritornello_api.functions.declarations import decoded
 from ritornello_api.gateway import Gateway
+from ritornello_runs.records import Call, call_of
 from ritornello_state import Cause, Phase
-from ritornello_state.limits import TIME_MAX_MS
+from ritornello_state.limits import REMOVED_CALL_BYTES_MAX, TIME_MAX_MS
+from ritornello_state.operations import Abandon, New, OnConflict
+from ritornello_state.records import SCHEDULE_KEY, Worker
 
 RemovedBy = Literal["worker", "cancel"]
 
 _ERROR_CHARS = 300
 _AT_ONCE = 200  # themes to read before the event loop can do other work
+_UNSERVED_MS = 600_000  # so long does a due run wait for a worker of its function
 
-
-class _Call(Struct):
-    function: str = ""
-    at: int | None = None
-    failing: str = ""  # set by a round that fails, until one returns
+_log = logging.getLogger(__name__)
 
 
 class Plan(NamedTuple):
@@ -67,13 +74,37 @@ async def failing_schedules(gateway: Gateway) -> list[int]:
     return found
 
 
-_decode_call = msgspec.json.Decoder(_Call).decode
+def end_unserved(gateway: Gateway, worker: Worker) -> Iterator[Abandon]:
+    """End the schedules that have waited for long, while only other functions had workers."""
+    since_ms = gateway.now_ms - _UNSERVED_MS
+    if worker.started_ms > since_ms or worker.worker_id != min(gateway.workers):
+        return  # the renewals of one worker are enough
+    for theme in list(gateway.declared_themes()):
+        session, function = gateway.schedule(theme), gateway.function(theme)
+        if not session or not function or function.worker_count or session.due_ms > since_ms:
+            continue
+        chunk = gateway.first_chunk(session.session_id)
+        call, mail = _call_in(chunk), gateway.messages(session.session_id)
+        used = sum(one.size_bytes for one in mail if one.is_notice or one.number in call.received)
+        is_only_call = session.data_bytes - used == len(chunk) <= REMOVED_CALL_BYTES_MAX
+        if call.at and is_only_call and session.phase is Phase.READY:
+            _log.warning("ending the schedule of %s, which has no worker", call.function)
+            yield Abandon(session.session_id, None, session.revision)
 
 
-def _call_in(chunk: bytes) -> _Call:
+def bring_back(gateway: Gateway, theme: int) -> New | None:
+    """Undo `end_unserved` for a function that is about to get a worker again."""
+    function, plan = gateway.function(theme), plan_of(gateway, theme)
+    if not function or not function.removal or plan.removed_by != "worker" or plan.has_begun:
+        return None
+    if function.worker_count or not plan.at_ms or not decoded(function.deciding.body).schedule:
+        return None
+    call = replace(_call_in(function.removal.call), received=[])  # the session has no messages
+    data, on_conflict = msgspec.json.encode(call), OnConflict.RETURN_EXISTING
+    return New(theme, SCHEDULE_KEY, data, repeat_after_ms=0, on_conflict=on_conflict)
+
+
+def _call_in(chunk: bytes) -> Call:
     """The call of a schedule. It is empty for any other data."""
-    try:
-        call = _decode_call(chunk)
-    except (ValueError, RecursionError):
-        return _Call()
-    return call if call.function and 0 <= (call.at or -1) <= TIME_MAX_MS else _Call()
+    call = call_of(chunk)
+    return call if call and call.function and 0 <= (call.at or -1) <= TIME_MAX_MS else Call("")

@@ -101,7 +101,7 @@ def _answer(gateway: Gateway, theme: int) -> FunctionAnswer | None:
     if function is None or found is None:
         return None
     view, plan = gateway.theme(theme), plan_of(gateway, theme)
-    times = found.schedule or found.deciding.schedule
+    times = found.last_schedule
     is_planned = bool(plan.session_id) and plan.at_ms is not None
     schedule = ScheduleView(
         schedule=times,

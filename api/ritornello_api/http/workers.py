@@ -15,7 +15,7 @@ from aiohttp import web
 from msgspec import Meta, Struct
 
 from ritornello_api.functions.declarations import Declaration, Schedule, declared, encoded
-from ritornello_api.functions.schedules import RemovedBy, plan_of
+from ritornello_api.functions.schedules import RemovedBy, bring_back, end_unserved, plan_of
 from ritornello_api.http.calls import Call, number_in
 from ritornello_api.words.identifiers import theme_number
 from ritornello_api.words.problems import Refusal, bad_request, refusal
@@ -30,6 +30,8 @@ PAGE, PAGE_MAX = 100, 1000
 
 _ID = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _AT_ONCE = 2000  # functions of workers to read before the event loop can do other work
+# Workers with schedules renew often, because that is how they learn of changes.
+_CHECK_MS, _CHECKS_PER_S = 3_000, 50  # the second is for all workers together
 
 _Text = Annotated[str, Meta(max_length=WORKER_CHARS_MAX)]
 _Count = Annotated[int, Meta(ge=0, le=2**31 - 1)]
@@ -56,10 +58,12 @@ class PlanView(Struct, kw_only=True):
     """The schedule of the newest live declaration that has one, and the state of its session.
 
     `at_ms` and `begun` are about the planned run, or about the removed run. A schedule
-    that a `worker` has removed should be restored. After a `cancel` it stays off.
+    that a `worker` has removed should be restored. After a `cancel` it stays off. `changed` says
+    that this request has changed the schedule.
     """
 
     schedule: Schedule
+    changed: bool
     planned: bool
     at_ms: int | None
     begun: bool
@@ -148,10 +152,14 @@ async def declare(call: Call) -> web.Response:
         for name, one in fields.functions.items()
     ]
     await _require_level(call)
+    gateway = call.front.gateway
+    before = {one[0]: (found := declared(gateway, one[0])) and found.last_schedule for one in new}
+    for operation in filter(None, [bring_back(gateway, theme) for theme in before]):
+        gateway.submit(encode(operation), call.front.budget.record)
     about = (worker_id, fields.name, fields.host, fields.release, fields.slots, fields.active)
     # The log needs only the hashes of declarations that the state has.
     hashes = [(theme, hash_of(body)) for theme, *_, body in new]
-    known = {one[0]: one for one in hashes if call.front.gateway.has_declaration(*one)}
+    known = {one[0]: one for one in hashes if gateway.has_declaration(*one)}
     others = tuple(one for one in new if one[0] not in known)
     submit = partial(call.submit, weight=1 + len(new))  # so that a deployment fills many batches
     try:
@@ -160,7 +168,7 @@ async def declare(call: Call) -> web.Response:
         if not known or refused.problem.code != "malformed":
             raise
         await submit(encode(Declare(*about, (), tuple(new))))  # one was forgotten meanwhile
-    return _renewed(call, worker_id)
+    return _renewed(call, worker_id, before)
 
 
 async def renew(call: Call) -> web.Response:
@@ -175,15 +183,17 @@ async def renew(call: Call) -> web.Response:
     if worker is not None:  # the token may have lost a theme
         call.principal.require_themes(*(theme for theme, _ in worker.declared))
     await call.submit(encode(Renew(worker_id, fields.active)), is_ending=True)
-    return _renewed(call, worker_id)
+    return _renewed(call, worker_id, {})
 
 
-def _renewed(call: Call, worker_id: bytes) -> web.Response:
+def _renewed(call: Call, worker_id: bytes, before: dict[int, Schedule | None]) -> web.Response:
     gateway = call.front.gateway
     worker = gateway.workers.get(worker_id)
     if worker is None:
         detail = "the worker has expired or left: declare its functions again"
         raise refusal(404, "worker_not_found", detail)
+    for operation in end_unserved(gateway, worker):
+        gateway.submit(encode(operation), call.front.budget.record, is_ending=True)
     schedules: dict[str, PlanView] = {}
     for theme, _ in worker.declared:
         found = declared(gateway, theme)
@@ -191,15 +201,17 @@ def _renewed(call: Call, worker_id: bytes) -> web.Response:
             plan = plan_of(gateway, theme)
             schedules[gateway.theme_name(theme)] = PlanView(
                 schedule=found.schedule,
+                changed=before.get(theme, found.schedule) != found.schedule,
                 planned=bool(plan.session_id),
                 at_ms=plan.at_ms,
                 begun=plan.has_begun,
                 removed_by=plan.removed_by,
                 removed_ms=plan.removed_ms,
             )
+    check_ms = max(_CHECK_MS, len(gateway.workers) * 1000 // _CHECKS_PER_S)
     answer = RenewedAnswer(
         now_ms=gateway.now_ms,
-        renew_ms=WORKER_RENEWS_MS,
+        renew_ms=min(check_ms, WORKER_RENEWS_MS) if schedules else WORKER_RENEWS_MS,
         expires_ms=gateway.pulse(worker_id).expires_ms,
         schedules=schedules,
     )

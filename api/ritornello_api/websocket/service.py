@@ -22,6 +22,7 @@ from typing import Any, Final
 import msgspec
 
 from ritornello_api.frontend import FrontEnd
+from ritornello_api.functions.earlier import abandon_of
 from ritornello_api.holding.consumers import Consumer, Held, handed_out, is_unknown
 from ritornello_api.holding.endings import CONSUMER_ENDINGS_MAX, RETRY_AFTER_MS, Ending
 from ritornello_api.holding.waiting import Waiter
@@ -109,7 +110,7 @@ class Service:
         self._readers: set[Reader] = set()  # requests that wait for live output
         self.deferred: deque[Callable[[], None]] = deque()  # reads that wait for room
         self._pusher: Pusher | None = None  # once the consumer has given credit
-        self._cancelled: dict[int, int] = {}  # epochs of schedules: see `_note_cancel`
+        self._cancelled: dict[int, int] = {}  # epochs of schedules: see `abandon_of`
         self._is_draining = False
         self._knows_messages = False  # whether the client accepts pushed messages
         self.told_level = front.gateway.level  # what the client knows of the cluster's level
@@ -466,39 +467,21 @@ class Service:
         | ask.ResetFailures,
     ) -> None:
         """Do one operation of a session's holder: the most frequent case, with the fewest steps."""
+        abandon = None
+        if type(request) is ask.Remove:
+            abandon = abandon_of(self._gateway, request, self._consumer.held, self._cancelled)
         if request.epoch is None:
-            if type(request) is ask.Remove:
-                self._note_cancel(request.target)
             self._transact(request)
             return
         target, ends, late = request.target, request.becomes.ends, None
-        encoded = request.encoded_on(target, None)
+        encoded = request.encoded_on(target, None) if abandon is None else encode(abandon)
         session = target if type(target) is int else self._session(target, request.epoch)
         ended = session if ends and isinstance(session, int) else 0
         if ended:
-            held = Held(ended, request.epoch)
-            late = partial(self._consumer.late_verdict, held)
-            if type(request) is ask.Remove and self._abandons(held, request):
-                encoded = encode(op.Abandon(ended, request.epoch, request.if_revision))
+            late = partial(self._consumer.late_verdict, Held(ended, request.epoch))
         heard = None if request.heard is None else {session: request.heard}
         changed = partial(self._changed, request.seq, ended)
         self._consumer.submit(encoded, changed, (session,), is_ending=ends, late=late, heard=heard)
-
-    def _note_cancel(self, target: op.Target) -> None:
-        """A client that cancels a run first tries without an epoch, even if it holds the run."""
-        session_id = self._gateway.session_id(target) if self._consumer.held else 0
-        if session_id in self._consumer.held and self._gateway.is_schedule(session_id):
-            self._cancelled[session_id] = self._consumer.held[session_id]
-
-    def _abandons(self, held: Held, request: ask.Remove) -> bool:
-        """Whether a worker removes a schedule that it holds, and has not tried to cancel."""
-        session_id, epoch = held
-        return (
-            self._gateway.is_schedule(session_id)
-            and self._cancelled.pop(session_id, 0) != epoch
-            and self._consumer.held.get(session_id) == epoch
-            and request.idempotency_key is None
-        )
 
     def _changed(self, seq: int, ended: int, result: Result) -> None:
         """Answer a change. Do not report a session as lost that the consumer has `ended`."""

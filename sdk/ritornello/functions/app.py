@@ -29,7 +29,6 @@ from ritornello.functions.execution.elsewhere import check_thread, refuse_elsewh
 from ritornello.functions.execution.loop import WatchedLoop
 from ritornello.functions.execution.tasks import TaskActivation
 from ritornello.functions.messages import receive
-from ritornello.functions.schedules.times import Plans
 from ritornello.functions.steps import Step
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.encoding import encode
@@ -377,28 +376,26 @@ class FunctionWorker(WorkerShell[App]):
         definitions = self._app.definitions
         if all(one.is_async for one in definitions):
             worker = Worker(client, concurrency=self._concurrency, options=self._options)
-            add_handlers(worker, definitions, self._plans)
+            add_handlers(worker, definitions)
         else:
             from ritornello.sync.app import mixed_worker  # noqa: PLC0415 - it imports this module
 
-            worker = mixed_worker(
-                client, definitions, self._plans, self._concurrency, self._options
-            )
+            worker = mixed_worker(client, definitions, self._concurrency, self._options)
         await self._work(worker, handle_signals=handle_signals)
 
 
-def add_handlers(worker: Worker, definitions: list[Definition], plans: Plans) -> None:
+def add_handlers(worker: Worker, definitions: list[Definition]) -> None:
     """Let a worker run `async def` functions on the current event loop."""
     WatchedLoop.of(asyncio.get_running_loop())
     for definition in definitions:
-        worker.handler(definition.name)(_handle(definition, worker, plans))
+        worker.handler(definition.name)(_handle(definition, worker))
 
 
-def _handle(definition: Definition, worker: Worker, plans: Plans) -> Handle:
+def _handle(definition: Definition, worker: Worker) -> Handle:
     async def handle(session: Session) -> Verdict | None:
         # The next run can begin while the cluster stores the result of this one.
         session.core_held.slot = Slot.AT_VERDICT
         world = world_of(session, worker, definition.newest.rehearsal)
-        return await Attempt(definition, world, TaskActivation, plans).work()
+        return await Attempt(definition, world, TaskActivation).work()
 
     return handle

@@ -21,7 +21,7 @@ from ritornello.functions.execution.activation import current, doing
 from ritornello.functions.execution.elsewhere import refuse_elsewhere, watch_threads
 from ritornello.functions.execution.threaded import release_threads
 from ritornello.functions.hooks import Around, Hooks, check_hooks
-from ritornello.functions.schedules.times import Missed, Plans, Schedule
+from ritornello.functions.schedules.times import Missed, Schedule
 from ritornello.functions.steps import IN_THREADS, is_on
 from ritornello.functions.values.final import Final
 from ritornello.functions.working.limits import log_unserved_runs, send_limits, send_limits_again
@@ -366,7 +366,6 @@ class WorkerShell(Generic[A]):
         self._worker: Stoppable | None = None
         self._client: Client
         self._is_stopped = False
-        self._plans: Plans = {}
         self._presence: Presence | None = None
         self._around: Around | None = None
         self.prepare: Callable[[Any], object] | None = None  # called before `run`. Not for users
@@ -387,7 +386,7 @@ class WorkerShell(Generic[A]):
         self._around.enter()
         client = self._client = await app.opened()
         definitions = self._app.definitions
-        presence = self._presence = Presence(client.core, worker, definitions, self._plans)
+        presence = self._presence = Presence(client.core, worker, definitions)
         self._app.begun(self)
         worker.hears_messages = True
         log_unserved_runs(client, definitions)

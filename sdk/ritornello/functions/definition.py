@@ -58,6 +58,8 @@ class Definition:
         self.attempts = attempts
         self.keep_s = duration_of(keep, "keep")
         self.schedule = schedule
+        self.is_scheduled = False  # whether the cluster says that a live worker has a schedule
+        self.plan: Schedule | None = None  # the deciding schedule, if it can be computed here
         self.defaults = defaults or {}  # of the theme's policy
         self.timeout_s = None if timeout is None else duration_of(timeout, "timeout")
         if self.timeout_s == 0:

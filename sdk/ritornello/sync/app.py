@@ -17,7 +17,6 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.execution.threads import ThreadActivation
-from ritornello.functions.schedules.times import Plans
 from ritornello.functions.values.final import Final
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerBase, WorkerOptions
@@ -199,7 +198,7 @@ class FunctionWorker(WorkerShell[App]):
             return
         worker = Worker(self._app.client(), concurrency=self._concurrency, options=self._options)
         for definition in self._app.definitions:
-            worker.handler(definition.name)(_handle(definition, worker, self._plans))
+            worker.handler(definition.name)(_handle(definition, worker))
         try:
             run(self._begin(worker, self._app))
             worker.run(handle_signals=handle_signals)
@@ -208,29 +207,28 @@ class FunctionWorker(WorkerShell[App]):
 
     async def _run_both(self, *, handle_signals: bool) -> None:
         client, definitions = await self._app.aio.opened(), self._app.definitions
-        worker = mixed_worker(client, definitions, self._plans, self._concurrency, self._options)
+        worker = mixed_worker(client, definitions, self._concurrency, self._options)
         await self._work(worker, handle_signals=handle_signals)
 
 
 def mixed_worker(
     client: LoopClient,
     definitions: list[Definition],
-    plans: Plans,
     concurrency: int | None,
     options: WorkerOptions | None,
 ) -> MixedWorker:
     """Create a worker for functions of both kinds, on the current event loop."""
     worker = MixedWorker(client, concurrency=concurrency, options=options)
-    add_handlers(worker, [one for one in definitions if one.is_async], plans)
+    add_handlers(worker, [one for one in definitions if one.is_async])
     for definition in definitions:
         if not definition.is_async:
-            worker.threads.handler(definition.name)(_handle(definition, worker, plans))
+            worker.threads.handler(definition.name)(_handle(definition, worker))
     return worker
 
 
-def _handle(definition: Definition, worker: WorkerBase[Any, Any], plans: Plans) -> Handle:
+def _handle(definition: Definition, worker: WorkerBase[Any, Any]) -> Handle:
     def handle(session: Session) -> Verdict | None:
         world = world_of(session, worker, definition.newest.rehearsal)
-        return run(Attempt(definition, world, ThreadActivation, plans).work())
+        return run(Attempt(definition, world, ThreadActivation).work())
 
     return handle

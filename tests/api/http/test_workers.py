@@ -106,6 +106,14 @@ async def test_the_newest_live_schedule_sets_the_times(caller: Client) -> None:
     assert await schedules(caller, "none") == {}
 
 
+async def test_workers_with_a_schedule_renew_often_and_hear_of_a_change(caller: Client) -> None:
+    assert (await declare(caller, "other", ship=PLAIN)).json["renew_ms"] == 30_000
+    for seconds, is_changed in ((60, True), (60, False), (90, True)):
+        answer = (await declare(caller, "a", report=every(seconds))).json
+        assert (answer["renew_ms"], answer["schedules"]["report"]["changed"]) == (3_000, is_changed)
+        await caller.delete("/v1/workers/a")
+
+
 @pytest.mark.parametrize(
     ("how", "by"),
     [

@@ -1,6 +1,8 @@
 """Schedules while workers have different code."""
 
+import asyncio
 import time
+from contextlib import ExitStack, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -11,7 +13,8 @@ from ritornello.errors import SessionNotFound
 from ritornello.functions.checking import Checker
 from ritornello.testing import LocalServer
 from tests.sdk.functions.generator.deployments import play
-from tests.sdk.functions.test_rounds import call_of
+from tests.sdk.functions.test_rounds import HOUR_MS, call_of
+from tests.sdk.functions.working import working
 
 HANDED_BACK = "it waits for a worker that has its schedule"
 
@@ -112,6 +115,96 @@ def test_the_newest_schedule_with_a_live_worker_sets_the_times(
             running.advance("2d")
             assert (hour_of(ritornello_server), len(done)) == (7, 2)
         assert hour_of(ritornello_server) == 6
+
+
+@pytest.mark.parametrize("is_rolling", [False, True])
+@pytest.mark.parametrize(("before", "after"), [(24, 48), (48, 24)])
+def test_a_changed_interval_counts_from_the_last_run(
+    ritornello_server: LocalServer, before: int, after: int, is_rolling: bool
+) -> None:
+    done: list[str] = []
+    with ExitStack() as old:
+        running = old.enter_context(ritornello_server.run(release("old", done, every=f"{before}h")))
+        running.advance("1h")
+        if not is_rolling:
+            old.close()
+        with ritornello_server.run(release("new", done, every=f"{after}h")) as running:
+            old.close()
+            running.advance(f"{(after - 1) * 60 - 1}m")
+            assert done == ["begun by old"]
+            running.advance("1m")
+            assert done == ["begun by old", "begun by new"]
+
+
+def test_a_worker_that_restarts_moves_no_time(ritornello_server: LocalServer) -> None:
+    first_ms = None
+    for _ in range(2):
+        with ritornello_server.run(release("same", [], "20m", every="1h")) as running:
+            first_ms = first_ms or ritornello_server.clock.now_ms
+            running.advance("25m")
+            assert call_of(ritornello_server, "report")["at"] == first_ms + HOUR_MS
+
+
+@pytest.mark.slow
+async def test_a_schedule_follows_within_seconds_when_a_canary_leaves(
+    ritornello_server: LocalServer,
+) -> None:
+    async def planned(hours: int) -> None:
+        while True:
+            with suppress(SessionNotFound):
+                ahead_ms = call_of(ritornello_server, "report")["at"] - first_ms
+                if round(ahead_ms / HOUR_MS) == hours:
+                    return
+            await asyncio.sleep(0.05)
+
+    old, canary = ritornello.App(ritornello_server.url), ritornello.App(ritornello_server.url)
+    for app, every in ((old, "24h"), (canary, "48h")):
+
+        @app.function(every=every)
+        async def report() -> None: ...
+
+    first_ms = ritornello_server.clock.now_ms
+    async with asyncio.timeout(20), working(old):
+        await planned(24)
+        async with working(canary):
+            await planned(48)
+        await planned(24)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_message", [False, True])
+def test_the_schedule_of_a_deleted_function_ends_and_loses_nothing(
+    ritornello_server: LocalServer, has_message: bool
+) -> None:
+    """The cluster cannot tell a deleted function from one whose workers are down."""
+    old, new = ritornello.sync.App(), ritornello.sync.App()
+    new.function(name="other")(lambda: None)
+    runs: list[tuple[Any, Any]] = []
+
+    @old.function(cron="@daily")
+    def report() -> None:
+        message = old.receive("note")
+        old.step(lambda: runs.append((ritornello.current_run().scheduled, message)))
+
+    with ritornello_server.run(old) as running:
+        report.send("schedule", "note", 1)
+        running.advance()
+        if has_message:
+            report.send("schedule", "note", 2)
+    ritornello_server.clock.advance("25h")
+    with ritornello_server.run(new) as running:
+        for _ in range(9):
+            running.advance(60)
+        assert view_of(ritornello_server).phase == "ready"  # its workers may be starting too
+        for _ in range(2):
+            running.advance(60)
+        with nullcontext() if has_message else pytest.raises(SessionNotFound):
+            view_of(ritornello_server)
+    with ritornello_server.run(old) as running:
+        if not has_message:
+            report.send("schedule", "note", 2)
+        running.advance(0)
+    assert runs[1:] == [(runs[0][0] + timedelta(days=1), 2)]
 
 
 def test_a_new_schedule_runs_beside_a_worker_without_it(ritornello_server: LocalServer) -> None:

@@ -20,7 +20,6 @@ from ritornello.errors import (
     UnseenMessages,
     needs_newer_server,
 )
-from ritornello.fields import reason_of
 from ritornello.functions.core.ending import (
     Circumstances,
     Ending,
@@ -28,7 +27,6 @@ from ritornello.functions.core.ending import (
     Outcome,
     ending_of,
     given_up,
-    longest_pause_ms,
 )
 from ritornello.functions.core.interruptions import is_cancel_in
 from ritornello.functions.core.journal import Journal
@@ -38,20 +36,18 @@ from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution import asking
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.hooks import Around
-from ritornello.functions.schedules.times import HAND_BACK_S, Plans, Schedule
+from ritornello.functions.schedules.rounds import Rounds
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import mark_final, summary_of
 from ritornello.functions.world.interface import World
 from ritornello.functions.world.kept_steps import keep_steps
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES
 from ritornello.runs import questions
-from ritornello.runs.failures import LOSS, PAUSES, failures_in_a_row
+from ritornello.runs.failures import LOSS, failures_in_a_row
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import (
     CANCEL,
     ENDED,
-    HANDED_BACK,
-    NO_VALUE,
     RESTARTS,
     Call,
     Record,
@@ -67,11 +63,14 @@ _ASK_S = 3.0  # for the declarations of a function
 _UPGRADE_S = 10.0  # retry delay for storing a result while the cluster is being upgraded
 _RESULT_BYTES = 1 << 20  # default, if the cluster does not report its limit
 _TRACE_CHARS = 8_000
-_ROUND_RESULT_BYTES = 4_096
 
 _CANNOT_UNDO = (
     "the run was asked to undo its steps, but this worker's function has no undo=True: deploy "
     "that, or end the run with cancel(force=True)"
+)
+_NO_VERDICT = (
+    "it returned {}(), which only handlers may do: return the result or nothing, and raise Park() "
+    "to park the run"
 )
 
 Activate = Callable[[World, Definition, Journal], Activation]
@@ -95,11 +94,9 @@ async def function_of(activation: Activation) -> Callable[[], Any]:
 class Attempt:
     """Handles a run that a worker has taken."""
 
-    def __init__(
-        self, definition: Definition, world: World, activate: Activate, plans: Plans | None = None
-    ) -> None:
+    def __init__(self, definition: Definition, world: World, activate: Activate) -> None:
         self._definition = definition.newest
-        self._plans = {} if plans is None else plans
+        self._rounds = Rounds(self._definition, world)
         self._world = world
         self._activate = activate
         self.activation: Activation | None = None  # None if the journal cannot be read
@@ -177,11 +174,16 @@ class Attempt:
         if definition.timeout_s is not None:
             world.limit(definition.timeout_s)
         if journal.call.at is not None:
-            ending = await self._unless_due(activation, journal.call.at)
-            if ending is not None:
-                return ending
-            activation = self.activation
-            journal = activation.journal
+            has_cancel = await self._has_cancel()
+            instead = self._rounds.start(journal, self._last_failure(), has_cancel=has_cancel)
+            if isinstance(instead, Ending):
+                return instead
+            if instead is not None:
+                taken = await self._begin_anew(activation, instead)
+                world.view = replace(world.view, chunks=(instead,))
+                journal = Journal(world.view.chunks)
+                journal.taken.update(taken)
+                activation = self.activation = self._activate(world, definition, journal)
         if definition.hooks:
             self._enter_hooks(activation)
         if world.failures > definition.attempts:  # perhaps the run crashes its workers
@@ -312,7 +314,10 @@ class Attempt:
         if ending.next is Next.REMOVE:
             _log.info("%s was cancelled", self._run)
             return Remove()
-        if activation is not None and ending.next is Next.FINISH:
+        has_ended = ending.next in {Next.FINISH, Next.NEXT_TIME}
+        if activation is not None and has_ended and isinstance(activation.answer, Verdict):
+            verdict = Park(_NO_VERDICT.format(type(activation.answer).__name__))
+        elif activation is not None and ending.next is Next.FINISH:
             verdict = await self._finish(activation)
         elif activation is not None and ending.next is Next.NEXT_TIME:
             verdict = await self._until_next(activation, ending)
@@ -330,7 +335,8 @@ class Attempt:
     async def _fail(self, ending: Ending, error: Exception) -> None:
         """Log and record a failure, and give up the run if that was decided."""
         world, attempts = self._world, self._definition.attempts
-        if ending.next is Next.RETRY and await self._is_retry_too_late():
+        at_ms = None if self.activation is None else self.activation.journal.call.at
+        if ending.next is Next.RETRY and await self._rounds.is_retry_too_late(at_ms):
             ending = Ending(Next.NEXT_TIME, reason=summary_of(error), failure=error)
         follows = {Next.RETRY: "will be retried", Next.VERDICT: "is parked"}.get(
             ending.next, "waits for its next scheduled time"
@@ -393,8 +399,6 @@ class Attempt:
     async def _finish(self, activation: Activation) -> Verdict | None:
         """Store the result of a run. Returns None, or a verdict if the run does not end."""
         definition, world = self._definition, self._world
-        if isinstance(activation.answer, Verdict):
-            return _no_verdict(activation.answer)
         what = f"{definition.name}: its result"
         try:
             result = encode(activation.answer, definition.result_type, what)
@@ -463,133 +467,14 @@ class Attempt:
             return Store(verdict.after, "it continues later")
         return None
 
-    # Schedules
-
-    @property
-    def _plan(self) -> Schedule | None:
-        """The schedule that sets the times now. It may have changed during the run."""
-        return self._plans.get(self._definition.name) or self._definition.newest.schedule
-
-    async def _unless_due(self, activation: Activation, at_ms: int) -> Ending | None:
-        """Decide about a scheduled run that must not go on now. None for a due run."""
-        definition, world = self._definition, self._world
-        plan, view, journal = self._plan, world.view, activation.journal
-        if not journal.length and await self._has_cancel():
-            return Ending(Next.VERDICT, Remove())  # it has nothing to undo
-        now_ms = world.now_ms
-        if now_ms < at_ms:  # the worker died after planning this run, but before storing it
-            return Ending(Next.VERDICT, _store_until(at_ms, now_ms))
-        if plan is None or definition.schedule is None:
-            is_begun = journal.has_begun and (plan is not None or not self._times_handed_back)
-            if is_begun or await self._has_cancel():
-                return None
-            return Ending(Next.VERDICT, self._hand_back())
-        give_way_ms = self._give_way_ms
-        if world.failures > 1 and give_way_ms is not None and give_way_ms <= now_ms:
-            reason = self._last_failure()
-            _log.error("%s gives way to its next scheduled time: %s", self._run, one_line(reason))
-            return Ending(Next.NEXT_TIME, reason=reason)
-        has_failed = bool(view.history) and view.history[-1].cause not in PAUSES
-        if journal.has_begun or journal.call.by_hand or has_failed:
-            return None
-        missed = Ending(Next.NEXT_TIME, reason="it missed its time", is_skipped=True)
-        if plan.is_skipped(at_ms, now_ms):
-            return missed
-        if plan.next_ms(at_ms, now_ms) <= now_ms:  # one run makes up for all missed times
-            call = self._next_call(activation, missed, now_ms)
-            taken = await self._begin_anew(activation, call)
-            world.view = replace(view, chunks=(call,))
-            journal = Journal(world.view.chunks)
-            journal.taken.update(taken)
-            self.activation = self._activate(world, definition, journal)
-        return None
-
-    @property
-    def _times_handed_back(self) -> int:
-        history = self._world.view.history
-        return history[-1].times if history and history[-1].reason == HANDED_BACK else 0
-
-    def _hand_back(self) -> Verdict:
-        """Leave a run to workers that have its schedule, or end the schedule if there are none."""
-        name = self._definition.name
-        # Counts the seconds, so that the time without any worker is left out.
-        if self._times_handed_back < HAND_BACK_S or name in self._plans:
-            return Store(1, HANDED_BACK)
-        _log.warning(
-            "ended the schedule of %s, because no worker has had it for %s",
-            name,
-            time_text(HAND_BACK_S),
-        )
-        return Remove()
-
-    @property
-    def _give_way_ms(self) -> int | None:
-        """The time at which this run gives way to the next one, if it is failing then."""
-        own, plan, activation = self._definition.schedule, self._plan, self.activation
-        at_ms = None if activation is None else activation.journal.call.at
-        if at_ms is None or plan is None or own is None or not own.declared.give_way:
-            return None
-        return plan.after_ms(at_ms)
-
-    async def _is_retry_too_late(self) -> bool:
-        """Whether a run that has failed must give way before its pause would be over."""
-        give_way_ms, definition = self._give_way_ms, self._definition
-        if give_way_ms is None:
-            return False
-        pause_ms = 0
-        with suppress(RitornelloError):  # then it gives way after its pause
-            theme = await Client.theme(await definition.app.opened(), definition.theme)
-            pause_ms = longest_pause_ms(theme.policy, self._world.failures)
-        return self._world.now_ms + pause_ms >= give_way_ms
-
     async def _until_next(self, activation: Activation, ending: Ending) -> Verdict:
         """Replace this run with the next one of the schedule."""
-        if isinstance(activation.answer, Verdict):
-            return _no_verdict(activation.answer)
         if await self._has_cancel():
             return Remove()
-        plan, now_ms = self._plan, self._world.now_ms
-        if plan is None:  # a worker with the schedule replays this run, and plans the next one
-            return self._hand_back()
-        next_ms = plan.next_ms(activation.journal.call.at or 0, now_ms)
-        if ending.reason and not ending.is_skipped:
-            next_ms = self._give_way_ms or next_ms  # also if that time has just passed
-        await self._begin_anew(activation, self._next_call(activation, ending, next_ms))
-        return _store_until(next_ms, now_ms, ending.reason)
-
-    def _next_call(self, activation: Activation, ending: Ending, at_ms: int) -> bytes:
-        """Encode the call of a schedule's next round, which says how this one has ended."""
-        journal, error = activation.journal, one_line(reason_of(ending.reason))
-        if ending.is_skipped:
-            last, failing = Round("skipped", error=error), journal.call.failing
-        elif error:
-            failures = self._world.failures - (ending.failure is None)
-            last, failing = Round("failed", error=error, failures=failures), error
-        else:
-            last, failing = Round("returned", self._small_result(activation)), ""
-        name = self._definition.name
-        call = Call(name, at=at_ms, received=journal.left, last=last, failing=failing)
-        return msgspec.json.encode(call)
-
-    def _small_result(self, activation: Activation) -> msgspec.Raw:
-        definition = self._definition
-        if definition.history == "full" or (definition.history == "keep" and definition.keep_s):
-            with suppress(TypeError):  # a scheduled run may return anything
-                result = encode(activation.answer, definition.result_type, "its result")
-                if len(result) <= _ROUND_RESULT_BYTES:
-                    return result
-        return NO_VALUE
-
-
-def _no_verdict(answer: Verdict) -> Park:
-    return Park(
-        f"it returned {type(answer).__name__}(), which only handlers may do: "
-        "return the result or nothing, and raise Park() to park the run"
-    )
-
-
-def _store_until(at_ms: int, now_ms: int, reason: str = "") -> Store:
-    return Store(max(at_ms - now_ms, 0) / 1000, reason or "it waits for its next scheduled time")
+        call, verdict = self._rounds.end(activation.journal, ending, activation.answer)
+        if call:
+            await self._begin_anew(activation, call)
+        return verdict
 
 
 def _refused(size_bytes: int, keep_s: float, error: BadRequest | LimitExceeded) -> str:

@@ -1,8 +1,7 @@
-"""Plans the sessions of schedules. These coroutines run in the core's thread."""
+"""Makes the session of a schedule agree with what the cluster has decided."""
 
 import asyncio
 import logging
-from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any
 
@@ -15,11 +14,10 @@ from ritornello import rest
 from ritornello.calls import Calls
 from ritornello.core.core import Core, Intake
 from ritornello.core.frames import Message
-from ritornello.core.requests import Request
-from ritornello.errors import RequestError, RitornelloError, SessionNotFound, TxnAborted
+from ritornello.errors import RequestError, SessionNotFound, TxnAborted
+from ritornello.front import LoopFront
 from ritornello.functions.core.journal import Journal
-from ritornello.functions.definition import Definition
-from ritornello.functions.schedules.times import HAND_BACK_S, Schedule
+from ritornello.functions.schedules.times import Schedule
 from ritornello.models import SessionView, ThemeView
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import HANDED_BACK, SCHEDULE, Call
@@ -27,161 +25,110 @@ from ritornello.runs.records import HANDED_BACK, SCHEDULE, Call
 _log = logging.getLogger("ritornello.functions")
 
 _TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
-_FETCH_MS = 1_000  # a restored run waits this long for the worker that has restored it
-_LOOKS, _LOOK_S = 3, 0.1
-_CHECK_MS = 60_000  # a wrong plan is found within this time
 
 
 class Planned(Struct):
     """What the cluster tells a worker about a schedule that some live worker declares."""
 
     schedule: dict[str, Any]  # that of the newest declaration
+    changed: bool = False  # whether this worker's declaration has just changed it
     planned: bool = False  # whether its session exists
     at_ms: int | None = None  # the time in its call, also after a removal
     removed_by: str | None = None
-    begun: bool = False  # whether the removed run had begun
-
-    @property
-    def dropped_ms(self) -> int | None:
-        """The time of a run that a worker has removed instead of beginning it."""
-        return self.at_ms if self.removed_by == "worker" and not self.begun else None
+    begun: bool = False  # whether that run has begun
 
 
-async def plan_first(
-    core: Core, definition: Definition, schedule: Schedule, found: Planned | None, now_ms: int
-) -> None:
-    """Plan a schedule for a worker that starts, also if somebody has cancelled it."""
-    at_ms = None if found is None else found.dropped_ms
-    if at_ms is None or at_ms <= now_ms - HAND_BACK_S * 1000:  # or else it was ended on purpose
-        at_ms = schedule.first_ms(now_ms)
-    if not (await _create(core, definition, at_ms, at_ms - now_ms)).created:
-        await _correct(core, definition, schedule, now_ms, is_first=True)
+class Planner:
+    """Plans the schedule of one function. Its coroutines run in the core's thread."""
 
+    def __init__(self, core: Core, name: str, theme: int) -> None:
+        self.name = name
+        self.is_new = True  # not planned since its definition
+        self.is_changed = False  # not planned since the cluster has decided on another interval
+        self._core = core
+        self._ask = LoopFront(core).ask
+        self._calls = Calls(core.options)
+        self._theme = theme
 
-async def check_plan(
-    core: Core,
-    definition: Definition,
-    schedule: Schedule,
-    found: Planned,
-    now_ms: int,
-    intake: Intake | None,
-) -> None:
-    """Correct what workers with other code have done to a schedule.
+    async def follow(
+        self, schedule: Schedule, found: Planned, now_ms: int, intake: Intake | None
+    ) -> None:
+        """Plan the next run, or take it. `intake` is set if the worker has room for a run."""
+        if self.is_new:  # also if somebody has cancelled the schedule
+            at_ms = schedule.first_ms(now_ms)
+            if not (await self.create(at_ms, at_ms - now_ms)).created:
+                await self._move(schedule, now_ms)
+        elif found.planned and found.at_ms is not None and not found.begun:
+            if not schedule.has(found.at_ms, now_ms, is_changed=self.is_changed):
+                await self._move(schedule, now_ms)
+            elif found.at_ms <= now_ms and intake is not None:
+                # Workers of the leader get most due runs, and they may all lack the schedule.
+                view = await self._read()
+                if view and view.history and view.history[-1].reason == HANDED_BACK:
+                    await self.take(intake, view.id, view.revision)
+        self.is_new = self.is_changed = False
 
-    Workers of the leader get most due runs, and they may all lack the schedule. So this worker
-    fetches such a run itself, if it has room for one: then `intake` is set.
-    """
-    if found.planned and found.at_ms is not None:
-        if not schedule.has(found.at_ms, now_ms):
-            await _correct(core, definition, schedule, now_ms, is_first=False)
-        elif found.at_ms <= now_ms and not found.begun and intake is not None:
-            await _fetch_handed_back(core, definition, intake)
-    elif found.removed_by == "worker":
-        at_ms = found.dropped_ms or schedule.after_ms(now_ms)
-        made = await _create(core, definition, at_ms, max(at_ms - now_ms, _FETCH_MS))
-        if made.created:
+    async def create(self, at_ms: int, after_ms: int) -> Message:
+        """Create the session of the schedule, unless it exists."""
+        fields = self._calls.new(
+            self._theme,
+            msgspec.json.encode(Call(self.name, at=at_ms)),
+            key=SCHEDULE,
+            priority=None,
+            after=max(after_ms, 0) / 1000,
+            on_conflict="return_existing",
+            trace=None,
+            group=None,
+        )
+        return await self._ask(self._calls.once(fields, None, _TIMEOUT_S))
+
+    async def take(self, intake: Intake, id: str, revision: int) -> None:
+        """Take the run, unless another worker is quicker."""
+        with suppress(RequestError):
+            theme = self._core.rest(rest.theme(self._theme), ThemeView, _TIMEOUT_S)
+            if not (await asyncio.wrap_future(theme)).paused:  # a `take` ignores that
+                take = self._calls.take(id, _TIMEOUT_S)
+                take.fields["if_revision"] = revision
+                intake.fetch(take)
+
+    async def _move(self, schedule: Schedule, now_ms: int) -> None:
+        """Give the planned run a new time, unless it fits the schedule."""
+        view = await self._read()
+        if view is None or view.phase == "done":
+            return
+        call = Journal(view.chunks).call
+        if view.phase == "parked" and self.is_new:
             _log.warning(
-                "restored the schedule of %s, which a worker without it had removed",
-                definition.name,
+                "the schedule of %s is parked: %s; to continue: ritornello sessions unpark %s/%s",
+                self.name,
+                one_line(view.history[-1].reason),
+                self.name,
+                SCHEDULE,
             )
-            if at_ms <= now_ms and intake is not None:
-                await _fetch(core, definition, intake, made.id, made.revision)
-
-
-async def _fetch_handed_back(core: Core, definition: Definition, intake: Intake) -> None:
-    for _ in range(_LOOKS):  # another worker may just be handing it back
-        view = await _read(core, definition)
-        if view is None or not view.history or view.history[-1].reason != HANDED_BACK:
+        elif call.at is None and self.is_new:
+            _log.error(
+                "the schedule of %s is not planned, because another run has the key %s: end that "
+                "run, and then restart a worker",
+                self.name,
+                SCHEDULE,
+            )
+        if view.phase != "stored" or len(view.chunks) > 1 or call.at is None:
+            return  # the run has begun, or was started by hand
+        now_ms = max(now_ms, view.updated_ms)  # a run may have ended meanwhile
+        if schedule.has(call.at, now_ms, is_changed=self.is_changed):
             return
-        if view.phase == "stored":
-            await _fetch(core, definition, intake, view.id, view.revision)
-            return
-        await asyncio.sleep(_LOOK_S)
+        ended_ms = view.history[-1].last_ms if view.history else None
+        at_ms = schedule.moved_ms(ended_ms, now_ms if self.is_new else view.updated_ms, now_ms)
+        planned = msgspec.json.encode(replace(call, at=at_ms))
+        change = say.change("replace", view.id, planned, view.revision)
+        store = {"op": "store", "id": view.id, "repeat_after": max(at_ms - now_ms, 0) / 1000}
+        # In one transaction, so that a crash cannot leave the new call with the old time.
+        txn = {"op": "txn", "operations": [change, store]}
+        with suppress(TxnAborted):  # another worker was quicker
+            await self._ask(self._calls.once(txn, None, _TIMEOUT_S))
 
-
-async def _fetch(
-    core: Core, definition: Definition, intake: Intake, id: str, revision: int
-) -> None:
-    with suppress(RequestError):
-        theme = core.rest(rest.theme(definition.theme), ThemeView, _TIMEOUT_S)
-        if not (await asyncio.wrap_future(theme)).paused:  # a `take` ignores that
-            take = Calls(core.options).take(id, _TIMEOUT_S)
-            take.fields["if_revision"] = revision
-            intake.fetch(take)
-
-
-async def _read(core: Core, definition: Definition) -> SessionView | None:
-    get = Calls(core.options).get((definition.theme, SCHEDULE), stale=False, timeout=_TIMEOUT_S)
-    with suppress(SessionNotFound):
-        return (await _ask(core, get)).session
-    return None
-
-
-async def _create(core: Core, definition: Definition, at_ms: int, after_ms: int) -> Message:
-    """Create the session of a schedule, unless it exists."""
-    calls = Calls(core.options)
-    fields = calls.new(
-        definition.theme,
-        msgspec.json.encode(Call(definition.name, at=at_ms)),
-        key=SCHEDULE,
-        priority=None,
-        after=max(after_ms, 0) / 1000,
-        on_conflict="return_existing",
-        trace=None,
-        group=None,
-    )
-    return await _ask(core, calls.once(fields, None, _TIMEOUT_S))
-
-
-async def _correct(
-    core: Core, definition: Definition, schedule: Schedule, now_ms: int, *, is_first: bool
-) -> None:
-    """Give the planned run a new time, unless it fits the schedule."""
-    view = await _read(core, definition)
-    if view is None or view.phase == "done":
-        return
-    call = Journal(view.chunks).call
-    if view.phase == "parked" and is_first:
-        _log.warning(
-            "the schedule of %s is parked: %s; to continue: ritornello sessions unpark %s/%s",
-            definition.name,
-            one_line(view.history[-1].reason),
-            definition.name,
-            SCHEDULE,
-        )
-    elif call.at is None and is_first:
-        _log.error(
-            "the schedule of %s is not planned, because another run has the key %s: end that "
-            "run, and then restart a worker",
-            definition.name,
-            SCHEDULE,
-        )
-    if view.phase != "stored" or len(view.chunks) > 1 or call.at is None:
-        return  # the run has begun, or was started by hand
-    now_ms = max(now_ms, view.updated_ms)  # a run may have ended meanwhile
-    if schedule.has(call.at, now_ms):
-        return
-    if is_first:
-        at_ms = schedule.first_ms(now_ms)
-    elif schedule.every_s:  # not now: a worker with other code may get each run
-        at_ms = max(schedule.after_ms(view.updated_ms), now_ms)
-    else:  # the right time may have passed since the wrong one was planned
-        at_ms = schedule.after_ms(max(view.updated_ms, now_ms - _CHECK_MS))
-    planned = msgspec.json.encode(replace(call, at=at_ms))
-    change = say.change("replace", view.id, planned, view.revision)
-    store = {"op": "store", "id": view.id, "repeat_after": max(at_ms - now_ms, 0) / 1000}
-    # In one transaction, so that a crash cannot leave the new call with the old time.
-    txn = {"op": "txn", "operations": [change, store]}
-    with suppress(TxnAborted):  # another worker was quicker
-        await _ask(core, Calls(core.options).once(txn, None, _TIMEOUT_S))
-
-
-async def _ask(core: Core, request: Request) -> Message:
-    answer: Future[Message | RitornelloError] = Future()
-    answer.set_running_or_notify_cancel()  # so that it cannot be cancelled
-    request.done = answer.set_result
-    core.ask(request)
-    found = await asyncio.wrap_future(answer)
-    if isinstance(found, RitornelloError):
-        raise found
-    return found
+    async def _read(self) -> SessionView | None:
+        get = self._calls.get((self._theme, SCHEDULE), stale=False, timeout=_TIMEOUT_S)
+        with suppress(SessionNotFound):
+            return (await self._ask(get)).session
+        return None

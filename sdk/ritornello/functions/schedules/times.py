@@ -4,8 +4,7 @@ A schedule is one session with the key `schedule`. When the session is due, a wo
 function. Then the session is stored until the next scheduled time. So there is only one run at a
 time, and only the cluster's clock counts.
 
-During a deployment, workers have different code. The newest declaration with a schedule and a live
-worker sets the times. A worker without the schedule hands a due run back to the others.
+During a deployment, workers have different code, and the cluster decides which schedule counts.
 """
 
 import re
@@ -83,10 +82,8 @@ class Schedule:
             raise ValueError("a schedule needs either `every` or `cron`")
         if missed not in get_args(Missed):
             raise ValueError(f"missed is {missed!r}; it must be once or skip")
-        self._missed = missed
         every_ms = None
-        self._is_cron = cron is not None
-        self.every_s = 0.0
+        self.every_s = 0.0  # 0 with `cron`
         if cron is not None:
             self._next = _cron(cron, zone or "UTC")
         elif every is not None:
@@ -117,27 +114,31 @@ class Schedule:
 
     def first_ms(self, now_ms: int) -> int:
         """Return the time of the first run. With `every`, the first run is due now."""
-        return self._next(now_ms) if self._is_cron else now_ms
+        return now_ms if self.every_s else self._next(now_ms)
 
-    def has(self, at_ms: int, now_ms: int) -> bool:
+    def has(self, at_ms: int, now_ms: int, *, is_changed: bool) -> bool:
         """Whether a run planned for `at_ms` fits this schedule, not an earlier version of it."""
         next_ms = self._next(now_ms)
-        return at_ms <= now_ms or at_ms == next_ms or (at_ms < next_ms and not self._is_cron)
+        # With `every`, any earlier time may be right, because the last run may have taken long.
+        may_fit = self.every_s > 0 and at_ms < next_ms and not is_changed
+        return at_ms <= now_ms or at_ms == next_ms or may_fit
+
+    def moved_ms(self, ended_ms: int | None, planned_ms: int, now_ms: int) -> int:
+        """Return the time for a run that does not fit. The last one has ended at `ended_ms`."""
+        if not self.every_s:  # the right time may have passed since the wrong one was planned
+            return self._next(max(planned_ms, now_ms - _LATE_MS))
+        return now_ms if ended_ms is None else max(self._next(ended_ms), now_ms)
 
     def is_skipped(self, at_ms: int, now_ms: int) -> bool:
         """Whether a run that was planned for `at_ms` is now too late, and must be skipped."""
-        return self._missed == "skip" and now_ms - at_ms > _LATE_MS
+        return self.declared.missed == "skip" and now_ms - at_ms > _LATE_MS
 
     def next_ms(self, at_ms: int, now_ms: int) -> int:
         """Return the next scheduled time after the run for `at_ms`, which has just ended."""
         next_ms = self._next(at_ms)
         if next_ms > now_ms:
             return next_ms
-        return now_ms if self._missed == "once" else self._next(now_ms)
-
-
-# By function, the schedule that live workers declare. It is None if this worker cannot compute it.
-Plans = dict[str, Schedule | None]
+        return now_ms if self.declared.missed == "once" else self._next(now_ms)
 
 
 def _cron(said: str, zone: str) -> Callable[[int], int]:

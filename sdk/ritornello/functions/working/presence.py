@@ -22,8 +22,9 @@ from ritornello.core.levels import DECLARATIONS_LEVEL
 from ritornello.core.rest import Ask
 from ritornello.errors import ClientClosed, DeadlineExceeded, NotConnected, RitornelloError
 from ritornello.functions.definition import Definition
-from ritornello.functions.schedules.planning import Planned, check_plan, plan_first
-from ritornello.functions.schedules.times import Plans, Schedule
+from ritornello.functions.schedules.earlier import restore
+from ritornello.functions.schedules.planning import Planned, Planner
+from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.working.declaration import declaration_of
 from ritornello.functions.working.limits import TOO_OLD
 from ritornello.runs.lines import one_line
@@ -61,10 +62,7 @@ class Presence:
     Any thread can call the public methods. Coroutines run in the core's thread.
     """
 
-    def __init__(
-        self, core: Core, worker: Working, definitions: list[Definition], plans: Plans
-    ) -> None:
-        self._plans = plans
+    def __init__(self, core: Core, worker: Working, definitions: list[Definition]) -> None:
         self._core = core
         self._worker = worker
         self._id = os.urandom(8).hex()
@@ -72,7 +70,7 @@ class Presence:
         self._declarations = {one.name: declaration_of(one) for one in definitions}
         self._declared: object = None  # the declarations that the cluster has, if any
         self._was_declared = False
-        self._unplanned = set(self._definitions)  # not planned since their definition
+        self._planners = {one.name: Planner(core, one.name, one.theme) for one in definitions}
         self._renew_s = 30.0
         self._refusal = ""
         self._is_late = False  # whether the log says that a schedule is not planned yet
@@ -99,10 +97,9 @@ class Presence:
             return  # the worker does not take its runs
         declaration = declaration_of(definition)
         self._declarations = self._declarations | {name: declaration}
-        self._plans.pop(name, None)
 
         def changed(_: None) -> None:
-            self._unplanned.add(name)
+            self._planners[name] = Planner(self._core, name, definition.theme)
             self._changed.set()
 
         with suppress(ClientClosed):
@@ -144,7 +141,8 @@ class Presence:
             return True
 
     def _log_late(self, error: RitornelloError) -> None:
-        late = [one for one in self._unplanned if self._definitions[one].newest.schedule]
+        new = (name for name, planner in self._planners.items() if planner.is_new)
+        late = [one for one in new if self._definitions[one].newest.schedule]
         if late and not self._is_late:
             self._is_late = True
             _log.warning("cannot plan the schedule of %s yet: %s", min(late), error)
@@ -193,17 +191,20 @@ class Presence:
         intake = self._worker.intake
         if intake is not None:  # servers that end at this level do not say when they reach it
             intake.note_level(DECLARATIONS_LEVEL)
-        for name in self._definitions:
-            planned = answer.schedules.get(name)
-            if planned is None:
-                self._plans.pop(name, None)
-            else:
-                self._plans[name] = Schedule.of(planned.schedule)
+        self._note(answer.schedules)
         return answer
+
+    def _note(self, schedules: dict[str, Planned]) -> None:
+        for name, first in self._definitions.items():
+            definition, found = first.newest, schedules.get(name)
+            before, plan = definition.plan, None if found is None else Schedule.of(found.schedule)
+            definition.is_scheduled, definition.plan = found is not None, plan
+            if found and plan and (found.changed or (before or plan).every_s != plan.every_s):
+                self._planners[name].is_changed = True
 
     def _refused(self, error: RitornelloError) -> None:
         self._declared = None
-        self._plans.clear()
+        self._note({})
         if error.code != self._refusal:
             self._refusal = error.code
             level = logging.DEBUG if error.code in TOO_OLD else logging.WARNING
@@ -213,25 +214,22 @@ class Presence:
         """Plan new schedules, and check the others. Raises the first error, after trying all."""
         errors: list[Exception] = []
         for name, first in self._definitions.items():
-            definition, plan = first.newest, self._plans.get(name)
-            found = None if answer is None else answer.schedules.get(name)
+            definition, planner = first.newest, self._planners[name]
+            found = (answer and answer.schedules.get(name)) or Planned({})
             now_ms = definition.now_ms if answer is None else answer.now_ms
-            is_new = name in self._unplanned
-            self._unplanned.discard(name)
-            if definition.schedule is None:
+            schedule = definition.plan or (definition.schedule if planner.is_new else None)
+            if definition.schedule is None or schedule is None:
                 continue
+            active, slots = self._worker.load
+            intake = self._worker.intake if active < slots else None
             try:
-                if is_new:
-                    schedule = plan or definition.schedule
-                    await plan_first(self._core, definition, schedule, found, now_ms)
-                elif found is not None and plan is not None:
-                    active, slots = self._worker.load
-                    intake = self._worker.intake if active < slots else None
-                    await check_plan(self._core, definition, plan, found, now_ms, intake)
+                if found.removed_by == "worker":
+                    await restore(planner, schedule, found, now_ms, intake)
+                await planner.follow(schedule, found, now_ms, intake)
             except (RitornelloError, ValueError) as error:
                 if isinstance(error, RitornelloError) and _is_passing(error):
-                    self._unplanned.update([name] * is_new)
                     raise
+                planner.is_new = False
                 errors.append(error)
         if errors:
             raise errors[0]

@@ -10,7 +10,8 @@ import argparse
 import json
 import logging
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from itertools import pairwise
 from random import Random
 from typing import Any
 
@@ -18,7 +19,6 @@ import ritornello
 from ritornello.errors import SessionNotFound
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.execution.threads import ThreadActivation
-from ritornello.functions.schedules.times import Plans
 from ritornello.functions.working.presence import Presence
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.sync.front import run
@@ -31,17 +31,26 @@ _PERIOD_MS = 3 * _MINUTE_MS
 _CHANGES = 9
 _WRONG_MAX = 2  # workers without the schedule that get a run in a row
 _SCHEDULE = "report", "schedule"
+_SCHEDULES = [(one, None) for one in (None, None, None, 0, 1, 2)]
+_SCHEDULES += [(None, one * _MINUTE_MS) for one in (2, 3, 5)]
 
 
 @dataclass(frozen=True)
 class Code:
-    """A version of the function. It runs every three minutes, from its own minute on."""
+    """A version of the function. It has an interval, or runs in each third minute from its own."""
 
     version: int
     minute: int | None
+    every_ms: int | None
     declares: bool  # False for 0.6.0
 
+    @property
+    def has_schedule(self) -> bool:
+        return self.minute is not None or self.every_ms is not None
+
     def after_ms(self, time_ms: int) -> int:
+        if self.every_ms is not None:
+            return time_ms + self.every_ms
         assert self.minute is not None
         return time_ms + _PERIOD_MS - (time_ms - self.minute * _MINUTE_MS) % _PERIOD_MS
 
@@ -52,7 +61,6 @@ class Worker:
     definition: Any
     renewed_ms: int
     presence: Presence | None = None
-    plans: Plans = field(default_factory=dict)
     name = "worker"
     load = 0, 1
     intake = None
@@ -70,6 +78,7 @@ class Deployment:
         self.codes: list[Code] = []  # in the order of their first appearance
         self.runs: list[int] = []  # the scheduled time of each run that has begun
         self.is_cancelled = False
+        self.may_be_early = False  # see `note_outdated`
         self.wrong = 0  # see `_WRONG_MAX`
         self.sleep_s = self.random.choice((0, 0, 20))
 
@@ -101,8 +110,9 @@ class Deployment:
         random = self.random
         kind = random.choice(("new", "new", "new", "again", "stop", "kill", "restart", "cancel"))
         if kind == "new" or not self.workers:
-            minute = random.choice((None, None, 0, 1, 2))
-            self.codes.append(Code(len(self.codes), minute, declares=random.random() < 0.7))
+            minute, every_ms = random.choice(_SCHEDULES)
+            declares = random.random() < 0.7
+            self.codes.append(Code(len(self.codes), minute, every_ms, declares))
             self.start(self.codes[-1])
         elif kind == "again":
             self.start(random.choice(self.codes))
@@ -114,6 +124,7 @@ class Deployment:
         else:
             worker = self.workers.pop(random.randrange(len(self.workers)))
             self.tell(f"{kind} {worker.code}")
+            self.note_outdated(worker)
             if kind == "kill":
                 self.dead.append(worker)
             elif worker.presence is not None:
@@ -125,8 +136,9 @@ class Deployment:
         self.tell(f"start {code}")
         app = ritornello.sync.App(self.server.url)
         cron = None if code.minute is None else f"{code.minute}-59/3 * * * *"
+        every = None if code.every_ms is None else code.every_ms / 1000
 
-        @app.function(cron=cron, attempts=code.version + 1)
+        @app.function(cron=cron, every=every, attempts=code.version + 1)
         def report() -> None:
             app.step(self.note)
             app.sleep(self.sleep_s)
@@ -135,11 +147,12 @@ class Deployment:
         definition.rehearsal = self
         worker = Worker(code, definition, self.now_ms)
         self.workers.append(worker)
-        self.is_cancelled &= code.minute is None
+        self.may_be_early |= self.is_cancelled or not code.declares
+        self.is_cancelled &= not code.has_schedule
         if code.declares:
-            worker.presence = Presence(self.client.core, worker, [definition], worker.plans)
+            worker.presence = Presence(self.client.core, worker, [definition])
             self.renew(worker)
-        elif code.minute is not None:
+        elif code.has_schedule:
             self.plan_as_before(code)
 
     def note(self) -> None:
@@ -147,8 +160,13 @@ class Deployment:
         self.tell(f"run for {at_ms // 1000 % 86_400}")
         self.runs.append(at_ms)
 
+    def note_outdated(self, worker: Worker) -> None:
+        """A worker that has missed a change may leave one run with `every` at an earlier time."""
+        plan, code = worker.definition.plan, self.deciding()
+        self.may_be_early |= not plan or not code or plan.declared.every_ms != code.every_ms
+
     def plan_as_before(self, code: Code) -> None:
-        at_ms = code.after_ms(self.now_ms)
+        at_ms = self.now_ms if code.every_ms else code.after_ms(self.now_ms)
         call, after = json.dumps({"function": "report", "at": at_ms}), (at_ms - self.now_ms) / 1000
         view = self.view()
         if view is None:
@@ -182,16 +200,18 @@ class Deployment:
                 return
 
     def work(self) -> None:
-        able = [one for one in self.workers if one.code.minute is not None]
+        able = [one for one in self.workers if one.code.has_schedule]
         worker = self.random.choice(able if able and self.wrong >= _WRONG_MAX else self.workers)
         self.wrong = 0 if worker in able else self.wrong + 1
+        self.may_be_early = False
+        self.note_outdated(worker)
         with self.client.acquire("report", wait=30) as session:
-            if not worker.code.declares and worker.code.minute is None:
+            if not worker.code.declares and not worker.code.has_schedule:
                 self.tell("0.6.0 removes the schedule")
                 session.remove()
                 return
             world = world_of(session, worker, self)  # type: ignore[arg-type]
-            attempt = Attempt(worker.definition, world, ThreadActivation, worker.plans)
+            attempt = Attempt(worker.definition, world, ThreadActivation)
             verdict = run(attempt.work())
             if isinstance(verdict, ritornello.Remove) and self.deciding():
                 raise Wrong("a worker has ended a schedule that a live worker declares")
@@ -203,7 +223,7 @@ class Deployment:
 
     def deciding(self) -> Code | None:
         live = self.workers + [o for o in self.dead if o.renewed_ms + _EXPIRES_MS > self.now_ms]
-        codes = [one.code for one in live if one.code.declares and one.code.minute is not None]
+        codes = [one.code for one in live if one.code.declares and one.code.has_schedule]
         return max(codes, key=lambda one: one.version, default=None)
 
     def renew(self, worker: Worker) -> None:
@@ -212,14 +232,18 @@ class Deployment:
         assert worker.presence.renew().result()
         worker.renewed_ms = self.now_ms
         code = self.deciding()
-        if worker.code.minute is None or code is None:
+        if not worker.code.has_schedule or code is None:
             return
         view = self.view()
         if (view is None) != self.is_cancelled:
             raise Wrong("the schedule is lost" if view is None else "a cancelled schedule is back")
-        if view is not None and view.json()[0]["at"] > code.after_ms(self.now_ms):
+        at_ms = 0 if view is None else view.json()[0]["at"]
+        if at_ms > code.after_ms(self.now_ms):
             raise Wrong("the schedule misses its next time")
-        if view is not None and self.now_ms < view.json()[0]["at"] < code.after_ms(self.now_ms):
+        first_ms = code.after_ms(self.now_ms)
+        if code.every_ms is not None:
+            first_ms = 0 if self.may_be_early or not self.runs else code.after_ms(self.runs[-1])
+        if self.now_ms < at_ms < first_ms:
             raise Wrong("the schedule has an old time")
 
     def check_times(self, begun_ms: int) -> None:
@@ -228,10 +252,15 @@ class Deployment:
         if code is None or self.is_cancelled or code not in [one.code for one in self.workers]:
             return
         first_ms, last_ms = begun_ms + _EXPIRES_MS + _RENEW_MS, self.now_ms - 2 * _RENEW_MS
-        wanted = [*range(code.after_ms(first_ms), last_ms, _PERIOD_MS)]
         found = [one for one in self.runs if first_ms < one < last_ms]
-        if found != wanted:
-            raise Wrong(f"runs were for {found}, not for {wanted}")
+        if code.every_ms is None:
+            wanted = [*range(code.after_ms(first_ms), last_ms, _PERIOD_MS)]
+            if found != wanted:
+                raise Wrong(f"runs were for {found}, not for {wanted}")
+        else:
+            gap_ms = max(b - a for a, b in pairwise([first_ms, *found, last_ms]))
+            if gap_ms > code.every_ms + _MINUTE_MS:
+                raise Wrong(f"runs were for {found}, with a gap")
 
 
 def play(seed: int) -> Deployment:
