@@ -12,7 +12,7 @@ import textwrap
 import tokenize
 from collections.abc import Iterable, Iterator
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 
@@ -159,7 +159,9 @@ def _class(where: Source, found: ast.ClassDef) -> Thing:
     for place, one, filled in _lineage(where, found):
         # The class comes first, so its own members win over inherited ones.
         for member in _members(place, _Filled(filled).visit(deepcopy(one))):
-            members.setdefault(member.name, member)
+            own = members.setdefault(member.name, member)
+            if not own.doc and own.shown[0].startswith("def "):  # as `help` does
+                members[own.name] = replace(own, doc=member.doc)
     init = members.pop("__init__", Member("__init__", (), ""))
     doc = _doc(found)
     shown = [_headline(found)]
@@ -262,6 +264,8 @@ def _statements(found: ast.ClassDef) -> Iterator[ast.stmt]:
                 for method in twin.body if isinstance(twin, ast.ClassDef) else ():
                     if isinstance(method, Function) and method.name == name:
                         yield _blocking(method)
+            case ast.If(test=ast.Name(id="TYPE_CHECKING")):
+                yield from one.body
             case _:
                 yield one
 
@@ -348,8 +352,27 @@ def _words(where: Source, found: ast.arguments) -> Iterator[str]:
         yield "*"
     for one, default in zip(found.kwonlyargs, found.kw_defaults, strict=True):
         yield word(one, default)
-    if found.kwarg is not None:
+    if found.kwarg is not None and _type(found.kwarg.annotation) == "Unpack[FunctionOptions]":
+        yield "*"
+        yield from _function_options()
+    elif found.kwarg is not None:
         yield f"**{word(found.kwarg, None)}"
+
+
+def _function_options() -> Iterator[str]:
+    """The options of `App.function`, with the defaults that `Definition` has for them."""
+    _, options = _definition("ritornello.functions.options", "FunctionOptions")
+    where, definition = _definition("ritornello.functions.definition", "Definition")
+    init = next(one for one in ast.walk(definition) if isinstance(one, ast.arguments))
+    types = {
+        _text(one.target): one.annotation
+        for one in ast.walk(options)
+        if isinstance(one, ast.AnnAssign)
+    }
+    if types.keys() != {one.arg for one in init.kwonlyargs}:
+        raise LookupError("FunctionOptions and Definition must have the same options")
+    for one, default in zip(init.kwonlyargs, init.kw_defaults, strict=True):
+        yield f"{one.arg}: {_type(types[one.arg])} = {default and _value(where, default)}"
 
 
 def _wrapped(head: str, words: Iterable[str], tail: str = "") -> str:

@@ -13,6 +13,7 @@ they are done:
 `ritornello.sync` has the same classes for programs without an event loop.
 """
 
+from ritornello import sync as sync  # every app has the view `app.sync`
 from ritornello.client import Client, Txn
 from ritornello.core.core import Token
 from ritornello.errors import Outcome, RitornelloError

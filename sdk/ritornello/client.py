@@ -38,7 +38,7 @@ from ritornello.errors import (
     WrongPhase,
 )
 from ritornello.fields import Data, Fields, OnConflict, Seconds, Target, Theme
-from ritornello.front import Front, LoopFront
+from ritornello.front import Front, LoopFront, ThreadFront
 from ritornello.held import HeldSession
 from ritornello.limits import Options
 from ritornello.models import (
@@ -63,7 +63,6 @@ from ritornello.models import (
 )
 from ritornello.session import Opening, Session
 
-F = TypeVar("F", bound=Front)
 S = TypeVar("S", bound=HeldSession)
 T = TypeVar("T")
 
@@ -79,12 +78,13 @@ def token_in(text: str, place: str) -> str:
     return text
 
 
-class ClientBase(Generic[F, S]):
+class ClientBase(Generic[S]):
     """The base of both clients, with and without asyncio."""
 
-    _front: F | None = None  # set at first use
+    _blocks = False  # whether its coroutines block their thread, and need no event loop
+    _front: Front | None = None  # set at first use
     _is_entered = False
-    _owner: "ClientBase[Any, Any] | None" = None  # the client whose core this one uses
+    _owner: "ClientBase[Any] | None" = None  # the client whose core this one uses
 
     def __init__(
         self,
@@ -112,10 +112,15 @@ class ClientBase(Generic[F, S]):
         self._calls = Calls(options)
 
     @classmethod
-    def beside(cls, owner: "ClientBase[Any, Any]") -> Self:
-        """A client of this style that uses the connections of another one. Not for users."""
+    def beside(cls, owner: "ClientBase[Any]", *, blocks: bool = False) -> Self:
+        """A client of this style that uses the connections of another one. Not for users.
+
+        With `blocks`, the coroutines of the asyncio class block their thread: see `front.run`. So
+        the same code serves callers without an event loop. Such a client cannot hold sessions.
+        """
         made = cls(owner._urls)  # noqa: SLF001
-        made._owner, made._calls = owner, owner._calls  # noqa: SLF001
+        made._owner, made._calls = owner._owner or owner, owner._calls  # noqa: SLF001
+        made._blocks |= blocks
         return made
 
     @property
@@ -126,7 +131,8 @@ class ClientBase(Generic[F, S]):
     @property
     def node(self) -> str:
         """The current or last node; empty before the first connection."""
-        return "" if self._front is None else self._front.core.node
+        core = self._used_core
+        return "" if core is None else core.node
 
     @property
     def core(self) -> Core:
@@ -134,12 +140,12 @@ class ClientBase(Generic[F, S]):
         return self.front.core
 
     @property
-    def front(self) -> F:
+    def front(self) -> Front:
         """Passes requests to the core. Opened at first use, and after a fork. Not for users."""
         front = self._front
         return self._open() if front is None or front.core.is_in_parent else front
 
-    def _open(self) -> F:
+    def _open(self) -> Front:
         with process.opening:
             front = self._front
             if front is None or (front.core.is_in_parent and not front.core.is_closed):
@@ -153,8 +159,13 @@ class ClientBase(Generic[F, S]):
             return front
 
     @property
+    def _used_core(self) -> Core | None:
+        front = (self._owner or self)._front  # noqa: SLF001
+        return None if front is None else front.core
+
+    @property
     def _open_core(self) -> Core | None:
-        core = None if self._front is None else self._front.core
+        core = self._used_core
         return core if core is not None and core.is_open else None
 
     def _enter(self) -> Self:
@@ -163,8 +174,8 @@ class ClientBase(Generic[F, S]):
         self._is_entered = True
         return self
 
-    def _front_to(self, core: Core) -> F:
-        raise NotImplementedError
+    def _front_to(self, core: Core) -> Front:
+        return ThreadFront(core) if self._blocks else LoopFront(core)
 
     def _session(self, held: Held, view: SessionView) -> S:
         raise NotImplementedError
@@ -274,7 +285,7 @@ def _settle(future: Future[Message | RitornelloError], answer: Message | Ritorne
         future.set_result(answer)
 
 
-class Client(ClientBase[LoopFront, Session]):
+class Client(ClientBase[Session]):
     """A connection to the cluster.
 
     The client connects at the first call. It closes at the end of an `async with` block, or else at
@@ -743,9 +754,6 @@ class Client(ClientBase[LoopFront, Session]):
         node anyway.
         """
         await self._rest(rest.remove_member(node_id, force=force), MemberList, timeout)
-
-    def _front_to(self, core: Core) -> LoopFront:
-        return LoopFront(core)
 
     def _session(self, held: Held, view: SessionView) -> Session:
         return Session(self.front, held, view)

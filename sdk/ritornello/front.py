@@ -1,10 +1,12 @@
-"""Passes requests from the user's event loop to the core's thread, and the answers back."""
+"""Passes requests from an event loop or a thread to the core's thread, and the answers back."""
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from typing import Protocol, TypeVar
+from queue import Empty, SimpleQueue
+from typing import Any, Protocol, TypeVar
 
 from ritornello.core.core import Core
 from ritornello.core.frames import Message
@@ -13,6 +15,10 @@ from ritornello.core.requests import Held, Home, Request
 from ritornello.errors import LeaseLost, RitornelloError
 
 T = TypeVar("T")
+
+# Maximum duration of one wait for a lock. CPython can miss an interrupt at the beginning of a wait,
+# and then handles it only at the end.
+LOOK_S = 0.5
 
 _Answer = tuple[asyncio.Future[Message], Request, Message | RitornelloError]
 
@@ -106,3 +112,63 @@ class LoopFront:
 
         held.watch(lost)
         return lost
+
+
+class ThreadFront:
+    """Connects threads with the core. The coroutines block the thread, and use no event loop."""
+
+    def __init__(self, core: Core) -> None:
+        self.core = core
+
+    async def ask(self, request: Request, home: Home | None = None) -> Message:
+        """Send a request, and return the answer. Raises `RitornelloError`."""
+        answer: SimpleQueue[Message | RitornelloError] = SimpleQueue()
+        request.done = answer.put
+        try:
+            self.core.ask(request, home)
+            try:
+                found = answer.get(timeout=LOOK_S)
+            except Empty:
+                self.core.wake()  # this may be a signal handler, inside another request
+                found = _get(answer)
+        except BaseException:
+            self.core.cancel(request, home)
+            self.core.give_back_all(request)
+            raise
+        if isinstance(found, Message):
+            return found
+        raise found
+
+    async def wait(self, future: Future[T]) -> T:
+        """Wait for a future of the core's thread, and cancel it after an interrupt."""
+        try:
+            while True:
+                try:
+                    return future.result(LOOK_S)
+                except TimeoutError:
+                    # The future has failed with a TimeoutError, or has finished just now.
+                    if future.done():
+                        return future.result()
+        except BaseException:
+            future.cancel()
+            raise
+
+
+def _get(answer: SimpleQueue[T]) -> T:
+    """Wait for a slow answer. Only the main thread wakes up in between, to handle interrupts."""
+    while threading.current_thread() is threading.main_thread():
+        with contextlib.suppress(Empty):
+            return answer.get(timeout=LOOK_S)
+    return answer.get()
+
+
+def run(call: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that blocks the thread instead of waiting for an event loop."""
+    try:
+        call.send(None)
+    except StopIteration as done:
+        found: T = done.value
+        return found
+    raise RuntimeError(
+        "a blocking call would have to wait for this thread's event loop: use `.aio` with `await`"
+    )

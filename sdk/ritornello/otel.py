@@ -30,8 +30,8 @@ from opentelemetry.baggage.propagation import W3CBaggagePropagator
 from opentelemetry.context import Context, attach, detach
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from ritornello.functions.current import CurrentRun
 from ritornello.functions.execution.activation import doing
+from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks
 from ritornello.held import HeldSession
 from ritornello.models import Trace

@@ -16,8 +16,8 @@ from typing import Any
 import sentry_sdk
 
 from ritornello import logs
-from ritornello.functions.current import CurrentRun
 from ritornello.functions.execution.attempt import Attempt
+from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks
 from ritornello.tracebacks import causes_of
 

@@ -9,7 +9,7 @@ from ritornello import fields as say
 from ritornello.core.requests import Held
 from ritornello.errors import LeaseLost
 from ritornello.fields import Data, Seconds, StoreCause
-from ritornello.front import LoopFront
+from ritornello.front import Front, LoopFront
 from ritornello.held import HeldSession
 from ritornello.lazy import LazyBase
 from ritornello.models import SessionView, Stored
@@ -38,9 +38,10 @@ class Session(HeldSession):
         SystemExit,
     )
 
-    def __init__(self, front: LoopFront, held: Held, view: SessionView) -> None:
+    def __init__(self, front: Front, held: Held, view: SessionView) -> None:
         """Not for users: a `Client` or a `Worker` makes it."""
         super().__init__(front, held, view)
+        assert isinstance(front, LoopFront)  # noqa: S101 - for mypy
         self._watch = front.watch
         self._task: asyncio.Task[Any] | None = None
         self._cancelling = 0  # `task.cancelling()` when the `with` block began

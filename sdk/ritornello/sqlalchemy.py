@@ -32,7 +32,7 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from ritornello.functions.base import AppBase
 from ritornello.functions.calling.starter import Startable
-from ritornello.functions.current import CurrentRun
+from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone
 from ritornello.outbox.courier import Courier
 from ritornello.outbox.rows import NAME, TABLE, Row, check_place, row_of

@@ -9,12 +9,13 @@ import click
 import msgspec
 from msgspec import Raw
 
+from ritornello import Client, sync
 from ritornello.cli import output
 from ritornello.cli.calling import with_client
 from ritornello.errors import RequestError, RitornelloError, RunNotFound, SessionNotFound
 from ritornello.fields import theme_of
+from ritornello.front import run
 from ritornello.functions.calling.routes import Routes
-from ritornello.sync.front import run
 
 _TOO_OLD = "the server is too old for this command: upgrade it to a release after 0.6.0"
 _NO_RUN = "no such run (a run's result is kept for the `keep` of its function, a day by default)"
@@ -25,9 +26,9 @@ def with_routes(call: Callable[..., Any]) -> Callable[..., Any]:
 
     @with_client
     @wraps(call)
-    def called(client: Any, /, **arguments: Any) -> Any:  # noqa: ANN401 - click's
+    def called(client: sync.Client, /, **arguments: Any) -> Any:  # noqa: ANN401 - click's
         try:
-            return call(Routes(client, tell), **arguments)
+            return call(Routes(Client.beside(client, blocks=True), tell), **arguments)
         except RequestError as error:
             if error.code != "not_found":
                 raise

@@ -16,7 +16,7 @@ from django.db import Error, close_old_connections, connections, reset_queries
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from ritornello.django import sharing
-from ritornello.functions.current import CurrentRun
+from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone
 from ritornello.verdicts import Park
 

@@ -6,7 +6,7 @@ from ritornello.functions.calling.lists import RunFilter, RunSummary
 from ritornello.functions.calling.run import Run
 from ritornello.functions.calling.starter import Starter
 from ritornello.functions.core.interruptions import Cancelled, Later
-from ritornello.functions.current import CurrentRun, current_run, step_key
+from ritornello.functions.execution.current import CurrentRun, current_run, step_key
 from ritornello.functions.hooks import Hooks
 from ritornello.functions.messages import Message
 from ritornello.functions.steps import Step

@@ -1,39 +1,39 @@
 """Apps and workers of durable functions, with an event loop."""
 
 import asyncio
-import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from datetime import UTC, datetime
 from functools import partial
 from random import random
-from typing import Any, Literal, ParamSpec, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 from uuid import UUID, uuid4
 
 from ritornello.client import Client
 from ritornello.core.requests import Slot
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
-from ritornello.functions.base import AppBase, WorkerShell
+from ritornello.functions.base import AppBase
 from ritornello.functions.calling.function import Function
 from ritornello.functions.calling.lists import RunFilter, RunSummary, list_runs
 from ritornello.functions.calling.results import Ends, results_of
 from ritornello.functions.calling.routes import Routes
 from ritornello.functions.calling.run import Run, as_step, check_name, step_for
 from ritornello.functions.core.interruptions import Cancelled
-from ritornello.functions.current import step_key
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution import asking, operations
 from ritornello.functions.execution.activation import Activation, current, doing
 from ritornello.functions.execution.attempt import Attempt
+from ritornello.functions.execution.current import step_key
 from ritornello.functions.execution.elsewhere import check_thread, refuse_elsewhere
 from ritornello.functions.execution.loop import WatchedLoop
 from ritornello.functions.execution.tasks import TaskActivation
 from ritornello.functions.messages import receive
+from ritornello.functions.options import FunctionOptions
 from ritornello.functions.steps import Step
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.encoding import encode
-from ritornello.functions.values.final import Final
 from ritornello.functions.values.readers import write
+from ritornello.functions.working.shell import WorkerShell
 from ritornello.functions.world.large import Cleaned
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerOptions
@@ -67,77 +67,18 @@ class App(AppBase):
     """
 
     is_async = True  # Not for users
-    _client_kind = Client
 
-    @overload
-    def function(self, call: Callable[P, Coroutine[Any, Any, R]], /) -> Function[P, R]: ...
+    if TYPE_CHECKING:  # only the types differ between the styles
 
-    @overload
-    def function(
-        self,
-        /,
-        *,
-        name: str | None = None,
-        attempts: int = 20,
-        keep: Seconds = "1d",
-        every: Seconds | None = None,
-        cron: str | None = None,
-        zone: str | None = None,
-        missed: Literal["once", "skip"] = "once",
-        final: Final = (),
-        keep_steps: bool = False,
-        pause: Seconds | None = None,
-        pause_max: Seconds | None = None,
-        timeout: Seconds | None = None,
-        max_active: int | None = None,
-        max_active_per_group: int | None = None,
-        max_starts_per_minute: int | None = None,
-        undo: bool = False,
-        cancel_children: bool = False,
-        deadline: Seconds | None = None,
-        in_order: bool = False,
-        give_way: bool = False,
-        history: Literal["summary", "keep", "full"] = "keep",
-    ) -> Callable[[Callable[P, Coroutine[Any, Any, R]]], Function[P, R]]: ...
+        @overload  # type: ignore[override]
+        def function(self, call: Callable[P, Coroutine[Any, Any, R]], /) -> Function[P, R]: ...
 
-    def function(self, call: Callable[..., Any] | None = None, /, **how: Any) -> Any:
-        """Decorator: make an `async def` a durable function.
+        @overload
+        def function(
+            self, /, **options: Unpack[FunctionOptions]
+        ) -> Callable[[Callable[P, Coroutine[Any, Any, R]]], Function[P, R]]: ...
 
-        `name` is the theme of the function's runs, by default the function's name. A failed run is
-        retried after a `pause` of 10 seconds, which doubles each time, up to `pause_max`, an hour.
-        After `attempts` failures in a row, the run is parked. An attempt fails if it stays on its
-        worker for longer than `timeout`. `keep` is how long the result and the key of a run are
-        kept. With `keep_steps`, the run's steps are kept too, for `Run.steps`.
-
-        `max_active`, `max_active_per_group` and `max_starts_per_minute` limit the runs over all
-        workers. A worker brings these limits and the pauses to the cluster when it starts. What an
-        operator sets by hand wins.
-
-        With `every` (`"10m"`) or `cron` (`"0 6 * * mon-fri"`), the function also runs on a
-        schedule, one run at a time. `zone` is the time zone of `cron`, by default UTC. If runs were
-        missed because there was no worker, `missed="once"` makes up for them with a single run, and
-        `"skip"` drops them. With `give_way`, a failing run is retried only until the next time.
-
-        The cluster's history has a summary of each run that has ended. It keeps the arguments,
-        steps and result for `keep`. `history="summary"` leaves out these details.
-        `"full"` keeps them as long as the summary.
-
-        `final` names the types of errors that retries cannot fix. If a step raises such an error,
-        the function can catch it and continue. If the function itself raises such an error, the run
-        is parked at once. With `undo`, the function gets `Cancelled` if its run is cancelled.
-        `cancel_children` does the same, and first cancels the runs that the run has started.
-
-        A run that has not ended by its `deadline` gets `Cancelled`, and is then parked. With
-        `in_order`, the runs of each `group` go one at a time, in the order of their starts. Such a
-        run is removed after its deadline, because it would block its group if it were parked.
-        """
-
-        def define(call: Callable[..., Any]) -> Function[..., Any]:
-            if not inspect.iscoroutinefunction(call):
-                raise TypeError("write the function as `async def`, or use @app.sync.function")
-            return Function(self, self._define(call, **how))
-
-        return define if call is None else define(call)
+        def function(self, *args: Any, **kwargs: Any) -> Any: ...
 
     step = Step()  # `await app.step(charge, order)`
 
@@ -198,7 +139,7 @@ class App(AppBase):
 
         if task is None:
             return publish()
-        step = step_for(task, task.activation.definition.app, "app.publish", publish, (name,))
+        step = step_for(task, task.activation.definition.access, "app.publish", publish, (name,))
         return task.activation.awaitable(operations.do(step), "app.publish")
 
     def now(self) -> Coroutine[Any, Any, datetime]:
@@ -208,7 +149,9 @@ class App(AppBase):
         test, it is always the time of the test's clock.
         """
         if current.get() is None and doing.get() is None:
-            return _recorded("app.now", partial(_own_time, self.definitions))
+            return _recorded(
+                "app.now", lambda: datetime.fromtimestamp(self.parts.now_ms / 1000, UTC)
+            )
         return _recorded("app.now", _cluster_time)
 
     def uuid(self) -> Coroutine[Any, Any, UUID]:
@@ -244,7 +187,7 @@ class App(AppBase):
         The `result` method of a yielded run returns or raises at once. Raises `DeadlineExceeded` if
         not all runs end within `timeout`.
         """
-        ends = Ends(self, runs, timeout)
+        ends = Ends(self.parts, runs, timeout)
         while (found := await ends.next()) is not None:
             yield found
 
@@ -257,7 +200,7 @@ class App(AppBase):
         gone. Raises `DeadlineExceeded` if not all runs end within `timeout`. In a function, this
         needs one record for each 1,000 runs, so use it for large fan-outs.
         """
-        task, results = current.get(), results_of(self, [*runs], timeout)
+        task, results = current.get(), results_of(self.parts, [*runs], timeout)
         return results if task is None else task.activation.awaitable(results, "app.results")
 
     async def runs(
@@ -271,7 +214,7 @@ class App(AppBase):
         Without a `function`, these are the runs of all functions in the cluster. `RunFilter` has
         the filters. If the history lacks a part of the time, a warning is logged.
         """
-        async for one in list_runs(Routes(await self.opened()), function, filters):
+        async for one in list_runs(Routes(self._access.client), function, filters):
             yield one
 
     async def clean_large_values(self, keep: Seconds = "7d") -> Cleaned:
@@ -280,8 +223,10 @@ class App(AppBase):
         The first call that finds a value unused only sets it aside. A call after the time in `keep`
         deletes it. So choose a time that is longer than you keep backups of the cluster.
         """
-        keep_s, client = duration_of(keep, "keep"), await self.opened()
-        found = [await self.large_of(one).clean(client, keep_s) for one in self.definitions]
+        keep_s, client = duration_of(keep, "keep"), self._access.client
+        found = [
+            await self._access.large_of(one.name).clean(client, keep_s) for one in self.definitions
+        ]
         return Cleaned(*map(sum, zip(Cleaned(0, 0, 0), *found, strict=True)))
 
     def worker(
@@ -291,10 +236,11 @@ class App(AppBase):
 
         It runs `async def` functions on the caller's event loop, and `def` functions in threads.
         """
-        return FunctionWorker(self, concurrency, options)
+        return FunctionWorker(self, self.parts, concurrency, options)
 
-    async def _blocking(self, call: Callable[[], Any]) -> Any:  # noqa: ANN401 - of any function
-        return await asyncio.to_thread(call)
+    async def opened(self) -> Client:
+        """Return the app's client, which connects and closes by itself. Not for users."""
+        return self._access.client
 
     async def _pause(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
@@ -321,13 +267,6 @@ def _cluster_time() -> datetime:
     return datetime.fromtimestamp(work.activation.world.now_ms / 1000, UTC)
 
 
-def _own_time(definitions: list[Definition]) -> datetime:
-    """The time outside of a run. Only the app's functions know the clock of a test."""
-    if not definitions:
-        return datetime.now(UTC)
-    return datetime.fromtimestamp(definitions[0].now_ms / 1000, UTC)
-
-
 async def _ask(
     app: App, activation: Activation, text: str, choices: list[str], timeout: Seconds | None
 ) -> str | None:
@@ -340,7 +279,7 @@ async def _ask(
         return await asking.post(activation, step_key(), text, choices, until_ms)
 
     while True:
-        asked = await as_step(activation.definition.app, questions.ASK, post, (text, *choices))
+        asked = await as_step(activation.definition.access, questions.ASK, post, (text, *choices))
         number, until_ms = asked["question"], asked["until"]
         choice = await _choice(app, activation, number, until_ms)
         if choice is None or choice in choices:  # earlier servers let clients send any answer
@@ -356,7 +295,7 @@ async def _choice(
         if answer is not None:
             return questions.choice_in(answer)
         close = partial(asking.close, activation, number)
-        return await as_step(activation.definition.app, questions.CLOSE, close, (number,))
+        return await as_step(activation.definition.access, questions.CLOSE, close, (number,))
     except (asyncio.CancelledError, Cancelled):
         if activation.is_open and activation.order.failure is None:
             activation.questions.discard(number)
@@ -372,15 +311,13 @@ class FunctionWorker(WorkerShell[App]):
         With `handle_signals`, SIGTERM, SIGINT and SIGBREAK (on Windows) stop the worker. This works
         only in the main thread.
         """
-        client = await self._app.opened()
-        definitions = self._app.definitions
+        definitions = self._parts.definitions
         if all(one.is_async for one in definitions):
+            client = self._parts.aio.client
             worker = Worker(client, concurrency=self._concurrency, options=self._options)
             add_handlers(worker, definitions)
         else:
-            from ritornello.sync.app import mixed_worker  # noqa: PLC0415 - it imports this module
-
-            worker = mixed_worker(client, definitions, self._concurrency, self._options)
+            worker = self._app.sync.worker(self._concurrency, self._options).mixed()
         await self._work(worker, handle_signals=handle_signals)
 
 
@@ -395,7 +332,7 @@ def _handle(definition: Definition, worker: Worker) -> Handle:
     async def handle(session: Session) -> Verdict | None:
         # The next run can begin while the cluster stores the result of this one.
         session.core_held.slot = Slot.AT_VERDICT
-        world = world_of(session, worker, definition.newest.rehearsal)
+        world = world_of(session, worker, definition.access.backend.rehearsal)
         return await Attempt(definition, world, TaskActivation).work()
 
     return handle

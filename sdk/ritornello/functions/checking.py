@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, NoReturn
 
+from ritornello.front import run
 from ritornello.functions.core.ending import Outcome
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.core.waits import Asleep, Pace, Wait
@@ -29,7 +30,6 @@ from ritornello.functions.values.final import summary_of
 from ritornello.functions.world.interface import Interrupted, World
 from ritornello.models import SessionView
 from ritornello.runs.records import Record
-from ritornello.sync.front import run
 from ritornello.verdicts import Store, Verdict
 
 _LIMIT_S = 3.0  # time limit for the code between the steps of a run

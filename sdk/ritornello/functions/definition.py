@@ -1,19 +1,20 @@
 """Definitions of functions: their options, and how to encode their calls."""
 
 import inspect
-import time
 from collections.abc import Callable
 from functools import cached_property
 from typing import Any, Literal, get_args
 
 from ritornello.errors import InvalidMessage, StepFailed
 from ritornello.fields import Seconds
+from ritornello.functions.hooks import Hooks
+from ritornello.functions.options import defaults_of
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.values.encoding import decode, encode, types_of
 from ritornello.functions.values.final import Final, checked
+from ritornello.functions.world.access import Access
 from ritornello.functions.world.kept_steps import theme_of_steps
 from ritornello.functions.world.large import LargeValues
-from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.names import theme_number
 from ritornello.origins import Origin
 from ritornello.runs.records import Call
@@ -30,20 +31,35 @@ class Definition:
     def __init__(
         self,
         call: Callable[..., Any],
-        name: str | None,
-        attempts: int,
-        keep: Seconds,
-        schedule: Schedule | None,
-        final: Final,
+        access: Access,
+        hooks: list[Hooks],
         *,
+        name: str | None = None,
+        attempts: int = 20,
+        keep: Seconds = "1d",
+        every: Seconds | None = None,
+        cron: str | None = None,
+        zone: str | None = None,
+        missed: Literal["once", "skip"] = "once",
+        final: Final = (),
         keep_steps: bool = False,
-        defaults: dict[str, int] | None = None,
+        pause: Seconds | None = None,
+        pause_max: Seconds | None = None,
         timeout: Seconds | None = None,
+        max_active: int | None = None,
+        max_active_per_group: int | None = None,
+        max_starts_per_minute: int | None = None,
         undo: bool = False,
         cancel_children: bool = False,
         deadline: Seconds | None = None,
+        in_order: bool = False,
+        give_way: bool = False,
         history: History = "keep",
     ) -> None:
+        """`access` has the style of the function. `hooks` is the app's own list."""
+        schedule = None
+        if (every, cron, zone, missed) != (None, None, None, "once") or give_way:
+            schedule = Schedule(every, cron, zone, missed, give_way=give_way)
         found = name or getattr(call, "__name__", "")
         try:
             self.theme = theme_number(found)
@@ -60,7 +76,14 @@ class Definition:
         self.schedule = schedule
         self.is_scheduled = False  # whether the cluster says that a live worker has a schedule
         self.plan: Schedule | None = None  # the deciding schedule, if it can be computed here
-        self.defaults = defaults or {}  # of the theme's policy
+        self.defaults = defaults_of(
+            pause,
+            pause_max,
+            in_order=in_order,
+            max_active=max_active,
+            max_active_per_group=max_active_per_group,
+            max_starts_per_minute=max_starts_per_minute,
+        )
         self.timeout_s = None if timeout is None else duration_of(timeout, "timeout")
         if self.timeout_s == 0:
             raise ValueError("timeout is 0, so no attempt could succeed")
@@ -82,10 +105,8 @@ class Definition:
         self.keeps_steps = keep_steps
         if keep_steps:
             theme_of_steps(found)
-        self.app: Any = None  # in the function's style; set by the app
-        self.large: LargeValues  # also set by the app
-        self.hooks: list[Any] = []  # the app's own list of `Hooks`
-        self.rehearsal: Rehearsal | None = None  # set while a test runs the function
+        self.access = access
+        self.hooks = hooks
         self.has_warned = False  # whether the log already says that no worker takes its runs
         self.origin = Origin(call)
         self.successor: Definition | None = None  # a newer definition of the function
@@ -116,7 +137,6 @@ class Definition:
                 f"{self.name} cannot change between `def` and `async def` while a worker runs it: "
                 "stop the worker first"
             )
-        self.rehearsal = before.rehearsal
         before.successor = self
 
     @property
@@ -126,6 +146,11 @@ class Definition:
         while found.successor is not None:
             found = found.successor
         return found
+
+    @property
+    def large(self) -> LargeValues:
+        """The large values of the function, for its own runs."""
+        return self.access.large_of(self.name)
 
     @property
     def missing(self) -> str:
@@ -139,7 +164,7 @@ class Definition:
     @property
     def now_ms(self) -> int:
         """The wall clock of this machine, or the clock of a test."""
-        return round(time.time() * 1000) if self.rehearsal is None else self.rehearsal.now_ms
+        return self.access.backend.now_ms
 
     @property
     def result_type(self) -> Any:  # noqa: ANN401 - any type

@@ -12,7 +12,7 @@ from ritornello.functions.core.interruptions import Later, found_in
 from ritornello.verdicts import Park
 
 if TYPE_CHECKING:
-    from ritornello.functions.current import CurrentRun
+    from ritornello.functions.execution.current import CurrentRun
 
 CONTEXT_BYTES = 16_384
 

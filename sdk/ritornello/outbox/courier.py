@@ -43,7 +43,7 @@ class Courier(Hooks):
     @property
     def is_test(self) -> bool:
         """Whether the test kit runs the app. Then use `relay_now`, so that tests need not wait."""
-        return any(one.rehearsal for one in self._app.definitions)
+        return self._app.parts.rehearsal is not None
 
     def relay_now(self, table: Table) -> None:
         """Relay in the caller's thread. The commit is over, so errors are only logged."""

@@ -31,6 +31,7 @@ from ritornello.errors import (
     TxnAborted,
 )
 from ritornello.fields import Fields
+from ritornello.front import run
 from ritornello.functions.base import AppBase
 from ritornello.functions.world.large import LARGE_BYTES
 from ritornello.models import SessionView
@@ -38,7 +39,6 @@ from ritornello.names import OUTBOX_THEME
 from ritornello.outbox.rows import TABLE, Row, Table, name_row, start_in, wall_ms
 from ritornello.runs.records import Call
 from ritornello.sync import Client
-from ritornello.sync.front import run
 
 _PAGE_ROWS = 100
 _PAGE_BYTES = 1 << 20
@@ -133,7 +133,7 @@ class Relay:
         start = start_in(row.start)
         chunk = bytes(start.call)
         if len(chunk) > LARGE_BYTES:
-            large = self._app.sync.large_of(definition)
+            large = self._app.parts.sync.large_of(definition.name)
             chunk = run(large.chunk_of(msgspec.json.decode(chunk, type=Call)))
         return say.new(
             definition.theme,

@@ -104,8 +104,10 @@ def row_of(
             f"{_CHUNK_BYTES:,}: {ADVICE}"
         )
     due_ms = definition.now_ms + round(start.after_s * 1000) if start.after_s else None
+    current_trace = app.parts.options.trace
+    trace = None if current_trace is None else current_trace()
     written = Start(
-        _FORMAT, msgspec.Raw(call), start.key, due_ms, start.priority, start.group, app.trace()
+        _FORMAT, msgspec.Raw(call), start.key, due_ms, start.priority, start.group, trace
     )
     lane = uid = uuid4().hex
     if definition.defaults.get("in_order"):

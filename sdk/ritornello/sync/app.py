@@ -1,27 +1,27 @@
 """Apps and workers of durable functions, without an event loop."""
 
 import asyncio
-import inspect
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Literal, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 
 from ritornello import functions as waiting
-from ritornello.client import Client as LoopClient
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
+from ritornello.front import run
 from ritornello.functions.app import add_handlers
-from ritornello.functions.base import AppBase, WorkerShell
+from ritornello.functions.base import AppBase
 from ritornello.functions.calling.results import Ends, results_of
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.execution.threads import ThreadActivation
-from ritornello.functions.values.final import Final
+from ritornello.functions.options import FunctionOptions
+from ritornello.functions.working.shell import WorkerShell
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerBase, WorkerOptions
 from ritornello.sync.client import Client
-from ritornello.sync.front import blocking, iterating, run
+from ritornello.sync.front import blocking, iterating
 from ritornello.sync.functions import Function, Run
 from ritornello.sync.mixed import MixedWorker
 from ritornello.sync.session import Session
@@ -56,77 +56,18 @@ class App(AppBase):
     """
 
     is_async = False  # Not for users
-    _client_kind = Client
 
-    @overload
-    def function(self, call: Callable[P, R], /) -> Function[P, R]: ...
+    if TYPE_CHECKING:  # only the types differ between the styles
 
-    @overload
-    def function(
-        self,
-        /,
-        *,
-        name: str | None = None,
-        attempts: int = 20,
-        keep: Seconds = "1d",
-        every: Seconds | None = None,
-        cron: str | None = None,
-        zone: str | None = None,
-        missed: Literal["once", "skip"] = "once",
-        final: Final = (),
-        keep_steps: bool = False,
-        pause: Seconds | None = None,
-        pause_max: Seconds | None = None,
-        timeout: Seconds | None = None,
-        max_active: int | None = None,
-        max_active_per_group: int | None = None,
-        max_starts_per_minute: int | None = None,
-        undo: bool = False,
-        cancel_children: bool = False,
-        deadline: Seconds | None = None,
-        in_order: bool = False,
-        give_way: bool = False,
-        history: Literal["summary", "keep", "full"] = "keep",
-    ) -> Callable[[Callable[P, R]], Function[P, R]]: ...
+        @overload  # type: ignore[override]
+        def function(self, call: Callable[P, R], /) -> Function[P, R]: ...
 
-    def function(self, call: Callable[..., Any] | None = None, /, **how: Any) -> Any:
-        """Decorator: make a function durable.
+        @overload
+        def function(
+            self, /, **options: Unpack[FunctionOptions]
+        ) -> Callable[[Callable[P, R]], Function[P, R]]: ...
 
-        `name` is the theme of the function's runs, by default the function's name. A failed run is
-        retried after a `pause` of 10 seconds, which doubles each time, up to `pause_max`, an hour.
-        After `attempts` failures in a row, the run is parked. An attempt fails if it stays on its
-        worker for longer than `timeout`. `keep` is how long the result and the key of a run are
-        kept. With `keep_steps`, the run's steps are kept too, for `Run.steps`.
-
-        `max_active`, `max_active_per_group` and `max_starts_per_minute` limit the runs over all
-        workers. A worker brings these limits and the pauses to the cluster when it starts. What an
-        operator sets by hand wins.
-
-        With `every` (`"10m"`) or `cron` (`"0 6 * * mon-fri"`), the function also runs on a
-        schedule, one run at a time. `zone` is the time zone of `cron`, by default UTC. If runs were
-        missed because there was no worker, `missed="once"` makes up for them with a single run, and
-        `"skip"` drops them. With `give_way`, a failing run is retried only until the next time.
-
-        The cluster's history has a summary of each run that has ended. It keeps the arguments,
-        steps and result for `keep`. `history="summary"` leaves out these details.
-        `"full"` keeps them as long as the summary.
-
-        `final` names the types of errors that retries cannot fix. If a step raises such an error,
-        the function can catch it and continue. If the function itself raises such an error, the run
-        is parked at once. With `undo`, the function gets `Cancelled` if its run is cancelled.
-        `cancel_children` does the same, and first cancels the runs that the run has started.
-
-        A run that has not ended by its `deadline` gets `Cancelled`, and is then parked. With
-        `in_order`, the runs of each `group` go one at a time, in the order of their starts. Such a
-        run is removed after its deadline, because it would block its group if it were parked.
-        """
-
-        def define(call: Callable[..., Any]) -> Function[..., Any]:
-            if inspect.iscoroutinefunction(call):
-                raise TypeError("write the function without `async`, or use @app.aio.function")
-            return Function(self, self._define(call, **how))
-
-        return define if call is None else define(call)
+        def function(self, *args: Any, **kwargs: Any) -> Any: ...
 
     step = Step()  # `app.step(charge, order)`
     sleep = operation(waiting.App.sleep)
@@ -151,7 +92,7 @@ class App(AppBase):
         not all runs end within `timeout`.
         """
         check_style(current.get(), "app", "as_completed")
-        ends = Ends(self, runs, timeout)
+        ends = Ends(self.parts, runs, timeout)
         while (found := run(ends.next())) is not None:
             yield found
 
@@ -165,7 +106,7 @@ class App(AppBase):
         needs one record for each 1,000 runs, so use it for large fan-outs.
         """
         check_style(current.get(), "app", "results")
-        return run(results_of(self, [*runs], timeout))
+        return run(results_of(self.parts, [*runs], timeout))
 
     def worker(
         self, concurrency: int | None = None, options: WorkerOptions | None = None
@@ -174,12 +115,15 @@ class App(AppBase):
 
         It runs `def` functions in threads, and `async def` functions on an event loop of its own.
         """
-        return FunctionWorker(self, concurrency, options)
+        return FunctionWorker(self, self.parts, concurrency, options)
 
     def client(self) -> Client:
         """Return the app's client, which connects and closes by itself. Not for users."""
-        client: Client = self._client
-        return client
+        return Client.beside(self.parts.client(is_async=False))
+
+    async def opened(self) -> Client:
+        """The same as `client`, for code that serves both styles. Not for users."""
+        return self.client()
 
 
 class FunctionWorker(WorkerShell[App]):
@@ -200,35 +144,28 @@ class FunctionWorker(WorkerShell[App]):
         for definition in self._app.definitions:
             worker.handler(definition.name)(_handle(definition, worker))
         try:
-            run(self._begin(worker, self._app))
+            run(self._begin(worker, self._parts.sync))
             worker.run(handle_signals=handle_signals)
         finally:
             run(self._leave())
 
     async def _run_both(self, *, handle_signals: bool) -> None:
-        client, definitions = await self._app.aio.opened(), self._app.definitions
-        worker = mixed_worker(client, definitions, self._concurrency, self._options)
-        await self._work(worker, handle_signals=handle_signals)
+        await self._work(self.mixed(), handle_signals=handle_signals)
 
-
-def mixed_worker(
-    client: LoopClient,
-    definitions: list[Definition],
-    concurrency: int | None,
-    options: WorkerOptions | None,
-) -> MixedWorker:
-    """Create a worker for functions of both kinds, on the current event loop."""
-    worker = MixedWorker(client, concurrency=concurrency, options=options)
-    add_handlers(worker, [one for one in definitions if one.is_async])
-    for definition in definitions:
-        if not definition.is_async:
-            worker.threads.handler(definition.name)(_handle(definition, worker))
-    return worker
+    def mixed(self) -> MixedWorker:
+        """Create a worker for both kinds of functions, on the current event loop. Not for users."""
+        client, definitions = self._parts.aio.client, self._parts.definitions
+        worker = MixedWorker(client, concurrency=self._concurrency, options=self._options)
+        add_handlers(worker, [one for one in definitions if one.is_async])
+        for definition in definitions:
+            if not definition.is_async:
+                worker.threads.handler(definition.name)(_handle(definition, worker))
+        return worker
 
 
 def _handle(definition: Definition, worker: WorkerBase[Any, Any]) -> Handle:
     def handle(session: Session) -> Verdict | None:
-        world = world_of(session, worker, definition.newest.rehearsal)
+        world = world_of(session, worker, definition.access.backend.rehearsal)
         return run(Attempt(definition, world, ThreadActivation).work())
 
     return handle

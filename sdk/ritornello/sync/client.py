@@ -8,15 +8,15 @@ from typing import Self, overload
 from ritornello import client as waiting
 from ritornello.calls import Operations
 from ritornello.client import ClientBase
-from ritornello.core.core import Core
 from ritornello.core.requests import Held
 from ritornello.fields import Data, OnConflict, Seconds, Target, Theme
+from ritornello.front import run
 from ritornello.models import Created, SessionView, Trace
-from ritornello.sync.front import ThreadFront, blocking, iterating, run
+from ritornello.sync.front import blocking, iterating
 from ritornello.sync.session import Session
 
 
-class Client(ClientBase[ThreadFront, Session]):
+class Client(ClientBase[Session]):
     """A connection to the cluster.
 
     The client connects at the first call. It closes at the end of a `with` block, or else at the
@@ -26,6 +26,8 @@ class Client(ClientBase[ThreadFront, Session]):
     Every call takes a `timeout` in seconds, which includes retries. Calls raise `RitornelloError`,
     or ValueError and TypeError for invalid arguments.
     """
+
+    _blocks = True
 
     def __enter__(self) -> Self:
         return self._enter()
@@ -195,9 +197,6 @@ class Client(ClientBase[ThreadFront, Session]):
     members = blocking(waiting.Client.members)
     add_member = blocking(waiting.Client.add_member)
     remove_member = blocking(waiting.Client.remove_member)
-
-    def _front_to(self, core: Core) -> ThreadFront:
-        return ThreadFront(core)
 
     def _session(self, held: Held, view: SessionView) -> Session:
         return Session(self.front, held, view)

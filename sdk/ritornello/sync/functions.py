@@ -5,7 +5,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from ritornello import functions as waiting
 from ritornello.fields import Seconds
-from ritornello.functions.calling.function import FunctionBase
+from ritornello.functions.calling.function import KINDS, FunctionBase
 from ritornello.functions.calling.run import RunBase
 from ritornello.functions.calling.starter import StartBase, StarterBase
 from ritornello.functions.execution.activation import current, within
@@ -86,7 +86,7 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
     @property
     def aio(self) -> waiting.Function[P, R]:
         """This function for callers with an event loop: `await ship.aio.start(order)`."""
-        return waiting.Function(self._app.aio, self._definition)
+        return waiting.Function(self.access.backend.aio, self._definition)
 
     @property
     def sync(self) -> "Function[P, R]":
@@ -94,7 +94,7 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
         return self
 
     def _run(self, id: str, key: str | None, *, created: bool = False) -> Run[R]:
-        return Run(self._app, self._definition, id, key, created=created)
+        return Run(self.access, self._definition, id, key, created=created)
 
     def options(
         self,
@@ -110,7 +110,7 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
 
         The function's own parameters can then have these names too.
         """
-        return Starter(self._app, self._definition, self._run, key, after, priority, group)
+        return Starter(self.access, self._definition, self._run, key, after, priority, group)
 
     start_many = blocking(waiting.Function[P, R].start_many)
     get = blocking(waiting.Function[P, R].get)
@@ -118,3 +118,6 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
     run_now = operation(waiting.Function.run_now)
     cancel_all = operation(waiting.Function.cancel_all)
     send = operation(waiting.Function.send)
+
+
+KINDS[False] = Function

@@ -4,8 +4,9 @@ from types import TracebackType
 from typing import Self
 
 from ritornello import session as waiting
+from ritornello.front import run
 from ritornello.held import HeldSession
-from ritornello.sync.front import blocking, run
+from ritornello.sync.front import blocking
 
 
 class Session(HeldSession):

@@ -4,11 +4,11 @@ import inspect
 from collections.abc import Callable
 from typing import ParamSpec, TypeVar
 
+from ritornello.front import run
 from ritornello.functions.execution.activation import current
 from ritornello.functions.execution.elsewhere import check_thread
 from ritornello.functions.steps import StepBase, bind_call
 from ritornello.functions.values.encoding import name_of
-from ritornello.sync.front import run
 from ritornello.sync.styles import check_style
 from ritornello.verdicts import Park
 

@@ -4,8 +4,9 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
+from ritornello.front import run
+from ritornello.functions.calling.run import CallerBase
 from ritornello.functions.execution.activation import Task, current
-from ritornello.sync.front import run
 from ritornello.verdicts import Park
 
 P = ParamSpec("P")
@@ -31,14 +32,13 @@ def operation(
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Any, P], T]:
     """Like `front.blocking`, for a method that is recorded if a function calls it."""
-    kind = method.__qualname__.partition(".")[0]
 
     @wraps(method)
-    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:  # noqa: ANN401 - of either front
+    def call(self: object, /, *args: P.args, **kwargs: P.kwargs) -> T:
         if (task := current.get()) is not None:
-            if kind == "App":
+            if not isinstance(self, CallerBase):
                 check_style(task, "app", method.__name__)
-            elif self._app.defines(task.activation.definition):  # programs start other apps' runs
+            elif self.is_of_app(task):  # programs start other apps' runs
                 check_style(task, getattr(self, "__name__", None), method.__name__)
         return run(method(self, *args, **kwargs))
 

@@ -29,12 +29,12 @@ from typing import Protocol, TypeVar, runtime_checkable
 from ritornello.core.requests import Held
 from ritornello.errors import LeaseLost, RitornelloError
 from ritornello.fields import Theme
+from ritornello.front import LOOK_S, run
 from ritornello.handlers import TooManyFailures, WorkerBase, WorkerOptions
 from ritornello.held import TOLD_TO_STOP
 from ritornello.models import SessionView
 from ritornello.signals import on_signals
 from ritornello.sync.client import Client
-from ritornello.sync.front import LOOK_S, run
 from ritornello.sync.session import Session
 from ritornello.verdicts import Park, Verdict
 

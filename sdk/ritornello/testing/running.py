@@ -12,19 +12,20 @@ from weakref import WeakSet
 
 import ritornello.sync
 from ritornello.calls import Calls
+from ritornello.client import ClientBase
 from ritornello.core.clock import now_s
 from ritornello.core.requests import Request
 from ritornello.errors import DeadlineExceeded
 from ritornello.fields import Seconds, Target
-from ritornello.front import Front
+from ritornello.front import Front, ThreadFront, run
 from ritornello.functions.app import App
 from ritornello.functions.base import AppBase
 from ritornello.functions.definition import Definition
+from ritornello.functions.working.shell import WorkerShell
 from ritornello.handlers import WorkerOptions
 from ritornello.held import HeldSession
 from ritornello.limits import Options
 from ritornello.runs.records import SCHEDULE, Record
-from ritornello.sync.front import ThreadFront, run
 from ritornello.testing.looking import name_of, sessions_in
 from ritornello.times import seconds_of
 
@@ -142,8 +143,8 @@ class RunningBase(Generic[A]):
         """Not for users: `LocalServer.run` makes it."""
         self._app = app
         self._server = server
-        self._client: Any  # an asyncio client or a sync client
-        self._worker: Any = None  # of either front
+        self._client: ClientBase[Any]
+        self._shell: WorkerShell[A] | None = None
         self._renewed_ms = 0
         self._clock_driver = server.clock_driver
         self._sessions: WeakSet[HeldSession] = WeakSet()
@@ -224,8 +225,7 @@ class RunningBase(Generic[A]):
         return self._client.front if has_loop else ThreadFront(self._client.core)
 
     async def _wait(self, work: Callable[[], Awaitable[T]]) -> T:
-        found: T = await self._front.wait(self._server.submit(work))
-        return found
+        return await self._front.wait(self._server.submit(work))
 
     async def _advance(self, time: Seconds | None) -> None:
         await self.settle()
@@ -241,7 +241,7 @@ class RunningBase(Generic[A]):
 
     def renew(self) -> Future[bool] | None:
         """Renew the record of this app's worker, if it runs. Not for users."""
-        return None if self._worker is None else self._worker.renew()
+        return None if self._shell is None else self._shell.renew()
 
     async def _renew(self) -> None:
         """Renew the records of all workers. They have no timer, because the clock jumps."""
@@ -258,12 +258,12 @@ class RunningBase(Generic[A]):
 
     # Start and stop
 
-    def _begin(self, client: Any) -> None:  # noqa: ANN401 - of either front
+    def _begin(self, client: ClientBase[Any]) -> None:
         self._client = client
         client._calls = _TestCalls(self._clock_driver.server)  # noqa: SLF001 - made for this block
         self._server.clock.freeze()
         self._renewed_ms = self.now_ms
-        self._rehearsal.enter_context(self._app.rehearsed(client, self))
+        self._rehearsal.enter_context(self._app.parts.rehearsed(client, self))
         self._clock_driver.apps.append(self)
         self._clock_driver.themes |= {one.theme for one in self.definitions}
 
@@ -300,10 +300,11 @@ class RunningApp(RunningBase[App]):
         __exit__ = None
 
     async def __aenter__(self) -> Self:
-        self._begin(self._server.client())
+        self._own = self._server.client()
+        self._begin(self._own)
         await self._meet_others()
         begun = asyncio.get_running_loop().create_future()
-        self._worker = self._app.worker(options=_OPTIONS)
+        self._shell = self._worker = self._app.worker(options=_OPTIONS)
         self._worker.prepare = lambda _: begun.set_result(None)
         self._task = asyncio.ensure_future(self._worker.run())
         try:
@@ -334,7 +335,7 @@ class RunningApp(RunningBase[App]):
             await self._task
             await self._meet_others()
         finally:
-            await self._client.close()
+            await self._own.close()
             self._end()
 
     async def advance(self, time: Seconds | None = None) -> None:
@@ -357,10 +358,11 @@ class RunningSyncApp(RunningBase[ritornello.sync.App]):
         __aexit__ = None
 
     def __enter__(self) -> Self:
-        self._begin(self._server.sync_client())
+        self._own = self._server.sync_client()
+        self._begin(self._own)
         run(self._meet_others())
         begun = threading.Event()
-        self._worker = self._app.worker(options=_OPTIONS)
+        self._shell = self._worker = self._app.worker(options=_OPTIONS)
         self._worker.prepare = lambda _: begun.set()
         self._task: Future[None] = Future()
 
@@ -401,7 +403,7 @@ class RunningSyncApp(RunningBase[ritornello.sync.App]):
             self._task.result()
             run(self._meet_others())
         finally:
-            self._client.close()
+            self._own.close()
             self._end()
 
     def advance(self, time: Seconds | None = None) -> None:

@@ -28,7 +28,7 @@ def tasks(shop):
     """The module with the tasks, and our backend in `TASKS`."""
     from django.test import override_settings
 
-    definitions = shop.app._definitions  # noqa: SLF001 - other tests share the app
+    definitions = shop.app.parts.by_theme  # other tests share the app
     before = dict(definitions)
     with override_settings(TASKS=backend()):
         from tests.sdk.django.project.shop import tasks
@@ -132,14 +132,14 @@ def test_large_arguments_and_results(shop, tasks, ritornello_server, tmp_path):
     from ritornello.functions.world.stores import store_at
 
     text = "x" * 1_100_000
-    shop.app._use(store_at(tmp_path))  # noqa: SLF001 - the shared app has no store
+    shop.app.parts.store = store_at(tmp_path)  # the shared app has no store
     try:
         with ritornello_server.run(shop.app) as worker:
             result = tasks.record.using(run_after=soon(ritornello_server, seconds=1)).enqueue(text)
             assert tasks.record.get_result(result.id) == result
             assert after(worker, result, "1m").return_value == text
     finally:
-        shop.app._use(None)  # noqa: SLF001
+        shop.app.parts.store = None
 
 
 def test_higher_priorities_go_first_among_all_tasks_of_a_queue(

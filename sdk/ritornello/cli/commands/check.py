@@ -20,7 +20,6 @@ from ritornello.cli.worker.stopping import tell
 from ritornello.errors import SessionNotFound
 from ritornello.functions.base import AppBase
 from ritornello.functions.checking import Checker, Obstacle
-from ritornello.limits import Options
 from ritornello.models import Phase, SessionView, ThemeView
 from ritornello.names import theme_number
 from ritornello.runs.records import Call
@@ -112,11 +111,10 @@ def check(given: Given, *, name: str, functions: tuple[str, ...], most: int) -> 
 def _client(app: AppBase, given: Given) -> Client:
     """A client for the cluster that the app uses."""
     cluster = given.cluster()
-    urls = app.join(cluster.urls, given.token(cluster), cluster.tls())
+    urls = app.parts.join(cluster.urls, given.token(cluster), cluster.tls())
     warn_if_unreachable(urls, given.timeout_s)
-    arguments = app._client_arguments()  # noqa: SLF001 - its own client may have no event loop
-    options = replace(arguments.pop("options") or Options(), timeout_s=given.timeout_s)
-    return Client(**arguments, options=options)
+    options = replace(app.parts.options, timeout_s=given.timeout_s)
+    return Client(urls, token=app.parts.token, tls=app.parts.tls, options=options)
 
 
 def _without_code(app: str) -> Check:

@@ -7,8 +7,9 @@ import click
 from ritornello.cli import output
 from ritornello.cli.calling import function_name
 from ritornello.cli.routes import with_routes
+from ritornello.front import run
 from ritornello.functions.calling.routes import Routes, parsed
-from ritornello.sync.front import iterated, run
+from ritornello.sync.front import iterated
 
 _COUNTS = ("ready", "active", "stored", "parked")
 _COLUMNS = ("function", "workers", *_COUNTS, "schedule", "next", "status")

@@ -124,7 +124,7 @@ def run(
         reloader.wait_after(error)
     watch.stage = "waiting for the cluster, to send the limits and schedules of the functions"
     cluster = given.cluster()
-    urls = app.join(cluster.urls, given.token(cluster), cluster.tls())
+    urls = app.parts.join(cluster.urls, given.token(cluster), cluster.tls())
     label = f"worker {place.number}: " if place else ""
     if place is None or place.number == 1:
         functions = ", ".join(one.name for one in app.definitions)
@@ -139,7 +139,7 @@ def run(
         for one in (signal.SIGTERM, signal.SIGINT):
             on_signal(one, lambda: runs.end(1))
         watch.on_stuck = lambda: os._exit(1)  # so that it is replaced
-        place.loaded(partial(take_over, app), 2 * app.close_s)
+        place.loaded(partial(take_over, app), 2 * app.parts.options.close_s)
     else:
         when_told_to_end(lambda times: _end(runs, times))
         _call_witness(app, reloader)

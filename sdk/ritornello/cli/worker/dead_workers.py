@@ -36,11 +36,11 @@ def take_over(app: AppBase, loss: Loss, timeout_s: float = TIMEOUT_S) -> None:
     consumers: list[str] = []
     for one in loss.consumers:
         name, _, addresses = one.partition(" ")
-        if not addresses or is_same_cluster(addresses, app.addresses):
+        if not addresses or is_same_cluster(addresses, app.parts.addresses):
             consumers.append(name)
 
     async def store() -> int:
-        async with app.new_client() as client:
+        async with app.parts.new_client() as client:
             each = (store_sessions(client, one, loss.reason, timeout_s) for one in consumers)
             return sum(await asyncio.gather(*each))
 

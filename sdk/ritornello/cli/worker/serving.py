@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
-from ritornello import WorkerOptions, sync
+from ritornello import FunctionWorker, Worker, WorkerOptions, sync
 from ritornello.cli import INTERRUPTED, output
 from ritornello.cli.loops import new_loop
 from ritornello.cli.main import STATUSES
@@ -20,6 +20,7 @@ from ritornello.cli.worker.overtime import Overtime
 from ritornello.cli.worker.stopping import soon, tell
 from ritornello.cli.worker.surroundings import Surroundings
 from ritornello.functions.base import AppBase
+from ritornello.functions.working.shell import Stoppable
 from ritornello.held import HeldSession
 from ritornello.sync.mixed import MixedWorker
 
@@ -44,10 +45,10 @@ class Runs:
         self._times = 0  # number of times that `end` was called
         self._skip_grace: Callable[[], object] = _nothing  # ends the wait for runs to finish
         has_loop = any(one.is_async for one in app.definitions)
-        self._worker = app.view(is_async=has_loop).worker(options=options)
+        self._worker = (app.aio if has_loop else app.sync).worker(options=options)
         self._finish: Callable[[], object] = self._worker.stop
         self._cancel: Callable[[], object] = _interrupt
-        self._overtime = Overtime(app.close_s, self._leave)
+        self._overtime = Overtime(app.parts.options.close_s, self._leave)
         self.before_exit: Callable[[], object] = _nothing  # for an exit that skips `atexit`
         self._status: int | None = None
         watch.why_stuck = self._why_stuck
@@ -64,7 +65,7 @@ class Runs:
                 asyncio.Runner(loop_factory=new_loop) as runner,
                 self._working(),
             ):
-                _run_to_end(runner.get_loop(), self._work())
+                _run_to_end(runner.get_loop(), self._work(self._worker))
         self._finish = self._cancel = _nothing
         return self._report()
 
@@ -87,13 +88,13 @@ class Runs:
         self.before_exit()
         os._exit(status)
 
-    async def _work(self) -> None:
+    async def _work(self, worker: FunctionWorker) -> None:
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         assert task is not None  # noqa: S101 - for mypy
-        self._finish = partial(soon, loop, self._worker.stop)
+        self._finish = partial(soon, loop, worker.stop)
         self._cancel = partial(soon, loop, task.cancel)
-        self._worker.prepare = partial(self._prepare, self._async)
-        await self._worker.run()
+        worker.prepare = partial(self._prepare, self._async)
+        await worker.run()
 
     @contextmanager
     def _working(self) -> Iterator[None]:
@@ -112,7 +113,8 @@ class Runs:
             return "all runs hang in steps that have exceeded their function's timeout"
         return ""
 
-    def _prepare(self, around: Callable[..., Any], worker: Any) -> None:  # noqa: ANN401 - either kind of worker
+    def _prepare(self, around: Callable[..., Any], worker: Stoppable) -> None:
+        assert isinstance(worker, Worker | sync.Worker)  # noqa: S101 - for mypy
         worker.middleware(around)
         if isinstance(worker, MixedWorker):
             worker.threads.middleware(self._sync)

@@ -49,9 +49,8 @@ class Witness:
                 stdout=subprocess.DEVNULL,
                 start_new_session=True,  # signals to the worker's group must not reach it
             )
-        given = app._client_arguments()  # noqa: SLF001 - the client's own class
-        token = given["token"]
-        self._tell({"urls": app.addresses.split(","), "trust": _trust_of(given["tls"])})
+        token, tls = app.parts.token, app.parts.tls
+        self._tell({"urls": app.parts.addresses.split(","), "trust": _trust_of(tls)})
         if callable(token):
             threading.Thread(target=self._renew, args=(token,), daemon=True).start()
         else:

@@ -34,11 +34,11 @@ from ritornello.django.tasks.running import (
     run_task,
 )
 from ritornello.errors import SessionNotFound
+from ritornello.front import run
 from ritornello.functions.calling.run import as_step
-from ritornello.functions.current import step_key
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current, within
-from ritornello.sync.front import run
+from ritornello.functions.execution.current import step_key
 from ritornello.sync.functions import Function
 
 _OPTIONS = ("attempts", "final", "history", "keep", "keep_steps", "pause", "pause_max")
@@ -164,15 +164,15 @@ class Backend(BaseTaskBackend):
             return id
 
         if is_step:
-            app = definition.app.view(is_async=is_async)
+            access = definition.access.in_style(is_async=is_async)
             compared = (*enqueued.args, *sorted(enqueued.kwargs.items()))
-            id = await as_step(app, f"{task.name}.enqueue", store, compared)
+            id = await as_step(access, f"{task.name}.enqueue", store, compared)
         else:
             id = await store()
         return result_of(task, id, enqueued, TaskResultStatus.READY, Progress())
 
     def _store(self, task: Task, id: str, enqueued: Enqueued, definition: Definition) -> None:
-        starter = Function[[Enqueued], Any](definition.app.sync, definition).options(
+        starter = Function[[Enqueued], Any](definition.access.backend.sync, definition).options(
             key=id,
             after=task.run_after.astimezone() if task.run_after else 0,
             priority=_USUAL_PRIORITY - enqueued.priority,

@@ -1,7 +1,6 @@
 """Reads the state of a task."""
 
 from contextlib import suppress
-from typing import Any
 
 import msgspec
 from django.tasks import TaskResult, TaskResultStatus
@@ -20,18 +19,18 @@ from ritornello.django.tasks.records import (
     result_of,
 )
 from ritornello.errors import SessionNotFound
+from ritornello.front import run
 from ritornello.functions.definition import Definition
 from ritornello.functions.views import status_of
 from ritornello.models import SessionView
 from ritornello.runs.records import Call
 from ritornello.runs.values import reference_in
-from ritornello.sync.front import run
 
 _PARKED = "ritornello.errors.RunParked"
 _REFUSED = "ritornello.errors.RitornelloError"
 
 
-async def read_progress(client: Any, id: str) -> Progress:  # noqa: ANN401 - of either front
+async def read_progress(client: Client, id: str) -> Progress:
     """Read what the workers of a run have published."""
     value = session_of(await client.ask({"op": "get", "id": id, "value": PROGRESS})).value
     return Progress() if value is None else msgspec.json.decode(value, type=Progress)
@@ -55,12 +54,14 @@ def read_task(definition: Definition, id: str) -> TaskResult:
 
 
 def _read_run(definition: Definition, id: str) -> TaskResult:
-    app = definition.app.sync
-    client = app.client()
-    view = run(Client.get(client, (definition.theme, id)))
+    access = definition.access.backend.sync
+    client = access.client
+    view = run(client.get((definition.theme, id)))
     if view.phase == "done":
         reference = reference_in(view.data)
-        data = view.data if reference is None else run(app.large_of(definition).get(reference))
+        data = (
+            view.data if reference is None else run(access.large_of(definition.name).get(reference))
+        )
         done = msgspec.json.decode(data, type=Success)
         task, status = find_task(done.enqueued.task), TaskResultStatus.SUCCESSFUL
         return result_of(task, id, done.enqueued, status, done.progress, done.value)
@@ -84,6 +85,6 @@ def _read_call(
     """Describe a task by the first chunk of its run."""
     call = msgspec.json.decode(chunk, type=Call)
     if isinstance(call.args, str):
-        call = run(definition.app.sync.large_of(definition).with_arguments(call))
+        call = run(definition.access.backend.sync.large_of(definition.name).with_arguments(call))
     enqueued: Enqueued = definition.arguments(call)[0][0]
     return result_of(find_task(enqueued.task), id, enqueued, status, progress)

@@ -32,11 +32,11 @@ from ritornello.django.tasks.records import (
     result_of,
 )
 from ritornello.errors import RitornelloError
+from ritornello.front import run
 from ritornello.functions.core.interruptions import Later, found_in
 from ritornello.functions.execution.activation import current, within
 from ritornello.functions.values.final import mark_final
 from ritornello.functions.world.cluster import ClusterWorld
-from ritornello.sync.front import run
 
 _FAILURES_MAX = 10
 _TRACE_CHARS = 16_000  # so that all failures fit into a published value
@@ -119,9 +119,7 @@ class _Execution:
         """Count an attempt, unless the run only continues after a wait."""
         if world.view.history:
             with within(None):
-                self._progress = await read_progress(
-                    await self._definition.app.opened(), world.view.id
-                )
+                self._progress = await read_progress(self._definition.access.client, world.view.id)
         was, now_ms = self._progress, self._definition.now_ms
         if not (was.workers and has_paused(world.view)):
             workers = (*was.workers, world.worker)

@@ -2,19 +2,20 @@
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
 from ritornello.client import Client
 from ritornello.errors import BadRequest, Forbidden, LimitExceeded, SessionNotFound, TxnAborted
 from ritornello.fields import Seconds
-from ritornello.functions.calling.run import Run, step_for
+from ritornello.functions.calling.run import RunBase, step_for
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Task, Work, current
 from ritornello.functions.execution.elsewhere import refuse_elsewhere
 from ritornello.functions.execution.operations import do
 from ritornello.functions.hooks import carried_by
+from ritornello.functions.world.access import Access
 from ritornello.models import Created
 from ritornello.runs.records import SCHEDULE, Call
 from ritornello.times import seconds_of
@@ -23,7 +24,7 @@ _PAGE_RUNS = 127  # the cluster's default limit for operations of a transaction,
 _PAGE_BYTES = 1 << 20
 _LISTED_MAX = 20_000  # more ids are recorded as ranges
 
-MakeRun = Callable[..., Any]
+R = TypeVar("R", bound=RunBase)
 
 
 class First(NamedTuple):
@@ -62,12 +63,12 @@ class Start:
 
     def __init__(
         self,
-        app: Any,  # noqa: ANN401 - of either front
+        access: Access,
         definition: Definition,
         after_s: float,
         priority: int | None,
     ) -> None:
-        self._app = app
+        self._access = access
         self._definition = definition
         self._after_s = after_s
         self._priority = priority
@@ -75,14 +76,16 @@ class Start:
         self._is_one = False
 
     async def one(
-        self, first: First, args: tuple[Any, ...], kwargs: Mapping[str, Any], make: MakeRun
-    ) -> Any:  # noqa: ANN401
+        self, first: First, args: tuple[Any, ...], kwargs: Mapping[str, Any], make: Callable[..., R]
+    ) -> R:
         """Start a run. A function recognises the step by `args` and `kwargs`."""
         self._is_one = True
         (run,) = await self._start("start", [first], args, kwargs, make)
         return run
 
-    async def many(self, firsts: list[First], args: tuple[Any, ...], make: MakeRun) -> list[Any]:
+    async def many(
+        self, firsts: list[First], args: tuple[Any, ...], make: Callable[..., R]
+    ) -> list[R]:
         """Start runs. A function recognises the step by `args`."""
         return await self._start("start_many", firsts, args, {}, make)
 
@@ -92,8 +95,8 @@ class Start:
         firsts: list[First],
         args: tuple[Any, ...],
         kwargs: Mapping[str, Any],
-        make: MakeRun,
-    ) -> list[Any]:
+        make: Callable[..., R],
+    ) -> list[R]:
         task = current.get()
         if task is None:
             if any(one.key is None for one in firsts):  # with a key, a replay finds the run
@@ -121,7 +124,7 @@ class Start:
             work.record = replace(work.record, existed=tuple(_packed(existed)))
             return found[0][0] if self._is_one else _packed([id for id, _ in found])
 
-        step = step_for(task, self._app, f"{self._definition.name}.{name}", start, args, kwargs)
+        step = step_for(task, self._access, f"{self._definition.name}.{name}", start, args, kwargs)
         step.work.starts, step.is_repeatable = keys_of, True
         self._parent = "" if step.record.cluster else task.activation.world.view.id
         firsts = [one._replace(call=replace(one.call, parent=self._parent)) for one in firsts]
@@ -142,12 +145,12 @@ class Start:
         """Delete the results of cancelled children whose keys the function uses again."""
         cancelled = task.activation.children.cancelled
         for one in firsts if cancelled else ():
-            run = cancelled.get((self._app.addresses, self._definition.name, one.key))
-            if run is not None:
+            delete = cancelled.get((self._access.backend.addresses, self._definition.name, one.key))
+            if delete is not None:
                 with suppress(SessionNotFound):
-                    await Run.cancel(run, force=True)
+                    await delete()
 
-    def _adopt(self, task: Task, runs: list[Any], *, is_spared: bool) -> None:
+    def _adopt(self, task: Task, runs: list[R], *, is_spared: bool) -> None:
         started = task.activation.children.started
         for run in runs:
             run.created = run.created and run not in started
@@ -156,7 +159,7 @@ class Start:
 
     async def _create(self, firsts: list[First]) -> list[tuple[str, bool]]:
         """Returns the id of each run, and whether this call or its parent has created the run."""
-        client, large = await self._app.opened(), self._app.large_of(self._definition)
+        client, large = self._access.client, self._access.large_of(self._definition.name)
         if self._definition.hooks and (context := carried_by(self._definition.hooks)):
             firsts = [one._replace(call=one.call.with_context(context)) for one in firsts]
         found: list[tuple[str, bool]] = []
@@ -169,7 +172,7 @@ class Start:
                 self._parent = ""
             if self._is_one:
                 ((first, chunk),) = page
-                made = await Client.new(client, self._definition.theme, chunk, **self._how(first))
+                made = await client.new(self._definition.theme, chunk, **self._how(first))
                 found.append((made.id, made.created))
             else:
                 found += await self._commit(client, page)
@@ -178,7 +181,7 @@ class Start:
     async def _commit(
         self, client: Client, page: list[tuple[First, bytes]]
     ) -> list[tuple[str, bool]]:
-        txn = Client.txn(client)
+        txn = client.txn()
         for first, chunk in page:
             txn.new(self._definition.theme, chunk, **self._how(first))
         if self._parent:

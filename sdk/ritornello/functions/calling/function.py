@@ -6,23 +6,22 @@ calls become steps of its run.
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack, cast
 
 from ritornello import fields as say
-from ritornello.client import Client
 from ritornello.errors import IdempotencyMismatch, WrongPhase
 from ritornello.fields import Seconds
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
 from ritornello.functions.calling.lists import RunFilter, RunSummary, list_runs
 from ritornello.functions.calling.routes import Routes
 from ritornello.functions.calling.run import (
+    CallerBase,
     Run,
     as_step,
     awaited,
     if_missing,
     poster,
     run_not_found,
-    watched,
 )
 from ritornello.functions.calling.starter import StartBase, Starter
 from ritornello.functions.definition import Definition
@@ -30,6 +29,7 @@ from ritornello.functions.execution.activation import current, doing
 from ritornello.functions.execution.elsewhere import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
 from ritornello.functions.values.messages import write_message
+from ritornello.functions.world.access import Access
 from ritornello.functions.world.others import cancel_these
 from ritornello.models import SessionView
 from ritornello.runs.records import SCHEDULE
@@ -45,20 +45,23 @@ _REPEATED_S = 3_600
 _PAGE_CANCELLED = 500
 
 
-class FunctionBase:
+# The class of each style, by `is_async`. `ritornello.sync` adds its own, as it imports this module.
+KINDS: dict[bool, type["FunctionBase"]] = {}
+
+
+class FunctionBase(CallerBase):
     """The base of durable functions, with and without an event loop."""
 
-    def __init__(self, app: Any, definition: Definition) -> None:  # noqa: ANN401 - of either front
+    def __init__(self, access: Access, definition: Definition) -> None:
         """Not for users: `App.function` makes it."""
-        self._app = app
-        self._definition = definition
+        super().__init__(access, definition)
         self.__name__ = definition.name
         self.__doc__ = definition.call.__doc__
         self.__wrapped__ = definition.call
 
     def _check_direct_call(self) -> None:
-        if self._app.is_async != self._definition.is_async:
-            name, view = self.__name__, "aio" if self._app.is_async else "sync"
+        if self.access.is_async != self._definition.is_async:
+            name, view = self.__name__, "aio" if self.access.is_async else "sync"
             raise TypeError(
                 f"{name}.{view} cannot be called directly: call {name} itself, or start a run with "
                 f"{name}.{view}.start(...)"
@@ -73,7 +76,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         self._check_direct_call()
         found: Coroutine[Any, Any, R] = self.__wrapped__(*args, **kwargs)
         task = current.get()
-        return found if task is None else watched(task, self._app, found, self.__name__)
+        return found if task is None else self._watched(task, found, self.__name__)
 
     @property
     def aio(self) -> "Function[P, R]":
@@ -83,12 +86,11 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
     @property
     def sync(self) -> "ritornello.sync.Function[P, R]":
         """This function for callers without an event loop: `ship.sync.start(order)`."""
-        from ritornello import sync  # noqa: PLC0415 - it imports this module
-
-        return sync.Function(self._app.sync, self._definition)
+        found = function_for(self.access.backend.sync, self._definition)
+        return cast("ritornello.sync.Function[P, R]", found)
 
     def _run(self, id: str, key: str | None, *, created: bool = False) -> Run[R]:
-        return Run(self._app, self._definition, id, key, created=created)
+        return Run(self.access, self._definition, id, key, created=created)
 
     def options(
         self,
@@ -104,7 +106,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
 
         The function's own parameters can then have these names too.
         """
-        return Starter(self._app, self._definition, self._run, key, after, priority, group)
+        return Starter(self.access, self._definition, self._run, key, after, priority, group)
 
     @awaited
     async def start_many(
@@ -136,7 +138,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
             check_group(self._definition, own_group)
             firsts.append(First(key, self._definition.call_with(args, {}), own_group))
         compared = tuple((key, *args) for key, args in named)
-        start = Start(self._app, self._definition, delay_of(self._definition, after), priority)
+        start = Start(self.access, self._definition, delay_of(self._definition, after), priority)
         return await start.many(firsts, (compared,), self._run)
 
     @awaited
@@ -155,15 +157,15 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         why += definition.missing
 
         async def by_key() -> str:
-            client = await self._app.opened()
+            client = self.access.client
             with if_missing(why):
                 if ended:
                     return await Routes(client).find(definition.name, key or "")
-                return (await Client.get(client, (definition.theme, key or ""))).id
+                return (await client.get((definition.theme, key or ""))).id
 
         async def by_id() -> str | None:
             with if_missing(why):
-                view, answer = await Routes(await self._app.opened()).read(id or "")
+                view, answer = await Routes(self.access.client).read(id or "")
                 if view is not None and view.theme == definition.theme:
                     return view.key
                 if ended and answer is not None and answer.function == definition.name:
@@ -171,12 +173,14 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
             raise run_not_found(why)
 
         if id is not None:
-            return self._run(id, await as_step(self._app, f"{self.__name__}.get_id", by_id, (id,)))
-        return self._run(await as_step(self._app, f"{self.__name__}.get", by_key, (key,)), key)
+            return self._run(
+                id, await as_step(self.access, f"{self.__name__}.get_id", by_id, (id,))
+            )
+        return self._run(await as_step(self.access, f"{self.__name__}.get", by_key, (key,)), key)
 
     async def runs(self, **filters: Unpack[RunFilter]) -> AsyncIterator[RunSummary]:
         """Yield the runs of this function, as `App.runs` does."""
-        async for one in list_runs(Routes(await self._app.opened()), self.__name__, filters):
+        async for one in list_runs(Routes(self.access.client), self.__name__, filters):
             yield one
 
     @awaited
@@ -186,7 +190,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         Raises `WrongPhase` if that run has begun, and `RunNotFound` if none is planned.
         """
         path = f"/v1/functions/{self.__name__}/run_now"
-        await as_step(self._app, f"{self.__name__}.run_now", poster(self._app, path))
+        await as_step(self.access, f"{self.__name__}.run_now", poster(self.access, path))
 
     @awaited
     async def cancel_all(
@@ -200,10 +204,10 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         asks = self._definition.can_undo and not force
 
         async def cancel() -> int:
-            client = await self._app.opened()
+            client = self.access.client
             count = 0
             page: list[SessionView] = []
-            async for one in Client.list(client, self._definition.theme):
+            async for one in client.list(self._definition.theme):
                 is_schedule = one.key == SCHEDULE and self._definition.schedule is not None
                 if one.phase != "done" and not is_schedule:
                     page.append(one)
@@ -217,7 +221,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
                 progress(count)
             return count
 
-        return await as_step(self._app, f"{self.__name__}.cancel_all", cancel)
+        return await as_step(self.access, f"{self.__name__}.cancel_all", cancel)
 
     @awaited
     async def send(
@@ -254,9 +258,9 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
             # The cluster would take a repeat with another context for another message.
             carries = call is not None and idempotency_key is None
             context = carried_by(definition.hooks) if carries else {}
-            client = await self._app.opened()
+            client = self.access.client
             target = definition.theme, key
-            large = self._app.large_of(definition)
+            large = self.access.large_of(definition.name)
             message = await large.fitted(json)
             first = None if call is None else await large.chunk_of(call.with_context(context))
             with if_missing(f"there is no run {key} of {definition.name}"):
@@ -267,8 +271,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
                         with suppress(IdempotencyMismatch):
                             await client.once({**fields, "remember_for": _REPEATED_S}, work.key)
                         return
-                    await Client.send(
-                        client,
+                    await client.send(
                         target,
                         name,
                         message,
@@ -279,4 +282,12 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
                     error.detail = f"the run {key} of {definition.name} has returned already"
                     raise
 
-        await as_step(self._app, f"{self.__name__}.send", send, (key, name, data))
+        await as_step(self.access, f"{self.__name__}.send", send, (key, name, data))
+
+
+KINDS[True] = Function
+
+
+def function_for(access: Access, definition: Definition) -> FunctionBase:
+    """A function for callers in the style of `access`."""
+    return KINDS[access.is_async](access, definition)

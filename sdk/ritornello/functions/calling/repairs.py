@@ -14,7 +14,7 @@ Plan = Callable[[OpenRun], list[Operation]]
 async def repair(client: Client, target: Target, plan: Plan) -> None:
     """Repair a run, again if it changes meanwhile. Raises `WrongPhase` if it has returned."""
     while True:
-        view = await Client.get(client, target)
+        view = await client.get(target)
         if view.phase == "done":
             detail = "the run has returned already, so it cannot be repaired"
             raise request_error(

@@ -2,7 +2,7 @@
 
 import time
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
@@ -12,11 +12,10 @@ from zlib import crc32
 
 import msgspec
 
-from ritornello.client import Client
 from ritornello.core.frames import Message
 from ritornello.errors import DeadlineExceeded, RitornelloError, RunParked, SessionNotFound
 from ritornello.fields import Seconds
-from ritornello.functions.calling.run import WAIT_S, Run, RunBase, advance_until, until_ms_of
+from ritornello.functions.calling.run import WAIT_S, RunBase, advance_until, until_ms_of
 from ritornello.functions.core.journal import Diverged, is_same_cluster
 from ritornello.functions.execution.activation import Task, current
 from ritornello.functions.execution.awaited import Next, Page, cluster_of_all
@@ -24,6 +23,7 @@ from ritornello.functions.execution.children import PAGE
 from ritornello.functions.execution.operations import OF_RUNS, await_runs
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.final import error_of
+from ritornello.functions.world.access import Backend, OtherRun
 from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.runs.records import Raised
 from ritornello.times import seconds_of
@@ -37,19 +37,17 @@ _ENDED = frozenset(("done", "parked"))
 class Ends(Generic[R]):
     """Finds the runs that have ended, one after the other."""
 
-    def __init__(self, app: Any, runs: Iterable[R], timeout: Seconds | None) -> None:  # noqa: ANN401 - of either front
+    def __init__(self, backend: Backend, runs: Iterable[R], timeout: Seconds | None) -> None:
         self._runs = dict.fromkeys(runs)
-        self._apps = [*dict.fromkeys(one.app for one in self._runs)]
+        self._accesses = [*dict.fromkeys(one.access for one in self._runs)]
         # Ids repeat between clusters.
         self._by_id: dict[str, list[R]] = {}
         for one in self._runs:
             self._by_id.setdefault(one.id, []).append(one)
-        self._rehearsal: Rehearsal | None = next(
-            (one.rehearsal for one in app.definitions if one.rehearsal is not None), None
-        )
+        self._rehearsal = backend.rehearsal
         self._end_s, self._end_ms = inf, None
         if timeout is not None:
-            now_ms = self._rehearsal.now_ms if self._rehearsal else round(time.time() * 1000)
+            now_ms = backend.now_ms
             timeout_s = seconds_of(timeout, "timeout", now_ms / 1000)
             self._end_s = time.monotonic() + timeout_s
             self._end_ms = now_ms + round(1000 * timeout_s)
@@ -84,13 +82,13 @@ class Ends(Generic[R]):
         """Wait in a function. The journal has the run's id, and its cluster if necessary."""
         children = task.activation.children
 
-        def name_of(run: R) -> str:
+        def name_of(run: OtherRun) -> str:
             is_clear = len(self._by_id[run.id]) == 1
-            return run.id if is_clear else f"{run.id}@{children.cluster_of(run.app)}"
+            return run.id if is_clear else f"{run.id}@{children.cluster_of(run.access)}"
 
         if self._awaited is None:
             cluster, until_ms = (
-                cluster_of_all(children, self._apps),
+                cluster_of_all(children, self._accesses),
                 until_ms_of(task, self._timeout),
             )
             self._awaited = Next(cluster, self._runs, until_ms, name_of)
@@ -99,26 +97,27 @@ class Ends(Generic[R]):
         id, has_cluster, where = name.partition("@")
         found = self._by_id.get(id, [])
         if has_cluster:
-            found = [one for one in found if is_same_cluster(where, children.cluster_of(one.app))]
+            found = [
+                one for one in found if is_same_cluster(where, children.cluster_of(one.access))
+            ]
         if len(found) != 1:
             what = f"as_completed returned the run {name}, and now {len(found)} of its runs match"
             task.activation.stop(Diverged(what))
         return found[0]
 
     async def _next(self) -> R:
-        clients: dict[Any, Client] = {one: await one.opened() for one in self._apps}
         while not self._ended:
             self._answered = Future()
-            self._ask(clients)
+            self._ask()
             if not self._asked:
                 raise self._late()
             if not self._answers:
-                await clients[self._apps[0]].front.wait(self._answered)
+                await self._accesses[0].client.front.wait(self._answered)
             while self._answers:
                 self._process_answer(*self._answers.popleft())
         return self._ended.popleft()
 
-    def _ask(self, clients: dict[Any, Client]) -> None:
+    def _ask(self) -> None:
         """Query as many runs as possible; after the timeout, only those that were never queried."""
         if self._unasked is None:
             self._unasked = deque(self._runs)
@@ -130,7 +129,7 @@ class Ends(Generic[R]):
             self._unseen = max(self._unseen - 1, 0)
             self._asked += 1
             wait_s = min(max(left_s, 0.0), WAIT_S)
-            clients[run.app].when_ended(run.id, wait_s, partial(self._queue_answer, run))
+            run.access.client.when_ended(run.id, wait_s, partial(self._queue_answer, run))
 
     def _queue_answer(self, run: R, answer: Message | RitornelloError) -> None:
         """Queue an answer. Called in the thread of the core that has asked."""
@@ -154,9 +153,8 @@ class Ends(Generic[R]):
 
         async def find() -> R | None:
             for run in self._runs:
-                client = await run.app.opened()
                 try:
-                    if (await Client.get(client, run.id)).phase in _ENDED:
+                    if (await run.access.client.get(run.id)).phase in _ENDED:
                         return run
                 except SessionNotFound:
                     return run
@@ -171,21 +169,23 @@ class Ends(Generic[R]):
         return DeadlineExceeded(f"{len(self._runs)} runs did not end before the timeout")
 
 
-async def results_of(app: Any, runs: list[Any], timeout: Seconds | None) -> list[Any]:  # noqa: ANN401 - of either front
+async def results_of(
+    backend: Backend, runs: Sequence[RunBase], timeout: Seconds | None
+) -> list[Any]:
     """Wait until all runs have ended. Returns the result or error of each."""
     task = current.get()
     if task is not None:
         return await _results_in(task, runs, timeout)
-    ends, found = Ends(app, runs, timeout), {}
+    ends, found = Ends(backend, runs, timeout), {}
     while (run := await ends.next()) is not None:
         try:
-            found[run] = await Run.result(run)
+            found[run] = run.typed(await run.read_result())
         except (RunParked, SessionNotFound) as error:
             found[run] = error
     return [found[one] for one in runs]
 
 
-async def _results_in(task: Task, runs: list[Any], timeout: Seconds | None) -> list[Any]:
+async def _results_in(task: Task, runs: Sequence[RunBase], timeout: Seconds | None) -> list[Any]:
     """Wait in a function. The last page comes first, because its runs tend to end last."""
     activation, until_ms, alarm = task.activation, until_ms_of(task, timeout), None
     found: list[Any] = [None] * len(runs)
@@ -193,7 +193,7 @@ async def _results_in(task: Task, runs: list[Any], timeout: Seconds | None) -> l
         place, end = start, min(start + PAGE, len(runs))
         while place < end:
             left = runs[place:end]
-            cluster = cluster_of_all(activation.children, (one.app for one in left))
+            cluster = cluster_of_all(activation.children, (one.access for one in left))
             page = Page(cluster, left, until_ms)
             page.alarm = alarm
             ids = crc32(",".join(one.id for one in left).encode())

@@ -112,7 +112,7 @@ class Routes:
     async def find(self, function: str, key: str) -> str:
         """The id of the newest run with a key, open or ended. Raises `SessionNotFound`."""
         try:
-            return (await Client.get(self.client, (function, key))).id
+            return (await self.client.get((function, key))).id
         except SessionNotFound:
             query = {"ended": "true", "function": function, "key": key, "limit": "1"}
             try:
@@ -129,7 +129,7 @@ class Routes:
         An open run is read from its session, which works with servers of any release.
         """
         try:
-            view = await Client.get(self.client, id)
+            view = await self.client.get(id)
         except SessionNotFound:
             if (ended := await self._ended(id)) is None:
                 raise

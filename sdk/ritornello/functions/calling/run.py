@@ -10,14 +10,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import contextmanager, suppress
 from functools import partial, wraps
 from math import inf
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 import msgspec
 from msgspec import Raw
 
 from ritornello import limits
 from ritornello.calls import session_of
-from ritornello.client import Client
 from ritornello.core.frames import Linked, Message
 from ritornello.errors import DeadlineExceeded, RunNotFound, SessionNotFound, WrongPhase
 from ritornello.fields import Seconds
@@ -31,6 +30,7 @@ from ritornello.functions.execution.operations import await_runs, do, length_ms,
 from ritornello.functions.values.arguments import arguments_of
 from ritornello.functions.values.encoding import decode
 from ritornello.functions.views import RunView, StepView, parked_error, status_of
+from ritornello.functions.world.access import Access
 from ritornello.functions.world.kept_steps import forget_steps, theme_of_steps
 from ritornello.functions.world.others import ask_to_cancel, linked_of, remove, remove_open
 from ritornello.functions.world.rehearsal import Rehearsal
@@ -51,6 +51,25 @@ _LATE_S = 1.0  # added to the timeout of a request, so that its answer can arriv
 _log = logging.getLogger("ritornello.functions")
 
 
+class CallerBase:
+    """The base of what users hold of a function: the function itself, its starters and its runs."""
+
+    def __init__(self, access: Access, definition: Definition) -> None:
+        self.access = access  # in the style of the holder. Not for users
+        self._definition = definition
+
+    def is_of_app(self, task: Task) -> bool:
+        """Whether the task's function is of the same app, in either style. Not for users."""
+        return task.activation.definition.access.backend is self.access.backend
+
+    def _watched(
+        self, task: Task, call: Coroutine[Any, Any, T], name: str
+    ) -> Coroutine[Any, Any, T]:
+        """Park the run unless it awaits the call. In a `def`, only calls to its own app count."""
+        is_checked = task.activation.definition.is_async or self.is_of_app(task)
+        return task.activation.awaitable(call, name) if is_checked else call
+
+
 def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
     """Decorator: if a function does not `await` this method, its run is parked."""
 
@@ -59,31 +78,19 @@ def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutin
         task = current.get()
         if task is None:
             return method(*args, **kwargs)
-        owner: Any = args[0]
+        owner = cast("CallerBase", args[0])
         name = f"{getattr(owner, '__name__', 'run')}.{method.__name__}"
-        return watched(task, owner._app, method(*args, **kwargs), name)  # noqa: SLF001
+        return owner._watched(task, method(*args, **kwargs), name)  # noqa: SLF001
 
     return call
 
 
-def watched(
-    task: Task,
-    app: Any,  # noqa: ANN401 - of either front
-    call: Coroutine[Any, Any, T],
-    name: str,
-) -> Coroutine[Any, Any, T]:
-    """Park the run unless it awaits the call. In a `def`, only calls to its own app count."""
-    definition = task.activation.definition
-    is_checked = definition.is_async or app.defines(definition)
-    return task.activation.awaitable(call, name) if is_checked else call
-
-
-class RunBase:
+class RunBase(CallerBase):
     """The base of runs, with and without an event loop."""
 
     def __init__(
         self,
-        app: Any,  # noqa: ANN401 - of either front
+        access: Access,
         definition: Definition,
         id: str,
         key: str | None,
@@ -91,8 +98,7 @@ class RunBase:
         created: bool = False,
     ) -> None:
         """Not for users: `Function.start` makes it."""
-        self._app = app
-        self._definition = definition
+        super().__init__(access, definition)
         self.id = id
         self.key = key
         self.created = created
@@ -102,7 +108,7 @@ class RunBase:
         return (
             isinstance(other, RunBase)
             and self.id == other.id
-            and (self._app is other.app or self._app.addresses == other.app.addresses)
+            and self.access.backend.addresses == other.access.backend.addresses
         )
 
     def __hash__(self) -> int:
@@ -110,11 +116,6 @@ class RunBase:
 
     def __repr__(self) -> str:
         return f"<run {one_line(self.key or self.id)} of {self._definition.name}>"
-
-    @property
-    def app(self) -> Any:  # noqa: ANN401 - of either front
-        """The app, which names the run's cluster. Not for users."""
-        return self._app
 
     @property
     def _gone(self) -> str:
@@ -125,7 +126,7 @@ class RunBase:
 
     async def _wait(self, timeout: Seconds | None, value: str = "") -> Linked | SessionView:
         """Wait until the run has ended or has the value. After the timeout, returns its view."""
-        client, rehearsal = await self._app.opened(), self._definition.rehearsal
+        client, rehearsal = self.access.client, self.access.backend.rehearsal
         fields = {"op": "get", "id": self.id} | ({"value": value} if value else {})
         if rehearsal is not None:
             return await self._wait_by(rehearsal, partial(client.ask, fields), timeout)
@@ -164,6 +165,13 @@ class RunBase:
             raise DeadlineExceeded(f"{self!r} did not end and no other run is due")
         return found or await self._read()
 
+    async def read_result(self, timeout: Seconds | None = None) -> object:
+        """Wait for the plain result, outside of a function. Not for users."""
+        if isinstance(found := await self._wait(timeout), Linked):
+            return await self.read_in(found)
+        summary = status_of(found).summary
+        raise DeadlineExceeded(f"{self!r} did not end within {_said(timeout)}: {summary}")
+
     async def read_in(self, found: Linked, *, is_value: bool = False) -> Any:  # noqa: ANN401 - any JSON
         """Return the result or value of a run that has one, or raise its error. Not for users."""
         if found.phase == "removed":
@@ -175,7 +183,7 @@ class RunBase:
         reference = reference_in(found.data)
         if reference is None:
             return msgspec.json.decode(found.data)
-        return msgspec.json.decode(await self._app.large_of(self._definition).get(reference))
+        return msgspec.json.decode(await self.access.large_of(self._definition.name).get(reference))
 
     def typed(self, result: Any) -> Any:  # noqa: ANN401 - of any function
         """Convert a result to the function's return type. Not for users."""
@@ -185,27 +193,27 @@ class RunBase:
         )
 
     async def _read(self) -> SessionView:
-        client = await self._app.opened()
+        client = self.access.client
         with if_missing(self._gone):
-            return await Client.get(client, self.id)
+            return await client.get(self.id)
 
     async def _repair(self, name: str, which: int | str, plan: Plan) -> None:
         async def work() -> None:
-            client = await self._app.opened()
+            client = self.access.client
             with if_missing(self._gone):
                 await repair(client, self.id, plan)
 
         await self._change(name, work, which)
 
     async def _post(self, verb: str) -> None:
-        await self._change(verb, poster(self._app, f"{path_of(self.id)}/{verb}"))
+        await self._change(verb, poster(self.access, f"{path_of(self.id)}/{verb}"))
 
     async def _change(self, name: str, work: Callable[[], Awaitable[None]], *args: object) -> None:
         """Change the run. In a function, this is a step."""
         task = current.get()
         if task is not None:
             task.activation.children.ended.pop(self, None)
-        await as_step(self._app, f"{self._definition.name}.{name}", work, (self.id, *args))
+        await as_step(self.access, f"{self._definition.name}.{name}", work, (self.id, *args))
 
 
 class Run(RunBase, Generic[R]):
@@ -226,11 +234,8 @@ class Run(RunBase, Generic[R]):
             args = arguments_of((self.id,), {}, task.activation.known)
             awaited = One(task.activation.children, self, until_ms_of(task, timeout))
             result = await await_runs(task, f"{self._definition.name}.result", args, awaited)
-        elif isinstance(found := await self._wait(timeout), Linked):
-            result = await self.read_in(found)
         else:
-            summary = status_of(found).summary
-            raise DeadlineExceeded(f"{self!r} did not end within {_said(timeout)}: {summary}")
+            result = await self.read_result(timeout)
         typed: R = self.typed(result)
         return typed
 
@@ -260,7 +265,7 @@ class Run(RunBase, Generic[R]):
         if current.get() is not None:
             raise RuntimeError("output differs each time, so a function must follow it in a step")
         with if_missing(self._gone):
-            async for chunk in Client.follow(await self._app.opened(), self.id, ended=ended):
+            async for chunk in self.access.client.follow(self.id, ended=ended):
                 yield chunk
 
     @awaited
@@ -280,7 +285,7 @@ class Run(RunBase, Generic[R]):
         keeps_result = children is not None and self in children.started and not force
 
         async def cancel() -> None:
-            client = await self._app.opened()
+            client = self.access.client
             if self._definition.can_undo and not force:
                 with suppress(*harmless), if_missing(self._gone):
                     await ask_to_cancel(client, self.id)
@@ -295,7 +300,8 @@ class Run(RunBase, Generic[R]):
 
         await self._change("cancel", cancel)
         if children is not None and keeps_result and self.key and not self._definition.can_undo:
-            children.cancelled[self._app.addresses, self._definition.name, self.key] = self
+            name = self.access.backend.addresses, self._definition.name, self.key
+            children.cancelled[name] = partial(Run.cancel, self, force=True)
 
     @awaited
     async def status(self) -> RunView:
@@ -306,9 +312,9 @@ class Run(RunBase, Generic[R]):
 
         async def read() -> RunView:
             with if_missing(self._gone):
-                return status_in(*await Routes(await self._app.opened()).read(self.id))
+                return status_in(*await Routes(self.access.client).read(self.id))
 
-        return await as_step(self._app, f"{self._definition.name}.status", read, (self.id,))
+        return await as_step(self.access, f"{self._definition.name}.status", read, (self.id,))
 
     @awaited
     async def steps(self) -> list[StepView]:
@@ -319,14 +325,14 @@ class Run(RunBase, Generic[R]):
         """
 
         async def read() -> list[StepView]:
-            routes = Routes(await self._app.opened())
+            routes = Routes(self.access.client)
             with if_missing(self._gone):
                 view, ended = await routes.read(self.id)
                 if view is None and ended is not None and not ended.has_details:
                     raise run_not_found(f"the steps of {self!r} are no longer kept")
                 return await routes.steps(view, ended)
 
-        return await as_step(self._app, f"{self._definition.name}.steps", read, (self.id,))
+        return await as_step(self.access, f"{self._definition.name}.steps", read, (self.id,))
 
     @awaited
     async def rewind(self, to: int | str) -> None:
@@ -379,18 +385,18 @@ class Run(RunBase, Generic[R]):
 
         async def delete() -> None:
             with suppress(*harmless):
-                await Routes(await self._app.opened()).delete(self.id)
+                await Routes(self.access.client).delete(self.id)
 
         await self._change("delete", delete)
 
 
-def poster(app: Any, path: str) -> Callable[[], Awaitable[None]]:  # noqa: ANN401 - of either front
+def poster(access: Access, path: str) -> Callable[[], Awaitable[None]]:
     """Make the work for a request. If it becomes a step, a repeated step changes nothing."""
     is_step = current.get() is not None
 
     async def post() -> None:
         work = doing.get() if is_step else None
-        await Routes(await app.opened()).post(path, Raw, key=work.key if work else "")
+        await Routes(access.client).post(path, Raw, key=work.key if work else "")
 
     return post
 
@@ -446,25 +452,25 @@ def until_ms_of(task: Task, timeout: Seconds | None) -> int | None:
 
 def step_for(
     task: Task,
-    app: Any,  # noqa: ANN401 - of either front
+    access: Access,
     name: str,
     call: Callable[[], Awaitable[Any]],
     args: tuple[Any, ...],
     kwargs: Mapping[str, Any] | None = None,
 ) -> Wait:
-    """Create the step for a call that uses the cluster of `app`."""
+    """Create the step for a call that uses the cluster of `access`."""
     activation = task.activation
     checksums = arguments_of(args, kwargs or {}, activation.known)
-    return step_of(task, name, checksums, call, cluster=activation.children.cluster_of(app))
+    return step_of(task, name, checksums, call, cluster=activation.children.cluster_of(access))
 
 
 async def as_step(
-    app: Any,  # noqa: ANN401 - of either front
+    access: Access,
     name: str,
     call: Callable[[], Awaitable[T]],
     args: tuple[Any, ...] = (),
 ) -> T:
     """Await a call. In a durable function, it becomes a step with these arguments."""
     task = current.get()
-    found: T = await (call() if task is None else do(step_for(task, app, name, call, args)))
+    found: T = await (call() if task is None else do(step_for(task, access, name, call, args)))
     return found

@@ -1,14 +1,15 @@
 """The ways to start one run: `start`, and `options` with `start`, whose arguments have types."""
 
 from collections.abc import Callable
-from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, overload
+from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, cast, overload
 
 from ritornello import fields as say
 from ritornello.fields import Seconds
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
-from ritornello.functions.calling.run import Run, awaited
+from ritornello.functions.calling.run import CallerBase, Run, RunBase, awaited
 from ritornello.functions.definition import Definition
 from ritornello.functions.hooks import carried_by
+from ritornello.functions.world.access import Access
 from ritornello.runs.records import Call
 
 P = ParamSpec("P")
@@ -36,22 +37,21 @@ class Startable(Protocol[P]):
         """Check and encode a start, without I/O."""
 
 
-class StarterBase(Generic[P]):
+class StarterBase(CallerBase, Generic[P]):
     """The base of starters, with and without an event loop."""
 
     def __init__(
         self,
-        app: Any,  # noqa: ANN401 - of either front
+        access: Access,
         definition: Definition,
-        make_run: Callable[..., Any],
+        make_run: Callable[..., RunBase],
         key: str | None,
         after: Seconds,
         priority: int | None,
         group: str | None,
     ) -> None:
         """Not for users: `Function.options` makes it."""
-        self._app = app
-        self._definition = definition
+        super().__init__(access, definition)
         self._run = make_run
         self._options = key, after, priority, group
         self.__name__ = definition.name
@@ -94,9 +94,9 @@ class Starter(StarterBase[P], Generic[P, R]):
     async def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Start a run, like `Function.start`. All arguments go to the function."""
         definition, call, key, after_s, priority, group = self._prepared(args, kwargs)
-        start = Start(self._app, definition, after_s, priority)
-        run: Run[R] = await start.one(First(key, call, group), (key, *args), kwargs, self._run)
-        return run
+        start = Start(self.access, definition, after_s, priority)
+        run = await start.one(First(key, call, group), (key, *args), kwargs, self._run)
+        return cast("Run[R]", run)
 
 
 class StartBase(Generic[P, T]):

@@ -438,7 +438,7 @@ class Activation(ABC):
     def children(self) -> Children:
         """The other runs that the function has started, or waits for."""
         if self._children is None:
-            self._children = Children(self.world, self.definition.app, self.order)
+            self._children = Children(self.world, self.definition.access, self.order)
         return self._children
 
     @property

@@ -64,7 +64,7 @@ async def close_all(activation: Activation, but: Collection[int] = ()) -> None:
 
 
 async def _send(activation: Activation, name: str, data: object, key: str) -> None:
-    client = await activation.definition.app.opened()
+    client = activation.definition.access.client
     fields = say.send(activation.world.view.id, name, msgspec.json.encode(data), None)
     with suppress(IdempotencyMismatch):  # another message with this key came first
         await client.once({**fields, "remember_for": _REMEMBER_S}, key)

@@ -11,7 +11,6 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from ritornello.client import Client
 from ritornello.core.rest import Ask
 from ritornello.errors import (
     BadRequest,
@@ -31,10 +30,10 @@ from ritornello.functions.core.ending import (
 from ritornello.functions.core.interruptions import is_cancel_in
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.order import ROOM
-from ritornello.functions.current import CurrentRun
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution import asking
 from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Around
 from ritornello.functions.schedules.rounds import Rounds
 from ritornello.functions.values.encoding import encode
@@ -233,7 +232,7 @@ class Attempt:
             # A worker that stops may have withdrawn its declaration.
             if is_unfit and not activation.journal.has_operations and not self._world.is_stopping:
                 with suppress(RitornelloError):
-                    client = await self._definition.app.opened()
+                    client = self._definition.access.client
                     ask = Ask("GET", f"/v1/functions/{self._definition.name}", is_json=True)
                     found = await client.front.wait(client.core.rest(ask, dict, _ASK_S))
                     if sum(one["worker_count"] > 0 for one in found["declarations"]) == 1:
@@ -255,7 +254,7 @@ class Attempt:
             return False
         definition = self._definition
         with suppress(RitornelloError):
-            theme = await Client.theme(await definition.app.opened(), definition.theme)
+            theme = await definition.access.client.theme(definition.theme)
             return bool(theme.policy.in_order)
         return bool(definition.defaults.get("in_order"))
 
@@ -405,7 +404,7 @@ class Attempt:
         except TypeError as error:  # another attempt would not help
             return Park(str(error))
         if definition.keeps_steps and definition.keep_s:
-            client = await definition.app.opened()
+            client = definition.access.client
             await keep_steps(
                 client, definition.name, world.view.id, definition.keep_s, world.now_ms
             )

@@ -1,6 +1,6 @@
 """The ways in which a function waits for other runs."""
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from heapq import heappop, heappush
 from typing import Any
@@ -12,6 +12,7 @@ from ritornello.core.frames import Linked
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.functions.execution.children import Awaited, Children
 from ritornello.functions.values.final import raised_of
+from ritornello.functions.world.access import Access, OtherRun
 from ritornello.runs.records import Record
 
 _RECORD_BYTES = 900_000  # leaves room for other fields: a record can have up to 1 MiB
@@ -23,21 +24,17 @@ class One(Awaited):
     """Waits for the result of a run, or for one of its published values."""
 
     def __init__(
-        self,
-        children: Children,
-        run: Any,  # noqa: ANN401 - of either front
-        until_ms: int | None,
-        value: str = "",
+        self, children: Children, run: OtherRun, until_ms: int | None, value: str = ""
     ) -> None:
         text = f"the value {value} of {run}" if value else str(run)
-        super().__init__(children.cluster_of(run.app), text, until_ms)
+        super().__init__(children.cluster_of(run.access), text, until_ms)
         self.value = value
         self._run = run
         self._found = None if value else children.ended.pop(run, None)
         if self._found is None:
             self.unasked.append(run)
 
-    def hear(self, run: Any, found: Linked) -> None:  # noqa: ANN401, ARG002
+    def hear(self, run: OtherRun, found: Linked) -> None:  # noqa: ARG002
         self._found = found
 
     async def outcome(self, children: Children) -> tuple[int, Value] | None:  # noqa: ARG002
@@ -56,9 +53,9 @@ class Next(Awaited):
     def __init__(
         self,
         cluster: str | None,
-        runs: dict[Any, None],
+        runs: Collection[OtherRun],
         until_ms: int | None,
-        name_of: Callable[[Any], str],
+        name_of: Callable[[OtherRun], str],
     ) -> None:
         """`runs` are those that the function has not got yet. `name_of` is for the journal."""
         super().__init__(cluster, "", until_ms)
@@ -66,12 +63,12 @@ class Next(Awaited):
         self._runs = runs
         self._name_of = name_of
         self._numbers = {run: number for number, run in enumerate(runs)}
-        self._ended: list[tuple[int, int, Any, Linked]] = []  # a heap
+        self._ended: list[tuple[int, int, OtherRun, Linked]] = []  # a heap
 
-    def hear(self, run: Any, found: Linked) -> None:  # noqa: ANN401
+    def hear(self, run: OtherRun, found: Linked) -> None:
         heappush(self._ended, (found.at_ms, self._numbers[run], run, found))
 
-    def wanted(self) -> list[Any]:
+    def wanted(self) -> list[OtherRun]:
         return [one for one in super().wanted() if one in self._runs]
 
     async def outcome(self, children: Children) -> tuple[int, Value] | None:
@@ -94,13 +91,13 @@ class Page(Awaited):
     It watches only the last open run, so the function wakes up a few times, not once for each run.
     """
 
-    def __init__(self, cluster: str | None, runs: Sequence[Any], until_ms: int | None) -> None:
+    def __init__(self, cluster: str | None, runs: Sequence[OtherRun], until_ms: int | None) -> None:
         super().__init__(cluster, f"{runs[-1]}" + " and others" * (len(runs) > 1), until_ms)
         self._runs = runs
-        self._found: dict[Any, Linked] = {}
-        self._watched: Any = None
+        self._found: dict[OtherRun, Linked] = {}
+        self._watched: OtherRun | None = None
 
-    def hear(self, run: Any, found: Linked) -> None:  # noqa: ANN401
+    def hear(self, run: OtherRun, found: Linked) -> None:
         self._found[run] = found
         self._watched = None
 
@@ -135,7 +132,7 @@ class Page(Awaited):
         return results
 
 
-def cluster_of_all(children: Children, apps: Iterable[Any]) -> str | None:
+def cluster_of_all(children: Children, apps: Iterable[Access]) -> str | None:
     """The cluster of some apps, for a record. None if there are several apps."""
     first, *others = dict.fromkeys(apps)
     return None if others else children.cluster_of(first)

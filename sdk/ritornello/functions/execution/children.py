@@ -17,8 +17,8 @@ from ritornello.functions.core.order import Order
 from ritornello.functions.core.waits import Look, State, Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.values.final import raised_of
+from ritornello.functions.world.access import Access, OtherRun, state_of
 from ritornello.functions.world.interface import World
-from ritornello.functions.world.others import state_of
 from ritornello.models import SessionMessage
 from ritornello.runs.records import ENDED, Alarm, Record
 
@@ -37,16 +37,18 @@ class Awaited(ABC):
         self.text = text  # names the runs for people
         self.until_ms = until_ms
         self.alarm: Alarm | None = None  # names the deadline in the journal
-        self.unasked: list[Any] = []  # runs whose end it wants to hear of, but has not asked for
+        self.unasked: list[
+            OtherRun
+        ] = []  # runs whose end it wants to hear of, but has not asked for
         self.wait: Wait | None = None
 
-    def wanted(self) -> list[Any]:
+    def wanted(self) -> list[OtherRun]:
         """Return the runs in `unasked`, and empty it."""
         found, self.unasked = self.unasked, []
         return found
 
     @abstractmethod
-    def hear(self, run: Any, found: Linked) -> None:  # noqa: ANN401 - of either front
+    def hear(self, run: OtherRun, found: Linked) -> None:
         """Called when a run from `unasked` has ended, or has the value."""
 
     @abstractmethod
@@ -67,28 +69,27 @@ class Awaited(ABC):
 class Children:
     """Asks the cluster about other runs, for all waits of an activation together."""
 
-    def __init__(self, world: World, app: Any, order: Order) -> None:  # noqa: ANN401 - of either front
+    def __init__(self, world: World, access: Access, order: Order) -> None:
         self._world = world
-        self._app = app
+        self._access = access
         self._order = order
         # Runs that the function has started. A run without a definition is not cancelled with it.
-        self.started: dict[Any, Definition | None] = {}
-        # Children that it has cancelled, by cluster, function and key. A result may hold the key.
-        self.cancelled: dict[tuple[str, str, str | None], Any] = {}
-        self._passed_on: set[Any] = set()
-        self.ended: dict[Any, Linked] = {}  # runs that `as_completed` has just returned
-        self._watched: dict[str, list[tuple[Awaited, Any]]] = {}  # by id
+        self.started: dict[OtherRun, Definition | None] = {}
+        # Calls that free the keys of children that it has cancelled, by cluster, function and key.
+        self.cancelled: dict[tuple[str, str, str | None], Callable[[], Awaitable[None]]] = {}
+        self._passed_on: set[OtherRun] = set()
+        self.ended: dict[OtherRun, Linked] = {}  # runs that `as_completed` has just returned
+        self._watched: dict[str, list[tuple[Awaited, OtherRun]]] = {}  # by id
         notices = (one for one in world.view.messages if one.name == ENDED)
         self._notices = {one.data.decode(errors="replace"): one.at_ms for one in notices}
-        self._polled: list[tuple[Awaited, Any]] = []
+        self._polled: list[tuple[Awaited, OtherRun]] = []
         self._noticed: dict[Awaited, None] = {}
 
-    def cluster_of(self, app: Any) -> str:  # noqa: ANN401 - of either front
+    def cluster_of(self, access: Access) -> str:
         """The addresses of an app's cluster, or an empty text for the cluster of this run."""
-        if app is self._app or is_same_cluster(app.addresses, self._app.addresses):
-            return ""
-        found: str = app.addresses
-        return found
+        there, here = access.backend, self._access.backend
+        is_here = there is here or is_same_cluster(there.addresses, here.addresses)
+        return "" if is_here else there.addresses
 
     def noticed(self, notice: SessionMessage) -> None:
         """Note that the cluster has reported the end or a value of a run."""
@@ -96,7 +97,7 @@ class Children:
         self._notices[id] = notice.at_ms
         self._ask_again(self._watched.pop(id, ()))
 
-    def _ask_again(self, pairs: Iterable[tuple[Awaited, Any]]) -> None:
+    def _ask_again(self, pairs: Iterable[tuple[Awaited, OtherRun]]) -> None:
         for awaited, run in pairs:
             awaited.unasked.append(run)
             self._noticed[awaited] = None
@@ -118,7 +119,7 @@ class Children:
         return any(one.wait and one.wait.state is State.WAITING for one, _ in self._polled)
 
     async def _ask(self, waiting: list[Awaited]) -> None:
-        by_value: dict[str, list[tuple[Awaited, Any]]] = {}
+        by_value: dict[str, list[tuple[Awaited, OtherRun]]] = {}
         for awaited in waiting:
             by_value.setdefault(awaited.value, []).extend(
                 (awaited, one) for one in awaited.wanted()
@@ -144,11 +145,11 @@ class Children:
                     self._polled.append(pair)
 
     async def read(
-        self, runs: Sequence[Any], *, notify: bool = False, value: str = ""
-    ) -> tuple[list[Linked], set[Any]]:
+        self, runs: Sequence[OtherRun], *, notify: bool = False, value: str = ""
+    ) -> tuple[list[Linked], set[OtherRun]]:
         """Read the state of runs. Also returns those that the cluster will not report."""
-        found: dict[Any, Linked] = {}
-        near = [one for one in runs if not self.cluster_of(one.app)]
+        found: dict[OtherRun, Linked] = {}
+        near = [one for one in runs if not self.cluster_of(one.access)]
         done = 0
         while done < len(near):
             page = near[done : done + PAGE]
@@ -207,5 +208,5 @@ class Children:
                 )
                 keys = keys[len(linked) :] if linked else []
         for definition, ids in by_function.items():
-            app = definition.app.view(is_async=self._app.is_async)
-            await self._world.cancel_runs(app, ids, asks=definition.can_undo)
+            client = definition.access.in_style(is_async=self._access.is_async).client
+            await self._world.cancel_runs(client, ids, asks=definition.can_undo)

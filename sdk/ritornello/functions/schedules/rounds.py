@@ -5,7 +5,6 @@ from contextlib import suppress
 
 import msgspec
 
-from ritornello.client import Client
 from ritornello.errors import RitornelloError
 from ritornello.fields import reason_of
 from ritornello.functions.core.ending import Ending, Next, longest_pause_ms
@@ -79,7 +78,7 @@ class Rounds:
             return False
         pause_ms = 0
         with suppress(RitornelloError):  # then it gives way after its pause
-            theme = await Client.theme(await definition.app.opened(), definition.theme)
+            theme = await definition.access.client.theme(definition.theme)
             pause_ms = longest_pause_ms(theme.policy, self._world.failures)
         return self._world.now_ms + pause_ms >= give_way_ms
 

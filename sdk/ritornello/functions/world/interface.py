@@ -4,6 +4,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple
 
+from ritornello.client import Client
 from ritornello.core.frames import Linked
 from ritornello.core.levels import NEWEST_LEVEL
 from ritornello.errors import BadRequest, LeaseLost, LimitExceeded, RitornelloError
@@ -107,9 +108,9 @@ class World(ABC):
     async def give(self, verdict: Verdict) -> None:
         """End the worker's hold on the run."""
 
-    async def cancel_runs(self, app: Any, ids: Sequence[str], *, asks: bool) -> None:  # noqa: ANN401 - of either front
-        """Cancel those runs in an app's cluster that have not returned, or ask them to undo."""
-        await cancel_open(await app.opened(), ids, asks=asks)
+    async def cancel_runs(self, client: Client, ids: Sequence[str], *, asks: bool) -> None:
+        """Cancel those of the runs that have not returned, or ask them to undo."""
+        await cancel_open(client, ids, asks=asks)
 
     async def publish(self, name: str, data: bytes) -> None:  # noqa: ARG002
         """Set a named value of the run."""

@@ -13,7 +13,6 @@ the key `5d.3001`.
 import logging
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -45,11 +44,11 @@ def theme_of_steps(name: str) -> int:
     return theme_number(KEPT_STEPS + name)
 
 
-async def keep_steps(client: Any, name: str, id: str, keep_s: float, now_ms: int) -> None:  # noqa: ANN401 - of either front
+async def keep_steps(client: Client, name: str, id: str, keep_s: float, now_ms: int) -> None:
     """Store the steps of a run that is about to return. Errors are logged, not raised."""
     theme = theme_of_steps(name)
     try:
-        view = await Client.get(client, id)
+        view = await client.get(id)
         # Use the current time, because a sleep may have ended after the last change of the run.
         steps = _fitted(steps_of(OpenRun.of(replace(view, updated_ms=now_ms))))
         for number, page in _pages(steps):
@@ -96,13 +95,13 @@ def _key(id: str, number: int) -> str:
     return id if number == 1 else f"{id}.{number}"
 
 
-async def _write(client: Any, theme: int, key: str, page: list[StepView], keep_s: float) -> None:  # noqa: ANN401
+async def _write(client: Client, theme: int, key: str, page: list[StepView], keep_s: float) -> None:
     """Create a session with a page as its result. No transaction: its epoch is not known before."""
     new: Fields = {"op": "new", "theme": theme, "key": key, "data": b""}
     (made,) = await client.ask_all([new])
     if isinstance(made, KeyConflict):
         with suppress(SessionNotFound):  # left by an earlier attempt
-            await _remove(client, await Client.get(client, (theme, key)))
+            await _remove(client, await client.get((theme, key)))
         (made,) = await client.ask_all([new])
     if isinstance(made, RitornelloError):
         raise made
@@ -114,14 +113,14 @@ async def _write(client: Any, theme: int, key: str, page: list[StepView], keep_s
         raise answer
 
 
-async def _read(client: Any, theme: int, id: str) -> tuple[list[StepView], list[SessionView]]:  # noqa: ANN401
+async def _read(client: Client, theme: int, id: str) -> tuple[list[StepView], list[SessionView]]:
     """Read the kept steps of a run, and the sessions of their pages."""
     steps: list[StepView] = []
     pages: list[SessionView] = []
     number = 1
     with suppress(SessionNotFound, RecursionError, ValueError):  # any client can write the theme
         while True:
-            pages.append(await Client.get(client, (theme, _key(id, number))))
+            pages.append(await client.get((theme, _key(id, number))))
             steps[-1:] = msgspec.json.decode(pages[-1].data, type=list[StepView])
             if not steps or steps[-1].name or not steps[-1].is_left_out:
                 break
@@ -131,7 +130,7 @@ async def _read(client: Any, theme: int, id: str) -> tuple[list[StepView], list[
     return steps, pages
 
 
-async def read_steps(client: Any, view: SessionView) -> list[StepView]:  # noqa: ANN401 - of either front
+async def read_steps(client: Client, view: SessionView) -> list[StepView]:
     """Read the steps of a run that has returned. Empty if they were not kept."""
     name = view.theme_name or theme_name(view.theme) or str(view.theme)
     try:
@@ -143,7 +142,7 @@ async def read_steps(client: Any, view: SessionView) -> list[StepView]:  # noqa:
         return []
 
 
-async def forget_steps(client: Any, theme: int, id: str) -> None:  # noqa: ANN401 - of either front
+async def forget_steps(client: Client, theme: int, id: str) -> None:
     """Delete the steps of a run, if they were kept."""
     try:
         for one in reversed((await _read(client, theme, id))[1]):
@@ -153,5 +152,5 @@ async def forget_steps(client: Any, theme: int, id: str) -> None:  # noqa: ANN40
         _log.warning("cannot delete the kept steps of run %s: %s", id, error)
 
 
-async def _remove(client: Any, page: SessionView) -> None:  # noqa: ANN401
-    await Client.remove(client, page.id, epoch=page.epoch if page.phase == "active" else None)
+async def _remove(client: Client, page: SessionView) -> None:
+    await client.remove(page.id, epoch=page.epoch if page.phase == "active" else None)

@@ -140,7 +140,7 @@ class LargeValues:
         """Read all runs and results of the function, and return the hashes in them."""
         used: set[str] = set()
         page: list[str] = []
-        async for one in Client.list(client, self._function):
+        async for one in client.list(self._function):
             page.append(one.id)
             if len(page) == _AT_ONCE:
                 used |= await _hashes_in(client, page)

@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any
 
 from ritornello.client import Client
 from ritornello.core.frames import Linked, Message
@@ -38,21 +37,6 @@ async def read_all(asked: Sequence[tuple[Client, str]]) -> list[SessionView | No
     return found
 
 
-async def state_of(runs: Sequence[Any], value: str = "") -> list[Linked]:
-    """Read the state of runs as `link` does, in any cluster."""
-    asked = [(await one.app.opened(), one.id) for one in runs]
-    if not value:
-        views = await read_all(asked)
-    else:
-        views = []
-        for client, id in asked:
-            try:
-                views.append((await client.ask({"op": "get", "id": id, "value": value})).session)
-            except SessionNotFound:
-                views.append(None)
-    return [linked_of(id, view) for (_, id), view in zip(asked, views, strict=True)]
-
-
 def linked_of(id: str, view: SessionView | None) -> Linked:
     """Convert the view of a run to the answer of a `link`."""
     if view is None:
@@ -68,20 +52,20 @@ async def remove(client: Client, id: str) -> None:
     """Remove a run, even if a worker has it."""
     while True:
         try:
-            return await Client.remove(client, id)
+            return await client.remove(id)
         except WrongPhase as error:
             if error.phase != "active":
                 raise
         try:
-            epoch = (await Client.get(client, id)).epoch
-            return await Client.remove(client, id, epoch=epoch)
+            epoch = (await client.get(id)).epoch
+            return await client.remove(id, epoch=epoch)
         except LeaseLost:
             pass  # another worker has just taken the run: try again
 
 
 async def remove_open(client: Client, id: str) -> bool:
     """Remove a run unless it has returned. Returns whether it was removed."""
-    while (view := await Client.get(client, id)).phase != "done":
+    while (view := await client.get(id)).phase != "done":
         with suppress(*_CHANGED):
             await client.ask(removal(view))
             return True
@@ -91,13 +75,13 @@ async def remove_open(client: Client, id: str) -> bool:
 async def ask_to_cancel(client: Client, id: str) -> None:
     """Ask a run to undo its steps. Raises `WrongPhase` if the run has returned."""
     try:
-        await Client.send(client, id, CANCEL)
+        await client.send(id, CANCEL)
     except WrongPhase as error:
         error.detail = "the run has returned already, so it cannot undo its steps"
         raise
     # The message wakes only sleeping and waiting runs. Make a failed or postponed run due, too.
     with suppress(RevisionMismatch, SessionNotFound, WrongPhase):  # a worker has taken it
-        view = await Client.get(client, id)
+        view = await client.get(id)
         if view.phase in {"parked", "stored"}:
             await client.ask(waking(view))
 

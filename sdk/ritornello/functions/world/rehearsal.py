@@ -3,6 +3,7 @@
 import re
 import warnings
 from collections.abc import Sequence
+from contextvars import ContextVar
 from typing import Any, Protocol
 
 from ritornello.core.clock import now_s
@@ -15,6 +16,8 @@ from ritornello.runs.records import Record
 from ritornello.verdicts import Store
 
 _LOCAL = re.compile(r"https?://(localhost|127\.[0-9.]+|\[::1\])(:|/|$)", re.IGNORECASE)
+
+in_test = ContextVar("in_test", default=False)  # true for the functions that a test runs
 
 
 class Rehearsal(Protocol):
@@ -64,6 +67,7 @@ class RehearsedWorld(ClusterWorld):
         self._rehearsal = rehearsal
         self._begun_s = now_s()
         rehearsal.begun(session)
+        in_test.set(True)
 
     @property
     def now_ms(self) -> int:

@@ -17,11 +17,11 @@ from typing import Any
 
 import ritornello
 from ritornello.errors import SessionNotFound
+from ritornello.front import run
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.execution.threads import ThreadActivation
 from ritornello.functions.working.presence import Presence
 from ritornello.functions.world.rehearsal import world_of
-from ritornello.sync.front import run
 from ritornello.testing import LocalServer
 from tests.sdk.functions.generator.clock import Wrong
 
@@ -144,7 +144,7 @@ class Deployment:
             app.sleep(self.sleep_s)
 
         (definition,) = app.definitions
-        definition.rehearsal = self
+        app.parts.rehearsal = self
         worker = Worker(code, definition, self.now_ms)
         self.workers.append(worker)
         self.may_be_early |= self.is_cancelled or not code.declares

@@ -17,12 +17,12 @@ import msgspec
 
 import ritornello
 import ritornello.sync
+from ritornello.front import run
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution import attempt
 from ritornello.functions.execution.loop import WatchedLoop
 from ritornello.functions.execution.tasks import TaskActivation
 from ritornello.functions.execution.threads import ThreadActivation
-from ritornello.sync.front import run
 from ritornello.verdicts import Verdict
 from tests.sdk.functions.generator.clock import Clock, Loop, Wrong
 from tests.sdk.functions.generator.cluster import Cluster, Session
@@ -116,7 +116,7 @@ class Stage:
         self.cluster = Cluster(self.clock, self.on_due, weather.retry_ms, is_old=weather.is_old)
         front: Any = ritornello.sync if is_blocking else ritornello
         self.app = front.App(_URL)
-        client = vars(self.app)["_client"] = front.Client(_URL)
+        client = self.app.parts.client(is_async=not is_blocking)
         vars(client)["_front"] = Front()
         self.activate = ThreadActivation if is_blocking else TaskActivation
         self.writes = 0

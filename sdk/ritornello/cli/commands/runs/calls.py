@@ -16,6 +16,7 @@ from ritornello.cli import output
 from ritornello.cli.calling import Seconds, function_name, say_done, utf8
 from ritornello.cli.commands.runs.values import arguments_of, value_of
 from ritornello.cli.routes import about, in_one_line, tell, with_routes
+from ritornello.front import run
 from ritornello.functions.calling.routes import (
     Answer,
     Routes,
@@ -23,7 +24,6 @@ from ritornello.functions.calling.routes import (
     path_of,
     segment,
 )
-from ritornello.sync.front import run
 
 _POLL_S = 5.0  # the client gives up on a node that is silent for 8 s
 _FAILED, _NOT_NOW = 1, 4  # exit statuses

@@ -12,13 +12,14 @@ import msgspec
 from msgspec import UNSET, Raw
 from msgspec.structs import replace
 
-from ritornello import errors
+from ritornello import errors, sync
 from ritornello.cli import output
 from ritornello.cli.calling import confirm, say_done, utf8
 from ritornello.cli.parked import Parked, Wanted, chosen, of_theme
 from ritornello.cli.routes import about, with_routes
 from ritornello.client import Client
 from ritornello.errors import SessionNotFound
+from ritornello.front import run
 from ritornello.functions.calling.repairs import repair, repair_all
 from ritornello.functions.calling.routes import (
     Answer,
@@ -29,7 +30,6 @@ from ritornello.models import SessionView
 from ritornello.runs import repairs
 from ritornello.runs.answers import Step
 from ritornello.runs.status import OpenRun
-from ritornello.sync.front import run
 
 _NAMED_MAX = 5  # maximum of names in a list; the others are only counted
 _PAGE = 100  # runs that are repaired at a time
@@ -67,12 +67,12 @@ def rewind(
         raise click.UsageError("use either --to NUMBER or --before STEP")
 
     step = before or "" if to is None else to
-    client: Any = routes.client
+    client = routes.client
     wanted = Wanted(reason, older_s)
     match chosen(name, theme, wanted):
         case str(one):
             with about(routes, one) as id:
-                view = run(Client.get(client, id))
+                view = run(client.get(id))
                 if view.phase != "done":  # for a run that is done, `repair` raises an error
                     _preview(_planned(view, step)[1])
                     confirm("Continue?", is_sure=is_sure)
@@ -80,8 +80,8 @@ def rewind(
             say_done(one, "rewound", is_json=is_json)
         case of:
             many = _Many(client, step)
-            names = ("run", "function")
-            found = Parked(client, of, wanted, is_sure=is_sure, preview=many.preview, names=names)
+            names, lister = ("run", "function"), sync.Client.beside(client)
+            found = Parked(lister, of, wanted, is_sure=is_sure, preview=many.preview, names=names)
             found.change(many.repair, "rewound", is_json=is_json)
 
 
@@ -123,7 +123,7 @@ def unpark(
       ritornello runs unpark ship/order-1
       ritornello runs unpark --parked ship --reason 'no answer'
     """
-    client: Any = routes.client
+    client = sync.Client.beside(routes.client)
     wanted = Wanted(reason, older_s)
     match chosen(name, theme, wanted):
         case str(one):
@@ -235,7 +235,7 @@ class _Many:
         dropped: list[Step] = []
         for one in found:
             with suppress(SessionNotFound, TypeError, ValueError):
-                view = run(Client.get(self._client, one.id))
+                view = run(self._client.get(one.id))
                 if view.phase == "parked":
                     operations, steps = _planned(view, self._to)
                     self._plans.append((view.key or view.id, operations))

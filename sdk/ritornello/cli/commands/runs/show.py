@@ -8,11 +8,11 @@ from ritornello.cli import output
 from ritornello.cli.calling import utf8
 from ritornello.cli.commands.runs.calls import end_option
 from ritornello.cli.routes import about, in_one_line, tell, with_routes
-from ritornello.client import Client
+from ritornello.front import run
 from ritornello.functions.calling.routes import Answer, Routes, path_of, status_in
 from ritornello.functions.views import StepView
 from ritornello.models import Ended, Missed
-from ritornello.sync.front import iterated, run
+from ritornello.sync.front import iterated
 
 _SHOWN_BYTES = 200  # results are cut to this size in a table
 _ONLY_IN_HISTORY = ("end", "args", "kwargs", "args_reference", "result", "result_reference")
@@ -100,7 +100,7 @@ def follow(routes: Routes, *, name: str, is_json: bool) -> None:
     output.when_unread()
     is_mid_line = False
     with about(routes, name) as id:
-        for chunk in iterated(Client.follow(routes.client, id, ended=True)):
+        for chunk in iterated(routes.client.follow(id, ended=True)):
             if isinstance(chunk, Ended):
                 if chunk.how != "done":
                     output.note(f"ritornello: the run is {chunk.how}")

@@ -1,15 +1,44 @@
-"""The options of a function that its workers bring to the cluster, as defaults of its policy."""
+"""The options of `App.function`."""
+
+from typing import Literal, TypedDict
 
 from ritornello.fields import Seconds
+from ritornello.functions.values.final import Final
 from ritornello.times import duration_of
 
 _PAUSE_MAX_MS = 3_600_000  # the cluster's default
 
 
+class FunctionOptions(TypedDict, total=False):
+    """The options for type checkers. `Definition` has their defaults."""
+
+    name: str | None
+    attempts: int
+    keep: Seconds
+    every: Seconds | None
+    cron: str | None
+    zone: str | None
+    missed: Literal["once", "skip"]
+    final: Final
+    keep_steps: bool
+    pause: Seconds | None
+    pause_max: Seconds | None
+    timeout: Seconds | None
+    max_active: int | None
+    max_active_per_group: int | None
+    max_starts_per_minute: int | None
+    undo: bool
+    cancel_children: bool
+    deadline: Seconds | None
+    in_order: bool
+    give_way: bool
+    history: Literal["summary", "keep", "full"]
+
+
 def defaults_of(
     pause: Seconds | None, pause_max: Seconds | None, *, in_order: bool, **limits: int | None
 ) -> dict[str, int]:
-    """Convert the options to settings of a policy. Raises TypeError and ValueError."""
+    """Convert options to the defaults of a theme's policy. Raises TypeError and ValueError."""
     settings: dict[str, int] = {"in_order": 1} if in_order else {}
     if pause is not None:
         settings["repeat_ms"] = round(1000 * duration_of(pause, "pause"))

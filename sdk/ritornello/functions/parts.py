@@ -1,0 +1,40 @@
+"""The inner parts of an app. Its two styles, `app.aio` and `app.sync`, share them."""
+
+from typing import Protocol
+from weakref import WeakSet
+
+from ritornello.functions.definition import Definition
+from ritornello.functions.hooks import Hooks
+from ritornello.functions.world.access import Backend
+
+
+class _Worker(Protocol):
+    @property
+    def is_running(self) -> bool: ...
+
+    def redefine(self, definition: Definition, before: Definition) -> None: ...
+
+
+class AppParts(Backend):
+    """The functions, hooks and workers of an app, with its cluster and its store."""
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self.by_theme: dict[int, Definition] = {}
+        self.hooks: list[Hooks] = []
+        self.workers: WeakSet[_Worker] = WeakSet()  # running ones
+
+    @property
+    def definitions(self) -> list[Definition]:
+        """The functions of the app."""
+        return list(self.by_theme.values())
+
+    def add(self, made: Definition) -> None:
+        """Add a function. If it replaces an earlier definition, tell the workers."""
+        before = self.by_theme.get(made.theme)
+        if before is not None:
+            made.replace(before, has_worker=any(one.is_running for one in self.workers))
+        self.by_theme[made.theme] = made
+        if before is not None:
+            for worker in self.workers:
+                worker.redefine(made, before)

@@ -1,0 +1,115 @@
+"""The base of the workers of apps, with and without an event loop."""
+
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Generic, Protocol, TypeVar
+
+from ritornello.client import Client
+from ritornello.errors import ClientClosed
+from ritornello.functions.definition import Definition
+from ritornello.functions.execution.elsewhere import watch_threads
+from ritornello.functions.execution.threaded import release_threads
+from ritornello.functions.hooks import Around
+from ritornello.functions.parts import AppParts
+from ritornello.functions.working.limits import log_unserved_runs, send_limits, send_limits_again
+from ritornello.functions.working.presence import Presence, Working
+from ritornello.functions.world.access import Access
+from ritornello.handlers import WorkerOptions
+from ritornello.worker import Worker
+
+A = TypeVar("A")
+
+
+class Stoppable(Working, Protocol):
+    """A worker, with or without an event loop."""
+
+    hears_messages: bool
+
+    def stop(self) -> None: ...
+
+
+class WorkerShell(Generic[A]):
+    """Creates the worker only when it runs, so that all functions are defined by then."""
+
+    def __init__(
+        self, app: A, parts: AppParts, concurrency: int | None, options: WorkerOptions | None
+    ) -> None:
+        """Not for users: `App.worker` makes it."""
+        self._app = app
+        self._parts = parts
+        self._concurrency = concurrency
+        self._options = options
+        self._worker: Stoppable | None = None
+        self._client: Client
+        self._is_stopped = False
+        self._presence: Presence | None = None
+        self._around: Around | None = None
+        self.prepare: Callable[[Stoppable], object] | None = None  # before `run`. Not for users
+
+    async def _work(self, worker: Worker, *, handle_signals: bool) -> None:
+        """Run a worker on the current event loop."""
+        try:
+            await self._begin(worker, self._parts.aio)
+            await worker.run(handle_signals=handle_signals)
+        finally:
+            await self._leave()
+
+    async def _begin(self, worker: Stoppable, access: Access) -> None:
+        """`access` has the style of the caller."""
+        self._worker = worker
+        watch_threads()
+        self._around = Around(self._parts.hooks, lambda one: one.worker())
+        self._around.enter()
+        client = self._client = access.client
+        definitions = self._parts.definitions
+        presence = self._presence = Presence(client.core, worker, definitions)
+        self._parts.workers.add(self)
+        worker.hears_messages = True
+        log_unserved_runs(client, definitions)
+        await send_limits(client, definitions, lambda: self._is_stopped)
+        is_done = False
+        while not is_done and not self._is_stopped:
+            is_done = await client.front.wait(presence.renew())
+            if not any(one.newest.schedule for one in definitions):
+                break  # its runs need no declaration
+        # In a test, only the test's clock counts.
+        presence.keep(is_due=not is_done, has_timer=self._parts.rehearsal is None)
+        if self.prepare is not None:
+            self.prepare(worker)
+        if self._is_stopped:
+            worker.stop()
+
+    async def _leave(self) -> None:
+        presence, self._presence = self._presence, None
+        try:
+            if presence is not None:
+                with suppress(ClientClosed):
+                    await self._client.front.wait(presence.leave())
+        finally:
+            release_threads()
+            if self._around is not None:
+                self._around.leave(None)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the worker takes runs. Not for users."""
+        return self._presence is not None and not self._is_stopped
+
+    def renew(self) -> "Future[bool] | None":
+        """Renew the worker's record now, if it runs. Not for users."""
+        return None if self._presence is None else self._presence.renew()
+
+    def redefine(self, definition: Definition, before: Definition) -> None:
+        """Tell the cluster about a function that was defined again. Not for users."""
+        presence = self._presence
+        if presence is not None and not self._is_stopped:
+            presence.redefine(definition)
+            if definition.schedule is not None or definition.defaults != before.defaults:
+                send_limits_again(self._client, definition, lambda: self._is_stopped)
+
+    def stop(self) -> None:
+        """Stop taking runs, and end when the current ones return, fail or sleep."""
+        self._is_stopped = True
+        if self._worker is not None:
+            self._worker.stop()
