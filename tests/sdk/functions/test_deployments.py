@@ -118,19 +118,19 @@ def test_the_newest_schedule_with_a_live_worker_sets_the_times(
 
 
 @pytest.mark.parametrize("is_rolling", [False, True])
-@pytest.mark.parametrize(("before", "after"), [(24, 48), (48, 24)])
+@pytest.mark.parametrize(("before", "after"), [(24, 48), (49, 48)])
 def test_a_changed_interval_counts_from_the_last_run(
     ritornello_server: LocalServer, before: int, after: int, is_rolling: bool
 ) -> None:
     done: list[str] = []
     with ExitStack() as old:
         running = old.enter_context(ritornello_server.run(release("old", done, every=f"{before}h")))
-        running.advance("1h")
+        running.advance("2h")
         if not is_rolling:
             old.close()
         with ritornello_server.run(release("new", done, every=f"{after}h")) as running:
             old.close()
-            running.advance(f"{(after - 1) * 60 - 1}m")
+            running.advance(f"{(after - 2) * 60 - 1}m")
             assert done == ["begun by old"]
             running.advance("1m")
             assert done == ["begun by old", "begun by new"]

@@ -117,7 +117,8 @@ class Planner:
         now_ms = max(now_ms, view.updated_ms)  # a run may have ended meanwhile
         if schedule.has(call.at, now_ms, is_changed=self.is_changed):
             return
-        ended_ms = view.history[-1].last_ms if view.history else None
+        starts_anew = self.is_new and call.at > schedule.after_ms(now_ms)  # a shorter interval
+        ended_ms = view.history[-1].last_ms if view.history and not starts_anew else None
         at_ms = schedule.moved_ms(ended_ms, now_ms if self.is_new else view.updated_ms, now_ms)
         planned = msgspec.json.encode(replace(call, at=at_ms))
         change = say.change("replace", view.id, planned, view.revision)
