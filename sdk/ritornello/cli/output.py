@@ -14,7 +14,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from datetime import timedelta
 from threading import Thread
-from typing import TextIO
+from typing import TextIO, TypeVar
 
 import msgspec
 from rich.console import Console
@@ -23,6 +23,8 @@ from rich.table import Table
 from rich.text import Text
 
 from ritornello.runs.lines import one_line, utc
+
+T = TypeVar("T")
 
 console = Console()
 errors = Console(stderr=True)
@@ -91,7 +93,7 @@ def row(cells: Sequence[object]) -> None:
     say("\t".join(map(plain, cells)))
 
 
-def table(columns: Sequence[str], rows: Iterable[Sequence[object]], title: str = "") -> None:
+def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     """Print rows. A long table is drawn in parts.
 
     If `rows` raises an error, the rows before it are still drawn.
@@ -100,7 +102,7 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[object]], title: str =
         for one in rows:
             row(one)
         return
-    drawn = _empty(columns, title)
+    drawn = _empty(columns)
     try:
         for cells in rows:
             if drawn.row_count == _PART_ROWS:
@@ -115,8 +117,23 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[object]], title: str =
     console.print(drawn)
 
 
-def _empty(columns: Sequence[str], title: str = "") -> Table:
-    drawn = Table(title=title or None, header_style="bold", box=None, pad_edge=False)
+def listing(
+    columns: Sequence[str],
+    row_of: Callable[[T], Sequence[object]],
+    found: Iterable[T],
+    *,
+    is_json: bool,
+) -> None:
+    """Print objects as the rows of a table, or as lines of JSON."""
+    if is_json:
+        for one in found:
+            say_json(one)
+    else:
+        table(columns, map(row_of, found))
+
+
+def _empty(columns: Sequence[str]) -> Table:
+    drawn = Table(header_style="bold", box=None, pad_edge=False)
     for one in map(escape, columns):
         drawn.add_column(one, overflow="fold")  # a truncated key is useless
     return drawn

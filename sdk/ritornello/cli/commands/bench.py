@@ -5,8 +5,7 @@ import gc
 import signal
 import sys
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import get_args
 
@@ -21,6 +20,7 @@ from ritornello.cli.loops import new_loop
 from ritornello.limits import Preference
 from ritornello.signals import STOPPING, on_signals
 
+_COLUMNS = ("sessions", "ops/s", "p50 ms", "p99 ms", "client us/op", "client CPU")
 _PERCENT = 100
 _PERIOD_S = 0.2  # how often to update the progress
 _SESSIONS_MAX = 100_000
@@ -38,11 +38,6 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     p99_ms: float
     client_cpu_us: float  # CPU time of this process per operation
     client_cpu_share: float  # CPU time as a share of one processor
-
-
-@dataclass(slots=True)
-class _Counts:
-    latencies_s: list[float]
 
 
 @click.command()
@@ -97,146 +92,117 @@ def bench(
     gc.set_threshold(100_000, 50, 100)
     # Print the figures of each run at once, so that you have them even if you stop the next run.
     found = (
-        _measured(given, prefer, count, seconds, warm_up_s, theme, size_bytes)
+        _Load(given, prefer, count, seconds, warm_up_s, theme, bytes(size_bytes)).measure()
         for count in counts or (1, 64, 1000)
     )
-    if given.is_json:
-        for one in found:
-            output.say_json(one)
-        return
-    columns = ("sessions", "ops/s", "p50 ms", "p99 ms", "client us/op", "client CPU")
-    rows = (
-        (
-            one.sessions,
-            f"{one.operations_per_s:,.0f}",
-            f"{one.p50_ms:.2f}",
-            f"{one.p99_ms:.2f}",
-            f"{one.client_cpu_us:.1f}",
-            f"{one.client_cpu_share:.0%}",
+    output.listing(_COLUMNS, _row, found, is_json=given.is_json)
+
+
+def _row(one: Figures) -> tuple[object, ...]:
+    return (
+        one.sessions,
+        f"{one.operations_per_s:,.0f}",
+        f"{one.p50_ms:.2f}",
+        f"{one.p99_ms:.2f}",
+        f"{one.client_cpu_us:.1f}",
+        f"{one.client_cpu_share:.0%}",
+    )
+
+
+@dataclass
+class _Load:
+    """A run with a fixed number of sessions in flight."""
+
+    given: Given
+    prefer: Preference
+    count: int
+    seconds: float
+    warm_up_s: float
+    theme: int
+    chunk: bytes
+    _latencies_s: list[float] = field(default_factory=list)
+    _is_over: bool = False
+
+    def measure(self) -> Figures:
+        bar = Progress(
+            TextColumn(f"{self.count} sessions"),
+            BarColumn(),
+            TextColumn("{task.fields[rate]} ops/s"),
+            TimeRemainingColumn(),
+            console=output.errors,
+            disable=not sys.stderr.isatty(),
+            transient=True,
         )
-        for one in found
-    )
-    output.table(columns, rows)
-
-
-def _measured(
-    given: Given,
-    prefer: Preference,
-    count: int,
-    seconds: float,
-    warm_up_s: float,
-    theme: int,
-    size_bytes: int,
-) -> Figures:
-    bar = Progress(
-        TextColumn(f"{count} sessions"),
-        BarColumn(),
-        TextColumn("{task.fields[rate]} ops/s"),
-        TimeRemainingColumn(),
-        console=output.errors,
-        disable=not sys.stderr.isatty(),
-        transient=True,
-    )
-    with bar:
-        task = bar.add_task("", total=warm_up_s + seconds, rate="-")
-
-        def tell(elapsed_s: float, rate: float) -> None:
-            bar.update(task, completed=elapsed_s, rate=f"{rate:,.0f}")
+        bar.add_task("", total=self.warm_up_s + self.seconds, rate="-")
 
         async def run() -> Figures:
-            running = asyncio.create_task(
-                _run(given, prefer, count, seconds, warm_up_s, theme, bytes(size_bytes), tell)
-            )
+            running = asyncio.create_task(self._run(bar))
             # Other signals work like Ctrl-C: the open sessions are removed first.
             stop = partial(asyncio.get_running_loop().call_soon_threadsafe, running.cancel)
             with on_signals(stop, set(STOPPING) - {signal.SIGINT}):
                 return await running
 
-        with asyncio.Runner(loop_factory=new_loop) as runner:
+        with bar, asyncio.Runner(loop_factory=new_loop) as runner:
             try:
                 return runner.run(run())
             except asyncio.CancelledError:
                 raise KeyboardInterrupt from None
 
+    async def _run(self, bar: Progress) -> Figures:
+        async with self.given.async_client(self.prefer) as client:
+            await client.theme(self.theme)  # fails at once if no node answers
+            lives = [asyncio.ensure_future(self._live(client)) for _ in range(self.count)]
+            try:
+                await self._wait(self.warm_up_s, lives, bar)
+                self._latencies_s.clear()
+                measured_s, cpu_s = time.monotonic(), time.process_time()
+                await self._wait(self.seconds, lives, bar)
+                while not self._latencies_s:  # a slow cluster needs longer for its first operation
+                    await self._wait(_PERIOD_S, lives, bar)
+                lasted_s, cpu_s = time.monotonic() - measured_s, time.process_time() - cpu_s
+                found = sorted(self._latencies_s)
+            finally:
+                self._is_over = True
+                await asyncio.gather(*lives, return_exceptions=True)
+        return Figures(
+            sessions=self.count,
+            seconds=lasted_s,
+            operations=len(found),
+            operations_per_s=len(found) / lasted_s,
+            p50_ms=_percentile(found, 50),
+            p99_ms=_percentile(found, 99),
+            client_cpu_us=1e6 * cpu_s / len(found),
+            client_cpu_share=cpu_s / lasted_s,
+        )
 
-async def _run(
-    given: Given,
-    prefer: Preference,
-    count: int,
-    seconds: float,
-    warm_up_s: float,
-    theme: int,
-    chunk: bytes,
-    tell: Callable[[float, float], None],
-) -> Figures:
-    async with given.async_client(prefer) as client:
-        await client.theme(theme)  # fails at once if no node answers
-        counts = _Counts([])
-        is_over = False
+    async def _live(self, client: Client) -> None:
+        now, note, chunk = time.monotonic, self._latencies_s.append, self.chunk
+        while not self._is_over:
+            begun_s = now()
+            session = await client.new(self.theme, chunk)
+            new_s = now()
+            note(new_s - begun_s)
+            await session.append(chunk)
+            first_s = now()
+            note(first_s - new_s)
+            await session.append(chunk)
+            second_s = now()
+            note(second_s - first_s)
+            await session.remove()
+            note(now() - second_s)
 
-        async def live() -> None:
-            while not is_over:
-                await _life(client, theme, chunk, counts)
-
-        lives = [asyncio.ensure_future(live()) for _ in range(count)]
-        try:
-            begun_s = time.monotonic()
-            await _wait(warm_up_s, counts, begun_s, tell, lives)
-            counts.latencies_s.clear()
-            measured_s, cpu_s = time.monotonic(), time.process_time()
-            await _wait(seconds, counts, begun_s, tell, lives)
-            while not counts.latencies_s:  # a slow cluster needs longer for its first operation
-                await _wait(_PERIOD_S, counts, begun_s, tell, lives)
-            lasted_s, cpu_s = time.monotonic() - measured_s, time.process_time() - cpu_s
-            found = sorted(counts.latencies_s)
-        finally:
-            is_over = True
-            await asyncio.gather(*lives, return_exceptions=True)
-    return Figures(
-        sessions=count,
-        seconds=lasted_s,
-        operations=len(found),
-        operations_per_s=len(found) / lasted_s,
-        p50_ms=_percentile(found, 50),
-        p99_ms=_percentile(found, 99),
-        client_cpu_us=1e6 * cpu_s / len(found),
-        client_cpu_share=cpu_s / lasted_s,
-    )
-
-
-async def _life(client: Client, theme: int, chunk: bytes, counts: _Counts) -> None:
-    now, note = time.monotonic, counts.latencies_s.append
-    begun_s = now()
-    session = await client.new(theme, chunk)
-    new_s = now()
-    note(new_s - begun_s)
-    await session.append(chunk)
-    first_s = now()
-    note(first_s - new_s)
-    await session.append(chunk)
-    second_s = now()
-    note(second_s - first_s)
-    await session.remove()
-    note(now() - second_s)
-
-
-async def _wait(
-    seconds: float,
-    counts: _Counts,
-    begun_s: float,
-    tell: Callable[[float, float], None],
-    lives: Sequence["asyncio.Future[None]"],
-) -> None:
-    """Wait, and show the progress. Raises the error of a task that fails."""
-    end_s = time.monotonic() + seconds
-    while (left_s := end_s - time.monotonic()) > 0:
-        before, at_s = len(counts.latencies_s), time.monotonic()
-        await asyncio.wait(lives, timeout=min(left_s, _PERIOD_S), return_when="FIRST_EXCEPTION")
-        for one in lives:
-            if one.done():
-                one.result()
-        passed_s = max(time.monotonic() - at_s, 1e-6)
-        tell(time.monotonic() - begun_s, (len(counts.latencies_s) - before) / passed_s)
+    async def _wait(self, seconds: float, lives: list[asyncio.Task[None]], bar: Progress) -> None:
+        """Wait, and show the progress. Raises the error of a task that fails."""
+        end_s = time.monotonic() + seconds
+        while (left_s := end_s - time.monotonic()) > 0:
+            before, at_s = len(self._latencies_s), time.monotonic()
+            await asyncio.wait(lives, timeout=min(left_s, _PERIOD_S), return_when="FIRST_EXCEPTION")
+            for one in lives:
+                if one.done():
+                    one.result()
+            passed_s = max(time.monotonic() - at_s, 1e-6)
+            rate = (len(self._latencies_s) - before) / passed_s
+            bar.update(bar.task_ids[0], advance=passed_s, rate=f"{rate:,.0f}")
 
 
 def _percentile(found: list[float], percent: int) -> float:

@@ -2,7 +2,7 @@
 
 import contextlib
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 
 import click
 
@@ -41,7 +41,7 @@ def list_members(client: Client, *, is_json: bool) -> None:
     Example:
       ritornello --json members list
     """
-    _say(client.members(), is_json=is_json)
+    output.listing(_COLUMNS, _row, client.members(), is_json=is_json)
 
 
 @members.command()
@@ -77,7 +77,7 @@ def add(given: Given, *, node_id: str, address: str, waits: bool) -> None:
                     f"To cancel that: ritornello members remove {node_id}"
                 )
                 raise
-    _say([found], is_json=given.is_json)
+    output.listing(_COLUMNS, _row, [found], is_json=given.is_json)
 
 
 def _wait(nodes: list[Client], member: MemberView) -> MemberView:
@@ -152,20 +152,6 @@ def remove(client: Client, *, node_id: str, force: bool, is_sure: bool, is_json:
         output.say(f"{node_id}\tremoved")
 
 
-def _say(found: Iterable[MemberView], *, is_json: bool) -> None:
-    if is_json:
-        for one in found:
-            output.say_json(one)
-        return
-    rows = [
-        (
-            one.id,
-            one.address,
-            one.role,
-            "leader" if one.leader else "",
-            "connected" if one.connected else "NOT CONNECTED",
-            one.log_index,
-        )
-        for one in found
-    ]
-    output.table(_COLUMNS, rows)
+def _row(one: MemberView) -> tuple[object, ...]:
+    connected = "connected" if one.connected else "NOT CONNECTED"
+    return one.id, one.address, one.role, "leader" if one.leader else "", connected, one.log_index

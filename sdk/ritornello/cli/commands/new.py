@@ -7,12 +7,7 @@ from pathlib import Path
 import click
 
 from ritornello.cli import output
-from ritornello.cli.calling import (
-    THEME,
-    Seconds,
-    utf8,
-    with_client,
-)
+from ritornello.cli.calling import THEME, Seconds, utf8, with_client
 from ritornello.cli.commands.sessions import about
 from ritornello.fields import OnConflict
 from ritornello.names import theme_name

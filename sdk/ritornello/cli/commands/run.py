@@ -19,7 +19,7 @@ from ritornello.cli.worker.first_process import work_in_a_child
 from ritornello.cli.worker.health import Team, Watch
 from ritornello.cli.worker.logs import show_log
 from ritornello.cli.worker.probes import Address, health_bind, serve
-from ritornello.cli.worker.processes import keep_workers, take_place
+from ritornello.cli.worker.processes import Workers, take_place
 from ritornello.cli.worker.reloading import Reloader
 from ritornello.cli.worker.serving import Runs
 from ritornello.cli.worker.stopping import announce, grace, tell, when_told_to_end
@@ -106,7 +106,7 @@ def run(
         team = Team(processes)
         if health_bind:
             serve(health_bind, team.health)
-        return asyncio.run(keep_workers(processes, team, grace_s))
+        return asyncio.run(Workers(team, grace_s).keep(processes))
     watch = Watch("importing the app")
     if health_bind and place is None:
         serve(health_bind, lambda: watch.health)

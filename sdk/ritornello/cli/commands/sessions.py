@@ -2,21 +2,13 @@
 
 import contextlib
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 
 import click
 
 from ritornello.cli import output
-from ritornello.cli.calling import (
-    THEME,
-    Seconds,
-    confirm,
-    say_done,
-    say_one,
-    utf8,
-    with_client,
-)
+from ritornello.cli.calling import THEME, Seconds, confirm, say_done, say_one, utf8, with_client
 from ritornello.cli.parked import Parked, Wanted, chosen, filters, listed, of_theme
 from ritornello.errors import BadRequest, RequestError, SessionNotFound, WrongPhase
 from ritornello.fields import Target, theme_of
@@ -120,15 +112,7 @@ def list_sessions(
     """
     wanted = Wanted(reason, older_s)
     found = listed(client, wanted, theme, phase=phase, key_prefix=key_prefix)
-    _say(islice(found, limit), is_json=is_json)
-
-
-def _say(found: Iterable[SessionView], *, is_json: bool) -> None:
-    if is_json:
-        for one in found:
-            output.say_json(one)
-    else:
-        output.table(_COLUMNS, map(_row, found))
+    output.listing(_COLUMNS, _row, islice(found, limit), is_json=is_json)
 
 
 @sessions.command()
@@ -150,7 +134,7 @@ def find(client: Client, *, key: str, is_part: bool, is_json: bool) -> None:
         what = "a key that contains" if is_part else "the key"
         detail = f"no session has {what} {output.plain(key)}"
         raise SessionNotFound({"detail": detail, "outcome": "not_applied"})
-    _say(found, is_json=is_json)
+    output.listing(_COLUMNS, _row, found, is_json=is_json)
 
 
 @sessions.command()
@@ -171,10 +155,9 @@ def show(client: Client, *, session: str, only_data: bool, is_json: bool) -> Non
         sys.stdout.buffer.write(found.data)
         sys.stdout.flush()
         return
+    output.listing(_COLUMNS, _row, [found], is_json=is_json)
     if is_json:
-        output.say_json(found)
         return
-    output.table(_COLUMNS, [_row(found)])
     if found.group:
         output.table(("group",), [(found.group,)])
     if found.history:

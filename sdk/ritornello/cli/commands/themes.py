@@ -58,6 +58,10 @@ def theme_row(one: ThemeView) -> tuple[object, ...]:
     )
 
 
+def _say(*found: ThemeView, is_json: bool) -> None:
+    output.listing(THEME_COLUMNS, theme_row, found, is_json=is_json)
+
+
 @themes.command("list")
 @with_client
 def list_themes(client: Client, *, is_json: bool) -> None:
@@ -67,12 +71,7 @@ def list_themes(client: Client, *, is_json: bool) -> None:
     Example:
       ritornello --json themes list
     """
-    found = client.themes()
-    if is_json:
-        for one in found:
-            output.say_json(one)
-    else:
-        output.table(THEME_COLUMNS, map(theme_row, found))
+    _say(*client.themes(), is_json=is_json)
 
 
 @themes.command()
@@ -86,11 +85,9 @@ def show(client: Client, *, theme: int, is_json: bool) -> None:
       ritornello themes show ship
     """
     found = client.theme(theme)
-    if is_json:
-        output.say_json(found)
-        return
-    output.table(THEME_COLUMNS, [theme_row(found)])
-    _say_policy(found, is_json=False)
+    _say(found, is_json=is_json)
+    if not is_json:
+        _say_policy(found, is_json=False)
 
 
 @themes.command()
@@ -176,7 +173,7 @@ def pause(client: Client, *, theme: int, is_json: bool) -> None:
     Example:
       ritornello themes pause ship
     """
-    _changed(client.pause_theme(theme), is_json=is_json)
+    _say(client.pause_theme(theme), is_json=is_json)
 
 
 @themes.command()
@@ -189,11 +186,4 @@ def resume(client: Client, *, theme: int, is_json: bool) -> None:
     Example:
       ritornello themes resume ship
     """
-    _changed(client.resume_theme(theme), is_json=is_json)
-
-
-def _changed(found: ThemeView, *, is_json: bool) -> None:
-    if is_json:
-        output.say_json(found)
-    else:
-        output.table(THEME_COLUMNS, [theme_row(found)])
+    _say(client.resume_theme(theme), is_json=is_json)

@@ -118,12 +118,9 @@ def take_place() -> Place | None:
     return Place(int(number), socket.socket(fileno=int(descriptor)))
 
 
-async def keep_workers(count: int, team: Team, grace_s: float) -> int:
-    """Run this number of workers until they are stopped. Returns the highest exit status."""
-    return await _Workers(team, grace_s).keep(count)
+class Workers:
+    """The parent's side: starts, replaces and stops the worker processes."""
 
-
-class _Workers:
     def __init__(self, team: Team, grace_s: float) -> None:
         self._team = team
         self._grace_s = grace_s
@@ -136,6 +133,7 @@ class _Workers:
         self._has_loaded = asyncio.Event()
 
     async def keep(self, count: int) -> int:
+        """Run this number of workers until they are stopped. Returns the highest exit status."""
         loop = asyncio.get_running_loop()
         when_told_to_end(lambda times: soon(loop, self._end, times))
         # One worker starts first, so that an error in the program is reported once.
