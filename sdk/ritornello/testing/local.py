@@ -3,7 +3,6 @@
 from collections.abc import Awaitable, Callable, Collection
 from concurrent.futures import Future
 from functools import partial
-from types import TracebackType
 from typing import Protocol, Self, TypeVar, overload
 
 from ritornello.client import Client
@@ -23,7 +22,6 @@ from ritornello.testing.running import ClockDriver, RunningApp, RunningSyncApp, 
 
 T = TypeVar("T")
 
-_NOT_STARTED = "the server is not started: use it as a context manager"
 _TIMEOUT_S = 30.0  # timeout for calls that normally take milliseconds
 
 # Reconnect soon after a fault.
@@ -113,12 +111,7 @@ class LocalServer:
         self.start()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.stop()
 
     def start(self) -> None:
@@ -159,9 +152,7 @@ class LocalServer:
             await self._server.stop()
 
     def _run(self, work: Callable[[], Awaitable[T]]) -> T:
-        if self._thread is None:
-            raise RuntimeError(_NOT_STARTED)
-        return self._thread.run(work).result(_TIMEOUT_S)
+        return self.submit(work).result(_TIMEOUT_S)
 
     def _ask(self, work: Callable[[], Awaitable[T]]) -> T:
         """Await a call in the server's thread. Raises RuntimeError if the server is stopped."""
@@ -171,9 +162,7 @@ class LocalServer:
 
     def submit(self, work: Callable[[], Awaitable[T]]) -> Future[T]:
         """Start a call in the server's thread. Not for users."""
-        if self._thread is None:
-            raise RuntimeError(_NOT_STARTED)
-        return self._thread.run(work)
+        return _started(self._thread).run(work)
 
     def _cut(self) -> None:
         if self._proxy is not None and not self._is_stopped:
@@ -182,23 +171,17 @@ class LocalServer:
     @property
     def url(self) -> str:
         """The server's address."""
-        if self._proxy is None:
-            raise RuntimeError(_NOT_STARTED)
-        return self._proxy.url
+        return _started(self._proxy).url
 
     @property
     def clock(self) -> Clock:
         """The cluster's clock."""
-        if self._clock is None:
-            raise RuntimeError(_NOT_STARTED)
-        return self._clock
+        return _started(self._clock)
 
     @property
     def clock_driver(self) -> ClockDriver:
         """Advances the clock for functions. Not for users."""
-        if self._clock_driver is None:
-            raise RuntimeError(_NOT_STARTED)
-        return self._clock_driver
+        return _started(self._clock_driver)
 
     @overload
     def run(self, app: App) -> RunningApp: ...
@@ -234,6 +217,13 @@ class LocalServer:
     def sync_client(self, options: Options | None = None) -> SyncClient:
         """Create a client of this server, for `with`."""
         return SyncClient(self.url, options=options or _OPTIONS)
+
+
+def _started(part: T | None) -> T:
+    """Return a part of the server. Raises RuntimeError before the start."""
+    if part is None:
+        raise RuntimeError("the server is not started: use it as a context manager")
+    return part
 
 
 async def _done(call: Callable[[], object]) -> None:

@@ -8,7 +8,7 @@ notices the proxy.
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, cast
 
 import aiohttp
@@ -53,15 +53,8 @@ class Proxy:
         self._target = target
         self._faults = faults
         self.seen = Seen()
-        self._transports: set[asyncio.BaseTransport] = set()
         self._conversations: set[asyncio.Task[None]] = set()
-        self._web: web.Server | None = None
         self._listening: asyncio.Server | None = None
-        self._client: aiohttp.ClientSession | None = None
-
-    async def start(self) -> None:
-        """Listen on a free port."""
-        loop = asyncio.get_running_loop()
         self._client = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0),
             timeout=aiohttp.ClientTimeout(total=None),
@@ -71,6 +64,10 @@ class Proxy:
         self._web = web.Server(
             self._serve, handler_cancellation=True, access_log=None, logger=_quiet
         )
+
+    async def start(self) -> None:
+        """Listen on a free port."""
+        loop = asyncio.get_running_loop()
         self._listening = await loop.create_server(self._protocol, "127.0.0.1", 0)
 
     @property
@@ -83,8 +80,8 @@ class Proxy:
     async def cut(self) -> None:
         """Break all connections of clients, and wait until the server knows."""
         conversations = tuple(self._conversations)
-        for one in tuple(self._transports):
-            _abort(one)
+        for one in self._web.connections:
+            _abort(one.transport)
         if conversations:
             await asyncio.wait(conversations, timeout=2 * _CLOSE_S)
 
@@ -101,43 +98,31 @@ class Proxy:
         await self.cut()
         for one in tuple(self._conversations):
             one.cancel()
-        if self._web is not None:
-            await self._web.shutdown(_CLOSE_S)
-        if self._client is not None:
-            await self._client.close()
+        await self._web.shutdown(_CLOSE_S)
+        await self._client.close()
 
-    def _protocol(self) -> "asyncio.Protocol":
-        if self._faults.refuses():
-            return _Refusal()
-        if self._web is None:
-            raise RuntimeError("the proxy is not started")
-        return _Counted(self._web(), self._transports)
+    def _protocol(self) -> asyncio.Protocol:
+        return _Refusal() if self._faults.refuses() else self._web()
 
     async def _serve(self, request: web.BaseRequest) -> web.StreamResponse:
-        client = self._client
-        if client is None:
-            raise RuntimeError("the proxy is not started")
         is_upgrade = request.headers.get("Upgrade", "").lower() == "websocket"
         try:
             if is_upgrade:
-                return await self._serve_websocket(request, client)
-            return await self._serve_http(request, client)
+                return await self._serve_websocket(request)
+            return await self._serve_http(request)
         except (aiohttp.ClientError, OSError) as error:
             # The server is down, or its connection broke, so break the client's connection, too.
             raise _broken(request) from error
 
     # HTTP
 
-    async def _serve_http(
-        self, request: web.BaseRequest, client: aiohttp.ClientSession
-    ) -> web.StreamResponse:
+    async def _serve_http(self, request: web.BaseRequest) -> web.StreamResponse:
         # `request.read` would refuse bodies above 1 MiB, which the server accepts.
         body = await request.content.read() if request.body_exists else None
-        headers = [(key, one) for key, one in request.headers.items() if key.lower() not in _HOP]
-        async with client.request(
+        async with self._client.request(
             request.method,
             self._target + request.raw_path,
-            headers=headers,
+            headers=_forwarded(request.headers),
             data=body,
             allow_redirects=False,
         ) as answer:
@@ -151,22 +136,17 @@ class Proxy:
                 raise _broken(request)
             if _has(applied, WITHHOLD):
                 await asyncio.Event().wait()  # until the connection or the proxy closes
-            given = [(key, one) for key, one in answer.headers.items() if key.lower() not in _HOP]
             response = web.Response(status=answer.status, reason=answer.reason, body=data)
             # Remove aiohttp's default content type, because the server's headers are added next.
             response.headers.popall("Content-Type", None)
-            for key, one in given:
-                response.headers.add(key, one)
+            response.headers.extend(_forwarded(answer.headers))
             return response
 
     async def _pass_on(
         self, request: web.BaseRequest, answer: aiohttp.ClientResponse
     ) -> web.StreamResponse:
         """Forward an endless stream, piece by piece."""
-        response = web.StreamResponse(status=answer.status)
-        for key, one in answer.headers.items():
-            if key.lower() not in _HOP:
-                response.headers.add(key, one)
+        response = web.StreamResponse(status=answer.status, headers=_forwarded(answer.headers))
         await response.prepare(request)
         async for piece in answer.content.iter_any():
             await response.write(piece)
@@ -175,20 +155,18 @@ class Proxy:
 
     # WebSocket
 
-    async def _serve_websocket(
-        self, request: web.BaseRequest, client: aiohttp.ClientSession
-    ) -> web.StreamResponse:
+    async def _serve_websocket(self, request: web.BaseRequest) -> web.StreamResponse:
         given = request.headers
         wanted = tuple(
             one.strip() for one in given.get("Sec-WebSocket-Protocol", "").split(",") if one.strip()
         )
         headers = {
             key: one
-            for key, one in given.items()
-            if key.lower() not in _HOP and not key.lower().startswith("sec-websocket")
+            for key, one in _forwarded(given)
+            if not key.lower().startswith("sec-websocket")
         }
         try:
-            there = await client.ws_connect(
+            there = await self._client.ws_connect(
                 self._target + request.raw_path,
                 protocols=wanted,
                 headers=headers,
@@ -322,31 +300,23 @@ class _Conversation:
         """
         kept: list[dict[str, Any]] = []
         applied: list[Fault] = []
-        decoded = _decoded(message)
-        withheld = 0
-        for one in decoded:
+        for one in _decoded(message):
             self._seen.note(one)
             push = one.get("push")
             names = self._asked.pop(one.get("seq", 0), ("",)) if push is None else (str(push),)
-            if not self._faults.is_any:
-                kept.append(one)
-                continue
             of_this = self._faults.apply(*names, is_push=push is not None)
             applied += of_this
-            if _has(of_this, WITHHOLD):
-                withheld += 1
-            else:
+            if not _has(of_this, WITHHOLD):
                 kept.append(one)
             if _has(of_this, DUPLICATE):
                 kept.append(one)
         if _has(applied, DROP):
             return None
-        late_s = _late_s(applied)
-        if withheld or len(kept) != len(decoded):
+        if _has(applied, WITHHOLD) or _has(applied, DUPLICATE):
             if not kept:
                 return message, 0.0, 0
             message = _encoded(message, kept)
-        return message, late_s, 1
+        return message, _late_s(applied), 1
 
 
 class _Refusal(asyncio.Protocol):
@@ -356,27 +326,8 @@ class _Refusal(asyncio.Protocol):
         _abort(transport)
 
 
-class _Counted(asyncio.Protocol):
-    """A connection that `Proxy.cut` can break."""
-
-    def __init__(self, inner: web.RequestHandler, transports: set[asyncio.BaseTransport]) -> None:
-        self._inner = inner
-        self._transports = transports
-        self._transport: asyncio.BaseTransport | None = None
-        self.data_received = inner.data_received  # type: ignore[method-assign]  # one call less
-        self.eof_received = inner.eof_received  # type: ignore[method-assign]
-        self.pause_writing = inner.pause_writing  # type: ignore[method-assign]
-        self.resume_writing = inner.resume_writing  # type: ignore[method-assign]
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = transport
-        self._transports.add(transport)
-        self._inner.connection_made(transport)
-
-    def connection_lost(self, error: Exception | None) -> None:
-        if self._transport is not None:
-            self._transports.discard(self._transport)
-        self._inner.connection_lost(error)
+def _forwarded(headers: Mapping[str, str]) -> list[tuple[str, str]]:
+    return [(key, one) for key, one in headers.items() if key.lower() not in _HOP]
 
 
 def _result(task: "asyncio.Task[_Close]") -> _Close:

@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import ExitStack
 from functools import partial
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 from weakref import WeakSet
 
@@ -319,12 +318,7 @@ class RunningApp(RunningBase[App]):
         await self._meet_others()
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, kind: object, error: object, trace: object) -> None:
         await self._leave()
         if error is None:
             self._check()
@@ -387,12 +381,7 @@ class RunningSyncApp(RunningBase[ritornello.sync.App]):
         run(self._meet_others())
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: object, error: object, trace: object) -> None:
         self._leave()
         if error is None:
             self._check()
