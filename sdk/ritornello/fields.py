@@ -154,10 +154,7 @@ def new(
 
 def change(op: str, target: Target, data: Data, if_revision: int | None) -> Fields:
     """The fields of an `append` or `replace` request, for a session that you do not hold."""
-    fields = {"op": op, **target_of(target), "data": data_of(data)}
-    if if_revision is not None:
-        fields["if_revision"] = number_of(if_revision, "if_revision", _COUNTER_MAX)
-    return fields
+    return {**named(op, target, if_revision), "data": data_of(data)}
 
 
 def named(op: str, target: Target, if_revision: int | None) -> Fields:

@@ -16,6 +16,7 @@ from typing import Any, ClassVar, Generic, TypeVar
 from ritornello import fields as say
 from ritornello import limits
 from ritornello.core.core import Intake
+from ritornello.core.requests import Held
 from ritornello.errors import RitornelloError
 from ritornello.fields import Theme
 from ritornello.held import HeldSession, NotAVerdict, is_left_too_often
@@ -117,6 +118,7 @@ class WorkerBase(Generic[Handle, Around]):
         self._hooks: list[tuple[Origin, Hook]] = []
         self._failures = Failures(self._options.failures_max)
         self._slots = 0  # current maximum of sessions at a time
+        self._is_begun = False
         self.is_stopping = False  # Not for users
         self._counting = threading.Lock()
         self._error: RitornelloError | None = None
@@ -202,9 +204,11 @@ class WorkerBase(Generic[Handle, Around]):
         return handle
 
     def _start(self) -> None:
+        if self._is_begun:
+            raise RuntimeError("a worker can run only once: create another one")
         if not self._themes:
             raise ValueError("a worker needs at least one handler")
-        self._context = copy_context()
+        self._is_begun, self._context = True, copy_context()
 
     def _new_context(self) -> Context:
         """A copy of the program's context, for one session."""
@@ -212,6 +216,12 @@ class WorkerBase(Generic[Handle, Around]):
         if "decimal" in sys.modules:
             context.run(_copy_decimal_context)
         return context
+
+    def _free(self, held: Held) -> None:
+        """Let the next session come."""
+        if self._intake is not None:
+            with suppress(RitornelloError):
+                self._intake.free_slot(held)
 
     def _give_up(self, error: RitornelloError) -> None:
         """Let `run` raise this error, unless it has one already. The caller stops the worker."""

@@ -243,9 +243,6 @@ class HeldSession:
         # Empty data only renews the lease.
         return self._request(fields, timeout, changes=1 if chunk else 0)
 
-    def _touching(self, timeout: Seconds | None) -> Request:
-        return self._request({"op": "touch"}, timeout)
-
     def _removing(self, timeout: Seconds | None) -> Request:
         return self._request({"op": "remove"}, timeout, is_verdict=True)
 
@@ -254,10 +251,6 @@ class HeldSession:
         if seen is not None:
             fields["seen"] = seen
         return self._request({"op": "finish", **fields}, None, is_verdict=True)
-
-    def _awaiting(self, after: Seconds | None, seen: int) -> Request:
-        fields = say.store({"op": "store", "seen": seen}, after, "requested", "")
-        return self._request(fields, None, is_verdict=True)
 
     def _storing(
         self, after: Seconds | None, cause: StoreCause, reason: str, timeout: Seconds | None
@@ -443,7 +436,8 @@ class HeldSession:
             case Store(after, reason, cause, None):
                 await self._end(self._storing(after, cause, reason, None))
             case Store(after, _, _, int(seen)):
-                await self._end(self._awaiting(after, seen))
+                fields = say.store({"op": "store", "seen": seen}, after, "requested", "")
+                await self._end(self._request(fields, None, is_verdict=True))
             case Park(reason):
                 await self._end(self._parking(reason, None))
             case other:

@@ -58,7 +58,7 @@ class Session(HeldSession):
 
     async def touch(self, *, timeout: Seconds | None = None) -> None:
         """Report progress, and renew the lease."""
-        await self._ask(self._touching(timeout))
+        await self._ask(self._request({"op": "touch"}, timeout))
 
     async def remove(self, *, timeout: Seconds | None = None) -> None:
         """Verdict: the work is done. Deletes the session."""

@@ -27,7 +27,7 @@ from ritornello.client import Client
 from ritornello.core.core import Intake
 from ritornello.core.mailbox import Mailbox
 from ritornello.core.requests import Held
-from ritornello.errors import LeaseLost, RitornelloError
+from ritornello.errors import RitornelloError
 from ritornello.fields import Theme
 from ritornello.handlers import WorkerBase, WorkerOptions
 from ritornello.models import SessionView
@@ -70,7 +70,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         super().__init__(concurrency, options)
         self._client = client
         self._tasks: set[asyncio.Task[None]] = set()
-        self._stopping: asyncio.Event | None = None
+        self._stopping = asyncio.Event()
 
     # Handlers
 
@@ -90,10 +90,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         With `handle_signals`, SIGTERM, SIGINT and SIGBREAK (on Windows) stop the worker. This works
         only in the main thread. Raises `RitornelloError`.
         """
-        if self._stopping is not None:
-            raise RuntimeError("a worker can run only once: create another one")
         self._start()
-        self._stopping = asyncio.Event()
         if self.is_stopping:
             self._stopping.set()
         loop = asyncio.get_running_loop()
@@ -109,8 +106,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         Runs of functions leave the worker after their steps in progress.
         """
         self.is_stopping = True
-        if self._stopping is not None:
-            self._stopping.set()
+        self._stopping.set()
         if self._intake is not None:
             with suppress(RitornelloError):
                 self._intake.end()  # if more sessions arrive, `_begin` returns them
@@ -131,12 +127,10 @@ class Worker(WorkerBase[Handle, Middleware]):
             with suppress(RuntimeError):  # the loop may be closed
                 mailbox.post(self._refused, error)
 
-        stopping = self._stopping
-        assert stopping is not None  # noqa: S101 - for mypy
         intake = self._intake = self._open(given, refused)
         try:
             self.add_slots(self._options.concurrency)
-            await stopping.wait()
+            await self._stopping.wait()
         finally:
             self.stop()
             try:
@@ -165,7 +159,7 @@ class Worker(WorkerBase[Handle, Middleware]):
                 await asyncio.wait(self._tasks, timeout=self._client.core.options.close_s)
 
     def _refused(self, error: RitornelloError) -> None:
-        if self._stopping is not None and not self._stopping.is_set():
+        if not self._stopping.is_set():
             self._give_up(error)
             self.stop()
 
@@ -192,11 +186,6 @@ class Worker(WorkerBase[Handle, Middleware]):
         self._tasks.discard(task)
         self._free(held)
 
-    def _free(self, held: Held) -> None:
-        if self._intake is not None:
-            with suppress(RitornelloError):
-                self._intake.free_slot(held)
-
     async def _handle(self, session: Session, handle: Handle) -> None:
         begun_s = time.monotonic()
         verdict: Verdict | None = None
@@ -210,8 +199,6 @@ class Worker(WorkerBase[Handle, Middleware]):
                     verdict = parked
                 await session.give(verdict)
                 is_forgotten = session.is_held
-        except LeaseLost as loss:
-            error = loss
         except (KeyboardInterrupt, SystemExit) as fatal:
             self._log_exit(session, fatal)
             raise

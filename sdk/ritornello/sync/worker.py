@@ -27,7 +27,7 @@ from math import inf
 from typing import Protocol, TypeVar, runtime_checkable
 
 from ritornello.core.requests import Held
-from ritornello.errors import LeaseLost, RitornelloError
+from ritornello.errors import RitornelloError
 from ritornello.fields import Theme
 from ritornello.front import LOOK_S, run
 from ritornello.handlers import TooManyFailures, WorkerBase, WorkerOptions
@@ -83,13 +83,10 @@ class Worker(WorkerBase[Handle, Middleware]):
         self._late_s: dict[Held, float] = {}  # when to report the handlers of lost sessions
         self._hanging: set[threading.Thread] = set()  # others have taken their places
         self._lock = threading.Lock()
-        self._is_begun = False
         # Wakes `run`. Not an Event, because `Event.set` is not safe if a signal handler interrupts
         # the call.
         self._ending: queue.SimpleQueue[None] = queue.SimpleQueue()
-        self._busy: dict[
-            Held, tuple[Session, threading.Thread]
-        ] = {}  # the sessions that handlers are processing
+        self._busy: dict[Held, tuple[Session, threading.Thread]] = {}  # what handlers work on
         self._fatal: BaseException | None = None  # a handler's KeyboardInterrupt or SystemExit
 
     # Handlers
@@ -110,10 +107,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         With `handle_signals`, SIGTERM, SIGINT and SIGBREAK (on Windows) stop the worker. This works
         only in the main thread.
         """
-        if self._is_begun:
-            raise RuntimeError("a worker can run only once: create another one")
         self._start()
-        self._is_begun = True
         with on_signals(self.stop) if handle_signals else nullcontext():
             self._work()
         if self._fatal is not None:
@@ -258,11 +252,6 @@ class Worker(WorkerBase[Handle, Middleware]):
                 return
         self._given.put(None)  # tells the next thread to stop
 
-    def _free(self, held: Held) -> None:
-        if self._intake is not None:
-            with suppress(RitornelloError):
-                self._intake.free_slot(held)
-
     def _handle(self, held: Held, view: SessionView, handle: Handle) -> None:
         session = Session(self._client.front, held, view)
         self._bound(session)
@@ -281,10 +270,6 @@ class Worker(WorkerBase[Handle, Middleware]):
                 if held in self._busy:  # false if the session was given back meanwhile
                     run(session.give(verdict))
                 is_forgotten = session.is_held
-        except LeaseLost as loss:
-            error = loss
-        except Exception as failure:  # noqa: BLE001 - of any handler
-            error = failure
         except (KeyboardInterrupt, SystemExit) as fatal:  # `run` raises this error at the end
             error, is_told = fatal, True
             self._fatal = fatal

@@ -18,6 +18,7 @@ from ritornello.functions.core.waits import Outside
 from ritornello.runs.records import IO
 
 _LIBRARIES = ("asyncio", "anyio", "contextlib", "ritornello.")
+_OF_LOCKS = frozenset(("asyncio.locks", "asyncio.queues"))
 _OF_ANYIO = frozenset(("acquire", "acquire_on_behalf_of", "wait", "receive", "send"))
 
 IsOwn = Callable[[Any], bool]
@@ -57,7 +58,7 @@ def _outside_of(future: Any, frame: FrameType | None, is_own: IsOwn) -> Outside:
         return Outside.NOTHING
     callbacks = getattr(future, "_callbacks", None) or ()
     is_shield = any(getattr(one, "__qualname__", "").startswith("shield.") for one, _ in callbacks)
-    is_lock = module in {"asyncio.locks", "asyncio.queues"} or (is_anyio and name in _OF_ANYIO)
+    is_lock = module in _OF_LOCKS or (is_anyio and name in _OF_ANYIO)
     return Outside.LOCK if is_lock or is_shield else Outside.ANYTHING
 
 
@@ -145,10 +146,7 @@ def _gathered_in(future: Any) -> list[Any]:  # noqa: ANN401 - any future
 
 def _name_of(future: object, frame: FrameType) -> str:
     module, name = frame.f_globals.get("__name__"), frame.f_code.co_qualname
-    if module in {"asyncio.locks", "asyncio.queues"} or (module, name) == (
-        "asyncio.tasks",
-        "sleep",
-    ):
+    if module in _OF_LOCKS or (module, name) == ("asyncio.tasks", "sleep"):
         return f"asyncio.{name}"
     return "a lock" if _outside_of(future, frame, bool) is Outside.LOCK else IO
 

@@ -12,6 +12,8 @@ from functools import partial
 from types import TracebackType
 from typing import Any, NamedTuple
 
+from ritornello.tracebacks import causes_of
+
 
 class _Skimmed(NamedTuple):
     """An unread error whose flag is cleared."""
@@ -69,17 +71,6 @@ class Unread:
             if error is None:
                 del self._tasks[task]
             elif isinstance(error, Exception) and not self.of_steps.keys().isdisjoint(
-                map(id, _causes_of(error))
+                map(id, causes_of(error))
             ):
                 yield task, error
-
-
-def _causes_of(error: BaseException | None) -> Iterator[BaseException]:
-    """An error, the errors in its group, and those that have led to them."""
-    left, seen = [error], set()
-    while left:
-        if (one := left.pop()) is not None and id(one) not in seen:
-            seen.add(id(one))
-            yield one
-            left += [one.__cause__, one.__context__]
-            left += one.exceptions if isinstance(one, BaseExceptionGroup) else ()
