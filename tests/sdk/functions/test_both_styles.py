@@ -11,7 +11,7 @@ import pytest
 
 import ritornello
 import ritornello.sync
-from ritornello.errors import RunParked
+from ritornello.errors import ClientClosed, RunParked
 from ritornello.testing import LocalServer
 
 
@@ -353,3 +353,12 @@ async def test_a_worker_with_an_event_loop_replaces_a_thread_that_hangs(
         working.cancel()
         await asyncio.wait([working])
     assert working.cancelled()
+
+
+def test_both_styles_share_one_client(ritornello_server: LocalServer) -> None:
+    app = ritornello.App(ritornello_server.url)
+    ship = shop(app).ship
+    asyncio.run(ship.aio.start("!"))
+    app.sync.client().close()
+    with pytest.raises(ClientClosed):
+        asyncio.run(ship.aio.start("!"))

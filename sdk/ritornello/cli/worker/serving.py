@@ -5,12 +5,12 @@ import logging
 import os
 import sys
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
-from ritornello import FunctionWorker, Worker, WorkerOptions, sync
+from ritornello import FunctionWorker, Handle, Session, Verdict, Worker, WorkerOptions, sync
 from ritornello.cli import INTERRUPTED, output
 from ritornello.cli.loops import new_loop
 from ritornello.cli.main import STATUSES
@@ -56,7 +56,7 @@ class Runs:
     def work(self) -> int:
         """Run functions until `end` is called. Returns the exit status."""
         if isinstance(self._worker, sync.FunctionWorker):
-            self._worker.prepare = partial(self._prepare, self._sync)
+            self._worker.prepare = self._prepare
             with suppress(KeyboardInterrupt), self._working():
                 self._worker.run()
         else:
@@ -93,7 +93,7 @@ class Runs:
         assert task is not None  # noqa: S101 - for mypy
         self._finish = partial(soon, loop, worker.stop)
         self._cancel = partial(soon, loop, task.cancel)
-        worker.prepare = partial(self._prepare, self._async)
+        worker.prepare = self._prepare
         await worker.run()
 
     @contextmanager
@@ -113,9 +113,12 @@ class Runs:
             return "all runs hang in steps that have exceeded their function's timeout"
         return ""
 
-    def _prepare(self, around: Callable[..., Any], worker: Stoppable) -> None:
+    def _prepare(self, worker: Stoppable) -> None:
         assert isinstance(worker, Worker | sync.Worker)  # noqa: S101 - for mypy
-        worker.middleware(around)
+        if isinstance(worker, Worker):
+            worker.middleware(self._async)
+        else:
+            worker.middleware(self._sync)
         if isinstance(worker, MixedWorker):
             worker.threads.middleware(self._sync)
         self._skip_grace = worker.skip_grace
@@ -169,11 +172,11 @@ class Runs:
         finally:
             del self._busy[session]
 
-    async def _async(self, session: Any, handle: Callable[[Any], Awaitable[Any]]) -> Any:  # noqa: ANN401
+    async def _async(self, session: Session, handle: Handle) -> Verdict | None:
         with self._going(session):
             return await handle(session)
 
-    def _sync(self, session: Any, handle: Callable[[Any], Any]) -> Any:  # noqa: ANN401
+    def _sync(self, session: sync.Session, handle: sync.Handle) -> Verdict | None:
         with self._going(session):
             return handle(session)
 

@@ -34,8 +34,8 @@ from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution import asking
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.current import CurrentRun
+from ritornello.functions.execution.rounds import Rounds
 from ritornello.functions.hooks import Around
-from ritornello.functions.schedules.rounds import Rounds
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import mark_final, summary_of
 from ritornello.functions.world.interface import World

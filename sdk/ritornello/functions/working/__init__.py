@@ -1,1 +1,1 @@
-"""What a worker tells the cluster: that it lives, its functions, and their limits."""
+"""Starts a worker, and tells the cluster that it lives, with its functions and their limits."""

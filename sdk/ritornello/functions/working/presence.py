@@ -25,7 +25,7 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.schedules.earlier import restore
 from ritornello.functions.schedules.planning import Planned, Planner
 from ritornello.functions.schedules.times import Schedule
-from ritornello.functions.working.declaration import declaration_of
+from ritornello.functions.working.cluster_declaration import declaration_of
 from ritornello.functions.working.limits import TOO_OLD
 from ritornello.runs.lines import one_line
 

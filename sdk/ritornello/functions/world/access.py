@@ -1,9 +1,8 @@
 """How the code of an app reaches its cluster and its store, with or without an event loop."""
 
-import asyncio
 import ssl
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
@@ -100,10 +99,7 @@ class Access:
 
     def large_of(self, function: str) -> LargeValues:
         """The large values of a function."""
-        return LargeValues(self.backend.store, function, self._blocking)
-
-    async def _blocking(self, call: Callable[[], object]) -> object:
-        return await asyncio.to_thread(call) if self.is_async else call()
+        return LargeValues(self.backend.store, function, is_async=self.is_async)
 
 
 class OtherRun(Protocol):

@@ -8,12 +8,13 @@ values at once, but moves them to `ship/unused/`, where readers also look. A lat
 them if they are still unused.
 """
 
+import asyncio
 import re
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from hashlib import sha256
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -31,7 +32,7 @@ _HASH = re.compile("[0-9a-f]{64}")
 _REFERENCE = re.compile(f"{LARGE}({_HASH.pattern})".encode())
 _AT_ONCE = 32  # runs to read at a time
 
-Blocking = Callable[[Callable[[], Any]], Awaitable[Any]]
+T = TypeVar("T")
 
 
 class Cleaned(NamedTuple):
@@ -45,11 +46,13 @@ class Cleaned(NamedTuple):
 class LargeValues:
     """The large values of one function."""
 
-    def __init__(self, store: Store | None, function: str, blocking: Blocking) -> None:
-        """`blocking` makes a call that blocks, in a way that suits the app."""
+    def __init__(self, store: Store | None, function: str, *, is_async: bool) -> None:
         self._store = store
         self._function = function
-        self._blocking = blocking
+        self._is_async = is_async  # whether the caller has an event loop
+
+    async def _blocking(self, call: Callable[[], T]) -> T:
+        return await asyncio.to_thread(call) if self._is_async else call()
 
     @property
     def has_store(self) -> bool:
@@ -59,8 +62,7 @@ class LargeValues:
     async def put(self, data: bytes) -> str:
         """Store a value, and return its reference. The app must have a store."""
         assert self._store is not None  # noqa: S101 - for mypy
-        found: str = await self._blocking(partial(self._put, self._store, data))
-        return found
+        return await self._blocking(partial(self._put, self._store, data))
 
     async def fitted(self, data: bytes) -> bytes:
         """Return a result or message as it is, or store it and return its reference."""
@@ -96,8 +98,7 @@ class LargeValues:
                 f"a run of {self._function} has a large value, but this app has no store: name "
                 "the same one everywhere, with App(large_values=...)"
             )
-        found: bytes = await self._blocking(partial(self._get, self._store, digest))
-        return found
+        return await self._blocking(partial(self._get, self._store, digest))
 
     def _get(self, store: Store, digest: str) -> bytes:
         name = f"{self._function}/{digest}"
