@@ -5,6 +5,7 @@ import logging
 import warnings
 from collections.abc import Collection, Iterable, Sequence
 from concurrent.futures import Future
+from functools import partial
 from json import JSONDecodeError
 from typing import Any, ClassVar
 
@@ -69,12 +70,12 @@ class HeldSession:
 
     def __init__(self, front: Front, held: Held, view: SessionView) -> None:
         """Not for users: a `Client` or a `Worker` makes it."""
-        self._front = front
+        self.front = front  # of the client that holds the session. Not for users
         self._core = front.core
-        self._view = view
+        self.view = view  # the session as it was handed out. Not for users
         self._chunks = list(view.chunks)
         self._has_verdict = False
-        self._failures = held.failures  # failed operations that the caller knows of
+        self.seen_failures = held.failures  # failures that the caller knows of. Not for users
         self._held = held
         held.users += 1  # from here on, `__del__` gives the session back
         self._is_user = True
@@ -91,16 +92,16 @@ class HeldSession:
 
     @property
     def theme(self) -> int:
-        return self._view.theme
+        return self.view.theme
 
     @property
     def theme_name(self) -> str:
         """The name of the session's theme, or empty if the theme has only a number."""
-        return self._view.theme_name or theme_name(self._view.theme) or ""
+        return self.view.theme_name or theme_name(self.view.theme) or ""
 
     @property
     def key(self) -> str | None:
-        return self._view.key
+        return self.view.key
 
     @property
     def epoch(self) -> int:
@@ -115,31 +116,26 @@ class HeldSession:
     @property
     def attempts(self) -> int:
         """How often the session has been handed out, including this time."""
-        return self._view.attempts
+        return self.view.attempts
 
     @property
     def priority(self) -> int:
-        return self._view.priority
+        return self.view.priority
 
     @property
     def group(self) -> str:
         """The session's group, or empty."""
-        return self._view.group
+        return self.view.group
 
     @property
     def trace(self) -> Trace | None:
         """The trace context of the session's creator, if known."""
-        return self._view.trace
+        return self.view.trace
 
     @property
     def history(self) -> tuple[Cause, ...]:
         """Why earlier attempts ended, oldest first."""
-        return self._view.history
-
-    @property
-    def view(self) -> SessionView:
-        """The session as it was handed out. Not for users."""
-        return self._view
+        return self.view.history
 
     @property
     def chunks(self) -> Sequence[bytes]:
@@ -149,7 +145,7 @@ class HeldSession:
     @property
     def messages(self) -> tuple[SessionMessage, ...]:
         """The messages that the session had when you got it."""
-        return self._view.messages
+        return self.view.messages
 
     @property
     def data(self) -> bytes:
@@ -198,12 +194,7 @@ class HeldSession:
         """
         progress_s = None if progress is None else say.seconds_of(progress, "progress")
         total_s = None if total is None else say.seconds_of(total, "total")
-        self._core.post(self._held.bound, Bounds(progress_s, total_s))
-
-    @property
-    def front(self) -> Front:
-        """The front of the client that holds the session. Not for users."""
-        return self._front
+        self._core.post(partial(self._held.home.bound, self._held), Bounds(progress_s, total_s))
 
     @property
     def core_held(self) -> Held:
@@ -231,7 +222,7 @@ class HeldSession:
             held=(self._held,),
             changes=changes,
             is_verdict=is_verdict,
-            seen_failures=(self._failures,),
+            seen_failures=(self.seen_failures,),
         )
 
     def _changing(
@@ -357,10 +348,10 @@ class HeldSession:
             request.done = answer.set_result
             self._core.ask(request, self._held.home)
             asked.append((request, answer))
-        await self._front.wait(asked[-1][1])
+        await self.front.wait(asked[-1][1])
         count, error = 0, None
         for request, answer in asked:
-            found = answer.result() if answer.done() else await self._front.wait(answer)
+            found = answer.result() if answer.done() else await self.front.wait(answer)
             if isinstance(found, RitornelloError):
                 self._note(request, found)
                 error = error or found
@@ -372,7 +363,7 @@ class HeldSession:
     async def ask_about(self, fields: Fields) -> Message:
         """Send a request about this session that changes no revision. Not for users."""
         request = Request({**fields, "id": self.id}, self._deadline_s(None))
-        return await self._front.ask(request)
+        return await self.front.ask(request)
 
     async def _end(self, request: Request) -> Message:
         """Give a verdict.
@@ -406,7 +397,7 @@ class HeldSession:
 
     async def _ask(self, request: Request) -> Message:
         try:
-            return await self._front.ask(request, self._held.home)
+            return await self.front.ask(request, self._held.home)
         except RitornelloError as error:
             self._note(request, error)
             raise
@@ -486,16 +477,11 @@ class HeldSession:
             elif one["op"] in {"remove", "store", "park"}:
                 self._has_verdict = True
 
-    @property
-    def seen_failures(self) -> int:
-        """The number of failed operations that the caller knows of. Not for users."""
-        return self._failures
-
     def catch_up(self, request: Request) -> None:
         """Record that the caller knows of a failed request. Not for users."""
         for held, number in zip(request.held, request.failure_numbers, strict=False):
             if held is self._held:
-                self._failures = max(self._failures, number)
+                self.seen_failures = max(self.seen_failures, number)
 
     def _note(self, request: Request, error: RitornelloError) -> None:
         """Record that the caller knows of a failure, so that later requests are not skipped."""

@@ -14,7 +14,7 @@ import itertools
 import logging
 import random
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from typing import Any
@@ -101,7 +101,7 @@ class Conversation:
     _urgent: deque[Request] = field(default_factory=deque)
     _ready: deque[Request] = field(default_factory=deque)
     _sent: dict[int, Request] = field(default_factory=dict)
-    _later: list[tuple[float, int, Callable[[], None]]] = field(default_factory=list)
+    _later: list[tuple[float, int, partial[None]]] = field(default_factory=list)
     _laters: Iterator[int] = field(default_factory=itertools.count)
     # When to check next for each kind of event. A check may come too early, but never too late.
     _soonest_s: float = FOREVER  # deadline
@@ -109,14 +109,14 @@ class Conversation:
     _bounding_s: float = FOREVER  # time limit of a session
     _is_closed: bool = False
     _turns: Turns = field(init=False)
-    _leases: Leases = field(init=False)
-    _credit: Credit = field(init=False)
+    leases: Leases = field(init=False)
+    credit: Credit = field(init=False)
     _naming: naming.Naming = field(init=False)
 
     def __post_init__(self) -> None:
         self._turns = Turns(self)
-        self._leases = Leases(self.held, self._send_first, self.now)
-        self._credit = Credit(self._send_first, self.try_later)
+        self.leases = Leases(self.held, self._send_first, self.now)
+        self.credit = Credit(self._send_first, self.try_later)
         self._naming = naming.Naming(self._send_first)
 
     # For callers
@@ -144,7 +144,7 @@ class Conversation:
             self.answer(request, error)
         elif request.is_verdict and request.held[0].slot is Slot.AT_VERDICT:
             request.held[0].slot = Slot.EARLY
-            self._credit.free_slot_early()
+            self.credit.free_slot_early()
 
     def _refusal(self, request: Request) -> RitornelloError | None:
         if self._is_closed:
@@ -175,30 +175,22 @@ class Conversation:
         if request.op == "resume":
             self._resume_ended(request)
 
-    def subscribe(self, themes: Iterable[int], slots: int, *, messages: bool = False) -> None:
-        """Receive sessions of these themes, up to `slots` at a time."""
-        self._credit.subscribe(themes, slots, messages=messages)
-
     def free_slot(self, held: Held) -> None:
         """Let the next session come, because the work on a pushed session has ended."""
         if held.slot is not Slot.FREE:
             held.slot = Slot.FREE
-            self._credit.free_slot()
+            self.credit.free_slot()
 
     def unsubscribe(self) -> None:
         """Stop requesting sessions. Sessions that still arrive go back to the cluster."""
         self.on_session = None
-        self.subscribe((), 0)
+        self.credit.subscribe((), 0)
 
     def give_back_idle(self) -> None:
         """Give the held sessions without a pending request back to the cluster."""
         for held in list(self.held.values()):
             if held.current is None and not held.waiting:
                 self.give_back(held)
-
-    def pause_credit(self) -> None:
-        """Stop pushes until the next connection."""
-        self._credit.pause()
 
     def flush_verdicts(self) -> None:
         """Send the verdicts of sessions without a user, even if earlier requests are unanswered.
@@ -211,15 +203,11 @@ class Conversation:
             if held.waiting and held.waiting[0].is_unconditional:
                 self.queue(held.waiting[0])
 
-    def on_credit_refused(self, call: Callable[[RitornelloError], None]) -> None:
-        """Set the function to call if the server permanently refuses to push sessions."""
-        self._credit.on_refused = call
-
     def close(self) -> None:
         """Fail all pending requests, and give up all sessions."""
         self._is_closed = True
-        if self._credit.on_refused is not None:
-            self._credit.on_refused(ClientClosed("the client is closed"))
+        if self.credit.on_refused is not None:
+            self.credit.on_refused(ClientClosed("the client is closed"))
         for request in list(self._open):
             self.answer(request, ClientClosed("the client was closed", outcome=request.outcome))
         for held in list(self.held.values()):
@@ -236,7 +224,8 @@ class Conversation:
 
     def give_back_unused(self, held: Held, reason: str = "") -> None:
         """Give a session back to the cluster, unless it has a user or is about to get one."""
-        if not held.users and not any(_resumes(one, held) for one in self._open):
+        resumes = (one for one in self._open if one.op == "resume")
+        if not held.users and not any(held in self._claimed_by(one) for one in resumes):
             self.give_back(held, reason)
 
     def _resume_ended(self, request: Request) -> None:
@@ -294,7 +283,7 @@ class Conversation:
         """Whether no request is pending, except those that wait for sessions."""
         if any(one.current is not None or one.waiting for one in self.held.values()):
             return False
-        if not self._credit.is_settled:
+        if not self.credit.is_settled:
             return False
         return all(one.until_s > 0 for one in self._open)
 
@@ -318,16 +307,16 @@ class Conversation:
     def is_quiet(self) -> bool:
         """Whether no answer is pending, except to requests that wait for sessions."""
         sent = self._sent.values()
-        return self._credit.is_settled and all(one.until_s > 0 or one.is_own for one in sent)
+        return self.credit.is_settled and all(one.until_s > 0 or one.is_own for one in sent)
 
     @property
     def why_no_pushes(self) -> str:
         """Why the cluster may not push sessions at this moment. Empty if it does."""
         if not self.is_connected:
             return f"not connected: {self.trouble or 'no answer yet'}"
-        if not self._credit.is_accepted:
+        if not self.credit.is_accepted:
             return f"{self.node} has not accepted the request for work yet"
-        if not self._leases.is_answered:
+        if not self.leases.is_answered:
             return f"{self.node} does not answer heartbeats: the cluster may have no leader"
         return ""
 
@@ -342,8 +331,8 @@ class Conversation:
         self._must_reconnect = False
         self._begun_s = self.now()
         self._resume(list(self.held.values()))
-        self._leases.begin()
-        self._credit.begin()
+        self.leases.begin()
+        self.credit.begin()
         self.wake()
 
     def disconnected(self, why: str) -> None:
@@ -355,8 +344,8 @@ class Conversation:
         self._sent.clear()
         self._urgent.clear()
         self._in_flight = 0
-        self._leases.end()
-        self._credit.end()
+        self.leases.end()
+        self.credit.end()
         self._naming.end()
         again: list[Request] = []
         for request in sent:
@@ -468,14 +457,9 @@ class Conversation:
         self._check_leases(now_s)
         if now_s >= self._bounding_s:
             self._check_bounds(now_s)
-        beat_s = self._leases.beat()
+        beat_s = self.leases.beat()
         later_s = self._later[0][0] if self._later else FOREVER
         return min(later_s, self._soonest_s, self._expiring_s, self._bounding_s, beat_s)
-
-    @property
-    def is_unheard(self) -> bool:
-        """True if the client should leave the node, because no lease was renewed in time."""
-        return self._leases.is_unheard()
 
     # Sending
 
@@ -640,7 +624,9 @@ class Conversation:
             again = partial(self._send_first_again, request, self._connections)
         else:
             again = partial(self._again, request)
-        self.at(self.now() + pause_s + (after_s or 0), again)
+        due_s = self.now() + pause_s + (after_s or 0)
+        heapq.heappush(self._later, (due_s, next(self._laters), again))
+        self.wake()
 
     def _log_refusal(self, request: Request, error: RequestError) -> None:
         """Log why requests are repeated, once a minute for each reason."""
@@ -671,11 +657,6 @@ class Conversation:
         if request.is_queued:
             self._ready.remove(request)
             request.is_queued = False
-
-    def at(self, time_s: float, call: Callable[[], None]) -> None:
-        """Schedule a call for this time."""
-        heapq.heappush(self._later, (time_s, next(self._laters), call))
-        self.wake()
 
     def check_verdict(self, request: Request) -> None:
         """Read the session of a verdict, to find out whether the verdict was done."""
@@ -751,7 +732,7 @@ class Conversation:
         """Hold a session that was handed out at an unknown time after this connection began."""
         lease_s = _LEASE_S if view.lease_ms is None else view.lease_ms / 1000
         held = Held(self, view.id, view.epoch, view.revision, lease_s, self.now())
-        held.lasts_until(self._leases.ends_s(lease_s, view.deadline_ms))
+        held.lasts_until(self.leases.ends_s(lease_s, view.deadline_ms))
         if view.messages:
             held.next_message = view.messages[-1].number + 1
         return self._held(held)
@@ -768,7 +749,7 @@ class Conversation:
                 return held
             self._turns.lose(old, old.lost("stale", "the session was lost, and handed out again"))
         self.held[held.id] = held
-        self._leases.holds(held)
+        self.leases.holds(held)
         self._expiring_s = min(self._expiring_s, held.expires_s)
         return held
 
@@ -862,7 +843,7 @@ class Conversation:
         given, request.given = request.given, []
         for held, view in given:
             if view is not None:
-                self._credit.occupy()
+                self.credit.occupy()
                 self._pass_on(held, view)
 
     def _pass_on(self, held: Held, view: SessionView) -> None:
@@ -887,7 +868,7 @@ class Conversation:
                 if self.on_connected is not None:
                     self.on_connected(message.consumer)
             case "session" if message.session is not None:
-                self._credit.used()
+                self.credit.used()
                 self._pass_on(self._hold_view(message.session), message.session)
             case "message" if message.id in self.held:
                 held = self.held[message.id]
@@ -935,31 +916,22 @@ def _show_revisions(request: Request) -> None:
                 operation["if_revision"] = revision
 
 
-def _claims_in(request: Request) -> Iterable[dict[str, Any]]:
+def _claims_in(request: Request) -> list[dict[str, Any]]:
     """The ids and epochs of the sessions that a request moves to its connection."""
     match request.op:
         case "resume":
-            found: Iterable[dict[str, Any]] = request.fields["sessions"]
+            return list(request.fields["sessions"])
         case "txn":
-            found = [one for one in request.fields["operations"] if one["op"] == "touch"]
+            return [one for one in request.fields["operations"] if one["op"] == "touch"]
         case "touch":
-            found = (request.fields,)
+            return [request.fields]
         case _:
-            found = ()
-    return found
+            return []
 
 
 def _not_answered(why: str) -> NotConnected:
     detail = f"the connection was lost before the answer came: {why}"
     return NotConnected(detail, outcome=Outcome.UNKNOWN)
-
-
-def _resumes(request: Request, held: Held) -> bool:
-    """Whether a request resumes a session that the client already holds, in the same epoch."""
-    if request.op != "resume":
-        return False
-    shown = {"id": held.id, "epoch": held.epoch}
-    return any(one == shown for one in request.fields["sessions"])
 
 
 def _too_many_followers() -> RequestError:

@@ -123,7 +123,7 @@ class Intake:
     def _subscribe(self, wanted: tuple[tuple[int, ...], int, bool]) -> None:
         if self._link.conversation.on_session is not None:  # `end` was not called
             themes, slots, messages = wanted
-            self._link.conversation.subscribe(themes, slots, messages=messages)
+            self._link.conversation.credit.subscribe(themes, slots, messages=messages)
 
     def fetch(self, request: Request) -> None:
         """Send a `take`. Its session arrives like a pushed one."""
@@ -193,7 +193,7 @@ class Core:
         self._thread = CoreThread("ritornello", self._abort)
         self._forks = process.forks
         self._closing: Future[None] | None = None
-        self._is_closed = False
+        self.is_closed = False
         self._links: list[Link] = []
         self._thread.start()
         process.add(self)
@@ -222,7 +222,7 @@ class Core:
         Call `stop` when the returned future is done. Raises `ClientClosed` if the thread has
         already ended.
         """
-        self._is_closed = True
+        self.is_closed = True
         if self._closing is None:
             self._closing = self._thread.run(self._end)
         return self._closing
@@ -243,12 +243,12 @@ class Core:
     def stop(self) -> None:
         """End the thread."""
         if not self.is_in_parent:
-            self._is_closed = True
+            self.is_closed = True
             self._thread.stop()
 
     async def _abort(self) -> None:
         """Fail all pending requests. Runs at the end of the thread, even after a failure."""
-        self._is_closed = True
+        self.is_closed = True
         process.cores.discard(self)
         for link in self._links:
             link.abort()
@@ -256,11 +256,7 @@ class Core:
 
     @property
     def is_open(self) -> bool:
-        return not self._is_closed and not self.is_in_parent
-
-    @property
-    def is_closed(self) -> bool:
-        return self._is_closed
+        return not self.is_closed and not self.is_in_parent
 
     @property
     def is_in_parent(self) -> bool:
@@ -337,7 +333,7 @@ class Core:
 
         The loop is woken after this turn: until then, it would only compete for the interpreter.
         """
-        if self._is_closed or mailbox.loop.is_closed():  # no next turn, or an error to raise
+        if self.is_closed or mailbox.loop.is_closed():  # no next turn, or an error to raise
             mailbox.post(call, argument)
         else:
             if mailbox.has_calls:  # several tasks go on, so their next requests can share a commit
@@ -358,7 +354,7 @@ class Core:
         try:
             return await call()
         except (asyncio.CancelledError, RuntimeError) as error:  # aiohttp raises RuntimeError
-            if self._is_closed:  # cancelled by `close`, not by the caller
+            if self.is_closed:  # cancelled by `close`, not by the caller
                 raise ClientClosed("the client was closed", outcome=outcome) from error
             raise
 
@@ -380,7 +376,7 @@ class Core:
 
         `here` is the caller's event loop, if any. Raises `ClientClosed`.
         """
-        if self._is_closed:
+        if self.is_closed:
             raise ClientClosed("the client is closed")
         if home is None:
             self.post(self._ask, request, here)
@@ -434,10 +430,10 @@ class Core:
         async def begin() -> Intake:
             link = self._new_link()
             link.conversation.on_session = on_session
-            link.conversation.on_credit_refused(on_refused)
+            link.conversation.credit.on_refused = on_refused
             link.start()
             return Intake(self, link)
 
-        if self._is_closed:
+        if self.is_closed:
             raise ClientClosed("the client is closed")
         return self.run(begin).result(_START_S)

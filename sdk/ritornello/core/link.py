@@ -155,7 +155,7 @@ class Link:
         self._timer = None  # this timer may fire early, so `_tick` starts a new one
         self.timed_s = clock.now_s()
         self._tick()
-        if self.conversation.is_unheard or self.conversation.has_to_end:
+        if self.conversation.leases.is_unheard() or self.conversation.has_to_end:
             self._interrupt(self._socket)  # otherwise, only a message would wake the task
 
     def _interrupt(self, socket: Socket | None) -> None:
@@ -314,7 +314,7 @@ class Link:
                     why = "it would renew the lease of a lost session"
                     break
                 await self._send(socket)
-                if conversation.is_unheard:
+                if conversation.leases.is_unheard():
                     why = _UNHEARD
                     break
                 if conversation.is_draining and not (is_draining and moving):
@@ -325,7 +325,7 @@ class Link:
                 if moving is not None and moving.done():
                     found, moving = moving.result(), None
                     if found is not None:
-                        conversation.pause_credit()
+                        conversation.credit.pause()
                         await self._quiet(socket, reading)
                         self._in_background(self._leave_later(socket))
                         code, why = 0, "moved to another node"
@@ -340,7 +340,7 @@ class Link:
             if reading.done():
                 why = reading.result()
             else:
-                why = _UNHEARD if conversation.is_unheard else cause_of(error)
+                why = _UNHEARD if conversation.leases.is_unheard() else cause_of(error)
         finally:
             self._socket = None
             reading.cancel()

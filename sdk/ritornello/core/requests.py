@@ -253,10 +253,6 @@ class Held:
         for one in list(self.watchers):
             one(loss)
 
-    def bound(self, bounds: "Bounds") -> None:
-        """Set time limits for the work on this session."""
-        self.home.bound(self, bounds)
-
     @property
     def bound_s(self) -> float:
         """The time at which the session exceeds its first time limit; infinite without limits."""

@@ -196,15 +196,6 @@ class _Leading(msgspec.Struct):
     leader: str | None
 
 
-class _EventData(msgspec.Struct):
-    log_index: int = 0
-    theme: int | None = None
-    theme_name: str = ""
-    id: str | None = None
-    key: str | None = None
-    revision: int | None = None
-
-
 class EventStream:
     """Server-sent events (WHATWG HTML, 9.2). After a lost connection, another node continues."""
 
@@ -338,10 +329,10 @@ class EventStream:
         if not kind or not data or kind == "draining":
             return None
         try:
-            found = msgspec.json.decode(data, type=_EventData)
+            fields = {"log_index": 0} | msgspec.json.decode(data, type=dict[str, Any])
+            return msgspec.convert(fields | {"kind": kind, "place": self.place or ""}, Event)
         except msgspec.DecodeError as error:
             raise ProtocolError(f"cannot decode an event: {error}") from error
-        return Event(kind=kind, place=self.place or "", **msgspec.structs.asdict(found))
 
     def _close(self) -> None:
         """Close the connection."""

@@ -75,7 +75,7 @@ class Connections(Hooks):
 @contextmanager
 def _request() -> Iterator["_OrmThread | None"]:
     """Treat connections as in a request. In an event loop, gives the thread for ORM calls."""
-    if not _has_loop():
+    if asyncio._get_running_loop() is None:  # noqa: SLF001 - None, not an error
         with sharing.as_guest():
             _begin()
             try:
@@ -107,14 +107,6 @@ def _sparing_open_connections() -> Iterator[None]:
         for one, raw, close_at in ends:
             if one.connection is raw:
                 one.close_at = close_at
-
-
-def _has_loop() -> bool:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True
 
 
 def _begin() -> None:

@@ -261,10 +261,7 @@ class Cluster:
         return name
 
     def _cut(self) -> None:
-        async def cut() -> None:
-            await asyncio.gather(*(one.cut() for one in self._proxies))
-
-        self._run(cut)
+        self._run(lambda: asyncio.gather(*(one.cut() for one in self._proxies)))
 
 
 def _end_of(log: Path) -> str:

@@ -299,9 +299,9 @@ def test_a_transaction_is_not_repeated_when_its_key_may_be_forgotten() -> None:
 
 def test_pushes_stop_before_the_client_leaves_a_connection() -> None:
     talk = Talk()
-    talk.conversation.subscribe([7], 5)
+    talk.conversation.credit.subscribe([7], 5)
     (given,) = (one for one in talk.sent() if one["op"] == "credit")
-    talk.conversation.pause_credit()
+    talk.conversation.credit.pause()
     assert not talk.is_quiet()
     (ended,) = (one for one in talk.sent() if one["op"] == "credit")
     assert (list(ended["themes"]), ended["count"]) == ([], 0)

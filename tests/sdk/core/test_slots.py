@@ -21,7 +21,7 @@ class Worker:
             Options(), now=lambda: 0.0, chance=random.Random(1), wake=self.wake
         )
         self.conversation.on_session = lambda held, _: given.append(held)
-        self.conversation.subscribe([7], 1)
+        self.conversation.credit.subscribe([7], 1)
         self.conversation.connected()
         self.answer()
         session = msgspec.convert(

@@ -262,12 +262,11 @@ async def run(session: Session, command: tuple[str, ...]) -> Verdict:
         raise
     finally:
         begun.transport.close()
-    process = begun.process
     if len(said) > _SAID_BYTES:
         return Store(cause="failed", reason=f"{command[0]} printed more than {_SAID_BYTES} bytes")
     if said:
         await session.append(said)
-    return _verdict(command[0], process.returncode or 0)
+    return _verdict(command[0], begun.process.returncode or 0)
 
 
 async def _abandon(beginning: "asyncio.Future[_Run]") -> None:
@@ -279,17 +278,12 @@ async def _abandon(beginning: "asyncio.Future[_Run]") -> None:
 
 
 def _verdict(name: str, status: int) -> Verdict:
-    match status:
-        case 0:
-            return Remove()
-        case status if status == _STORE_STATUS:
-            return Store(reason=f"{name} exited with status {status}")
-        case status if status == _PARK_STATUS:
-            return Park(f"{name} exited with status {status}")
-        case status if status < 0:
-            return Store(cause="failed", reason=f"{name} was killed by signal {-status}")
-        case status:
-            return Store(cause="failed", reason=f"{name} exited with status {status}")
+    if status == 0:
+        return Remove()
+    how = f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
+    if status == _PARK_STATUS:
+        return Park(f"{name} {how}")
+    return Store(cause="requested" if status == _STORE_STATUS else "failed", reason=f"{name} {how}")
 
 
 class _Ending(SubprocessStreamProtocol):

@@ -483,9 +483,6 @@ class Order:
 
     def decide(self, now_ms: int, driver: Driver) -> Decision:
         """Decide what to do next. The function must be at rest."""
-        if self.phase is Phase.OVER:
-            self._forget()
-            return _STOP
         decision: Decision | None = None
         while decision is None:  # None: something has changed, so decide again
             if self.phase is not Phase.OPEN:
@@ -921,7 +918,7 @@ class Order:
 
     def _adopt(self, asked: Record, *, everywhere: bool = False) -> Entry | None:
         """Find the record of a step that was recorded before it had a name."""
-        entry = None if asked.name is None else self.journal.adopt(asked, everywhere=everywhere)
+        entry = self.journal.adopt(asked, everywhere=everywhere)
         if entry is not None and asked.name is not None:
             record = entry.record
             if self.journal.owners.get(asked.name) != (record.task, record.n):

@@ -10,9 +10,12 @@ import sys
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from types import FrameType
-from typing import Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from ritornello.functions.execution.activation import Task, current
+
+if TYPE_CHECKING:
+    from ritornello.functions.execution.tasks import TaskActivation
 
 _CLOSING = "async_generator_athrow"  # type of the coroutine that closes an async generator
 _METHODS = ("call_at", "call_later", "create_task", "get_task_factory", "run_in_executor", "time")
@@ -20,41 +23,6 @@ _SPINS = 1_000  # rounds of the event loop after which a task is taken to poll w
 
 Callback = Callable[..., object]
 Coro = Coroutine[Any, Any, Any]
-
-
-class Watcher(Protocol):
-    """An activation with an event loop."""
-
-    is_stirred: bool  # whether a callback of the function was scheduled
-
-    @property
-    def is_open(self) -> bool:
-        """Whether the function still gets events."""
-
-    def start_task(
-        self, parent: Task, work: Coro, how: dict[str, Any], caller: FrameType
-    ) -> asyncio.Task[Any]:
-        """Create a task of the function."""
-
-    def start_timer(
-        self,
-        task: Task,
-        when: float,
-        call: tuple[Any, ...],
-        context: Context | None,
-        caller: FrameType,
-        delay_s: float | None = None,
-    ) -> object:
-        """Create a timer, and return its handle. None if the timer is no event of the run.
-
-        `call` is the callback with its arguments.
-        """
-
-    def read_clock(self, task: Task, real_s: float, caller: FrameType) -> float:
-        """Return the loop's time."""
-
-    def start_thread(self, task: Task, job: asyncio.Future[Any]) -> asyncio.Future[Any]:
-        """Return a future that gets the result of a thread in its turn."""
 
 
 class _Task(asyncio.Task[Any]):
@@ -99,7 +67,7 @@ class WatchedLoop:
         # Tasks that close unused async generators can start at any time, so they are not numbered.
         if parent is None or type(coro).__name__ == _CLOSING:
             return self._create_task(coro, **how)
-        return _watcher(parent).start_task(parent, coro, how, _caller())
+        return _activation(parent).start_task(parent, coro, how, _caller())
 
     def get_task_factory(self) -> Any:  # noqa: ANN401 - as asyncio has it
         """Stands in for the loop's method.
@@ -128,7 +96,7 @@ class WatchedLoop:
         """Stands in for the loop's method."""
         if (task := current.get()) is not None:
             when, call = self.real_time() + delay, (callback, *args)
-            if timer := _watcher(task).start_timer(task, when, call, context, _caller(), delay):
+            if timer := _activation(task).start_timer(task, when, call, context, _caller(), delay):
                 return timer
         return self._call_later(delay, callback, *args, context=context)
 
@@ -137,7 +105,7 @@ class WatchedLoop:
     ) -> object:
         """Stands in for the loop's method."""
         task, call = current.get(), (callback, *args)
-        if task and (timer := _watcher(task).start_timer(task, when, call, context, _caller())):
+        if task and (timer := _activation(task).start_timer(task, when, call, context, _caller())):
             return timer
         return self._call_at(when, callback, *args, context=context)
 
@@ -146,16 +114,16 @@ class WatchedLoop:
         task = current.get()
         if task is None or asyncio._get_running_loop() is not self._loop:  # noqa: SLF001 - a thread
             return self.real_time()
-        return _watcher(task).read_clock(task, self.real_time(), _caller())
+        return _activation(task).read_clock(task, self.real_time(), _caller())
 
     def run_in_executor(self, executor: Any, func: Callback, *args: object) -> asyncio.Future[Any]:  # noqa: ANN401
         """Stands in for the loop's method."""
         job, task = self._run_in_executor(executor, func, *args), current.get()
-        if task is None or not _watcher(task).is_open:
+        if task is None or not _activation(task).is_open:
             return job
-        return _watcher(task).start_thread(task, asyncio.ensure_future(job))
+        return _activation(task).start_thread(task, asyncio.ensure_future(job))
 
-    async def rest(self, activation: Watcher) -> None:
+    async def rest(self, activation: "TaskActivation") -> None:
         """Return when the function has no callback left. The loop calls them in order."""
         self._resting += 1
         self._methods["call_soon"] = self._stir
@@ -173,12 +141,12 @@ class WatchedLoop:
     def _stir(self, callback: Callback, *args: object, context: Context | None = None) -> object:
         task = current.get() if context is None else context.get(current)
         if task is not None:
-            _watcher(task).is_stirred = True
+            _activation(task).is_stirred = True
         return self._call_soon(callback, *args, context=context)
 
 
-def _watcher(task: Task) -> Watcher:
-    return cast("Watcher", task.activation)
+def _activation(task: Task) -> "TaskActivation":
+    return cast("TaskActivation", task.activation)
 
 
 def _caller() -> FrameType:

@@ -73,7 +73,7 @@ class TaskActivation(Activation):
     _main: asyncio.Task[Any] | None = None
     _is_simple = True  # whether the function has had one task, and no timer
     _is_inline = False  # whether that task drives now
-    is_stirred = False
+    is_stirred = False  # whether a callback of the function was scheduled
     # Few functions need these, so they are made when needed.
     _threads: asyncio.Semaphore | None = None
     _timers: Timers | None = None
@@ -477,12 +477,15 @@ class TaskActivation(Activation):
         caller: FrameType,
         delay_s: float | None = None,
     ) -> object:
-        """See `Watcher`."""
+        """Create a timer, and return its handle. None if the timer is no event of the run.
+
+        `call` is the callback with its arguments.
+        """
         timers = self._open_timers()
         return timers and timers.start(task, when, call, context, caller, delay_s)
 
     def read_clock(self, task: Task, real_s: float, caller: FrameType) -> float:
-        """See `Watcher`."""
+        """Return the loop's time."""
         # A timeout that has passed cancels its task without a timer.
         task.handles_error()
         timers = self._open_timers()
