@@ -63,6 +63,7 @@ async def test_three_clicks_lead_to_the_traceback_of_last_night(
 
         failure = page.get_by_label("Last failure")
         await expect(failure).to_contain_text("Failed in the step average")
+        await expect(failure.locator("p")).to_have_text("ValueError: <b>no</b> rows")
         await expect(failure.get_by_label("Traceback")).to_be_in_viewport()
         await expect(failure.get_by_label("Traceback")).to_contain_text('"<b>no</b> rows")')
         await expect(page.locator(".waterfall .what")).to_contain_text(["count_rows", "average"])
@@ -121,7 +122,7 @@ async def test_a_link_to_a_session_outlives_its_cancelled_run(tmp_path: Path, pa
             run = await ship.start(key="order-1")
             await parked(app, run)
         await page.goto(f"{running.url}/#/sessions/{run.id}")
-        await page.get_by_role("link", name="a session").click()
+        await page.get_by_role("link", name="raw data").click()
         await expect(page.get_by_label("The data")).to_contain_text('"function": "ship"')
         await page.go_back()
         await page.get_by_role("button", name="Cancel the run…").click()
@@ -130,7 +131,7 @@ async def test_a_link_to_a_session_outlives_its_cancelled_run(tmp_path: Path, pa
 
         await page.goto(f"{running.url}/#/themes/ship/keys/order-1")
         await expect(page.get_by_label("Traceback")).to_contain_text("the carrier is closed")
-        await page.get_by_role("button", name="Delete its history…").click()
+        await page.get_by_role("button", name="Delete the run…").click()
         await page.get_by_role("dialog").get_by_role("button", name="Delete").click()
         await expect(page.get_by_text("There is no such session")).to_be_visible()
 
@@ -192,8 +193,8 @@ async def test_below_level_7_runs_and_results_are_shown(tmp_path: Path, page: "P
             await end.click()
             for rest in ("in 3 days", "in 1 h"):
                 await expect(page.locator(".why")).to_contain_text(rest)
-                await page.get_by_role("button", name="Wake it…").click()
-                await page.get_by_role("dialog").get_by_role("button", name="Wake it").click()
+                await page.get_by_role("button", name="Bring forward…").click()
+                await page.get_by_role("dialog").get_by_role("button", name="Bring forward").click()
             await expect(page.get_by_label("Result")).to_have_text('"reminded"')
 
 

@@ -14,7 +14,7 @@ from ritornello_cluster.history.rows import Outcome
 from ritornello_runs.answers import Run
 from ritornello_runs.failures import all_failures, last_round
 from ritornello_runs.lines import one_line
-from ritornello_runs.records import KEPT_STEPS
+from ritornello_runs.records import KEPT_STEPS, error_in
 from ritornello_runs.status import add_details
 from ritornello_runs.steps import Steps
 from ritornello_runs.timeline import Timeline
@@ -97,7 +97,7 @@ def summary_of(row: rows.Summary, function: str) -> Run:
         ended_ms=row.ended_ms,
         end=str(row.end),
         failures=row.failures,
-        error=row.error or UNSET,
+        error=error_in(row.error) or UNSET,
     )
 
 

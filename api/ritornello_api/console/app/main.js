@@ -63,7 +63,7 @@ function Search() {
   };
   return html`<form class="search" role="search" onSubmit=${find}>
     <input ref=${field} type="search" placeholder="Find a key, group or id"
-      aria-label="Find runs and sessions by id, group, or a part of the key"
+      aria-label="Find by id, group, or a part of the key"
       aria-keyshortcuts="/" autocomplete="off" spellcheck="false" />
     <kbd aria-hidden="true">/</kbd>
   </form>`;

@@ -9,11 +9,11 @@ import { hasEnded, isStuck, readSteps } from "../app/runs.js";
 import { titleOf } from "../app/words.js";
 import { Send } from "./messages.js";
 
-// How to make a run due now, by its phase: the button's title, and the route.
-const NUDGES = {
-  parked: ["Unpark", "unpark"],
-  failing: ["Retry now", "bring_forward"],
-  planned: ["Run now", "bring_forward"],
+// What it does to bring a run forward, by its phase.
+const EARLIER = {
+  planned: "It starts now instead of later.",
+  failing: "It is retried now instead of later.",
+  sleeping: "Its sleep ends now instead of later.",
 };
 
 /** @param {{ run: Api.Run, reload: () => void }} props */
@@ -25,34 +25,27 @@ export function Actions({ run, reload }) {
   };
   const { id, phase } = run;
   const name = titleOf(run);
-  if (hasEnded(run)) {
-    if (!may("admin") || !run.end) return null;
-    return html`<div class="buttons">
-      <${Confirm} kind="danger" question=${`Delete the history of ${name}?`} verb="Delete"
-        text=${`All that the history has of run ${id} is deleted on all nodes, also its other rounds. This cannot be undone.`}
-        act=${() => change("DELETE", path`v1/runs/${id}/history`)} done="History deleted"
-        after=${reload}>Delete its history…<//>
-    </div>`;
-  }
+  if (hasEnded(run)) return may("admin") && html`<${Delete} run=${run} reload=${reload} />`;
   if (!may("call")) return null;
   const awaited = run.waits_for?.find((one) => one.kind === "message" && !one.question)?.name;
   const isSchedule = run.key === "schedule" && run.planned_ms !== undefined;
-  const [verb, action] = NUDGES[phase] ?? [];
-  const act = action && (() => change("POST", path`v1/runs/${id}/${action}`));
-  const wake = () => change("POST", path`v1/runs/${id}/bring_forward`);
+  const sleeps = phase === "waiting" && run.waits_for?.some((one) => one.kind === "sleep");
+  const effect = EARLIER[sleeps ? "sleeping" : phase];
+  const due = (verb) => ({
+    act: () => change("POST", path`v1/runs/${id}/${verb}`),
+    kind: isStuck(run) ? "primary" : "",
+    done: `${name} is due now`,
+    after: reload,
+  });
   // As text/plain, a number would stay text.
   const send = (message, text) => change("POST", path`v1/runs/${id}/messages/${message}`, { body: new Blob([text]) });
   return html`<div class="buttons">
+    ${phase === "parked" && may("operate") && html`<${Act} ...${due("unpark")}>Unpark<//>`}
     ${
-      act &&
+      effect &&
       may("operate") &&
-      html`<${Act} kind=${isStuck(run) ? "primary" : ""} act=${act} done=${`${name} is due now`} after=${reload}>${verb}<//>`
-    }
-    ${
-      phase === "sleeping" &&
-      may("operate") &&
-      html`<${Confirm} question=${`Wake ${name}?`} verb="Wake it" done=${`${name} is due now`} after=${reload}
-        text="It continues now instead of later." act=${wake}>Wake it…<//>`
+      html`<${Confirm} question=${`Bring ${name} forward?`} verb="Bring forward" text=${effect}
+        ...${due("bring_forward")}>Bring forward…<//>`
     }
     <button type="button" class=${awaited && !isStuck(run) ? "primary" : ""}
       onClick=${() => setDialog("send")}>Send ${awaited ?? "a message"}…</button>
@@ -62,6 +55,23 @@ export function Actions({ run, reload }) {
     }
     ${dialog === "send" && html`<${Send} to=${name} awaited=${awaited} send=${send} close=${close} />`}
     ${dialog === "cancel" && html`<${Cancel} run=${run} isSchedule=${isSchedule} close=${close} />`}
+  </div>`;
+}
+
+// A round has only its history. The run that it belongs to may still be open.
+/** @param {{ run: Api.Run, reload: () => void }} props */
+function Delete({ run, reload }) {
+  const isRound = run.planned_ms !== undefined || run.phase === "restarted";
+  const where = path`v1/runs/${run.id}`;
+  const text = isRound
+    ? "This deletes all rounds of the run that have ended"
+    : "This deletes its arguments, its steps, its result and its history";
+  return html`<div class="buttons">
+    <${Confirm} kind="danger" verb="Delete" done="Deleted" after=${reload}
+      question=${`Delete ${isRound ? "the history of " : ""}${titleOf(run)}?`}
+      text=${`${text}, on all nodes. It cannot be undone.`}
+      act=${() => change("DELETE", isRound ? `${where}/history` : where)}
+      >Delete ${isRound ? "its history" : "the run"}…<//>
   </div>`;
 }
 

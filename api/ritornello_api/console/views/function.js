@@ -63,7 +63,7 @@ function Found({ name, found, reload }) {
       <div class="buttons">
         ${may("call") && html`<button type="button" class="primary" onClick=${() => setStarting(true)}>Start a run…</button>`}
         <a class="button" href=${href(["runs"], { function: name, failed: "true" })}>Runs with failures</a>
-        <a class="button" href=${href(["themes", name])}>Theme and policy</a>
+        <a class="button" href=${href(["themes", name])}>Queue and policy</a>
       </div>
       ${isStarting && html`<${Start} name=${name} declaration=${found?.declaration} close=${() => setStarting(false)} />`}
     </section>

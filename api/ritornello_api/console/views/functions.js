@@ -62,7 +62,7 @@ function None() {
     <p>A worker declares its functions when it starts:</p>
     <${Command} text="ritornello run shop:app" />
     <p>Workers of earlier releases declare nothing, and neither does any worker until all nodes are upgraded.
-      ${" "}Their work is under <a href=${href(["runs"])}>Runs</a> and <a href=${href(["themes"])}>Themes</a>.</p>
+      ${" "}Their work is under <a href=${href(["runs"])}>Runs</a>.</p>
   <//>`;
 }
 

@@ -6,7 +6,7 @@ import { Act, Key, Loaded, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
 import { hasEnded, isStuck, linkTo, readRuns, tookOf } from "../app/runs.js";
 import { exactShort } from "../app/time.js";
-import { RUN_PHASES, count, errorOf, titleOf } from "../app/words.js";
+import { RUN_PHASES, count, titleOf } from "../app/words.js";
 
 const EVERY_MS = 5000;
 const MORE = 50;
@@ -81,7 +81,7 @@ export function RunTable({ runs, hasFunction }) {
 function Row({ run, hasFunction, hasTook }) {
   const hasError = run.error && (isStuck(run) || hasEnded(run));
   const status = html`<${Doing} run=${run} />${
-    hasError && html`: <span class=${isStuck(run) ? "error" : ""}>${errorOf(run.error)}</span>`
+    hasError && html`: <span class=${isStuck(run) ? "error" : ""}>${run.error}</span>`
   }`;
   const time = html`<${Time} ms=${run.ended_ms ?? run.updated_ms} />`;
   return html`<tr>

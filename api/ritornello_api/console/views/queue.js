@@ -4,7 +4,7 @@ import { html } from "../vendor/preact.js";
 import { get, path } from "../app/api.js";
 import { useLive } from "../app/live.js";
 import { href } from "../app/routing.js";
-import { count } from "../app/words.js";
+import { count, number } from "../app/words.js";
 
 // A sentence about the policy's limit that may delay due sessions, or "" if there is none.
 /** @param {Api.ThemeAnswer} theme */
@@ -29,16 +29,16 @@ export function Queue({ theme, group, dueMs }) {
   const most = value.policy.max_active_per_group;
   if (group && (dueMs ?? 0) < (value.oldest_due_ms ?? Infinity)) {
     if (value.policy.in_order) {
-      return html`It waits for earlier sessions of its group <b>${group}</b>: the policy of
-        ${link} lets them go one at a time.`;
+      return html`It waits for earlier ones of its group <b>${group}</b>: the policy of
+        ${" "}${link} lets them go one at a time.`;
     }
     if (!most || !value.active) {
-      return html`Its group <b>${group}</b> is paused, until the session that has paused it is due.`;
+      return html`Its group <b>${group}</b> is paused, until the one that has paused it is due.`;
     }
     return html`It waits for others of its group <b>${group}</b>: the policy of ${link}
-      allows ${most} active at a time in each group.`;
+      ${" "}allows ${most} active at a time in each group.`;
   }
   if (value.active)
-    return html`The workers of ${link} are busy: ${count(value.ready, "session")} wait for them.`;
-  return html`No worker takes sessions of ${link}. Are its workers running?`;
+    return html`The workers of ${link} are busy. Their queue has a length of ${number(value.ready)}.`;
+  return html`No worker takes work from ${link}. Are its workers running?`;
 }

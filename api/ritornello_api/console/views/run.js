@@ -6,7 +6,7 @@ import { useLive } from "../app/live.js";
 import { Empty, Facts, Loaded, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
 import { callText, findRun, hasEnded, isStuck, readRuns, tookOf } from "../app/runs.js";
-import { errorOf, number, titleOf } from "../app/words.js";
+import { number, titleOf } from "../app/words.js";
 import { Actions, Forget } from "./actions.js";
 import { Doing, Gaps, RunPhase, RunTable } from "./lists.js";
 import { Output } from "./output.js";
@@ -75,7 +75,7 @@ function Trouble({ run }) {
   return html`<section class="error-text ${isPast ? "past" : ""}" aria-label="Last failure">
     <h2>${title}${run.failed_step && html` in the step <code>${run.failed_step}</code>`}
       ${run.failed_ms && html` <span class="note"><${Time} ms=${run.failed_ms} /></span>`}</h2>
-    <p class="mono">${errorOf(run.error)}</p>
+    <p class="mono">${run.error}</p>
     ${
       run.trace &&
       html`<details open=${!isPast || hasEnded(run)} onToggle=${showEnd}>
@@ -130,7 +130,7 @@ function Details({ run }) {
       ["Took", tookOf(run)],
       ["Worker", run.worker],
       ["Unknown records", run.unknown_records && `${number(run.unknown_records)}, so it cannot be repaired here`],
-      ["Stored as", mayBeStored && link(href(["sessions", run.id], { as: "session" }), "a session")],
+      ["Stored as", mayBeStored && link(href(["sessions", run.id], { as: "session" }), "raw data")],
     ].filter(([, value]) => value)} />`;
 }
 

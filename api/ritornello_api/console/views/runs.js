@@ -59,7 +59,7 @@ function All({ query }) {
     ${
       query.search &&
       html`<p class="note">Ended runs are found only by their whole key, group or id.
-        ${" "}<a href=${href(["sessions"], { key_part: query.search })}>Search all sessions</a></p>`
+        ${" "}<a href=${href(["sessions"], { key_part: query.search })}>Search all stored data</a></p>`
     }`;
 }
 

@@ -10,7 +10,7 @@ import { Choice, Field, Key, Loaded, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
 import { hasEnded, isStuck, linkTo, readRuns, readSteps } from "../app/runs.js";
 import { duration, exactShort, now } from "../app/time.js";
-import { count, errorOf, number, titleOf } from "../app/words.js";
+import { count, number, titleOf } from "../app/words.js";
 import { Forget, Rewind } from "./actions.js";
 import { RunPhase } from "./lists.js";
 
@@ -238,7 +238,7 @@ function failureLine({ failed_step, failed_ms = 0, error, trace }) {
   return {
     key: "failure",
     kind: "bad",
-    title: html`<b>${failed_step}</b> <span class="error">${errorOf(error)}</span>`,
+    title: html`<b>${failed_step}</b> <span class="error">${error}</span>`,
     fromMs: failed_ms,
     toMs: failed_ms,
     isWork: false,
