@@ -148,11 +148,11 @@ test-install: $(STAMP) ## Install the last commit in each way of the README (nee
 
 .PHONY: test-browser
 test-browser: $(VENV)/.browser ## Test the console in a browser (needs Chromium: apt-get install chromium)
-	$(BIN)/python -m pytest -m browser tests/browser
+	$(BIN)/python -m pytest -m browser tests/browser tests/doors
 
 .PHONY: test-clients
 test-clients: $(VENV)/.clients tests/clients/node_modules/.installed sdk/typescript/node_modules/.installed ## Test clients in Java, TypeScript and JavaScript (needs a JDK and npm)
-	$(BIN)/python -m pytest -m clients --timeout=600 tests/clients
+	$(BIN)/python -m pytest -m clients --timeout=600 tests/clients tests/doors
 
 .PHONY: test-s3
 test-s3: $(STAMP) ## Test large values in a real S3 server (needs `weed` of SeaweedFS, from conda-forge)

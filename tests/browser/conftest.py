@@ -23,6 +23,12 @@ _FLAGS = (
 )
 
 
+def launch_options() -> dict[str, object]:
+    path = shutil.which("chromium") or shutil.which("google-chrome")
+    assert path, "these tests need Chromium: apt-get install chromium"
+    return {"executable_path": path, "args": _FLAGS}
+
+
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[LocalCluster]:
     async with LocalCluster(tmp_path, nodes=3, http_port=0, arguments=QUICK) as found:
@@ -36,10 +42,8 @@ async def page() -> "AsyncIterator[Page]":
     from playwright.async_api import async_playwright, expect  # noqa: PLC0415 - only for these tests
 
     expect.set_options(timeout=20_000)  # generous, for busy machines
-    path = shutil.which("chromium") or shutil.which("google-chrome")
-    assert path, "these tests need Chromium: apt-get install chromium"
     async with async_playwright() as playwright:
-        browser = await playwright.chromium.launch(executable_path=path, args=_FLAGS)
+        browser = await playwright.chromium.launch(**launch_options())
         found = await browser.new_page()
         errors: list[str] = []
         found.on("pageerror", lambda error: errors.append(str(error)))

@@ -1,0 +1,77 @@
+"""Runs each case through each door."""
+
+from collections.abc import Iterator
+from contextlib import nullcontext
+
+import pytest
+
+from tests.api.servers import in_a_thread
+from tests.doors.cases import CASES, Case, Refused, Then
+from tests.doors.command import Command
+from tests.doors.console import console
+from tests.doors.door import EXPERT_WORDS, Door, RefusalError
+from tests.doors.plain_http import Http
+from tests.doors.python import with_asyncio, with_threads
+from tests.doors.stage import STATES, Run, Stage, settled
+from tests.doors.typescript import typescript
+
+DOORS = (
+    "asyncio",
+    "sync",
+    "command",
+    "http",
+    pytest.param("typescript", marks=pytest.mark.clients),
+    pytest.param("console", marks=pytest.mark.browser),
+)
+
+
+@pytest.fixture(scope="module")
+def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
+    found = Stage()
+    with in_a_thread(found.serving(tmp_path_factory.mktemp("doors"))):
+        yield found
+
+
+@pytest.fixture(scope="module", params=DOORS)
+def door(
+    request: pytest.FixtureRequest, stage: Stage, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Door]:
+    openers = {
+        "asyncio": with_asyncio,
+        "sync": with_threads,
+        "command": lambda url: nullcontext(Command(url)),
+        "http": lambda url: nullcontext(Http(url)),
+        "typescript": lambda url: typescript(url, tmp_path_factory),
+        "console": console,
+    }
+    with openers[request.param](stage.url) as found:
+        yield found
+
+
+def answer_of(door: Door, case: Case, run: Run) -> object:
+    read = {"list": door.listed, "show": door.show, "steps": door.steps}.get(case.verb)
+    return read(run) if read else door.change(run, case.verb, case.to)
+
+
+def marked(case: Case) -> object:
+    """Each change needs a new run. The quick tests have one change for each verb."""
+    is_slow = isinstance(case.answer, Then) and case.state not in {"parked", "put_off", "returned"}
+    return pytest.param(case, id=str(case), marks=[pytest.mark.slow] * is_slow)
+
+
+@pytest.mark.parametrize("case", [*map(marked, CASES)])
+def test_each_door_gives_the_same_answer(stage: Stage, door: Door, case: Case) -> None:
+    expected = case.unless.get(door.name, case.answer)
+    if isinstance(expected, Then):
+        run = stage.new(case.state)
+        answer_of(door, case, run)
+        assert settled(lambda: stage.outcome(run), expected) == expected
+    elif isinstance(expected, Refused):
+        run = stage.shared(case.state)
+        with pytest.raises(RefusalError) as caught:
+            answer_of(door, case, run)
+        assert caught.value.how == door.form_of(expected.code)
+        assert not EXPERT_WORDS.search(str(caught.value))
+        assert stage.outcome(run) == Then(STATES[case.state].phase), "a refusal has had an effect"
+    else:
+        assert answer_of(door, case, stage.shared(case.state)) == expected
