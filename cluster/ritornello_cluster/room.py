@@ -15,23 +15,15 @@ from typing import Any
 from ritornello_cluster.condition import Condition
 from ritornello_cluster.failures import NoRoom, NoRoomForSessions
 from ritornello_cluster.storage.space import Shortage
+from ritornello_state import operations as op
 from ritornello_state.codec import decode
 from ritornello_state.errors import Refused
 from ritornello_state.limits import MIB
-from ritornello_state.operations import (
-    Append,
-    Idempotent,
-    Link,
-    New,
-    Publish,
-    Replace,
-    Send,
-    SetValues,
-    Txn,
-)
 
-_NEW_SESSIONS = frozenset((New.code, Send.code))
-_CHANGES = frozenset((Append.code, Replace.code, Link.code, Publish.code, SetValues.code))
+_NEW_SESSIONS = frozenset((op.New.code, op.Send.code))
+_CHANGES = frozenset(
+    (op.Append.code, op.Replace.code, op.Link.code, op.Publish.code, op.SetValues.code)
+)
 
 
 def refusal_for(voters: Sequence[str], conditions: Mapping[str, Condition]) -> NoRoom | None:
@@ -65,8 +57,8 @@ def needs_room(encoded: bytes, failure: NoRoom) -> bool:
 
 def _needs_room(operation: Any, *, is_for_all: bool) -> bool:  # noqa: ANN401 - a decoded tuple
     code = operation[0]
-    if code == Idempotent.code:
+    if code == op.Idempotent.code:
         return _needs_room(operation[3], is_for_all=is_for_all)
-    if code == Txn.code:
+    if code == op.Txn.code:
         return any(_needs_room(one, is_for_all=is_for_all) for one in operation[1])
     return code in _NEW_SESSIONS or (is_for_all and code in _CHANGES)

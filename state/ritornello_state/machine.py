@@ -13,6 +13,7 @@ from itertools import chain
 from typing import Any, Final
 
 from ritornello_state import codec, layout
+from ritornello_state import operations as op
 from ritornello_state.declaring import Declaring
 from ritornello_state.deletions import Deleted
 from ritornello_state.ended import Ended
@@ -42,52 +43,7 @@ from ritornello_state.members import (
     decode_members,
     is_members,
 )
-from ritornello_state.operations import (
-    GROWN,
-    OPERATION_BY_CODE,
-    Abandon,
-    Acquire,
-    AcquireSession,
-    Append,
-    Await,
-    Barrier,
-    Behind,
-    Claim,
-    Declare,
-    DeleteHistory,
-    Finish,
-    ForgetFunction,
-    ForgetProposer,
-    Heartbeat,
-    Idempotent,
-    Leave,
-    Link,
-    NameTheme,
-    New,
-    Operation,
-    Park,
-    Pause,
-    Publish,
-    Release,
-    Remove,
-    Renew,
-    Replace,
-    ResetFailures,
-    ResetPolicy,
-    Resume,
-    Send,
-    SetDefaults,
-    SetLimits,
-    SetPolicy,
-    SetValues,
-    Store,
-    Tick,
-    Touch,
-    Txn,
-    Unpark,
-    field_names,
-    shapes,
-)
+from ritornello_state.operations import GROWN, OPERATION_BY_CODE, Operation, field_names, shapes
 from ritornello_state.policy import Policy
 from ritornello_state.records import (
     HELD_MS,
@@ -109,7 +65,7 @@ from ritornello_state.transitions import Phase
 from ritornello_state.upkeep import Upkeep
 
 _FLAGS: Final = frozenset((0, 1))
-_BEHIND: Final = (Behind.code,)
+_BEHIND: Final = (op.Behind.code,)
 
 Handler = Callable[[tuple[Any, ...]], Result]
 
@@ -177,50 +133,50 @@ class StateMachine:
         self._upkeep = upkeep = Upkeep(tables)
         declaring = Declaring(tables, upkeep)
         in_txn: dict[type[Operation], Handler] = {
-            New: executor.new,
-            Append: executor.append,
-            Replace: executor.replace,
-            Remove: executor.remove,
-            Store: executor.store,
-            Acquire: executor.acquire,
-            AcquireSession: executor.acquire_session,
-            Touch: executor.touch,
-            Park: executor.park,
-            Unpark: executor.unpark,
-            Finish: executor.finish,
-            Send: executor.send,
-            Await: executor.await_message,
-            Link: executor.link,
-            Publish: executor.publish,
-            SetValues: executor.set_values,
-            ResetFailures: executor.reset_failures,
+            op.New: executor.new,
+            op.Append: executor.append,
+            op.Replace: executor.replace,
+            op.Remove: executor.remove,
+            op.Store: executor.store,
+            op.Acquire: executor.acquire,
+            op.AcquireSession: executor.acquire_session,
+            op.Touch: executor.touch,
+            op.Park: executor.park,
+            op.Unpark: executor.unpark,
+            op.Finish: executor.finish,
+            op.Send: executor.send,
+            op.Await: executor.await_message,
+            op.Link: executor.link,
+            op.Publish: executor.publish,
+            op.SetValues: executor.set_values,
+            op.ResetFailures: executor.reset_failures,
         }
         repeatable: dict[type[Operation], Handler] = {
             **in_txn,
-            SetPolicy: upkeep.set_policy,
-            SetDefaults: upkeep.set_defaults,
-            ResetPolicy: upkeep.reset_policy,
-            Pause: upkeep.pause,
-            Resume: upkeep.resume,
-            Txn: self._txn,
-            Abandon: executor.abandon,
-            Declare: declaring.declare,
-            Renew: declaring.renew,
-            Leave: declaring.leave,
-            ForgetFunction: declaring.forget_function,
-            DeleteHistory: declaring.delete_history,
+            op.SetPolicy: upkeep.set_policy,
+            op.SetDefaults: upkeep.set_defaults,
+            op.ResetPolicy: upkeep.reset_policy,
+            op.Pause: upkeep.pause,
+            op.Resume: upkeep.resume,
+            op.Txn: self._txn,
+            op.Abandon: executor.abandon,
+            op.Declare: declaring.declare,
+            op.Renew: declaring.renew,
+            op.Leave: declaring.leave,
+            op.ForgetFunction: declaring.forget_function,
+            op.DeleteHistory: declaring.delete_history,
         }
         everything: dict[type[Operation], Handler] = {
             **repeatable,
-            Tick: declaring.tick,
-            Barrier: upkeep.barrier,
-            Heartbeat: upkeep.heartbeat,
-            Idempotent: self._idempotent,
-            SetLimits: upkeep.set_limits,
-            ForgetProposer: upkeep.forget_proposer,
-            Release: executor.release,
-            Claim: executor.claim,
-            NameTheme: upkeep.name_theme,
+            op.Tick: declaring.tick,
+            op.Barrier: upkeep.barrier,
+            op.Heartbeat: upkeep.heartbeat,
+            op.Idempotent: self._idempotent,
+            op.SetLimits: upkeep.set_limits,
+            op.ForgetProposer: upkeep.forget_proposer,
+            op.Release: executor.release,
+            op.Claim: executor.claim,
+            op.NameTheme: upkeep.name_theme,
         }
         self._by_type = everything, in_txn, repeatable
         self._select_operations()

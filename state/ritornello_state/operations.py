@@ -10,12 +10,22 @@ callers (*producers*) pass None. With `if_revision`, the operation fails if the 
 revision. Times are in milliseconds. Lower priorities come first.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, fields
 from enum import IntEnum
 from functools import cache
 from itertools import product
 from types import NoneType, UnionType
-from typing import ClassVar, Union, get_args, get_origin, get_type_hints
+from typing import (
+    ClassVar,
+    TypeVar,
+    Union,
+    cast,
+    dataclass_transform,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 from ritornello_state.limits import PRIORITY_DEFAULT
 from ritornello_state.members import LEVEL
@@ -64,11 +74,29 @@ class Operation:
     renews: ClassVar[bool] = False  # renews leases, so a busy node accepts the operation too
 
 
-@dataclass(frozen=True, slots=True)
+_Kind = TypeVar("_Kind", bound=type[Operation])
+
+OPERATION_BY_CODE: dict[int, type[Operation]] = {}
+
+
+@dataclass_transform(frozen_default=True)
+def _operation(
+    *, code: int, since: int = 1, ends: bool = False, renews: bool = False
+) -> Callable[[_Kind], _Kind]:
+    """Make a frozen dataclass with these attributes of `Operation`, and register its code."""
+
+    def declare(kind: _Kind) -> _Kind:
+        kind.code, kind.since, kind.ends, kind.renews = code, since, ends, renews
+        OPERATION_BY_CODE[code] = kind = cast("_Kind", dataclass(frozen=True, slots=True)(kind))
+        return kind
+
+    return declare
+
+
+@_operation(code=1)
 class New(Operation):
     """Create a session: active, or stored if `repeat_after_ms` is given. Returns `Created`."""
 
-    code: ClassVar[int] = 1
     theme: int
     key: bytes | None = None
     data: bytes = b""
@@ -80,18 +108,17 @@ class New(Operation):
     group: str = ""  # see `GROWN`
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=2)
 class Append(Operation):
     """Add a chunk at the end. Returns the new revision."""
 
-    code: ClassVar[int] = 2
     target: Target
     epoch: int | None
     data: bytes
     if_revision: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=3)
 class Replace(Operation):
     """Replace all chunks with one chunk. Returns the new revision.
 
@@ -99,7 +126,6 @@ class Replace(Operation):
     because the next number is derived from it. `taken` is not possible in a transaction.
     """
 
-    code: ClassVar[int] = 3
     target: Target
     epoch: int | None
     data: bytes
@@ -107,18 +133,16 @@ class Replace(Operation):
     taken: tuple[int, ...] = ()  # see `GROWN`
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=4, ends=True)
 class Remove(Operation):
     """Remove a session, and free its key. Returns the last revision."""
 
-    code: ClassVar[int] = 4
-    ends: ClassVar[bool] = True
     target: Target
     epoch: int | None
     if_revision: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=5, ends=True)
 class Store(Operation):
     """Store a session until it is due again. Returns `Stored`.
 
@@ -127,8 +151,6 @@ class Store(Operation):
     whose lease has expired. The cause `PAUSES_GROUP` needs an epoch and `repeat_after_ms`.
     """
 
-    code: ClassVar[int] = 5
-    ends: ClassVar[bool] = True
     target: Target
     epoch: int | None
     repeat_after_ms: int | None = None
@@ -137,122 +159,106 @@ class Store(Operation):
     if_revision: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=6)
 class Acquire(Operation):
     """Take up to `count` ready sessions of the themes. Returns a tuple of `Acquired`."""
 
-    code: ClassVar[int] = 6
     themes: tuple[int, ...]
     count: int = 1
     consumer: bytes | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=7)
 class AcquireSession(Operation):
     """Take one stored session, whether it is due or not. Returns `Acquired`."""
 
-    code: ClassVar[int] = 7
     target: Target
     consumer: bytes | None = None
     if_revision: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=8, renews=True)
 class Touch(Operation):
     """Renew a lease. If `consumer` is given, the session moves to it. Returns the revision."""
 
-    code: ClassVar[int] = 8
-    renews: ClassVar[bool] = True
     target: Target
     epoch: int | None
     consumer: bytes | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=9, ends=True)
 class Park(Operation):
     """Set an active session aside until it is unparked or removed. Returns the revision."""
 
-    code: ClassVar[int] = 9
-    ends: ClassVar[bool] = True
     target: Target
     epoch: int | None
     reason: str = ""
     if_revision: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=10)
 class Unpark(Operation):
     """Make a parked session due now, and reset its attempts. Returns `Stored`."""
 
-    code: ClassVar[int] = 10
     target: Target
     if_revision: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=11)
 class SetPolicy(Operation):
     """Change some settings of a theme's policy, by name. Returns None."""
 
-    code: ClassVar[int] = 11
     theme: int
     settings: tuple[tuple[str, int], ...]
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=12)
 class Pause(Operation):
     """Stop Acquire from handing out sessions of a theme. Returns None.
 
     AcquireSession still works.
     """
 
-    code: ClassVar[int] = 12
     theme: int
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=13)
 class Resume(Operation):
     """Let Acquire hand out sessions of a theme again. Returns None."""
 
-    code: ClassVar[int] = 13
     theme: int
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=14)
 class Txn(Operation):
     """Apply all operations or none. Returns `Done` with their results, or `TxnAborted`."""
 
-    code: ClassVar[int] = 14
     operations: tuple[Operation, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=15)
 class Tick(Operation):
     """Advance the replicated time, and make due sessions ready.
 
     Returns the replicated time, which never goes back.
     """
 
-    code: ClassVar[int] = 15
     now_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=16)
 class Barrier(Operation):
     """Mark a position in the log, for linearizable reads. Returns its log index."""
 
-    code: ClassVar[int] = 16
 
-
-@dataclass(frozen=True, slots=True)
+@_operation(code=17, renews=True)
 class Heartbeat(Operation):
     """Renew the leases of all sessions of a consumer. Returns their number."""
 
-    code: ClassVar[int] = 17
-    renews: ClassVar[bool] = True
     consumer: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=18)
 class Idempotent(Operation):
     """Apply an operation once. A repeated request with the same key returns the first result.
 
@@ -266,22 +272,20 @@ class Idempotent(Operation):
     A repeated request keeps the key until it expires, because the first request may still arrive.
     """
 
-    code: ClassVar[int] = 18
     key: bytes
     expires_after_ms: int
     operation: Operation
     until_used: int = 0
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=19)
 class SetLimits(Operation):
     """Change some of the replicated limits, by name. Returns None."""
 
-    code: ClassVar[int] = 19
     settings: tuple[tuple[str, int], ...]
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=20)
 class ForgetProposer(Operation):
     """Drop the results of a node that is no longer a member. Returns None.
 
@@ -289,11 +293,10 @@ class ForgetProposer(Operation):
     restart, with a higher incarnation.
     """
 
-    code: ClassVar[int] = 20
     proposer: str
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=21, ends=True)
 class Release(Operation):
     """Store up to `count` sessions of a disconnected consumer. Returns how many sessions are left.
 
@@ -301,15 +304,13 @@ class Release(Operation):
     is `FAILED`, `DISCONNECTED` or `SHUTDOWN`.
     """
 
-    code: ClassVar[int] = 21
-    ends: ClassVar[bool] = True
     consumer: bytes
     count: int
     cause: int = Cause.DISCONNECTED
     reason: str = ""
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=22, since=2, renews=True)
 class Claim(Operation):
     """Resume an active session over another connection, with a new epoch. Returns `Acquired`.
 
@@ -318,16 +319,13 @@ class Claim(Operation):
     later with the old epoch are refused.
     """
 
-    code: ClassVar[int] = 22
-    since: ClassVar[int] = 2
-    renews: ClassVar[bool] = True
     target: Target
     epoch: int | None
     consumer: bytes
     was: tuple[bytes, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=23, since=2)
 class Behind(Operation):
     """The first operation of a batch. Makes operations depend on the success of earlier operations.
 
@@ -336,12 +334,10 @@ class Behind(Operation):
     failed or is unknown, the later operation returns `Skipped`.
     """
 
-    code: ClassVar[int] = 23
-    since: ClassVar[int] = 2
     places: tuple[tuple[int, int, int], ...]
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=24, since=3, ends=True)
 class Finish(Operation):
     """End an active session with a result, which is kept for `keep_ms`. Returns the revision.
 
@@ -349,9 +345,6 @@ class Finish(Operation):
     `seen`, the operation fails if the session has received more than this number of messages.
     """
 
-    code: ClassVar[int] = 24
-    since: ClassVar[int] = 3
-    ends: ClassVar[bool] = True
     target: Target
     epoch: int | None
     result: bytes = b""
@@ -359,7 +352,7 @@ class Finish(Operation):
     seen: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=25, since=3)
 class Send(Operation):
     """Add a message to a session. Returns `Sent`.
 
@@ -367,15 +360,13 @@ class Send(Operation):
     is done, a new session is created, due now, with `start` as its data.
     """
 
-    code: ClassVar[int] = 25
-    since: ClassVar[int] = 3
     target: Target
     name: str
     data: bytes = b""
     start: bytes | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=26, since=3, ends=True)
 class Await(Operation):
     """Store an active session until it has received more than `seen` messages. Returns `Stored`.
 
@@ -383,49 +374,40 @@ class Await(Operation):
     `seen` messages, except the newest message.
     """
 
-    code: ClassVar[int] = 26
-    since: ClassVar[int] = 3
-    ends: ClassVar[bool] = True
     target: Target
     epoch: int | None
     seen: int
     repeat_after_ms: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=27, since=3)
 class NameTheme(Operation):
     """Give a theme its name, which never changes. Returns None."""
 
-    code: ClassVar[int] = 27
-    since: ClassVar[int] = 3
     theme: int
     name: str
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=28, since=5)
 class SetDefaults(Operation):
     """Replace the defaults of a theme's policy. Returns None.
 
     Settings that SetPolicy has changed keep their values.
     """
 
-    code: ClassVar[int] = 28
-    since: ClassVar[int] = 5
     theme: int
     settings: tuple[tuple[str, int], ...]
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=29, since=5)
 class ResetPolicy(Operation):
     """Let a setting of a theme's policy follow its default again. Returns None."""
 
-    code: ClassVar[int] = 29
-    since: ClassVar[int] = 5
     theme: int
     setting: str
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=30, since=6)
 class Link(Operation):
     """Make a session that is not done a parent of the sessions in `to`. Returns `Linked`.
 
@@ -434,37 +416,31 @@ class Link(Operation):
     value. Sessions that do not exist are skipped.
     """
 
-    code: ClassVar[int] = 30
-    since: ClassVar[int] = 6
     target: Target
     to: tuple[Target, ...]
     notify: int = 0
     value: str = ""
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=31, since=6)
 class Publish(Operation):
     """Set a named value of an active session. Returns the revision, which stays the same."""
 
-    code: ClassVar[int] = 31
-    since: ClassVar[int] = 6
     target: Target
     epoch: int | None
     name: str
     data: bytes = b""
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=32, since=6)
 class ResetFailures(Operation):
     """Count the failures of an active session from 0 again. Returns the unchanged revision."""
 
-    code: ClassVar[int] = 32
-    since: ClassVar[int] = 6
     target: Target
     epoch: int | None
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=33, since=7)
 class Declare(Operation):
     """Add or replace a worker, with one declaration for each of its functions. Returns None.
 
@@ -472,8 +448,6 @@ class Declare(Operation):
     function, `History`, `keep_ms`, and body. A hash that is not stored is `Malformed`.
     """
 
-    code: ClassVar[int] = 33
-    since: ClassVar[int] = 7
     worker: bytes
     name: str = ""
     host: str = ""
@@ -484,51 +458,40 @@ class Declare(Operation):
     new: tuple[tuple[int, str, int, int, bytes], ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=34, since=7, renews=True)
 class Renew(Operation):
     """Say that a worker lives, and how many runs it has. Returns 1, or 0 if it is unknown."""
 
-    code: ClassVar[int] = 34
-    since: ClassVar[int] = 7
-    renews: ClassVar[bool] = True
     worker: bytes
     active: int = 0
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=35, since=7, ends=True)
 class Leave(Operation):
     """Remove a worker, if it is known. Returns None."""
 
-    code: ClassVar[int] = 35
-    since: ClassVar[int] = 7
-    ends: ClassVar[bool] = True
     worker: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=36, since=7, ends=True)
 class ForgetFunction(Operation):
     """Drop the declarations of a function, unless it has workers. Returns their number."""
 
-    code: ClassVar[int] = 36
-    since: ClassVar[int] = 7
-    ends: ClassVar[bool] = True
     theme: int
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=37, since=7)
 class DeleteHistory(Operation):
     """Delete what the history has of a session so far. Returns None.
 
     The state remembers that for `keep_ms`: see `deletions`.
     """
 
-    code: ClassVar[int] = 37
-    since: ClassVar[int] = 7
     session_id: int
     keep_ms: int
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=38, since=7, ends=True)
 class Abandon(Operation):
     """A Remove that comes from the connection that holds the session.
 
@@ -536,70 +499,24 @@ class Abandon(Operation):
     schedule counts as cancelled, and an abandoned schedule can be restored.
     """
 
-    code: ClassVar[int] = 38
-    since: ClassVar[int] = 7
-    ends: ClassVar[bool] = True
     target: Target
     epoch: int | None
     if_revision: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@_operation(code=39, since=8)
 class SetValues(Operation):
     """Set named values of a session, or delete those whose data is None.
 
     It is allowed wherever `Replace` is. Returns the revision, which stays the same.
     """
 
-    code: ClassVar[int] = 39
-    since: ClassVar[int] = 8
     target: Target
     epoch: int | None
     values: tuple[tuple[str, bytes | None], ...] = ()
 
 
-OPERATIONS: tuple[type[Operation], ...] = (
-    New,
-    Append,
-    Replace,
-    Remove,
-    Store,
-    Acquire,
-    AcquireSession,
-    Touch,
-    Park,
-    Unpark,
-    SetPolicy,
-    Pause,
-    Resume,
-    Txn,
-    Tick,
-    Barrier,
-    Heartbeat,
-    Idempotent,
-    SetLimits,
-    ForgetProposer,
-    Release,
-    Claim,
-    Behind,
-    Finish,
-    Send,
-    Await,
-    NameTheme,
-    SetDefaults,
-    ResetPolicy,
-    Link,
-    Publish,
-    ResetFailures,
-    Declare,
-    Renew,
-    Leave,
-    ForgetFunction,
-    DeleteHistory,
-    Abandon,
-    SetValues,
-)
-OPERATION_BY_CODE = {operation.code: operation for operation in OPERATIONS}
+OPERATIONS = tuple(OPERATION_BY_CODE.values())
 # Operations whose last field was added later. This field is encoded only if it is not empty.
 GROWN = frozenset((New, Replace))
 GROWN_SINCE = 4  # as `Tables.level` counts
