@@ -26,11 +26,8 @@ class Overloaded(Failure):
     """Too many operations wait in this node. Try again after `retry_after_ms`."""
 
     code: ClassVar[str] = "overloaded"
+    retryable: ClassVar[bool] = True
     retry_after_ms: int
-
-    @property
-    def retryable(self) -> bool:
-        return True
 
     def __str__(self) -> str:
         return f"too many operations wait; try again in {self.retry_after_ms} ms"
@@ -44,11 +41,8 @@ class NoLeader(Failure):
     """
 
     code: ClassVar[str] = "no_leader"
+    retryable: ClassVar[bool] = True
     reason: str
-
-    @property
-    def retryable(self) -> bool:
-        return True
 
     def __str__(self) -> str:
         return f"this node cannot serve requests now: {self.reason}"
@@ -58,15 +52,12 @@ class NoLeader(Failure):
 class Undecided(Failure):
     """Base of the failures that end a wait before the cluster has answered."""
 
+    retryable: ClassVar[bool] = True
     was_sent: bool  # if True, the operation may have been applied, or may still be applied later
 
     @property
     def outcome(self) -> Outcome:  # type: ignore[override]  # depends on the instance
         return Outcome.UNKNOWN if self.was_sent else Outcome.NOT_APPLIED
-
-    @property
-    def retryable(self) -> bool:
-        return True
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,13 +99,10 @@ class NoRoom(Failure):
     """The operation writes data, but a majority has too little space on its disks for it."""
 
     code: ClassVar[str] = "limit_exceeded"
+    retryable: ClassVar[bool] = True
     is_for_all: ClassVar[bool] = True  # whether changes of existing sessions are refused too
     problem: str
     limit: str = "disk_bytes"
-
-    @property
-    def retryable(self) -> bool:
-        return True
 
     def __str__(self) -> str:
         return self.problem

@@ -26,9 +26,10 @@ and are the same on all nodes. Inside the state machine, the exception `Refused`
 *Retryable* means that the same request, unchanged, may succeed later.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, fields
 from enum import StrEnum
-from typing import ClassVar
+from typing import ClassVar, TypeVar, cast, dataclass_transform
 
 # When one of these limits is reached, the same request may succeed later, after something was
 # removed.
@@ -53,18 +54,30 @@ class Failure:
 
     code: ClassVar[str]
     outcome: ClassVar[Outcome] = Outcome.NOT_APPLIED
-
-    @property
-    def retryable(self) -> bool:
-        """Whether the same request may succeed later."""
-        return False
+    retryable: ClassVar[bool] = False  # whether the same request may succeed later
 
 
-@dataclass(frozen=True, slots=True)
+_Kind = TypeVar("_Kind", bound=type[Failure])
+
+FAILURE_BY_CODE: dict[str, type[Failure]] = {}
+
+
+@dataclass_transform(frozen_default=True)
+def _failure(code: str) -> Callable[[_Kind], _Kind]:
+    """Make a frozen dataclass, and register its code, so that it can be stored as a result."""
+
+    def declare(kind: _Kind) -> _Kind:
+        kind.code = code
+        FAILURE_BY_CODE[code] = kind = cast("_Kind", dataclass(frozen=True, slots=True)(kind))
+        return kind
+
+    return declare
+
+
+@_failure("unsupported_version")
 class UnsupportedVersion(Failure):
     """The batch has a newer format than this release can read."""
 
-    code: ClassVar[str] = "unsupported_version"
     version: int
     supported: int
 
@@ -72,22 +85,20 @@ class UnsupportedVersion(Failure):
         return f"batch format {self.version} is not supported; this node supports {self.supported}"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("malformed")
 class Malformed(Failure):
     """Invalid bytes or an invalid value, which no correct client sends."""
 
-    code: ClassVar[str] = "malformed"
     problem: str
 
     def __str__(self) -> str:
         return self.problem
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("sequence_expired")
 class SequenceExpired(Failure):
     """The batch is older than the stored results, so it may have been applied."""
 
-    code: ClassVar[str] = "sequence_expired"
     outcome: ClassVar[Outcome] = Outcome.UNKNOWN
     sequence: int
     floor: int
@@ -96,11 +107,10 @@ class SequenceExpired(Failure):
         return f"sequence {self.sequence} is too old; results are kept only after {self.floor}"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("incarnation_superseded")
 class IncarnationSuperseded(Failure):
     """The proposer has restarted since it sent this batch. The batch may have been applied."""
 
-    code: ClassVar[str] = "incarnation_superseded"
     outcome: ClassVar[Outcome] = Outcome.UNKNOWN
     incarnation: int
     current: int
@@ -109,11 +119,10 @@ class IncarnationSuperseded(Failure):
         return f"incarnation {self.incarnation} was superseded by {self.current}"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("unknown_operation")
 class UnknownOperation(Failure):
     """The operation is from a newer release, or does not exist."""
 
-    code: ClassVar[str] = "unknown_operation"
     operation: int
 
     def __str__(self) -> str:
@@ -123,28 +132,26 @@ class UnknownOperation(Failure):
         )
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("limit_exceeded")
 class LimitExceeded(Failure):
     """A limit of the state or of a theme's policy was exceeded."""
 
-    code: ClassVar[str] = "limit_exceeded"
     limit: str
     value: int
     bound: int
 
     @property
-    def retryable(self) -> bool:
+    def retryable(self) -> bool:  # type: ignore[override]  # depends on the instance
         return self.limit in TEMPORARY_LIMITS
 
     def __str__(self) -> str:
         return f"{self.limit} cannot be {self.value}; the limit is {self.bound}"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("out_of_range")
 class OutOfRange(Failure):
     """The new value of a limit or policy setting is outside its range."""
 
-    code: ClassVar[str] = "out_of_range"
     setting: str
     value: int
     minimum: int
@@ -154,11 +161,10 @@ class OutOfRange(Failure):
         return f"{self.setting} is between {self.minimum} and {self.maximum}, not {self.value}"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("stale_term")
 class StaleTerm(Failure):
     """A Tick, or a Store of the reaper, came from a leader of an earlier term."""
 
-    code: ClassVar[str] = "stale_term"
     term: int
     current: int
 
@@ -166,21 +172,18 @@ class StaleTerm(Failure):
         return f"term {self.term} has ended; the current term is {self.current}"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("session_not_found")
 class SessionNotFound(Failure):
     """No session has this id, or this theme and key."""
-
-    code: ClassVar[str] = "session_not_found"
 
     def __str__(self) -> str:
         return "no such session"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("lease_lost")
 class LeaseLost(Failure):
     """The caller no longer holds the session: its epoch is old, or the session is not active."""
 
-    code: ClassVar[str] = "lease_lost"
     session_id: int
     epoch: int
     current_epoch: int
@@ -192,11 +195,10 @@ class LeaseLost(Failure):
         )
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("wrong_phase")
 class WrongPhase(Failure):
     """The transition table has no row for this operation in the session's phase."""
 
-    code: ClassVar[str] = "wrong_phase"
     session_id: int
     phase: str
     operation: str
@@ -205,11 +207,10 @@ class WrongPhase(Failure):
         return f"{self.operation} is not possible while the session is {self.phase}"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("revision_mismatch")
 class RevisionMismatch(Failure):
     """The session does not have the revision that the caller expected."""
 
-    code: ClassVar[str] = "revision_mismatch"
     session_id: int
     revision: int
     current: int
@@ -218,25 +219,20 @@ class RevisionMismatch(Failure):
         return f"revision is {self.current}, not {self.revision}"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("skipped")
 class Skipped(Failure):
     """An earlier operation on the same session failed, so this operation was not tried."""
 
-    code: ClassVar[str] = "skipped"
-
-    @property
-    def retryable(self) -> bool:
-        return True
+    retryable: ClassVar[bool] = True
 
     def __str__(self) -> str:
         return "an earlier operation on the same session has failed"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("not_stale")
 class NotStale(Failure):
     """The reaper tried to store a session whose lease was renewed in time."""
 
-    code: ClassVar[str] = "not_stale"
     session_id: int
     deadline_ms: int
 
@@ -244,11 +240,10 @@ class NotStale(Failure):
         return f"the lease lasts until {self.deadline_ms} ms"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("key_conflict")
 class KeyConflict(Failure):
     """Another session of the theme has this key."""
 
-    code: ClassVar[str] = "key_conflict"
     holder_id: int
     phase: str
 
@@ -256,11 +251,10 @@ class KeyConflict(Failure):
         return f"another session has this key, and is {self.phase}"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("unseen_messages")
 class UnseenMessages(Failure):
     """The session cannot finish, because its holder has not seen all its messages."""
 
-    code: ClassVar[str] = "unseen_messages"
     session_id: int
     count: int
 
@@ -268,11 +262,10 @@ class UnseenMessages(Failure):
         return f"the session has {self.count} messages, and its holder has not seen all of them"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("name_conflict")
 class NameConflict(Failure):
     """The theme already has a different name."""
 
-    code: ClassVar[str] = "name_conflict"
     theme: int
     name: str
 
@@ -280,54 +273,30 @@ class NameConflict(Failure):
         return f"theme {self.theme} has the name {self.name}"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("idempotency_mismatch")
 class IdempotencyMismatch(Failure):
     """The idempotency key was used before, for a different operation."""
-
-    code: ClassVar[str] = "idempotency_mismatch"
 
     def __str__(self) -> str:
         return "the idempotency key was used for a different operation"
 
 
-@dataclass(frozen=True, slots=True)
+@_failure("txn_aborted")
 class TxnAborted(Failure):
     """An operation of the transaction failed, so the transaction was rolled back."""
 
-    code: ClassVar[str] = "txn_aborted"
     position: int
     cause: Failure
 
     @property
-    def retryable(self) -> bool:
+    def retryable(self) -> bool:  # type: ignore[override]  # depends on the instance
         return self.cause.retryable
 
     def __str__(self) -> str:
         return f"operation {self.position} of the transaction failed: {self.cause}"
 
 
-FAILURES: tuple[type[Failure], ...] = (
-    UnsupportedVersion,
-    Malformed,
-    SequenceExpired,
-    IncarnationSuperseded,
-    UnknownOperation,
-    LimitExceeded,
-    OutOfRange,
-    StaleTerm,
-    SessionNotFound,
-    LeaseLost,
-    WrongPhase,
-    RevisionMismatch,
-    Skipped,
-    NotStale,
-    KeyConflict,
-    UnseenMessages,
-    NameConflict,
-    IdempotencyMismatch,
-    TxnAborted,
-)
-FAILURE_BY_CODE = {failure.code: failure for failure in FAILURES}
+FAILURES = tuple(FAILURE_BY_CODE.values())
 FAILURE_FIELDS = {failure: tuple(one.name for one in fields(failure)) for failure in FAILURES}
 
 
