@@ -20,29 +20,12 @@ from typing import Final, Protocol
 from ritornello_cluster.checkpoints import Checkpoints, CheckpointSettings, Store
 from ritornello_cluster.clock import COMPARE_S, Clock
 from ritornello_cluster.condition import UNKNOWN, Condition, pack, unpack
+from ritornello_cluster.consensus import messages
 from ritornello_cluster.consensus.guards import ALL_GUARDS, Guards
 from ritornello_cluster.consensus.host import Host, Network, Timer, Write
 from ritornello_cluster.consensus.log import NO_OP, Log
 from ritornello_cluster.consensus.member import ConsensusSettings, Member
-from ritornello_cluster.consensus.messages import (
-    Chunk,
-    ChunkWritten,
-    Declined,
-    Forward,
-    Handover,
-    HandoverRefused,
-    HistoryPiece,
-    HistoryWanted,
-    Installed,
-    MalformedMessageError,
-    MemberChange,
-    MemberChangeAnswered,
-    Message,
-    Offer,
-    Reading,
-    Relay,
-    Report,
-)
+from ritornello_cluster.consensus.messages import MalformedMessageError, Message
 from ritornello_cluster.failures import RemovedError
 from ritornello_cluster.handovers import Handovers
 from ritornello_cluster.histogram import Histogram
@@ -362,7 +345,7 @@ class Replica:
         if introduction.condition:
             self.conditions[peer] = unpack(introduction.condition)
             # Before any entries, so that the peer knows whom to wait for when it has caught up.
-            self.member.send(peer, Report(self.member.term, pack(self.describe())))
+            self.member.send(peer, messages.Report(self.member.term, pack(self.describe())))
         self.member.connected(
             peer, incarnation, introduction.disk, has_new_disk=introduction.is_new
         )
@@ -397,7 +380,7 @@ class Replica:
     def propose(self, batch: Batch, stream: int, position: int) -> bool:
         member, term = self.member, self.member.log.term
         if not self.is_leader:
-            forward = Forward(term, stream, position, batch.command)
+            forward = messages.Forward(term, stream, position, batch.command)
             return self.is_open() and member.send(member.leader or "", forward)
         # A leader never truncates its log, so it still has the batches of this term.
         if batch.appended_term != term:
@@ -450,33 +433,33 @@ class Replica:
 
     def on_message(self, peer: str, message: Message) -> None:
         match message:
-            case Forward():
+            case messages.Forward():
                 self._forwarded(peer, message)
-            case Declined():
+            case messages.Declined():
                 self.queue.declined(message.stream, message.position)
-            case Offer():
+            case messages.Offer():
                 self.snapshots.offered(peer, message)
-            case Chunk():
+            case messages.Chunk():
                 self.snapshots.received(peer, message)
-            case ChunkWritten():
+            case messages.ChunkWritten():
                 self.snapshots.chunk_written(peer, message)
-            case Installed():
+            case messages.Installed():
                 self.snapshots.installed(peer, message)
-            case Handover():
+            case messages.Handover():
                 self.handovers.requested(peer, message)
-            case HandoverRefused():
+            case messages.HandoverRefused():
                 self.handovers.refused(message)
-            case Reading():
+            case messages.Reading():
                 self.clock.add_reading(peer, message.wall_ms)
-            case Report():
+            case messages.Report():
                 self.conditions[peer] = unpack(message.data)
-            case Relay():
+            case messages.Relay():
                 self.on_relayed(message.data)
-            case MemberChange():
+            case messages.MemberChange():
                 self.membership.requested(peer, message)
-            case MemberChangeAnswered():
+            case messages.MemberChangeAnswered():
                 self.membership.answered(message)
-            case HistoryWanted() | HistoryPiece():
+            case messages.HistoryWanted() | messages.HistoryPiece():
                 if self._copying is not None:
                     self._copying.receive(peer, message)
             case _:
@@ -488,7 +471,7 @@ class Replica:
         self.stop(f"it failed: {reason_of(error)}")
         self._listener.on_failure(error)
 
-    def _forwarded(self, peer: str, message: Forward) -> None:
+    def _forwarded(self, peer: str, message: messages.Forward) -> None:
         """Propose another node's batch, unless an earlier batch of the stream was declined."""
         stream, position = self._streams.get(peer, (-1, 0))
         if message.stream > stream and message.position == 0:
@@ -508,7 +491,9 @@ class Replica:
         if header.proposer != peer:
             raise MalformedMessageError(f"a batch of {header.proposer!a} from {peer}")
         if not (self.is_leader and self._accepts_batches and self._may_propose(peer)):
-            self.member.send(peer, Declined(self.member.term, message.stream, message.position))
+            self.member.send(
+                peer, messages.Declined(self.member.term, message.stream, message.position)
+            )
             return
         needs_tick = self.clock.is_late
         if needs_tick:
@@ -825,11 +810,11 @@ class Replica:
         self._host.call_later(COMPARE_S, self._compare_clocks)
         member = self.member
         if member.log.members is not None:  # without a list, a peer may run an earlier release
-            reading = Reading(member.term, self.clock.wall_ms())
+            reading = messages.Reading(member.term, self.clock.wall_ms())
             for peer in member.others:
                 member.send(peer, reading)
         if self.conditions:
-            report = Report(member.term, pack(self.describe()))
+            report = messages.Report(member.term, pack(self.describe()))
             for peer in list(self.conditions):
                 member.send(peer, report)
         self._check_room()

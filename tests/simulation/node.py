@@ -10,7 +10,7 @@ from crc32c import crc32c
 
 from ritornello_cluster.consensus.guards import Guards
 from ritornello_cluster.consensus.log import Log, Recovered
-from ritornello_cluster.consensus.messages import Code, MalformedMessageError
+from ritornello_cluster.consensus.messages import MalformedMessageError
 from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.introduction import NOBODY, Introduction
 from ritornello_cluster.recovery import align
@@ -25,6 +25,8 @@ from tests.simulation.histories import HistoryDisk
 from tests.simulation.network import VirtualNetwork
 from tests.simulation.store import CheckpointDisk, VirtualStore
 from tests.simulation.world import VirtualHost, World
+
+FIRST_HISTORY_CODE = 23  # of `HistoryWanted`
 
 JOURNAL = JournalSettings(segment_bytes=16 * 1024)
 
@@ -278,7 +280,7 @@ class SimNode:
         self._run(lambda replica: self._receive(replica, peer, payload))
 
     def _receive(self, replica: Replica, peer: str, payload: bytes) -> None:
-        assert self._knows_history or payload[1] < Code.HISTORY_WANTED, "an unknown message"
+        assert self._knows_history or payload[1] < FIRST_HISTORY_CODE, "an unknown message"
         try:
             replica.receive(peer, payload)
         except MalformedMessageError as error:

@@ -6,7 +6,6 @@ newer terms.
 """
 
 from collections.abc import Callable
-from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
 import msgpack
@@ -19,37 +18,6 @@ TERM_MAX: Final = 2**48
 
 class MalformedMessageError(Exception):
     """A peer has sent bytes that are not a valid message."""
-
-
-class Code(IntEnum):
-    """The first element of a message. A number never gets another meaning."""
-
-    APPEND = 1
-    APPENDED = 2
-    CONFLICT = 3
-    VOTE_REQUEST = 4
-    VOTE = 5
-    PRE_VOTE_REQUEST = 6
-    PRE_VOTE = 7
-    TIMEOUT_NOW = 8
-    TERM = 9
-    FORWARD = 10
-    DECLINED = 11
-    OFFER = 12
-    CHUNK = 13
-    CHUNK_WRITTEN = 14
-    INSTALLED = 15
-    HANDOVER = 16
-    HANDOVER_REFUSED = 17
-    # Earlier releases do not know the codes below. These messages are sent only once there is a
-    # list of members, because all nodes know them then.
-    READING = 18
-    MEMBER_CHANGE = 19
-    MEMBER_CHANGE_ANSWERED = 20
-    REPORT = 21  # only to peers that sent their condition when they connected
-    RELAY = 22  # only to peers that support level 5
-    HISTORY_WANTED = 23  # these two only to peers that support level 7
-    HISTORY_PIECE = 24
 
 
 class Append(NamedTuple):
@@ -287,33 +255,36 @@ Message = (
     | HistoryPiece
 )
 
+# The code is the first element of a message. A number never gets another meaning.
 _BY_CODE: Final[dict[int, type[Message]]] = {
-    Code.APPEND: Append,
-    Code.APPENDED: Appended,
-    Code.CONFLICT: Conflict,
-    Code.VOTE_REQUEST: VoteRequest,
-    Code.VOTE: Vote,
-    Code.PRE_VOTE_REQUEST: PreVoteRequest,
-    Code.PRE_VOTE: PreVote,
-    Code.TIMEOUT_NOW: TimeoutNow,
-    Code.TERM: Term,
-    Code.FORWARD: Forward,
-    Code.DECLINED: Declined,
-    Code.OFFER: Offer,
-    Code.CHUNK: Chunk,
-    Code.CHUNK_WRITTEN: ChunkWritten,
-    Code.INSTALLED: Installed,
-    Code.HANDOVER: Handover,
-    Code.HANDOVER_REFUSED: HandoverRefused,
-    Code.READING: Reading,
-    Code.MEMBER_CHANGE: MemberChange,
-    Code.MEMBER_CHANGE_ANSWERED: MemberChangeAnswered,
-    Code.REPORT: Report,
-    Code.RELAY: Relay,
-    Code.HISTORY_WANTED: HistoryWanted,
-    Code.HISTORY_PIECE: HistoryPiece,
+    1: Append,
+    2: Appended,
+    3: Conflict,
+    4: VoteRequest,
+    5: Vote,
+    6: PreVoteRequest,
+    7: PreVote,
+    8: TimeoutNow,
+    9: Term,
+    10: Forward,
+    11: Declined,
+    12: Offer,
+    13: Chunk,
+    14: ChunkWritten,
+    15: Installed,
+    16: Handover,
+    17: HandoverRefused,
+    # Earlier releases do not know the codes below. These messages are sent only once there is a
+    # list of members, because all nodes know them then.
+    18: Reading,
+    19: MemberChange,
+    20: MemberChangeAnswered,
+    21: Report,  # only to peers that sent their condition when they connected
+    22: Relay,  # only to peers that support level 5
+    23: HistoryWanted,  # these two only to peers that support level 7
+    24: HistoryPiece,
 }
-_CODES: Final[dict[type[Message], int]] = {kind: int(code) for code, kind in _BY_CODE.items()}
+_CODES: Final[dict[type[Message], int]] = {kind: code for code, kind in _BY_CODE.items()}
 
 
 def _shape(kind: type[Message]) -> tuple[type, ...]:
