@@ -4,7 +4,9 @@ An item consists of plain values, which can be stored in columns. `FIELDS` has t
 columns. Derived data is not stored. META has the version of the layout.
 """
 
+from collections.abc import Callable
 from hashlib import blake2b
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from ritornello_state import codec
@@ -40,23 +42,14 @@ from ritornello_state.records import (
     WINDOW,
     WORKER,
     Answers,
-    Consumer,
-    Declaration,
     Deletion,
     Function,
-    Identity,
     Message,
-    Parent,
-    Pulse,
     Receipt,
     Record,
     Session,
-    SessionGroup,
     SessionLink,
     Theme,
-    ThemeName,
-    Value,
-    Window,
     Worker,
 )
 from ritornello_state.results import pack_result
@@ -122,6 +115,21 @@ FIELDS: Final[dict[int, tuple[str, ...]]] = {
     CHECK: ("digest", "applied_index"),
 }
 
+# The first fields of a record identify it among those of its kind: one field, or two.
+_PAIRS: Final = (ANSWERS, MESSAGE, VALUE, LINK, DECLARATION, DELETION)
+KEYS: Final = {kind: names[: 2 if kind in _PAIRS else 1] for kind, names in FIELDS.items()}
+Identity = int | bytes | str | tuple[str, int] | tuple[int, int] | tuple[int, str]
+
+# Without the annotation, compiled code would expect a tuple from each getter.
+_IDENTITY_OF: Final[dict[int, Callable[[Record], Any]]] = {
+    kind: attrgetter(*names) for kind, names in KEYS.items()
+}
+# Records whose fields are their attributes with the same names, unchanged.
+_PLAIN: Final = (CONSUMER, WINDOW, NAME, GROUP, VALUE, PARENT, DECLARATION, PULSE)
+_FIELDS_OF: Final[dict[int, Callable[[Record], tuple[Any, ...]]]] = {
+    kind: attrgetter(*FIELDS[kind]) for kind in _PLAIN
+}
+
 _ITEM_BYTES: Final = 200
 _DECLARED_BYTES: Final = 32  # for each function of a worker
 
@@ -170,9 +178,15 @@ def check(digest: int, header: Item) -> Item:
     return Item(CHECK, 0, (digest, applied_index))
 
 
+def identity_of(record: Record) -> Identity:
+    """The values of a record's `KEYS`."""
+    identity: Identity = _IDENTITY_OF[record.kind](record)
+    return identity
+
+
 def deletion(record: Record) -> Item:
     """The item that deletes a record."""
-    return Item(record.kind, record.identity, None)
+    return Item(record.kind, identity_of(record), None)
 
 
 def item(record: Record, fields: tuple[Any, ...], first_chunk: int) -> Item:
@@ -180,7 +194,7 @@ def item(record: Record, fields: tuple[Any, ...], first_chunk: int) -> Item:
     if isinstance(record, Session):
         chunks = tuple(record.chunks[first_chunk:] if first_chunk else record.chunks)
         return Item(SESSION, record.session_id, fields, first_chunk, chunks)
-    return Item(record.kind, record.identity, fields, 0, ())
+    return Item(record.kind, identity_of(record), fields, 0, ())
 
 
 def item_bytes(one: Item) -> int:
@@ -206,10 +220,6 @@ def fields_of(record: Record) -> tuple[Any, ...]:
         case Theme():
             policy = policy_fields(record.policy, record.started_us, record.defaults)
             return (record.theme_id, policy, record.paused, record.served)
-        case Consumer():
-            return (record.consumer_id, record.seen_ms)
-        case Window():
-            return (record.proposer, record.incarnation, record.floor)
         case Answers():
             results = codec.encode_values(map(pack_result, record.results))
             return (record.proposer, record.sequence, results, pack_result(record.failure))
@@ -217,49 +227,23 @@ def fields_of(record: Record) -> tuple[Any, ...]:
             result = pack_result(record.result)
             fields = (record.key, record.fingerprint, record.expires_ms, result)
             return (*fields, record.unused_id)
-        case ThemeName():
-            return (record.theme_id, record.name)
-        case _:
-            return _attached_fields(record)
-
-
-def _attached_fields(record: Record) -> tuple[Any, ...]:
-    """The fields of a record that belongs to a session."""
-    match record:
         case Message():
-            fields = (record.session_id, record.number, record.name, record.data)
-            return fields if record.at_ms == NEVER else (*fields, record.at_ms)
-        case SessionGroup():
-            return (record.session_id, record.name)
-        case Value():
-            return (record.session_id, record.name, record.at_ms, record.data)
-        case Parent():
-            return (record.session_id, record.generation)
+            untimed = (record.session_id, record.number, record.name, record.data)
+            return untimed if record.at_ms == NEVER else (*untimed, record.at_ms)
         case SessionLink():
             ids = (record.session_id, record.parent_id)
             return (*ids, record.generation, record.notify, int(record.is_own))
         case Deletion():
-            return (*record.identity, record.log_index, record.expires_ms)
-        case _:
-            return _declared_fields(record)
-
-
-def _declared_fields(record: Record) -> tuple[Any, ...]:
-    """The fields of a record of functions and workers."""
-    match record:
-        case Pulse():
-            return (record.worker_id, record.active, record.seen_ms, record.expires_ms)
+            only_details = int(record.only_details)
+            return (record.session_id, only_details, record.log_index, record.expires_ms)
         case Worker():
             texts = (record.name, record.host, record.release)
             return (record.worker_id, *texts, record.slots, record.started_ms, record.declared)
         case Function():
             removal = None if record.removal is None else tuple(record.removal)
             return (record.theme_id, record.deciding_hash, removal)
-        case Declaration():
-            first = (record.theme_id, record.body_hash, record.number, record.first_ms)
-            return (*first, record.history, record.keep_ms, record.body)
         case _:
-            raise TypeError(f"unknown type of record: {record!r}")
+            return _FIELDS_OF[record.kind](record)
 
 
 def policy_fields(

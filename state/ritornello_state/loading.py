@@ -240,7 +240,7 @@ class Loader:
             self._digest = checked_int(digest, layout.DIGEST_MASK)
             return
         record = self._take[kind](tables, fields)
-        require(record.identity == identity, "the identity differs from the fields")
+        require(layout.identity_of(record) == identity, "the identity differs from the fields")
         tables.ledger.loaded(record, fields)
 
 

@@ -67,9 +67,6 @@ PRIORITY_SHIFT: Final = 2 * ID_BITS  # in a queue, the priority is in the bits a
 PRIORITIES_LOOKED_AT: Final = 256
 
 
-Identity = int | bytes | str | tuple[str, int] | tuple[int, int] | tuple[int, str]
-
-
 class HistoryEntry(NamedTuple):
     """Why a session stopped being active. If it stops again for the same reason, `times` rises."""
 
@@ -98,11 +95,6 @@ class Record:
         self.digest = 0  # the record's part of the state's last digest; 0: none
         self.captured = 0  # number of the last capture that contains the record
         self.saved = NEVER  # chunks in the last checkpoint; NEVER: the record is not in it
-
-    @property
-    def identity(self) -> Identity:
-        """Identifies the record among those of the same kind."""
-        raise NotImplementedError
 
 
 class Theme(Record):
@@ -154,10 +146,6 @@ class Theme(Record):
         self.history = 0  # a `History`, from the policy or the deciding declaration
         self.keep_ms = 0  # of the deciding declaration
         self.roll = Roll()  # ids of the theme's sessions, and of some removed sessions
-
-    @property
-    def identity(self) -> int:
-        return self.theme_id
 
     @property
     def has_room(self) -> bool:
@@ -243,10 +231,6 @@ class Consumer(Record):
         self.groups: dict[int, dict[int, None]] = {}
         self.buckets: dict[int, int] = {}  # lease_ms -> bucket of the group in `LeaseCalendar`
 
-    @property
-    def identity(self) -> bytes:
-        return self.consumer_id
-
 
 class Window(Record):
     """The recent batches of a proposer, all of its current incarnation."""
@@ -262,10 +246,6 @@ class Window(Record):
         # Derived from the `Answers` records, and not stored:
         self.answers: dict[int, Answers] = {}  # by sequence
         self.result_count = 0  # the sum of `weight` over all answers
-
-    @property
-    def identity(self) -> str:
-        return self.proposer
 
 
 class Answers(Record):
@@ -290,10 +270,6 @@ class Answers(Record):
         self.results = results
         self.failure = failure  # why the whole batch was refused; then `results` is empty
         self.weight = weight(results)
-
-    @property
-    def identity(self) -> tuple[str, int]:
-        return self.proposer, self.sequence
 
 
 class Receipt(Record):
@@ -321,10 +297,6 @@ class Receipt(Record):
         self.expires_ms = expires_ms
         self.result = result
         self.size_bytes = RECEIPT_OVERHEAD_BYTES * weight((result,)) + len(key)
-
-    @property
-    def identity(self) -> bytes:
-        return self.key
 
 
 class Session(Record):
@@ -414,10 +386,6 @@ class Session(Record):
         self.digested_chunks = 0
 
     @property
-    def identity(self) -> int:
-        return self.session_id
-
-    @property
     def group(self) -> str:
         """The name of the session's group, or empty."""
         grouped = self.theme.grouped
@@ -497,10 +465,6 @@ class Message(Record):
         self.at_ms = at_ms  # when it was added; NEVER if that was below level 6
 
     @property
-    def identity(self) -> tuple[int, int]:
-        return self.session_id, self.number
-
-    @property
     def is_notice(self) -> bool:
         """Whether it comes from a link. Below level 6, any client could send this name."""
         return self.name == NOTICE and self.at_ms != NEVER
@@ -527,10 +491,6 @@ class Value(Record):
         self.at_ms = at_ms
 
     @property
-    def identity(self) -> tuple[int, str]:
-        return self.session_id, self.name
-
-    @property
     def size_bytes(self) -> int:
         """How much the value adds to the session's data size."""
         return VALUE_OVERHEAD_BYTES + len(self.name) + len(self.data)
@@ -546,10 +506,6 @@ class Parent(Record):
         super().__init__()
         self.session_id = session_id
         self.generation = generation
-
-    @property
-    def identity(self) -> int:
-        return self.session_id
 
 
 class SessionLink(Record):
@@ -569,10 +525,6 @@ class SessionLink(Record):
         self.notify = notify  # when the parent gets its next notice, such as `links.ON_END`
         self.is_own = is_own  # whether one transaction has created the session and the link
 
-    @property
-    def identity(self) -> tuple[int, int]:
-        return self.session_id, self.parent_id
-
 
 class SessionGroup(Record):
     """The group of a session, which never changes. Most sessions have no group."""
@@ -585,10 +537,6 @@ class SessionGroup(Record):
         self.session_id = session_id
         self.theme = theme
         self.name = name
-
-    @property
-    def identity(self) -> int:
-        return self.session_id
 
     @property
     def size_bytes(self) -> int:
@@ -606,10 +554,6 @@ class ThemeName(Record):
         super().__init__()
         self.theme_id = theme_id
         self.name = name
-
-    @property
-    def identity(self) -> int:
-        return self.theme_id
 
 
 class Declaration(Record):
@@ -649,6 +593,7 @@ class Declaration(Record):
 
     @property
     def identity(self) -> tuple[int, str]:
+        """How a worker names the declaration."""
         return self.theme_id, self.body_hash
 
     @property
@@ -679,10 +624,6 @@ class Function(Record):
         self.deciding_hash = deciding_hash
         self.removal: Removal | None = None
         self.declarations: list[Declaration] = []  # oldest first; derived, and not stored
-
-    @property
-    def identity(self) -> int:
-        return self.theme_id
 
     def find(self, body_hash: str) -> Declaration | None:
         """The declaration with this hash."""
@@ -736,10 +677,6 @@ class Worker(Record):
         self.declared = declared  # theme and hash of each declaration, sorted
 
     @property
-    def identity(self) -> bytes:
-        return self.worker_id
-
-    @property
     def size_bytes(self) -> int:
         """How much the worker and its pulse add to the state's size."""
         texts = len(self.worker_id) + len(self.name) + len(self.host) + len(self.release)
@@ -759,10 +696,6 @@ class Pulse(Record):
         self.seen_ms = seen_ms
         self.expires_ms = expires_ms
 
-    @property
-    def identity(self) -> bytes:
-        return self.worker_id
-
 
 class Deletion(Record):
     """Says that rows of a session were deleted from the history: see `deletions`."""
@@ -778,7 +711,3 @@ class Deletion(Record):
         self.only_details = only_details
         self.log_index = log_index
         self.expires_ms = expires_ms
-
-    @property
-    def identity(self) -> tuple[int, int]:
-        return self.session_id, int(self.only_details)

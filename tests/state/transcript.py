@@ -77,6 +77,7 @@ from ritornello_state import (
     encode_batch,
     load,
 )
+from ritornello_state.layout import Identity
 from ritornello_state.limits import LIMIT_RANGES
 from ritornello_state.operations import Store, Tick
 from ritornello_state.policy import POLICY_RANGES, History
@@ -92,7 +93,6 @@ from ritornello_state.records import (
     SESSION,
     VALUE,
     WINDOW,
-    Identity,
 )
 from tests.state.disk import Disk
 from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8

@@ -33,7 +33,9 @@ from ritornello_state.layout import (
     DECLARATIONS_VERSION,
     DEFAULTS_VERSION,
     FUNCTIONS_VERSION,
+    KEYS,
     LINKS_VERSION,
+    Identity,
 )
 from ritornello_state.members import LIMITS_LEVEL, Members
 from ritornello_state.policy import OLDER_RANGES, UNORDERED_RANGES
@@ -56,7 +58,6 @@ from ritornello_state.records import (
     VALUE,
     WINDOW,
     WORKER,
-    Identity,
 )
 
 # Also stored in `user_version`. Raise FORMAT_VERSION whenever LAYOUT_VERSION is raised.
@@ -295,16 +296,24 @@ def seal_of(row: Row) -> int:
     return crc32c.crc32c(repr(row).encode())
 
 
+def _unchanged(row: Row) -> Row:
+    return row
+
+
 class Table(NamedTuple):
     """The table for a kind of records."""
 
     kind: int
     name: str
-    key: tuple[str, ...]
-    row_of: Callable[[Row], Row]
+    row_of: Callable[[Row], Row] = _unchanged
     """Converts fields to columns."""
-    fields_of: Callable[[Row], Row]
+    fields_of: Callable[[Row], Row] = _unchanged
     """Converts columns to fields. Can raise any exception if the row is damaged."""
+
+    @property
+    def key(self) -> tuple[str, ...]:
+        """The columns of the primary key. `meta` has none, because it has only one row."""
+        return () if self.kind == META else KEYS[self.kind]
 
     def identity(self, fields: Row) -> Identity:
         """Return the `identity` of a record in `state.Item`."""
@@ -323,10 +332,6 @@ class Table(NamedTuple):
         if self.key[:1] == ("session_id",) and isinstance(key[0], int):
             return (signed(key[0]), *key[1:])
         return key
-
-
-def _unchanged(row: Row) -> Row:
-    return row
 
 
 _json: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
@@ -409,16 +414,6 @@ def _theme_fields(row: Row) -> Row:
     return (theme_id, _tuples([*settings.values()]), bool(paused), served)
 
 
-def _answers_row(fields: Row) -> Row:
-    proposer, sequence, results, failure = fields
-    return (proposer, sequence, results, _packed(failure))
-
-
-def _answers_fields(row: Row) -> Row:
-    proposer, sequence, results, failure = row
-    return (proposer, sequence, results, _unpacked(failure))
-
-
 def _receipt_row(fields: Row) -> Row:
     key, fingerprint, expires_ms, result, unused_id = fields
     return (key, fingerprint, expires_ms, _packed(result), signed(unused_id))
@@ -441,11 +436,11 @@ def _session_fields(row: Row) -> Row:
     return (unsigned(stored_id), *others, HISTORIES[history.encode()], chunk_count)
 
 
-def _function_row(fields: Row) -> Row:
+def _last_packed_row(fields: Row) -> Row:
     return (*fields[:-1], _packed(fields[-1]))
 
 
-def _function_fields(row: Row) -> Row:
+def _last_packed_fields(row: Row) -> Row:
     return (*row[:-1], _unpacked(row[-1]))
 
 
@@ -486,23 +481,23 @@ HISTORIES = _Histories({b"[]": ()})
 
 # In the order that `state.Loader` needs.
 TABLES = (
-    Table(META, "meta", (), _meta_row, _meta_fields),
-    Table(THEME, "themes", ("theme_id",), _theme_row, _theme_fields),
-    Table(CONSUMER, "consumers", ("consumer_id",), _unchanged, _unchanged),
-    Table(WINDOW, "windows", ("proposer",), _unchanged, _unchanged),
-    Table(ANSWERS, "answers", ("proposer", "sequence"), _answers_row, _answers_fields),
-    Table(RECEIPT, "receipts", ("key",), _receipt_row, _receipt_fields),
-    Table(SESSION, "sessions", ("session_id",), _session_row, _session_fields),
-    Table(MESSAGE, "messages", ("session_id", "number"), _signed_id_row, _message_fields),
-    Table(NAME, "names", ("theme_id",), _unchanged, _unchanged),
-    Table(GROUP, "session_groups", ("session_id",), _signed_id_row, _unsigned_id_fields),
-    Table(VALUE, "session_values", ("session_id", "name"), _signed_id_row, _unsigned_id_fields),
-    Table(PARENT, "parents", ("session_id",), _signed_id_row, _unsigned_id_fields),
-    Table(LINK, "links", ("session_id", "parent_id"), _signed_id_row, _unsigned_id_fields),
-    Table(FUNCTION, "functions", ("theme_id",), _function_row, _function_fields),
-    Table(DECLARATION, "declarations", ("theme_id", "body_hash"), _unchanged, _unchanged),
-    Table(WORKER, "workers", ("worker_id",), _worker_row, _worker_fields),
-    Table(PULSE, "pulses", ("worker_id",), _unchanged, _unchanged),
-    Table(DELETION, "deletions", ("session_id", "only_details"), _unchanged, _unchanged),
+    Table(META, "meta", _meta_row, _meta_fields),
+    Table(THEME, "themes", _theme_row, _theme_fields),
+    Table(CONSUMER, "consumers"),
+    Table(WINDOW, "windows"),
+    Table(ANSWERS, "answers", _last_packed_row, _last_packed_fields),
+    Table(RECEIPT, "receipts", _receipt_row, _receipt_fields),
+    Table(SESSION, "sessions", _session_row, _session_fields),
+    Table(MESSAGE, "messages", _signed_id_row, _message_fields),
+    Table(NAME, "names"),
+    Table(GROUP, "session_groups", _signed_id_row, _unsigned_id_fields),
+    Table(VALUE, "session_values", _signed_id_row, _unsigned_id_fields),
+    Table(PARENT, "parents", _signed_id_row, _unsigned_id_fields),
+    Table(LINK, "links", _signed_id_row, _unsigned_id_fields),
+    Table(FUNCTION, "functions", _last_packed_row, _last_packed_fields),
+    Table(DECLARATION, "declarations"),
+    Table(WORKER, "workers", _worker_row, _worker_fields),
+    Table(PULSE, "pulses"),
+    Table(DELETION, "deletions"),
 )
 TABLE_BY_KIND = {table.kind: table for table in TABLES}
