@@ -28,7 +28,7 @@ from typing import Any, Final, NamedTuple
 import crc32c
 import msgpack
 
-from ritornello_state import FIELDS, codec
+from ritornello_state import FIELDS, codec, records
 from ritornello_state.layout import (
     DECLARATIONS_VERSION,
     DEFAULTS_VERSION,
@@ -39,26 +39,6 @@ from ritornello_state.layout import (
 )
 from ritornello_state.members import LIMITS_LEVEL, Members
 from ritornello_state.policy import OLDER_RANGES, UNORDERED_RANGES
-from ritornello_state.records import (
-    ANSWERS,
-    CONSUMER,
-    DECLARATION,
-    DELETION,
-    FUNCTION,
-    GROUP,
-    LINK,
-    MESSAGE,
-    META,
-    NAME,
-    PARENT,
-    PULSE,
-    RECEIPT,
-    SESSION,
-    THEME,
-    VALUE,
-    WINDOW,
-    WORKER,
-)
 
 # Also stored in `user_version`. Raise FORMAT_VERSION whenever LAYOUT_VERSION is raised.
 OLDEST_VERSION, MEMBERS_VERSION, MESSAGES_VERSION, POLICIES_VERSION = 4, 5, 6, 7
@@ -313,7 +293,7 @@ class Table(NamedTuple):
     @property
     def key(self) -> tuple[str, ...]:
         """The columns of the primary key. `meta` has none, because it has only one row."""
-        return () if self.kind == META else KEYS[self.kind]
+        return () if self.kind == records.META else KEYS[self.kind]
 
     def identity(self, fields: Row) -> Identity:
         """Return the `identity` of a record in `state.Item`."""
@@ -347,8 +327,8 @@ def _unpacked(data: bytes | None) -> Any:  # noqa: ANN401 - any msgpack value
     return None if data is None else codec.decode(data)
 
 
-_HORIZON, _LIMITS = (FIELDS[META].index(name) for name in ("horizon", "limits"))
-_AT_MS = len(FIELDS[MESSAGE])
+_HORIZON, _LIMITS = (FIELDS[records.META].index(name) for name in ("horizon", "limits"))
+_AT_MS = len(FIELDS[records.MESSAGE])
 
 
 def version_of(fields: Row) -> int:
@@ -361,18 +341,18 @@ def version_of(fields: Row) -> int:
         return POLICIES_VERSION
     if fields[0] == FUNCTIONS_VERSION:
         return MESSAGES_VERSION
-    return MEMBERS_VERSION if len(fields) > len(FIELDS[META]) else OLDEST_VERSION
+    return MEMBERS_VERSION if len(fields) > len(FIELDS[records.META]) else OLDEST_VERSION
 
 
 def needs_groups(fields: Row) -> bool:
     """Whether a state needs the table for groups, given the fields of its META."""
-    members = fields[len(FIELDS[META]) :]
+    members = fields[len(FIELDS[records.META]) :]
     return bool(members) and Members(*members[0]).level >= LIMITS_LEVEL
 
 
 def _meta_row(fields: Row) -> Row:
     row = list(fields)
-    if version_of(fields) >= MESSAGES_VERSION and len(fields) == len(FIELDS[META]):
+    if version_of(fields) >= MESSAGES_VERSION and len(fields) == len(FIELDS[records.META]):
         row.append(None)  # the state of a new cluster has no members yet
     row[_HORIZON] = _json(fields[_HORIZON])
     row[_LIMITS] = _json(dict(fields[_LIMITS]))
@@ -481,23 +461,23 @@ HISTORIES = _Histories({b"[]": ()})
 
 # In the order that `state.Loader` needs.
 TABLES = (
-    Table(META, "meta", _meta_row, _meta_fields),
-    Table(THEME, "themes", _theme_row, _theme_fields),
-    Table(CONSUMER, "consumers"),
-    Table(WINDOW, "windows"),
-    Table(ANSWERS, "answers", _last_packed_row, _last_packed_fields),
-    Table(RECEIPT, "receipts", _receipt_row, _receipt_fields),
-    Table(SESSION, "sessions", _session_row, _session_fields),
-    Table(MESSAGE, "messages", _signed_id_row, _message_fields),
-    Table(NAME, "names"),
-    Table(GROUP, "session_groups", _signed_id_row, _unsigned_id_fields),
-    Table(VALUE, "session_values", _signed_id_row, _unsigned_id_fields),
-    Table(PARENT, "parents", _signed_id_row, _unsigned_id_fields),
-    Table(LINK, "links", _signed_id_row, _unsigned_id_fields),
-    Table(FUNCTION, "functions", _last_packed_row, _last_packed_fields),
-    Table(DECLARATION, "declarations"),
-    Table(WORKER, "workers", _worker_row, _worker_fields),
-    Table(PULSE, "pulses"),
-    Table(DELETION, "deletions"),
+    Table(records.META, "meta", _meta_row, _meta_fields),
+    Table(records.THEME, "themes", _theme_row, _theme_fields),
+    Table(records.CONSUMER, "consumers"),
+    Table(records.WINDOW, "windows"),
+    Table(records.ANSWERS, "answers", _last_packed_row, _last_packed_fields),
+    Table(records.RECEIPT, "receipts", _receipt_row, _receipt_fields),
+    Table(records.SESSION, "sessions", _session_row, _session_fields),
+    Table(records.MESSAGE, "messages", _signed_id_row, _message_fields),
+    Table(records.NAME, "names"),
+    Table(records.GROUP, "session_groups", _signed_id_row, _unsigned_id_fields),
+    Table(records.VALUE, "session_values", _signed_id_row, _unsigned_id_fields),
+    Table(records.PARENT, "parents", _signed_id_row, _unsigned_id_fields),
+    Table(records.LINK, "links", _signed_id_row, _unsigned_id_fields),
+    Table(records.FUNCTION, "functions", _last_packed_row, _last_packed_fields),
+    Table(records.DECLARATION, "declarations"),
+    Table(records.WORKER, "workers", _worker_row, _worker_fields),
+    Table(records.PULSE, "pulses"),
+    Table(records.DELETION, "deletions"),
 )
 TABLE_BY_KIND = {table.kind: table for table in TABLES}
