@@ -23,7 +23,7 @@ from ritornello_api.commands.restore import moment, sessions
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.words.files import text_in
 from ritornello_cluster.reasons import reason_of
-from ritornello_cluster.storage.errors import DiskError
+from ritornello_cluster.storage.errors import disk_errors
 from ritornello_cluster.storage.state_file import Summary, put_in_place, receive
 from ritornello_state import StateMachine
 
@@ -111,14 +111,11 @@ def backup(
         raise click.UsageError(f"cannot write files in {output.parent}; choose another --output")
     if output.exists() and not force:
         raise click.UsageError(f"{output} already exists; choose another name, or use --force")
-    with refusals():
-        try:
-            if url is not None:
-                machine, summary = download(url, output, token_file, authority_file)
-            else:
-                machine, summary = copy(directory or Path(), output, has_all=uncommitted)
-        except OSError as error:
-            raise DiskError.of(os.fspath(output), "write", error) from error
+    with refusals(), disk_errors(os.fspath(output), "write"):
+        if url is not None:
+            machine, summary = download(url, output, token_file, authority_file)
+        else:
+            machine, summary = copy(directory or Path(), output, has_all=uncommitted)
     what = f"{sessions(summary.session_count)} of cluster {summary.cluster_id}"
     when = f"entry {summary.applied_index}, {moment(machine.now_ms)}"
     click.echo(f"{output}: {what} as of {when}, {summary.size_bytes / _MIB:.1f} MiB")

@@ -26,6 +26,7 @@ from ritornello_cluster.storage.errors import (
     DiskError,
     StorageError,
     TooLargeError,
+    disk_errors,
 )
 from ritornello_cluster.storage.state_file import StateFile, Summary, file_digest, receive
 from ritornello_state import Item, StateMachine
@@ -244,10 +245,8 @@ class CheckpointCopy:
     def _read(self, offset: int, size: int) -> bytes:
         if self._descriptor < 0:
             raise ClosedError(self._path)
-        try:
+        with disk_errors(self._path, "read"):
             data = os.pread(self._descriptor, size, offset)
-        except OSError as error:
-            raise DiskError.of(self._path, "read", error) from error
         if len(data) != size:
             raise DamagedError(self._path, f"expected {size} bytes, got {len(data)}", offset)
         return data
@@ -301,7 +300,7 @@ class CheckpointArrival:
         if offset < 0 or offset + len(data) > self._size_bytes:
             raise TooLargeError("a copy of a checkpoint", offset + len(data), self._size_bytes)
         rest = memoryview(data)
-        try:
+        with disk_errors(self._path, "write"):
             if self._descriptor < 0:
                 flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
                 self._descriptor = os.open(self._path, flags, 0o600)
@@ -309,8 +308,6 @@ class CheckpointArrival:
                 written = os.pwrite(self._descriptor, rest, offset)
                 rest = rest[written:]
                 offset += written
-        except OSError as error:
-            raise DiskError.of(self._path, "write", error) from error
 
     def _check(self, digest: bytes) -> None:
         self._close()
@@ -320,10 +317,8 @@ class CheckpointArrival:
     def _discard(self) -> None:
         self._is_over = True
         self._close()
-        try:
+        with disk_errors(self._path, "remove"):
             Path(self._path).unlink(missing_ok=True)  # missing if nothing arrived, or after install
-        except OSError as error:
-            raise DiskError.of(self._path, "remove", error) from error
 
     def _close(self) -> None:
         descriptor, self._descriptor = self._descriptor, -1

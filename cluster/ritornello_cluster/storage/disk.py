@@ -22,7 +22,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Protocol, Self
 
-from ritornello_cluster.storage.errors import ClosedError, DiskError, LockedError
+from ritornello_cluster.storage.errors import ClosedError, DiskError, LockedError, disk_errors
 
 Buffer = bytes | bytearray | memoryview
 
@@ -132,10 +132,8 @@ class OsFile:
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor < 0:
             return
-        try:
+        with disk_errors(self.path, "close"):
             os.close(descriptor)
-        except OSError as error:
-            raise DiskError.of(self.path, "close", error) from error
 
 
 class OsDirectory:
@@ -150,10 +148,8 @@ class OsDirectory:
         self.path = path
         self._access = os.O_RDONLY if is_read_only else os.O_RDWR
         self._aborts_gentle_create = False  # read by the thread in `create`
-        try:
+        with disk_errors(path, "open"):
             self._descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-        except OSError as error:
-            raise DiskError.of(path, "open", error) from error
         try:
             self._lock = self._take_lock()
         except BaseException:
@@ -167,18 +163,14 @@ class OsDirectory:
         self.close()
 
     def names(self) -> list[str]:
-        try:
+        with disk_errors(self.path, "list"):
             # Use the descriptor, as the path may lead to another directory by now.
             return sorted(set(os.listdir(self._descriptor)) - {LOCK_NAME})  # noqa: PTH208
-        except OSError as error:
-            raise DiskError.of(self.path, "list", error) from error
 
     def open(self, name: str) -> OsFile:
         path = self._path(name)
-        try:
+        with disk_errors(path, "open"):
             descriptor = os.open(name, self._access | os.O_NOFOLLOW, dir_fd=self._descriptor)
-        except OSError as error:
-            raise DiskError.of(path, "open", error) from error
         try:
             status = os.fstat(descriptor)
             if not stat.S_ISREG(status.st_mode):
@@ -191,10 +183,8 @@ class OsDirectory:
     def create(self, name: str, size_bytes: int, *, gently: bool = False) -> OsFile:
         path = self._path(name)
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL
-        try:
+        with disk_errors(path, "create"):
             descriptor = os.open(name, flags, 0o600, dir_fd=self._descriptor)
-        except OSError as error:
-            raise DiskError.of(path, "create", error) from error
         try:
             os.posix_fallocate(descriptor, 0, size_bytes)
             if gently:
@@ -229,22 +219,16 @@ class OsDirectory:
             os.fsync(self._lock)
 
     def rename(self, old: str, new: str) -> None:
-        try:
+        with disk_errors(self._path(old), f"rename to {new}"):
             os.rename(old, new, src_dir_fd=self._descriptor, dst_dir_fd=self._descriptor)
-        except OSError as error:
-            raise DiskError.of(self._path(old), f"rename to {new}", error) from error
 
     def remove(self, name: str) -> None:
-        try:
+        with disk_errors(self._path(name), "remove"):
             os.unlink(name, dir_fd=self._descriptor)
-        except OSError as error:
-            raise DiskError.of(self._path(name), "remove", error) from error
 
     def sync(self) -> None:
-        try:
+        with disk_errors(self.path, "sync"):
             os.fsync(self._descriptor)
-        except OSError as error:
-            raise DiskError.of(self.path, "sync", error) from error
 
     def close(self) -> None:
         """Close and unlock the directory. Closing twice does nothing."""
@@ -291,7 +275,7 @@ def make_directory(path: str) -> None:
 
     Only the owner has access to created directories. Existing directories are not changed.
     """
-    try:
+    with disk_errors(path, "create"):
         one = Path(path)
         missing: list[Path] = []
         while not one.exists():
@@ -300,20 +284,16 @@ def make_directory(path: str) -> None:
         for one in reversed(missing):
             one.mkdir(mode=0o700, exist_ok=True)
             sync_directory(os.fspath(one.parent))
-    except OSError as error:
-        raise DiskError.of(path, "create", error) from error
 
 
 def sync_directory(path: str) -> None:
     """Make the names in a directory durable. Raises `DiskError`."""
-    try:
+    with disk_errors(path, "sync"):
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
             os.fsync(descriptor)
         finally:
             os.close(descriptor)
-    except OSError as error:
-        raise DiskError.of(path, "sync", error) from error
 
 
 def _write(descriptor: int, offset: int, buffers: Sequence[Buffer]) -> None:

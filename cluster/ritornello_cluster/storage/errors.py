@@ -14,6 +14,8 @@ StorageError
 """
 
 import errno
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Self
 
 from ritornello_cluster.reasons import reason_of
@@ -102,6 +104,15 @@ class DiskError(StorageError):
 
 class DiskFullError(DiskError):
     """No space left, or over a quota. Freeing space helps."""
+
+
+@contextmanager
+def disk_errors(path: str, operation: str) -> Iterator[None]:
+    """Raise an `OSError` of the block as a `DiskError`."""
+    try:
+        yield
+    except OSError as error:
+        raise DiskError.of(path, operation, error) from error
 
 
 class OldLibraryError(StorageError):

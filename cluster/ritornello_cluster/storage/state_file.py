@@ -32,7 +32,13 @@ from itertools import chain, groupby
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
-from ritornello_cluster.storage.errors import ClosedError, DamagedError, DiskError, StorageError
+from ritornello_cluster.storage.errors import (
+    ClosedError,
+    DamagedError,
+    DiskError,
+    StorageError,
+    disk_errors,
+)
 from ritornello_cluster.storage.state_loading import load_state
 from ritornello_cluster.storage.state_reading import (
     check_pages,
@@ -538,7 +544,7 @@ def receive(
     """
     if not _is_there(path):
         raise DiskError.of(path, "open", FileNotFoundError(errno.ENOENT, "no such file"))
-    try:
+    with disk_errors(path, "read"):
         with (
             sqlite_errors(path, "read"),
             contextlib.closing(connect(path, "mode=ro&immutable=1")) as connection,
@@ -547,8 +553,6 @@ def receive(
             check_pages(connection, path)
             machine = load_state(connection, path, digest, index, lambda _: between())
         size_bytes = Path(path).stat().st_size
-    except OSError as error:
-        raise DiskError.of(path, "read", error) from error
     return machine, Summary(index, term, digest, machine.session_count, size_bytes, found_id)
 
 
@@ -578,12 +582,9 @@ def file_digest(path: str) -> bytes:
     locks.
     """
     digest = hashlib.blake2b(digest_size=32)
-    try:
-        with Path(path).open("rb", buffering=0) as file:
-            while data := file.read(READ_BYTES):
-                digest.update(data)
-    except OSError as error:
-        raise DiskError.of(path, "read", error) from error
+    with disk_errors(path, "read"), Path(path).open("rb", buffering=0) as file:
+        while data := file.read(READ_BYTES):
+            digest.update(data)
     return digest.digest()
 
 
@@ -675,10 +676,8 @@ def _with_siblings(path: str) -> list[Path]:
 
 def create_private(path: str) -> None:
     """Create an empty file that only its owner can access, whatever the umask is."""
-    try:
+    with disk_errors(path, "create"):
         os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
-    except OSError as error:
-        raise DiskError.of(path, "create", error) from error
 
 
 def _make_private(path: str) -> None:
@@ -696,7 +695,7 @@ def _make_private(path: str) -> None:
 
 def put_in_place(source: str, path: str) -> None:
     """Replace `path` with `source`, durably, and remove SQLite's files next to both."""
-    try:
+    with disk_errors(path, "replace"):
         _sync(source)
         for sibling in _SIBLINGS:
             for name in (source + sibling, path + sibling):
@@ -706,8 +705,6 @@ def put_in_place(source: str, path: str) -> None:
         _sync(directory)
         Path(source).replace(path)
         _sync(directory)
-    except OSError as error:
-        raise DiskError.of(path, "replace", error) from error
 
 
 def _sync(path: str) -> None:
@@ -720,11 +717,9 @@ def _sync(path: str) -> None:
 
 def remove_all(path: str) -> None:
     """Remove a database, and SQLite's files next to it."""
-    try:
+    with disk_errors(path, "remove"):
         for one in _with_siblings(path):
             one.unlink(missing_ok=True)
-    except OSError as error:
-        raise DiskError.of(path, "remove", error) from error
 
 
 def _back_up(connection: sqlite3.Connection, path: str) -> None:
