@@ -12,6 +12,7 @@ connection ends the pause, because the follower may have been restarted with mor
 """
 
 import logging
+from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, Protocol
 
@@ -48,25 +49,16 @@ class Owner(Protocol):
     def on_failure(self, error: Exception) -> None: ...
 
 
+@dataclass(slots=True, eq=False)
 class _Sending:
     """A transfer to a follower."""
 
-    __slots__ = (
-        "copy",
-        "moved_s",
-        "number",
-        "read_offset",
-        "sent_s",
-        "written_offset",
-    )
-
-    def __init__(self, number: int, now_s: float) -> None:
-        self.number = number
-        self.copy: Copy | None = None
-        self.read_offset = 0
-        self.written_offset = 0
-        self.moved_s = now_s  # when the follower last made progress
-        self.sent_s = now_s
+    number: int
+    moved_s: float  # when the follower last made progress
+    sent_s: float
+    copy: Copy | None = None
+    read_offset: int = 0
+    written_offset: int = 0
 
 
 class _Pause(NamedTuple):
@@ -76,18 +68,16 @@ class _Pause(NamedTuple):
     until_s: float
 
 
+@dataclass(slots=True, eq=False)
 class _Receiving:
     """A transfer from a leader."""
 
-    __slots__ = ("arrival", "is_whole", "leader", "offer", "offset", "written_offset")
-
-    def __init__(self, leader: str, offer: Offer, arrival: Arrival) -> None:
-        self.leader = leader
-        self.offer = offer
-        self.arrival = arrival
-        self.offset = 0  # received
-        self.written_offset = 0
-        self.is_whole = False
+    leader: str
+    offer: Offer
+    arrival: Arrival
+    offset: int = 0  # received
+    written_offset: int = 0
+    is_whole: bool = False
 
 
 class Snapshots:
@@ -107,7 +97,6 @@ class Snapshots:
         self._receiving: _Receiving | None = None
         self._is_installing = False
         self.sent = 0
-        self.refused = 0  # transfers that failed on the follower's side
         self.installs = 0
         self.offered_bytes = 0  # the size of the last snapshot that this node began to receive
         self.problem = ""  # why this node could not install the last snapshot that it received
@@ -149,7 +138,8 @@ class Snapshots:
             return
         # The follower tells transfers apart by the leader and this number.
         self._number += 1
-        sending = self._sending[peer] = _Sending(self._number, self._host.time())
+        now_s = self._host.time()
+        sending = self._sending[peer] = _Sending(self._number, moved_s=now_s, sent_s=now_s)
         self._store.copy(lambda copy: self._copied(peer, sending, copy))
 
     def _copied(self, peer: str, sending: _Sending, copy: Copy | StorageError) -> None:
@@ -241,7 +231,6 @@ class Snapshots:
         self._owner.need_turn()
 
     def _refused(self, peer: str, sending: _Sending, copy: Copy) -> None:
-        self.refused += 1
         pause_s = self._pause(peer)
         if sending.written_offset < copy.size_bytes:
             _log.warning(

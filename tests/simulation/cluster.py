@@ -7,7 +7,6 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
 from ritornello_cluster.checkpoints import CheckpointSettings
-from ritornello_cluster.consensus.engine import library_clock
 from ritornello_cluster.consensus.guards import ALL_GUARDS, Guards
 from ritornello_cluster.consensus.member import ConsensusSettings
 from ritornello_cluster.failures import NoLeader, RemovedError
@@ -27,7 +26,7 @@ from tests.simulation.histories import Histories, have_settled
 from tests.simulation.network import Conditions, VirtualNetwork
 from tests.simulation.node import DiskSpeed, SimNode
 from tests.simulation.runs import THEME, Runs
-from tests.simulation.world import World
+from tests.simulation.world import World, library_clock
 
 NODES_MAX = 7
 LISTED_PART = 0.7  # share of clusters that begin with a list of members; others get it later

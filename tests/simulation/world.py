@@ -2,9 +2,12 @@
 
 import heapq
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from random import Random
 from typing import Any
+
+from pysyncobj import syncobj
 
 
 class Call:
@@ -140,3 +143,14 @@ class HostTimer:
 
     def cancel(self) -> None:
         self.is_cancelled = True
+
+
+@contextmanager
+def library_clock(clock: Callable[[], float]) -> Iterator[None]:
+    """Replace the clock of PySyncObj (in seconds) inside the context."""
+    before = syncobj.monotonicTime
+    syncobj.monotonicTime = clock
+    try:
+        yield
+    finally:
+        syncobj.monotonicTime = before

@@ -11,8 +11,7 @@ library does not decode, see `check_command`.
 import hashlib
 import inspect
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
 from functools import partial
 from types import SimpleNamespace
@@ -63,17 +62,6 @@ def check_library() -> None:
 def check_command(command: bytes) -> bool:
     """Whether the library accepts these bytes without decoding them."""
     return command[:1] >= bytes((FIRST_BYTE_MIN,)) or command == NO_OP
-
-
-@contextmanager
-def library_clock(clock: Callable[[], float]) -> Iterator[None]:
-    """Replace the library's clock (in seconds) inside the context. For simulations."""
-    before = syncobj.monotonicTime
-    syncobj.monotonicTime = clock
-    try:
-        yield
-    finally:
-        syncobj.monotonicTime = before
 
 
 class _Raft(syncobj.SyncObj):  # type: ignore[misc]  # the library has no types

@@ -108,13 +108,6 @@ class Observer(Protocol):
         """This member has stopped because of an error."""
 
 
-@dataclass(slots=True)
-class Counters:
-    malformed: int = 0
-    stale: int = 0  # messages of an older term, or for a role that the node no longer has
-    turns: int = 0
-
-
 class Member:
     """Keeps one node's log consistent with the logs of the other members."""
 
@@ -143,7 +136,6 @@ class Member:
         self.disk = disk
         self._named = () if is_new else tuple(sorted({node_id, *others}))
         self.log = log
-        self.counters = Counters()
         self._host = host
         self._network = network
         self._write = write
@@ -350,13 +342,9 @@ class Member:
         """Handle a message. Raises `MalformedMessageError` before any change."""
         if self._stopped:
             return
-        try:
-            message = decode(payload)
-            if isinstance(message, Append):
-                _check_commands(message)
-        except MalformedMessageError:
-            self.counters.malformed += 1
-            raise
+        message = decode(payload)
+        if isinstance(message, Append):
+            _check_commands(message)
         handler = self._handlers.get(type(message))
         try:
             if handler is None:
@@ -366,7 +354,6 @@ class Member:
             if self.engine.standing != self._known:
                 self._report_leader()
         except MalformedMessageError:
-            self.counters.malformed += 1
             raise
         except Exception as error:  # noqa: BLE001 - the state is uncertain after it, so stop
             self._fail(error)
@@ -441,7 +428,6 @@ class Member:
 
     def advance(self) -> None:
         """Advance `committed_index`, check the quorum, and report a new leader."""
-        self.counters.turns += 1
         if self._needs_tick and self.engine.role is Role.LEADER:
             if self.others and self._has_slept and not self._is_excused:
                 self._is_excused = True
@@ -582,7 +568,6 @@ class Member:
         """Whether a message has an old term. If so, tells the sender the current term."""
         if term >= self.log.term:
             return False
-        self.counters.stale += 1
         if self._guards.old_terms_are_answered:
             self.send(peer, Term(self.log.term))
         return True
@@ -592,8 +577,7 @@ class Member:
         if self._is_old(leader, message.term):
             return
         if message.term == log.term and engine.role is Role.LEADER:
-            self.counters.stale += 1  # a term has only one leader, which is this node
-            return
+            return  # a term has only one leader, which is this node
         engine.observe_term(message.term)
         self.elections.heard_from_leader()
         self.leader_commit_index = message.commit_index
@@ -672,11 +656,9 @@ class Member:
         if self.engine.role is not Role.LEADER or (
             message.term != self.log.term and self._guards.acks_name_their_term
         ):
-            self.counters.stale += 1
-            return
+            return  # for an older term, or for a role that this node no longer has
         if message.match_index > self.log.last_index:
-            self.counters.malformed += 1
-            return
+            return  # malformed
         self.replication.acknowledged(follower, message.match_index, self.others)
         self._credit(follower)
 
@@ -698,8 +680,6 @@ class Member:
         elif message.term == self.log.term and self.engine.role is Role.LEADER:
             self._credit(follower)  # tells the engine that the follower has answered
             self.replication.conflicted(follower, message.previous_index, message.next_index)
-        else:
-            self.counters.stale += 1
 
     # Messages to any role
 

@@ -73,39 +73,35 @@ class CheckpointThread:
 
     def begin(self, then: Done) -> None:
         """Call `StateFile.begin`."""
-        self._ask(self._file.begin, then)
+        self.ask(self._file.begin, then)
 
     def put(self, items: Sequence[Item], then: Done) -> None:
         """Call `StateFile.put`."""
-        self._ask(lambda: self._file.put(items), then)
+        self.ask(lambda: self._file.put(items), then)
 
     def commit(self, index: int, term: int, then: Done) -> None:
         """Call `StateFile.commit`."""
-        self._ask(lambda: self._file.commit(index, term), then)
+        self.ask(lambda: self._file.commit(index, term), then)
 
     def rollback(self, then: Done) -> None:
         """Call `StateFile.rollback`."""
-        self._ask(self._file.rollback, then)
+        self.ask(self._file.rollback, then)
 
     def copy(self, then: Callable[["CheckpointCopy | StorageError"], None]) -> None:
         """Copy the checkpoint, to send it to another member."""
         self._number += 1
         path = f"{self.path}{_COPY}{self._number}"
-        self._ask(lambda: self._copy(path), then, is_copy=True)
-
-    def copy_to(self, path: str, then: Done) -> None:
-        """Copy the checkpoint to a file, as a backup."""
-        self._ask(lambda: self._file.copy(path), then, is_copy=True)
+        self.ask(lambda: self._copy(path), then, is_copy=True)
 
     def receive_verify(
         self, path: str, then: Callable[[tuple[StateMachine, Summary] | StorageError], None]
     ) -> None:
         """Load a received copy, which also checks it completely."""
-        self._ask(lambda: receive(path, self._file.cluster_id, self._check_not_closing), then)
+        self.ask(lambda: receive(path, self._file.cluster_id, self._check_not_closing), then)
 
     def install(self, path: str, then: Done) -> None:
         """Replace the checkpoint with a verified copy. Rolls back an open transaction."""
-        self._ask(lambda: self._file.replace(path), then)
+        self.ask(lambda: self._file.replace(path), then)
 
     def begin_arrival(self, size_bytes: int) -> "CheckpointArrival":
         """Begin to receive a copy in pieces."""
@@ -115,15 +111,12 @@ class CheckpointThread:
     def close(self, then: Done) -> None:
         """End the thread after all earlier jobs. Aborts the loading of a received copy."""
         self._is_closing = True
-        self._ask(self._close, then)
+        self.ask(self._close, then)
 
-    def ask(self, work: Callable[[], Any], then: Callable[[Any], None]) -> None:
-        """Run `work` in the thread, after all earlier jobs."""
-        self._ask(work, then)
-
-    def _ask(
+    def ask(
         self, work: Callable[[], Any], then: Callable[[Any], None], *, is_copy: bool = False
     ) -> None:
+        """Run `work` in the thread, after all earlier jobs. A copy also waits for a transaction."""
         if self._is_closed:
             self._loop.call_soon(then, ClosedError(self.path))
         else:

@@ -48,12 +48,7 @@ from queue import Empty, SimpleQueue
 from typing import NamedTuple
 
 from ritornello_cluster.histogram import Histogram
-from ritornello_cluster.storage.errors import (
-    ClosedError,
-    DiskError,
-    DiskFullError,
-    StorageError,
-)
+from ritornello_cluster.storage.errors import ClosedError, DiskError, DiskFullError, StorageError
 from ritornello_cluster.storage.journal_files import JournalFiles, JournalSettings, Recovered
 from ritornello_cluster.storage.records import ENTRY_OVERHEAD_BYTES, TEXT_MAX_BYTES, Entry, Record
 
@@ -123,7 +118,6 @@ class Journal:
         self,
         files: JournalFiles,
         *,
-        join_max_bytes: int = JOIN_MAX_BYTES,
         abort_gentle_create: Callable[[], None] | None = None,
         probe: Callable[[], None] = lambda: None,
     ) -> None:
@@ -136,7 +130,7 @@ class Journal:
         self._abort_gentle_create = abort_gentle_create
         self._probe = probe
         self._probe_at_s: float | None = None  # when the current probe began
-        self._join_max_bytes = min(join_max_bytes, files.payload_max_bytes)
+        self._join_max_bytes = min(JOIN_MAX_BYTES, files.payload_max_bytes)
         self._loop = asyncio.get_running_loop()
         self._queue: SimpleQueue[_Write] = SimpleQueue()
         # Taken from the queue, but did not fit into the last frame.

@@ -267,11 +267,6 @@ class JournalFiles:
         return self._settings.frame_max_bytes - FRAME_BYTES
 
     @property
-    def failure(self) -> StorageError | None:
-        """The error after which the journal refuses all calls."""
-        return self._failure
-
-    @property
     def wants_reclaim(self) -> bool:
         """Whether `reclaim` would do something."""
         with self._lock:

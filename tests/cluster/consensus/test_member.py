@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from ritornello_cluster.consensus.engine import Role, library_clock
+from ritornello_cluster.consensus.engine import Role
 from ritornello_cluster.consensus.guards import ALL_GUARDS
 from ritornello_cluster.consensus.log import NO_OP, Recovered
 from ritornello_cluster.consensus.member import ConsensusSettings, DivergedError
@@ -25,6 +25,7 @@ from ritornello_cluster.consensus.messages import (
 from ritornello_cluster.storage.errors import StorageError
 from ritornello_cluster.storage.records import Entry
 from tests.cluster.consensus.rig import Rig, batch
+from tests.simulation.world import library_clock
 
 
 def recovered(*terms: int, commit: int = 1, base: tuple[int, int] = (1, 0)) -> Recovered:
@@ -285,7 +286,7 @@ def test_an_ack_beyond_the_log_is_ignored() -> None:
     rig.sync()
     rig.deliver("b", Appended(1, 3))
     assert rig.committed == 0
-    assert rig.member.counters.malformed == 1
+    assert rig.member.replication.progress["b"].match_index == 0
 
 
 def test_a_leader_steps_down_after_an_ack_of_a_higher_term() -> None:
@@ -604,7 +605,6 @@ def test_entries_that_the_library_would_unpickle_are_refused(command: bytes) -> 
     with pytest.raises(MalformedMessageError):
         rig.follow(1, (1, 0), (1, command))
     assert rig.entries == []
-    assert rig.member.counters.malformed == 1
 
 
 def test_a_second_leader_of_a_term_is_ignored() -> None:

@@ -49,6 +49,11 @@ async def ask(method: Callable[..., None], *arguments: Any) -> Any:
     return await asyncio.wait_for(answer, 60)
 
 
+def copy_to(thread: CheckpointThread, path: str, then: Callable[[Any], None]) -> None:
+    """Copy the checkpoint to a file that stays."""
+    thread.ask(lambda: thread._file.copy(path), then, is_copy=True)  # noqa: SLF001
+
+
 async def written(thread: CheckpointThread, machine: StateMachine, term: int = 1) -> None:
     capture = machine.capture_changes()
     assert await ask(thread.begin) is None
@@ -127,10 +132,10 @@ async def test_a_rollback_leaves_the_last_checkpoint(thread: CheckpointThread, p
     assert await ask(thread.put, capture.next_piece()) is None
     capture.abandon()
     assert await ask(thread.rollback) is None
-    assert await ask(thread.copy_to, str(path) + ".bak") is None
+    assert await ask(copy_to, thread, str(path) + ".bak") is None
     assert verify(str(path) + ".bak", CLUSTER).applied_index == 2
     await written(thread, log.machine)
-    assert await ask(thread.copy_to, str(path) + ".bak") is None
+    assert await ask(copy_to, thread, str(path) + ".bak") is None
     assert verify(str(path) + ".bak", CLUSTER).digest == log.machine.digest()
 
 
@@ -160,7 +165,7 @@ async def test_misuse_is_answered_with_an_error_and_does_not_end_the_thread(
     for wrong in (
         (thread.put, [Item(99, 0, ())]),
         (thread.commit, 1, 1),
-        (thread.copy_to, "/nowhere/copy"),
+        (copy_to, thread, "/nowhere/copy"),
     ):
         error = await ask(*wrong)
         assert isinstance(error, StorageError)
@@ -171,7 +176,7 @@ async def test_misuse_is_answered_with_an_error_and_does_not_end_the_thread(
 
 async def test_disk_errors_are_answered_and_do_not_end_the_thread(thread: CheckpointThread) -> None:
     await written(thread, steps(1).machine)
-    assert isinstance(await ask(thread.copy_to, "/nowhere/copy"), DiskError)
+    assert isinstance(await ask(copy_to, thread, "/nowhere/copy"), DiskError)
     assert isinstance(await ask(thread.receive_verify, "/nowhere/copy"), DiskError)
     assert isinstance(await ask(thread.install, "/nowhere/copy"), DiskError)
     await written(thread, steps(2).machine)
@@ -311,7 +316,7 @@ async def test_verifying_returns_the_state_and_a_summary(
     log = steps(3)
     await written(thread, log.machine, term=2)
     copy = str(path) + ".bak"
-    assert await ask(thread.copy_to, copy) is None
+    assert await ask(copy_to, thread, copy) is None
     collecting = gc.isenabled()
     machine, summary = await ask(thread.receive_verify, copy)
     assert gc.isenabled() == collecting
@@ -356,7 +361,7 @@ async def test_closing_does_not_wait_for_loading(
 ) -> None:
     monkeypatch.setattr("ritornello_cluster.storage.state_reading.PIECE_ITEMS", 1)
     await written(thread, steps(5).machine)
-    assert await ask(thread.copy_to, str(path) + ".bak") is None
+    assert await ask(copy_to, thread, str(path) + ".bak") is None
     answers: list[object] = []
     thread.receive_verify(str(path) + ".bak", answers.append)
     thread.close(answers.append)
@@ -385,7 +390,7 @@ async def test_the_event_loop_runs_while_a_state_is_loaded(
     thread: CheckpointThread, path: Path
 ) -> None:
     await written(thread, steps(150).machine)
-    assert await ask(thread.copy_to, str(path) + ".bak") is None
+    assert await ask(copy_to, thread, str(path) + ".bak") is None
     turns = 0
 
     async def count() -> None:
