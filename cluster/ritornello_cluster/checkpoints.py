@@ -164,7 +164,7 @@ class Checkpoints:
         self._capture: Capture | None = None
         self._index = 0
         self._term = 0
-        self._is_busy = False  # while the store has an open transaction
+        self.is_writing = False  # while the store has an open transaction
         self._is_packing = False
         self._is_paused = False
         self._last_s = host.time()
@@ -175,21 +175,17 @@ class Checkpoints:
         self._attempt = 0  # rises when a checkpoint is abandoned: its callbacks are then ignored
         self.index = owner.machine.applied_index  # last entry in the checkpoint on disk
         self.written = 0  # checkpoints since the node started
-        self.on_written: Callable[[], None] = _nothing
-        self.sync_history: Callable[[Callable[[], None]], None] = _call
+        self.on_written: Callable[[], None] = lambda: None
+        self.sync_history: Callable[[Callable[[], None]], None] = lambda then: then()
 
     @property
     def pending_bytes(self) -> int:
         """Size of the log entries since the last checkpoint."""
         return self._owner.member.log.size_bytes - self._kept_bytes
 
-    @property
-    def is_writing(self) -> bool:
-        return self._is_busy
-
     def check(self) -> None:
         """Truncate the log as far as possible, and begin a checkpoint if it is due."""
-        if self._is_busy or self._is_paused:
+        if self.is_writing or self._is_paused:
             return
         self._truncate_log()
         if self._is_due and self._host.time() >= self._not_before_s and not self._is_packing:
@@ -209,9 +205,9 @@ class Checkpoints:
         machine = self._owner.machine
         index = machine.applied_index
         term = self._owner.member.log.term_at(index)
-        if self._is_busy or self._is_paused or term is None:
+        if self.is_writing or self._is_paused or term is None:
             return
-        self._is_busy = True
+        self.is_writing = True
         self._index, self._term = index, term
         self._capture = machine.capture_changes()
         attempt = self._attempt
@@ -239,7 +235,7 @@ class Checkpoints:
         self._last_s = self._host.time()
 
     def _abandoned(self, _error: StorageError | None) -> None:
-        self._is_busy = False
+        self.is_writing = False
 
     def _next(self, attempt: int, error: StorageError | None) -> None:
         if attempt != self._attempt or self._capture is None:
@@ -287,7 +283,7 @@ class Checkpoints:
             _log.warning("a checkpoint was written again: the disk has enough space")
         self._capture.commit()
         self._capture = None
-        self._is_busy = False
+        self.is_writing = False
         self._last_s = self._host.time()
         self._spread = self._random.uniform(0.75, 1.25)
         self.index = self._index
@@ -347,7 +343,7 @@ class Checkpoints:
         else:
             self._capture.abandon()
             self._capture = None
-            self._is_busy = False
+            self.is_writing = False
             self._not_before_s = self._host.time() + _FULL_RETRY_S
 
     def _truncate_log(self) -> None:
@@ -382,11 +378,3 @@ class Checkpoints:
             elif waits_for_absent and not 0 < progress.match_index < base_index:
                 # A follower that lacks truncated entries needs a snapshot anyway.
                 yield progress.match_index or base_index
-
-
-def _call(then: Callable[[], None]) -> None:
-    then()
-
-
-def _nothing() -> None:
-    pass

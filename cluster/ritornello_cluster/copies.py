@@ -56,7 +56,7 @@ async def copied(
     node stops, and `StorageError`.
     """
     await _write_checkpoint(replica, timeout_s)
-    copy: Copy = await _answer_of(store.copy, _release)
+    copy: Copy = await _answer_of(store.copy, lambda unwanted: unwanted.release())
     try:
         yield StateCopy(copy, piece_bytes)
     finally:
@@ -101,7 +101,3 @@ async def _answer_of(
     if isinstance(answer, StorageError):
         raise answer
     return answer
-
-
-def _release(copy: Copy) -> None:
-    copy.release()

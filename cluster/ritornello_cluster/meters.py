@@ -40,6 +40,7 @@ LATENCY_BUCKETS_S = (
     10.0,
 )
 REQUEST_BUCKETS_S = (*LATENCY_BUCKETS_S[2:], 30.0, 60.0)  # the last two are for long polls
+FSYNC_BUCKETS_S = (0.000_05, *LATENCY_BUCKETS_S[:-2])
 # For long background work: checkpoints.
 DURATION_BUCKETS_S = (0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0)
 COUNT_BUCKETS = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048, 4096)

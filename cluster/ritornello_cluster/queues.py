@@ -29,14 +29,7 @@ from typing import Any, Final, Protocol
 
 from ritornello_cluster.consensus.guards import ALL_GUARDS, Guards
 from ritornello_cluster.consensus.host import Host, Timer
-from ritornello_cluster.failures import (
-    NoLeader,
-    NoRoom,
-    Overloaded,
-    Stopping,
-    TimedOut,
-    TooLarge,
-)
+from ritornello_cluster.failures import NoLeader, NoRoom, Overloaded, Stopping, TimedOut, TooLarge
 from ritornello_cluster.histogram import Histogram
 from ritornello_cluster.meters import COUNT_BUCKETS, LATENCY_BUCKETS_S, SIZE_BUCKETS_BYTES
 from ritornello_cluster.room import needs_room
@@ -420,28 +413,13 @@ class DoubleQueue:
         """The number of operations in the intake."""
         return len(self._intake)
 
-    @property
-    def depth_bytes(self) -> int:
-        """The size of the operations in the intake."""
-        return self._intake_bytes
-
-    @property
-    def oldest_s(self) -> float:
-        """How long the oldest operation in the intake has waited; 0 if there is none."""
-        return self._host.time() - self._intake[0].since_s if self._intake else 0.0
-
-    @property
-    def unanswered_count(self) -> int:
-        """The number of batches that are in flight, or not applied here yet."""
-        return len(self._confirm)
-
     def meters(self) -> dict[str, Any]:
         """The queue's part of `NodeMeters`."""
         return {
             "intake_operations": self.depth,
-            "intake_bytes": self.depth_bytes,
-            "intake_oldest_s": self.oldest_s,
-            "unanswered_batches": self.unanswered_count,
+            "intake_bytes": self._intake_bytes,
+            "intake_oldest_s": self._host.time() - self._intake[0].since_s if self._intake else 0.0,
+            "unanswered_batches": len(self._confirm),  # in flight, or not applied here yet
             "batches": self.batches,
             "operations": self.operations,
             "answered": self.answered,

@@ -13,7 +13,6 @@ some of them before the Release is applied.
 
 from collections.abc import Callable, Iterator
 
-from ritornello_cluster.consensus.host import Host
 from ritornello_state import LIMITS, Cause, Failure, Result, StateMachine, encode
 from ritornello_state.errors import LimitExceeded
 from ritornello_state.operations import Release, Store
@@ -26,9 +25,15 @@ class Reaper:
     """Stores sessions in pages. The next page follows when the previous page is answered."""
 
     def __init__(
-        self, host: Host, submit: Submit, *, page: int, grace_ms: int, grace_max_ms: int
+        self,
+        time: Callable[[], float],
+        submit: Submit,
+        *,
+        page: int,
+        grace_ms: int,
+        grace_max_ms: int,
     ) -> None:
-        self._host = host
+        self._time = time  # monotonic, in seconds
         self._submit = submit
         self._page = page
         self._grace_ms = grace_ms
@@ -51,7 +56,7 @@ class Reaper:
     def give_grace(self, away_ms: int) -> None:
         """Reap nothing for a while, because heartbeats may have been missed for `away_ms`."""
         grace_ms = max(self._grace_ms, min(away_ms, self._grace_max_ms))
-        until_s = self._host.time() + grace_ms / 1000
+        until_s = self._time() + grace_ms / 1000
         if self._grace_until_s == float("inf"):
             self._grace_until_s = until_s
         else:
@@ -63,7 +68,7 @@ class Reaper:
 
     def check_leases(self, machine: StateMachine) -> None:
         """Store a page of expired sessions, unless a page is in flight or the grace is not over."""
-        if self._outstanding or self._host.time() < self._grace_until_s:
+        if self._outstanding or self._time() < self._grace_until_s:
             return
         for session_id, epoch in machine.stale(self._page):
             self._store(Store(session_id, epoch, cause=Cause.STALE))
@@ -80,7 +85,7 @@ class Reaper:
         consumer, for the metric `released`.
         """
         self._count_held = count_held
-        now_s = self._host.time()
+        now_s = self._time()
         if self._release_s is None:
             self._release_s = now_s + self._grace_ms / 1000
         if self._is_releasing or now_s < self._release_s:

@@ -205,7 +205,7 @@ class Replica:
         )
         self.clock = Clock(node_id, lambda: self.member.others, host, wall_ms, settings.pulse_ms)
         self.reaper = Reaper(
-            host,
+            host.time,
             self._submit_ending,
             page=settings.reaper_page,
             grace_ms=settings.lease_grace_ms if guards.leases_get_grace else 0,

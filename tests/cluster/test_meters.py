@@ -92,9 +92,9 @@ def test_failures_of_the_queue_are_counted_by_code() -> None:
     bench.submit(3)
     assert queue.depth == 2
     bench.run(2.0)
-    assert queue.oldest_s == pytest.approx(2.0)
+    assert queue.meters()["intake_oldest_s"] == pytest.approx(2.0)
     queue.expire(is_lagging=False)
-    assert (queue.depth, queue.oldest_s) == (0, 0.0)
+    assert (queue.depth, queue.meters()["intake_oldest_s"]) == (0, 0.0)
     queue.submit(bytes(queue.limits.batch_bytes), lambda _: None, 1.0)
     bench.submit(4)
     bench.run()

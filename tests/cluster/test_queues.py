@@ -6,13 +6,7 @@ from functools import partial
 import pytest
 
 from ritornello_cluster.failures import Overloaded, Stopping, TimedOut, TooLarge
-from ritornello_cluster.queues import (
-    ENVELOPE_BYTES,
-    Batch,
-    DoubleQueue,
-    QueueSettings,
-    Waiting,
-)
+from ritornello_cluster.queues import ENVELOPE_BYTES, Batch, DoubleQueue, QueueSettings, Waiting
 from ritornello_state import Applied, Failure, Result, StateMachine, encode
 from ritornello_state.codec import decode_header, decode_operations
 from ritornello_state.limits import LIMITS
@@ -566,7 +560,7 @@ class SessionBench(Bench):
     def finish(self) -> None:
         """Apply batches until all are answered."""
         self.run()
-        while self.queue.unanswered_count:
+        while self.queue.meters()["unanswered_batches"]:
             self.apply(self.queue.unanswered()[0])
 
     @property
@@ -602,7 +596,7 @@ def test_operations_behind_a_failure_are_skipped_and_all_others_applied_in_order
     bench.finish()
     assert sorted(bench.told) == sorted(["0", "1", "2", "revision_mismatch", *["skipped"] * 4, "6"])
     assert bench.chunks == [b"0", b"1", b"2", b"6"]
-    assert bench.queue.depth == bench.queue.depth_bytes == 0
+    assert bench.queue.depth == bench.queue.meters()["intake_bytes"] == 0
 
 
 def test_operations_behind_others_share_their_batch() -> None:

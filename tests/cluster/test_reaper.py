@@ -18,7 +18,7 @@ REASON = "its node started again"
 
 def reaper_with(submit: Submit, page: int = PAGE) -> Reaper:
     host = VirtualHost(World(1))
-    return Reaper(host, submit, page=page, grace_ms=0, grace_max_ms=0)
+    return Reaper(host.time, submit, page=page, grace_ms=0, grace_max_ms=0)
 
 
 @dataclass(frozen=True)

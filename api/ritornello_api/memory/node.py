@@ -77,7 +77,7 @@ class MemoryNode:
         self.queue.term = TERM
         self.queue.may_order = True
         self.reaper = Reaper(
-            self.clock, self._submit_ending, page=_REAPER_PAGE, grace_ms=0, grace_max_ms=0
+            self.clock.time, self._submit_ending, page=_REAPER_PAGE, grace_ms=0, grace_max_ms=0
         )
         self._listener = listener
         self._loop = loop
@@ -278,7 +278,7 @@ class MemoryNode:
         """Submit operations, and wait for the last one. Raises `OperationError` if it fails."""
         done: asyncio.Future[Result] = self._loop.create_future()
         for one in operations[:-1]:
-            self._submit_ending(one, _nothing)
+            self._submit_ending(one, lambda _: None)
         self._submit_ending(operations[-1], lambda result: _set_once(done, result))
         result = await done
         if isinstance(result, Failure):
@@ -367,7 +367,3 @@ class MemoryNode:
 def _set_once(future: "asyncio.Future[Result]", result: Result) -> None:
     if not future.done():
         future.set_result(result)
-
-
-def _nothing(_result: Result) -> None:
-    pass

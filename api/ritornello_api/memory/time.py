@@ -5,15 +5,10 @@ real leader counts seconds as floats.
 """
 
 import asyncio
-from collections.abc import Callable
-from typing import Any
 
 
 class MovableClock:
-    """The cluster's time. Follows the event loop's clock, unless it is moved or stopped.
-
-    The reaper uses this object as its `host`, so it also has some methods of an event loop.
-    """
+    """The cluster's time. Follows the event loop's clock, unless it is moved or stopped."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, now_ms: int) -> None:
         self._loop = loop
@@ -55,19 +50,6 @@ class MovableClock:
         if self._since_s is None:
             self._since_s = self._loop.time()
 
-    # Methods for the reaper. Its timers follow the loop's clock, so `advance` does not fire them
-
     def time(self) -> float:
+        """The time in seconds, for the reaper."""
         return self.now_ms / 1000
-
-    def call_soon(self, callback: Callable[..., object], /, *args: Any) -> object:  # noqa: ANN401 - as a loop has it
-        return self._loop.call_soon(callback, *args)
-
-    def call_later(
-        self,
-        delay: float,
-        callback: Callable[..., object],
-        /,
-        *args: Any,  # noqa: ANN401 - as a loop has it
-    ) -> asyncio.TimerHandle:
-        return self._loop.call_later(delay, callback, *args)

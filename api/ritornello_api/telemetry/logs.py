@@ -19,7 +19,6 @@ import time
 from collections.abc import MutableMapping
 from contextvars import ContextVar, Token
 from datetime import UTC, datetime
-from types import TracebackType
 from typing import Any, Self, TextIO
 
 import structlog
@@ -73,12 +72,7 @@ class request:  # noqa: N801 - reads as what it is: `with request(id):`
         self._token = _request_id.set(self.request_id)
         return self
 
-    def __exit__(
-        self,
-        _type: type[BaseException] | None,
-        _error: BaseException | None,
-        _traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         if self._token is not None:
             _request_id.reset(self._token)
 

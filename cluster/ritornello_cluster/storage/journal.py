@@ -48,6 +48,7 @@ from queue import Empty, SimpleQueue
 from typing import NamedTuple
 
 from ritornello_cluster.histogram import Histogram
+from ritornello_cluster.meters import FSYNC_BUCKETS_S
 from ritornello_cluster.storage.errors import ClosedError, DiskError, DiskFullError, StorageError
 from ritornello_cluster.storage.journal_files import JournalFiles, JournalSettings, Recovered
 from ritornello_cluster.storage.records import ENTRY_OVERHEAD_BYTES, TEXT_MAX_BYTES, Entry, Record
@@ -58,24 +59,6 @@ _log = logging.getLogger(__name__)
 
 Then = Callable[[StorageError | None], None]
 
-# Upper bounds of the histogram's buckets. One more bucket has all larger values.
-FSYNC_BUCKETS_S = (
-    0.000_05,
-    0.000_1,
-    0.000_25,
-    0.000_5,
-    0.001,
-    0.002_5,
-    0.005,
-    0.01,
-    0.025,
-    0.05,
-    0.1,
-    0.25,
-    0.5,
-    1.0,
-    2.5,
-)
 
 # Waiting writes share a frame up to about this size. Larger frames would not be more efficient.
 JOIN_MAX_BYTES = 8 << 20
@@ -136,14 +119,14 @@ class Journal:
         # Taken from the queue, but did not fit into the last frame.
         self._postponed: _Write | None = None
         self._failure: StorageError | None = None  # the answer to all later writes
-        self._full_error: DiskFullError | None = None
+        self.full_error: DiskFullError | None = None  # the last error while writes wait for space
         self._is_closing = threading.Event()
         files.wait_for_space = self._wait_for_space
-        self._unanswered = 0
+        self.waiting = 0  # the number of unanswered writes
         self._progress_at_s = 0.0  # time of the last answer, or of the first write after a pause
         self._closed: asyncio.Future[None] | None = None
         self._upkeep_queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        self._upkeep_error: StorageError | None = None
+        self.upkeep_error: StorageError | None = None  # why the last spare segment failed
         self._upkeep_not_before_s = 0.0
         self._threads = [
             threading.Thread(target=self._run, name="journal", daemon=True),
@@ -169,32 +152,17 @@ class Journal:
         return len(self._files._old) + 1  # noqa: SLF001 - reading the length is atomic
 
     @property
-    def waiting(self) -> int:
-        """Number of unanswered writes."""
-        return self._unanswered
-
-    @property
     def stalled_s(self) -> float:
         """How long the disk has not responded while a write or a probe waits, otherwise 0.
 
         A full disk does not count, because a restart would not help.
         """
         since_s = self._probe_at_s
-        if self._unanswered:
-            if self._full_error is not None:
+        if self.waiting:
+            if self.full_error is not None:
                 return 0.0
             since_s = min(since_s or self._progress_at_s, self._progress_at_s)
         return 0.0 if since_s is None else time.monotonic() - since_s
-
-    @property
-    def full_error(self) -> DiskFullError | None:
-        """The last error while writes wait for space on the disk, otherwise None."""
-        return self._full_error
-
-    @property
-    def upkeep_error(self) -> StorageError | None:
-        """Why the last attempt to create a spare segment failed, or None."""
-        return self._upkeep_error
 
     def write(self, records: Sequence[Record], then: Then, *, is_last: bool = False) -> None:
         """Write records. `then` is called on the event loop when the records are durable.
@@ -206,9 +174,9 @@ class Journal:
         if self._closed is not None:
             self._loop.call_soon(then, ClosedError("the journal"))
             return
-        if not self._unanswered:
+        if not self.waiting:
             self._progress_at_s = time.monotonic()
-        self._unanswered += 1
+        self.waiting += 1
         self.counters.writes += 1
         self._queue.put(_Write(records, then, is_last))
 
@@ -246,7 +214,7 @@ class Journal:
         return future
 
     def _call_back(self, writes: Sequence[_Write], error: StorageError | None) -> None:
-        self._unanswered -= len(writes)
+        self.waiting -= len(writes)
         self._progress_at_s = time.monotonic()
         for write in writes:
             try:
@@ -279,8 +247,8 @@ class Journal:
         files, counters = self._files, self.counters
         try:
             files.append(records)
-            if self._full_error is not None:
-                self._full_error = None
+            if self.full_error is not None:
+                self.full_error = None
                 _log.warning("the disk has space again, so the journal continues")
             begin_s = time.perf_counter()
             files.sync()
@@ -324,9 +292,9 @@ class Journal:
 
     def _wait_for_space(self, error: DiskFullError) -> bool:
         """Wait before trying again to create a segment. Returns False when the journal closes."""
-        if self._full_error is None:
+        if self.full_error is None:
             _log.error("the journal waits until the disk has space: %s", error)
-        self._full_error = error
+        self.full_error = error
         return not self._is_closing.wait(FULL_RETRY_S)
 
     def _ask_for_upkeep(self) -> None:
@@ -362,7 +330,7 @@ class Journal:
     def _next_upkeep(self) -> Callable[[], None] | None:
         """Wait for work. While the disk is full, try again even if no write asks for it."""
         while True:
-            is_full = isinstance(self._upkeep_error, DiskFullError)
+            is_full = isinstance(self.upkeep_error, DiskFullError)
             writes = self.counters.writes
             try:
                 return self._upkeep_queue.get(timeout=UPKEEP_RETRY_S if is_full else PROBE_S)
@@ -376,7 +344,7 @@ class Journal:
 
     def _note_upkeep(self, error: StorageError | None) -> None:
         """Record whether a spare segment could be created. Log only changes."""
-        before, self._upkeep_error = self._upkeep_error, error
+        before, self.upkeep_error = self.upkeep_error, error
         if error is None:
             if before is not None:
                 _log.warning("the journal has spare segments again")

@@ -185,7 +185,7 @@ class JournalFiles:
         # Protects the next four attributes, which both `append` and `reclaim` change. The event
         # loop takes it too, so never use the disk while you hold the lock.
         self._lock = threading.Lock()
-        self._spare_bytes = settings.small_bytes
+        self.spare_bytes = settings.small_bytes  # size of the next spare segment
         self._old: deque[_Old] = deque(replay.old)  # contiguous, oldest first
         self._spares: deque[_Spare] = deque()
         self._next_spare = 1
@@ -255,11 +255,6 @@ class JournalFiles:
             spare_bytes = sum(spare.size_bytes for spare in self._spares)
             old_bytes = sum(old.size_bytes for old in self._old)
             return self._current.header.size_bytes + old_bytes + spare_bytes
-
-    @property
-    def spare_bytes(self) -> int:
-        """Size of the next spare segment."""
-        return self._spare_bytes
 
     @property
     def payload_max_bytes(self) -> int:
@@ -369,7 +364,7 @@ class JournalFiles:
         needed_bytes = pages(SECTOR_BYTES + _state_room(state) + room_bytes)
         with self._lock:
             if self._old:  # the log grows faster than checkpoints truncate it
-                self._spare_bytes = min(2 * self._spare_bytes, self._settings.segment_bytes)
+                self.spare_bytes = min(2 * self.spare_bytes, self._settings.segment_bytes)
         name, size_bytes, file = self._next_file(f"{_PREPARING}{number}", needed_bytes)
         header = Header(number, self._next_frame, size_bytes, self._make_tag(), version)
         fresh = _start_segment(self._directory, name, file, header, state)
@@ -387,7 +382,7 @@ class JournalFiles:
 
         If the disk is full, a small file may still fit, or a spare segment may become free.
         """
-        size_bytes = max(self._spare_bytes, needed_bytes)
+        size_bytes = max(self.spare_bytes, needed_bytes)
         while True:
             spare = self._take_spare(needed_bytes)
             if spare is not None:
@@ -420,7 +415,7 @@ class JournalFiles:
 
     def _recycle(self, old: _Old) -> None:
         is_wanted = (
-            old.size_bytes == self._spare_bytes and len(self._spares) < self._settings.kept_max
+            old.size_bytes == self.spare_bytes and len(self._spares) < self._settings.kept_max
         )
         if not is_wanted:
             self._directory.remove(old.name)
@@ -438,7 +433,7 @@ class JournalFiles:
         name = self._new_spare_name()
         prepared = f"{_PREPARING}{name}"
         try:
-            size_bytes = self._spare_bytes
+            size_bytes = self.spare_bytes
             self._directory.create(prepared, size_bytes, gently=True).close()
         except (DiskFullError, ClosedError) as error:
             return error
@@ -463,7 +458,7 @@ class JournalFiles:
             file = self._directory.open(name)
             size_bytes = file.size_bytes
             file.close()
-            is_wanted = size_bytes == self._spare_bytes
+            is_wanted = size_bytes == self.spare_bytes
             if is_wanted and len(self._spares) < self._settings.kept_max:
                 self._spares.append(_Spare(name, size_bytes))
             else:

@@ -64,6 +64,13 @@ class Outline:
         """Return the record that a new segment starts with."""
         if self.last_term is None:
             raise NonsenseError("the term of the last entry is unknown")
+        return self._state(self.last_term)
+
+    def matches(self, state: State) -> bool:
+        """Whether the next segment can start with `state`."""
+        return state == self._state(state.last_term if self.last_term is None else self.last_term)
+
+    def _state(self, last_term: int) -> State:
         return State(
             self.identity,
             self.incarnation,
@@ -73,21 +80,7 @@ class Outline:
             self.base_index,
             self.base_term,
             self.last_index,
-            self.last_term,
-        )
-
-    def matches(self, state: State) -> bool:
-        """Whether the next segment can start with `state`."""
-        return state == State(
-            self.identity,
-            self.incarnation,
-            self.term,
-            self.voted_for,
-            self.commit_index,
-            self.base_index,
-            self.base_term,
-            self.last_index,
-            state.last_term if self.last_term is None else self.last_term,
+            last_term,
         )
 
     def term_at(self, index: int) -> int | None:

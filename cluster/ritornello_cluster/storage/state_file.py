@@ -138,7 +138,7 @@ class StateFile:
         self._cache_bytes = cache_bytes
         self._file_path = path  # current name of the file
         self._connection: sqlite3.Connection | None = None
-        self._is_writing = False
+        self.is_writing = False  # whether a transaction is open
         self._has_failed = False
         self._has_meta = False  # META was put in this transaction
         self._has_times = False  # whether the table of messages has a column for their time
@@ -194,15 +194,10 @@ class StateFile:
         share = 0.5 ** ((time.monotonic() - self._needs_at_s) / _NEEDS_HALF_LIFE_S)
         return CheckpointNeeds(*(int(one * share) for one in self._needs))
 
-    @property
-    def is_writing(self) -> bool:
-        """Whether a transaction is open."""
-        return self._is_writing
-
     def close(self) -> None:
         """Roll back an open transaction, and close the file. Closing twice does nothing."""
         connection, self._connection = self._connection, None
-        self._is_writing = False
+        self.is_writing = False
         self._sessions = {}
         if connection is None:
             return
@@ -220,7 +215,7 @@ class StateFile:
 
         `between` is called after each piece, and can raise an exception to stop loading.
         """
-        if self._is_writing or not self.is_committed:
+        if self.is_writing or not self.is_committed:
             raise RuntimeError("cannot load while a checkpoint is being written")
 
         def on_piece(percent: int) -> None:
@@ -234,11 +229,11 @@ class StateFile:
 
     def begin(self) -> None:
         """Begin a checkpoint. Raises `StorageError`."""
-        if self._is_writing:
+        if self.is_writing:
             raise RuntimeError("the previous checkpoint was neither committed nor rolled back")
         with self._guard("write") as connection:
             connection.execute("BEGIN IMMEDIATE")
-            self._is_writing = True
+            self.is_writing = True
             self._has_meta = False
             self._check = None
             self._sessions = {}
@@ -287,7 +282,7 @@ class StateFile:
             connection.execute("PRAGMA shrink_memory")
         if not self.is_committed:
             self._rename()
-        self._is_writing = False
+        self.is_writing = False
         self.applied_index, self.applied_term, self.digest = applied_index, applied_term, digest
 
     def rollback(self) -> None:
@@ -296,9 +291,9 @@ class StateFile:
         Does nothing without a transaction. If it raises `StorageError`, the file is closed, and the
         next call tries to open it again.
         """
-        if not self._is_writing and not self._has_failed:
+        if not self.is_writing and not self._has_failed:
             return
-        self._is_writing = False
+        self.is_writing = False
         self._sessions = {}
         if not self._has_failed:
             with self._guard("roll back") as connection:
@@ -330,7 +325,7 @@ class StateFile:
 
         Raises `StorageError`, or RuntimeError while a checkpoint is being written.
         """
-        if self._is_writing or not self.is_committed:
+        if self.is_writing or not self.is_committed:
             raise RuntimeError("cannot copy while a checkpoint is being written")
         part = path + _PART
         remove_all(part)
@@ -418,7 +413,7 @@ class StateFile:
 
     def _require_writing(self) -> None:
         self._opened()
-        if not self._is_writing:
+        if not self.is_writing:
             raise RuntimeError("`begin` was not called")
 
     @contextlib.contextmanager
