@@ -10,7 +10,6 @@ Each callback is called once, with the current state, perhaps before the method 
 import asyncio
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
 from heapq import nsmallest
 from itertools import islice
 from operator import attrgetter, itemgetter
@@ -30,10 +29,8 @@ from ritornello_api.words.answers import (
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.requests import Part
 from ritornello_api.words.views import answer_of, cause_name, linked_view, message_view, view_of
-from ritornello_cluster import Address, MemberStatus, Node, NodeSettings, Status
-from ritornello_cluster.copies import StateCopy
+from ritornello_cluster import Node, NodeSettings
 from ritornello_cluster.history.keeper import Keeper
-from ritornello_cluster.meters import NodeMeters, Survey
 from ritornello_cluster.network.tls import TlsSource
 from ritornello_cluster.queues import Callback
 from ritornello_state import (
@@ -126,9 +123,22 @@ class Gateway:
     is_started = False  # before the start, only `loaded_percent` and `applied_index` work
 
     def __init__(self, settings: NodeSettings) -> None:
-        self._node = node = Node(settings, self)
-        # Not a method, because that would be slower, and every operation uses it.
+        self._attach(Node(settings, self))
+
+    def _attach(self, node: Node) -> None:
+        self._node = node
+        # The methods of the node that the front end calls as they are.
         self.submit = node.submit_encoded
+        self.stop = node.stop
+        self.failure = node.failure
+        self.status = node.status
+        self.meters = node.meters
+        self.survey = node.survey
+        self.copy_state = node.copy_state
+        self.transfer = node.transfer
+        self.members = node.members
+        self.add_member = node.add_member
+        self.remove_member = node.remove_member
         self.watchers: list[Watcher] = []
         self.work_watchers: list[Watcher] = []  # not called for batches with only `_WRITES`
         self.relay_watchers: list[Callable[[bytes], object]] = []  # must not raise
@@ -144,14 +154,6 @@ class Gateway:
 
     def _listen(self) -> None:
         self._node.replica.on_relayed = self.on_relayed
-
-    async def stop(self) -> None:
-        """Stop the node."""
-        await self._node.stop()
-
-    async def failure(self) -> Exception:
-        """Wait until the node fails, and return the error."""
-        return await self._node.failure()
 
     # Operations
 
@@ -218,10 +220,6 @@ class Gateway:
             callback(result if isinstance(result, Failure) else self._view(target, part))
 
         self.read(answered, timeout_ms=timeout_ms)
-
-    def copy_state(self, timeout_ms: int) -> AbstractAsyncContextManager[StateCopy]:
-        """A context with a copy of `state.db`: see `Node.copy_state`."""
-        return self._node.copy_state(timeout_ms=timeout_ms)
 
     @property
     def history(self) -> Keeper:
@@ -632,18 +630,6 @@ class Gateway:
         """The default timeout of operations."""
         return self._node.settings.timeout_ms
 
-    def status(self) -> Status:
-        """The status of the node in its cluster."""
-        return self._node.status()
-
-    def meters(self) -> NodeMeters:
-        """The node's counters and gauges."""
-        return self._node.meters()
-
-    async def survey(self, *, busiest: int) -> Survey:
-        """Count sessions, in all themes together and in the busiest ones."""
-        return await self._node.survey(busiest=busiest)
-
     @property
     def loaded_percent(self) -> int | None:
         """How much of the state is loaded; None until the node has locked its data directory."""
@@ -653,22 +639,6 @@ class Gateway:
     def leader(self) -> str | None:
         """The leader, as far as the node knows."""
         return self._node.leader
-
-    async def transfer(self, to: str) -> bool:
-        """Transfer leadership to a member; if `to` is empty, to the most suitable one."""
-        return await self._node.transfer(to)
-
-    def members(self) -> list[MemberStatus]:
-        """The members of the cluster, as far as the node knows."""
-        return self._node.members()
-
-    async def add_member(self, node_id: str, address: Address, *, timeout_ms: int) -> None:
-        """Add a member, or change its address: see `Node.add_member`."""
-        await self._node.add_member(node_id, address, timeout_ms=timeout_ms)
-
-    async def remove_member(self, node_id: str, *, is_forced: bool, timeout_ms: int) -> None:
-        """Remove a member: see `Node.remove_member`."""
-        await self._node.remove_member(node_id, is_forced=is_forced, timeout_ms=timeout_ms)
 
     def tell_members(self, notes: bytes) -> None:
         """Add notes to this node's condition, which the other members get every few seconds."""

@@ -30,7 +30,7 @@ async def download(call: Call) -> web.StreamResponse:
     call.options()
     call.principal.require_all_themes()
     try:
-        async with call.front.gateway.copy_state(CHECKPOINT_TIMEOUT_MS) as copy:
+        async with call.front.gateway.copy_state(timeout_ms=CHECKPOINT_TIMEOUT_MS) as copy:
             return await _send(call, copy)
     except OperationError as error:
         raise Refusal(of_failure(error.failure)) from error

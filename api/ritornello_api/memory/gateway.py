@@ -1,10 +1,11 @@
 """The gateway to a node in memory. The front end uses it like the gateway of a real node."""
 
 from collections.abc import Callable
-from typing import Any
+from typing import cast
 
 from ritornello_api.gateway import Gateway
 from ritornello_api.memory.node import TIMEOUT_MS, MemoryNode
+from ritornello_cluster import Node
 from ritornello_cluster.queues import Callback
 
 
@@ -23,12 +24,8 @@ class MemoryGateway(Gateway):
     peer_tls = None
 
     def __init__(self) -> None:
-        self.watchers = []
-        self.work_watchers = []
-        self.relay_watchers = []
         self.memory = MemoryNode(self)
-        self._node: Any = self.memory  # has all methods of `Node` that `Gateway` calls
-        self.submit = self.memory.submit_encoded
+        self._attach(cast("Node", self.memory))  # has all methods that `Gateway` calls
 
     def read(self, callback: Callback, *, timeout_ms: int | None = None) -> None:
         timeout_s = (TIMEOUT_MS if timeout_ms is None else timeout_ms) / 1000
