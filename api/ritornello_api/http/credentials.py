@@ -97,5 +97,4 @@ def token_of(request: HttpRequest, front: FrontEnd, runs: Sequence[str] = ()) ->
 
 def principal_of(request: HttpRequest, front: FrontEnd, runs: Sequence[str] = ()) -> Principal:
     """Authenticate the caller. Raises `Refusal`."""
-    token = token_of(request, front, runs)
-    return front.tokens.authenticate(None) if token is None else front.tokens.identify(token)
+    return front.tokens.identify(token_of(request, front, runs))

@@ -63,11 +63,8 @@ def hash_token(token: str) -> str:
 class Authenticator(Protocol):
     """Identifies clients."""
 
-    def authenticate(self, header: str | None) -> Principal:
-        """Identify a client by the header `Authorization`. Raises `Unauthenticated`."""
-
-    def identify(self, token: str) -> Principal:
-        """Identify a client by its token. Raises `Unauthenticated`."""
+    def identify(self, token: str | None) -> Principal:
+        """Identify a client by its token, if it has sent one. Raises `Unauthenticated`."""
 
     def renew(self, principal: Principal) -> Principal:
         """Look up a client's current rights. Long-lived connections call this method regularly.
@@ -96,15 +93,9 @@ class Tokens:
         self.files = Watched("tokens", (path,), load, private=path)
         self._clock = clock
 
-    def authenticate(self, header: str | None) -> Principal:
-        if header is None:
+    def identify(self, token: str | None) -> Principal:
+        if token is None:
             raise Unauthenticated(_WANTED, has_token=False)
-        scheme, _, token = header.partition(" ")
-        if scheme.lower() != "bearer":
-            raise Unauthenticated(_WANTED, has_token=False)
-        return self.identify(token.strip(" "))
-
-    def identify(self, token: str) -> Principal:
         if not _TOKEN.fullmatch(token):
             raise Unauthenticated(_UNKNOWN)
         return self._current(hashlib.sha256(token.encode()).digest())
@@ -138,10 +129,7 @@ class Tokens:
 class NoTokens:
     """Without a file of tokens, every client may do everything."""
 
-    def authenticate(self, _header: str | None) -> Principal:
-        return ANYBODY
-
-    def identify(self, _token: str) -> Principal:
+    def identify(self, _token: str | None) -> Principal:
         return ANYBODY
 
     def renew(self, _principal: Principal) -> Principal:

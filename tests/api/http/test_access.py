@@ -45,6 +45,17 @@ async def cookie_of(running: Running, token: str, headers: Mapping[str, str] = {
     return cookie
 
 
+async def test_only_the_scheme_bearer_has_a_token(guarded: Running) -> None:
+    for header in (f"Bearer {READER}", f"bearer   {READER} ", f"BEARER {READER}"):
+        async with client(guarded, headers={"Authorization": header}) as caller:
+            assert (await caller.get("/v1/me")).json["name"] == "reader"
+    for header in ("", "Basic dTpw", f"Basic {READER}", READER, f"Bearer\t{READER}"):
+        async with client(guarded, headers={"Authorization": header}) as caller:
+            answer = await caller.get("/v1/themes")
+        assert answer.status == 401
+        assert answer.headers["WWW-Authenticate"] == 'Bearer realm="ritornello"'
+
+
 # Tickets
 
 

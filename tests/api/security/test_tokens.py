@@ -24,9 +24,9 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "tokens.toml"
 
 
-def refused(tokens: Authenticator, header: str | None) -> Unauthenticated:
+def refused(tokens: Authenticator, token: str | None) -> Unauthenticated:
     with pytest.raises(Unauthenticated) as caught:
-        tokens.authenticate(header)
+        tokens.identify(token)
     problem = caught.value.problem
     assert (problem.status, problem.code, problem.retryable) == (401, "unauthenticated", False)
     return caught.value
@@ -55,11 +55,9 @@ def test_a_token_identifies_its_client(path: Path) -> None:
     first, second = new_token(), new_token()
     swap(path, entry(first, "one", '["read", "admin"]') + entry(second, "two", '["read"]'))
     tokens = Tokens(path)
-    one = tokens.authenticate(f"Bearer {first}")
+    one = tokens.identify(first)
     assert (one.name, one.scope, one.may_all_themes) == ("one", Scope.ADMIN, True)
-    assert tokens.authenticate(f"bearer   {first} ") == one
-    assert tokens.identify(first) == one
-    assert tokens.authenticate(f"BEARER {second}").name == "two"
+    assert tokens.identify(second).name == "two"
 
 
 def test_a_token_may_be_limited_to_themes(path: Path) -> None:
@@ -77,10 +75,9 @@ def test_an_unknown_client_is_told_what_to_send(path: Path) -> None:
     token = new_token()
     swap(path, entry(token))
     tokens = Tokens(path)
-    for header in (None, "", "Basic dTpw", f"Basic {token}", token, f"Bearer\t{token}"):
-        error = refused(tokens, header)
-        assert "Authorization: Bearer" in error.problem.detail
-        assert error.headers["WWW-Authenticate"] == 'Bearer realm="ritornello"'
+    error = refused(tokens, None)
+    assert "Authorization: Bearer" in error.problem.detail
+    assert error.headers["WWW-Authenticate"] == 'Bearer realm="ritornello"'
     for wrong in (
         new_token(),
         "",
@@ -91,7 +88,7 @@ def test_an_unknown_client_is_told_what_to_send(path: Path) -> None:
         "\udc80",
         "x" * 9999,
     ):
-        error = refused(tokens, f"Bearer {wrong}")
+        error = refused(tokens, wrong)
         assert error.problem.detail == "the token is unknown"
         assert (
             error.headers["WWW-Authenticate"] == 'Bearer realm="ritornello", error="invalid_token"'
@@ -102,7 +99,7 @@ def test_a_password_is_no_token_even_if_its_hash_is_in_the_file(path: Path) -> N
     token = new_token()
     digits = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b"  # of "secret"
     swap(path, entry(token).replace(hash_token(token), f"sha256:{digits}"))
-    refused(Tokens(path), "Bearer secret")
+    refused(Tokens(path), "secret")
 
 
 def test_a_token_expires_at_the_time_in_its_file(path: Path) -> None:
@@ -114,7 +111,7 @@ def test_a_token_expires_at_the_time_in_its_file(path: Path) -> None:
     principal = tokens.identify(token)
     assert principal.expires_s == end_s
     now_s[0] = end_s
-    assert refused(tokens, f"Bearer {token}").problem.detail == "the token has expired"
+    assert refused(tokens, token).problem.detail == "the token has expired"
     with pytest.raises(Unauthenticated, match="expired"):
         tokens.renew(principal)
 
@@ -127,7 +124,7 @@ def test_a_changed_file_is_used_after_a_check(path: Path) -> None:
     assert not tokens.files.check()
     swap(path, entry(kept, "kept", '["read"]') + entry(new, "new"))
     assert tokens.files.check()
-    refused(tokens, f"Bearer {old}")
+    refused(tokens, old)
     assert tokens.identify(new).name == "new"
     # Open connections call `renew` for clients that authenticated before the file changed.
     assert stays.may(Scope.ADMIN)
@@ -162,7 +159,7 @@ def test_a_broken_file_leaves_the_old_tokens(
 
 def test_without_tokens_every_client_may_do_everything() -> None:
     authenticator: Authenticator = NoTokens()
-    assert authenticator.authenticate(None) is ANYBODY
+    assert authenticator.identify(None) is ANYBODY
     assert authenticator.identify("x") is ANYBODY
     assert authenticator.renew(Principal("x", Scope.READ)) is ANYBODY
 
@@ -173,7 +170,7 @@ def test_logs_and_errors_contain_no_tokens(path: Path, caplog: pytest.LogCapture
     swap(path, entry(token))
     tokens = Tokens(path)
     principal = tokens.identify(token)
-    error = refused(tokens, f"Bearer {other}")
+    error = refused(tokens, other)
     swap(path, entry(token).replace(hash_token(token), token))
     tokens.files.check()
     swap(path, entry(other))
@@ -198,5 +195,5 @@ def test_many_tokens_do_not_slow_authentication(
         return one == other
 
     monkeypatch.setattr("hmac.compare_digest", compare)
-    assert tokens.authenticate(f"Bearer {several[50]}").name == "n50"
+    assert tokens.identify(several[50]).name == "n50"
     assert len(compared) == 1
