@@ -24,6 +24,7 @@ from ritornello_api.dev.local_cluster import (
     check_count,
 )
 from ritornello_api.process.statuses import ExitStatus
+from ritornello_api.telemetry.logs import has_colours
 
 Say = Callable[[str], None]
 
@@ -184,7 +185,7 @@ class Printer:
     """Writes the output of all nodes to one terminal, line by line."""
 
     def __init__(self) -> None:
-        self._colours = _wants_colours()
+        self._colours = has_colours(sys.stdout)
         self._dev = f"{_BOLD}dev{_RESET}   " if self._colours else "dev   "
         self.output_closed = asyncio.Event()  # set when standard output was closed
 
@@ -215,9 +216,3 @@ class Printer:
             sys.stdout.flush()
         except BrokenPipeError:
             self.output_closed.set()
-
-
-def _wants_colours() -> bool:
-    if os.environ.get("NO_COLOR"):
-        return False
-    return sys.stdout.isatty() or bool(os.environ.get("FORCE_COLOR"))

@@ -1,14 +1,14 @@
 """The caller's identity, and tickets, with which web pages sign in without keeping a token."""
 
 import contextlib
-from typing import Literal
+from typing import Literal, cast
 
 from aiohttp import web
 from msgspec import UNSET, Struct, UnsetType
 
 from ritornello_api.http.calls import Call
 from ritornello_api.http.credentials import cookie_name, cookies_of, principal_of, token_of
-from ritornello_api.security import Scope, Unauthenticated, Use
+from ritornello_api.security import Unauthenticated, Use
 from ritornello_api.words.identifiers import session_number, session_text
 from ritornello_api.words.problems import bad_request
 from ritornello_state.limits import HOUR_MS, MINUTE_MS, SECOND_MS
@@ -120,17 +120,11 @@ async def me(call: Call) -> web.Response:
             wants_token=wants_token, name=None, scope=None, themes=[], expires_ms=None
         )
         return call.answer(nobody)
-    names: dict[Scope, ScopeName] = {
-        Scope.READ: "read",
-        Scope.CALL: "call",
-        Scope.OPERATE: "operate",
-        Scope.ADMIN: "admin",
-    }
     expires_s = principal.expires_s
     answer = MeAnswer(
         wants_token=wants_token,
         name=principal.name,
-        scope=names[principal.scope],
+        scope=cast("ScopeName", principal.scope.name.lower()),
         themes=None if principal.themes is None else principal.themes.ranges,
         expires_ms=None if expires_s == float("inf") else int(expires_s * SECOND_MS),
     )

@@ -22,7 +22,7 @@ from ritornello_api.http.calls import REQUEST_ID, TIMEOUT, Call, timeout_of
 from ritornello_api.http.credentials import READING, principal_of, runs_in, take_ticket
 from ritornello_api.http.listening import HttpListener
 from ritornello_api.http.origins import Origins
-from ritornello_api.http.paths import Paths, UnreadablePathError
+from ritornello_api.http.paths import Paths
 from ritornello_api.http.protocol import Protocol as Connection
 from ritornello_api.http.protocol import Server
 from ritornello_api.http.receiving import ROOM_BYTES
@@ -43,14 +43,7 @@ from ritornello_api.settings.build import HttpSettings
 from ritornello_api.telemetry import logs
 from ritornello_api.telemetry.meters import HttpMeter
 from ritornello_api.telemetry.tracing import Tracing
-from ritornello_api.words.problems import (
-    INTERNAL,
-    PROBLEM_TYPE,
-    Problem,
-    Refusal,
-    bad_request,
-    refusal,
-)
+from ritornello_api.words.problems import INTERNAL, PROBLEM_TYPE, Problem, Refusal, refusal
 from ritornello_state import Outcome
 
 _log = logging.getLogger(__name__)
@@ -187,10 +180,7 @@ class Http:
         path, _, query = target.partition("?")
         if "ticket=" in query and request.method in READING:
             query = take_ticket(request, query)
-        try:
-            found = self._paths.find(path)
-        except UnreadablePathError as error:
-            raise bad_request(str(error)) from error
+        found = self._paths.find(path)
         if found is None:
             raise refusal(404, "not_found", "unknown path; see /openapi.json")
         return *found, query

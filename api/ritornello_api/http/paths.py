@@ -12,13 +12,11 @@ literal segment of a template: `/v1/themes/7/keys/a/b/append` has the key `a/b`.
 from typing import Generic, TypeVar
 from urllib.parse import unquote_to_bytes
 
+from ritornello_api.words.problems import bad_request
+
 T = TypeVar("T")
 
 _KEY = "key"
-
-
-class UnreadablePathError(ValueError):
-    """A segment of a path is not valid UTF-8."""
 
 
 class _Place(Generic[T]):
@@ -63,7 +61,7 @@ class Paths(Generic[T]):
     def find(self, path: str) -> tuple[T, dict[str, str]] | None:
         """Find the template that matches a path, and return its value and the path's parameters.
 
-        Raises `UnreadablePathError`.
+        Raises `Refusal`.
         """
         place = self._root
         parameters: dict[str, str] = {}
@@ -91,4 +89,4 @@ def _decoded(segment: str) -> str:
     try:
         return unquote_to_bytes(segment).decode()
     except UnicodeError as error:
-        raise UnreadablePathError("the path is not valid UTF-8") from error
+        raise bad_request("the path is not valid UTF-8") from error

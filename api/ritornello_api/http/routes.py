@@ -8,6 +8,8 @@ describe the route in the document. The server itself uses method, path, handler
 
 from typing import Any
 
+from msgspec import Struct
+
 from ritornello_api.gateway import ThemeOrder
 from ritornello_api.http import (
     access,
@@ -64,7 +66,7 @@ _PAGING = (
     Option("limit", ask.PageSize, "The maximum length of the page."),
     Option("cursor", str, "The `cursor` of the previous page."),
 )
-_FILTERS = (
+_LISTING = (
     Option("key", str, "Only sessions with this key."),
     Option("phase", PhaseName, "Only sessions in this phase."),
     Option("key_prefix", str, "Only sessions whose key begins with this text."),
@@ -83,11 +85,13 @@ _FILTERS = (
     Option(
         "older_than", ask.Duration, "Only sessions that have not changed for this time: `5m`, `3d`."
     ),
-)
-_NEWEST = Option(
-    "sort",
-    listing.SessionOrder,
-    "`newest`: sessions that were created last first, in all themes together.",
+    Option(
+        "sort",
+        listing.SessionOrder,
+        "`newest`: sessions that were created last first, in all themes together.",
+    ),
+    *_PAGING,
+    _CONSISTENCY,
 )
 
 _REVISED = ("ETag",)
@@ -204,6 +208,20 @@ def _of_a_session(path: str) -> list[Route]:
     ]
 
 
+def _theme_change(
+    method: str, path: str, handler: Handler, scope: Scope, fields: type[Struct] | None = None
+) -> Route:
+    return Route(
+        f"{method} /v1/themes/{{theme}}/{path}",
+        handler,
+        scope,
+        "themes",
+        fields=fields,
+        replies=(Reply(200, themes.ThemeAnswer, "The theme, after the change."),),
+        problems=(404, *_CLUSTER, 507),
+    )
+
+
 def _health(path: str, handler: Handler) -> Route:
     return Route(
         f"GET {path}",
@@ -236,12 +254,7 @@ ROUTES: tuple[Route, ...] = (
         listing.show_all,
         Scope.READ,
         "sessions",
-        options=(
-            *_FILTERS,
-            _NEWEST,
-            *_PAGING,
-            _CONSISTENCY,
-        ),
+        options=_LISTING,
         replies=(Reply(200, listing.SessionListAnswer, "A page.", (APPLIED_INDEX,)),),
         problems=(404, 429, 503, 504),
     ),
@@ -250,12 +263,7 @@ ROUTES: tuple[Route, ...] = (
         listing.find,
         Scope.READ,
         "sessions",
-        options=(
-            *_FILTERS,
-            _NEWEST,
-            *_PAGING,
-            _CONSISTENCY,
-        ),
+        options=_LISTING,
         replies=(Reply(200, listing.SessionListAnswer, "A page.", (APPLIED_INDEX,)),),
         problems=(429, 503, 504),
     ),
@@ -382,43 +390,11 @@ ROUTES: tuple[Route, ...] = (
         replies=(Reply(200, themes.ThemeAnswer, "The theme."),),
         problems=(404, 429, 503, 504),
     ),
-    Route(
-        "PATCH /v1/themes/{theme}/policy",
-        themes.set_policy,
-        Scope.ADMIN,
-        "themes",
-        fields=themes.PolicyFields,
-        replies=(Reply(200, themes.ThemeAnswer, "The theme, after the change."),),
-        problems=(404, *_CLUSTER, 507),
-    ),
-    Route(
-        "DELETE /v1/themes/{theme}/policy/{setting}",
-        themes.reset_policy,
-        Scope.ADMIN,
-        "themes",
-        replies=(Reply(200, themes.ThemeAnswer, "The theme, after the change."),),
-        problems=(404, *_CLUSTER, 507),
-    ),
-    Route(
-        "PUT /v1/themes/{theme}/defaults",
-        themes.set_defaults,
-        Scope.OPERATE,
-        "themes",
-        fields=themes.PolicyFields,
-        replies=(Reply(200, themes.ThemeAnswer, "The theme, after the change."),),
-        problems=(404, *_CLUSTER, 507),
-    ),
-    *(
-        Route(
-            f"POST /v1/themes/{{theme}}/{handler.__name__}",
-            handler,
-            Scope.ADMIN,
-            "themes",
-            replies=(Reply(200, themes.ThemeAnswer, "The theme, after the change."),),
-            problems=(404, *_CLUSTER, 507),
-        )
-        for handler in (themes.pause, themes.resume)
-    ),
+    _theme_change("PATCH", "policy", themes.set_policy, Scope.ADMIN, themes.PolicyFields),
+    _theme_change("DELETE", "policy/{setting}", themes.reset_policy, Scope.ADMIN),
+    _theme_change("PUT", "defaults", themes.set_defaults, Scope.OPERATE, themes.PolicyFields),
+    _theme_change("POST", "pause", themes.pause, Scope.ADMIN),
+    _theme_change("POST", "resume", themes.resume, Scope.ADMIN),
     *function_routes(_CONSISTENCY, _PAGING),
     Route(
         "GET /v1/cluster",

@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ritornello_api.http.paths import Paths, UnreadablePathError
+from ritornello_api.http.paths import Paths
 from ritornello_api.http.routes import ROUTES
+from ritornello_api.words.problems import Refusal
 
 
 def routes() -> Paths[str]:
@@ -38,7 +39,7 @@ def test_a_path_with_any_parameters_is_found(template: str, data: st.DataObject)
 def test_any_path_has_one_route_or_none(path: str) -> None:
     try:
         found = PATHS.find(f"/{path}")
-    except UnreadablePathError:
+    except Refusal:
         return
     assert found is None or found[0].count("/") == path.count("/") + 1
 
@@ -59,5 +60,5 @@ def test_an_ambiguous_template_is_refused(template: str) -> None:
 
 
 def test_invalid_utf_8_is_refused() -> None:
-    with pytest.raises(UnreadablePathError):
+    with pytest.raises(Refusal):
         PATHS.find("/v1/themes/7/keys/%ff")
