@@ -22,7 +22,6 @@ from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.settings import (
     GROUPS,
     TABLE,
-    Found,
     ServerSettings,
     SettingsCommand,
     read_flags,
@@ -30,6 +29,7 @@ from ritornello_api.settings import (
     settings_options,
 )
 from ritornello_api.settings.kinds import to_text
+from ritornello_api.settings.sources import Found
 from ritornello_api.telemetry import logs
 from ritornello_cluster import Address
 from tests.api.settings.test_kinds import values_of

@@ -17,15 +17,9 @@ second server, so a node that starts without its network can still authenticate 
 identity provider, put a proxy in front.
 """
 
-from ritornello_api.security.errors import (
-    CertificateError,
-    FileError,
-    Forbidden,
-    TokensError,
-    Unauthenticated,
-)
+from ritornello_api.security.errors import Forbidden, Unauthenticated
 from ritornello_api.security.files import FileWatch, Watched
-from ritornello_api.security.principals import ANYBODY, Principal, Scope, Themes
+from ritornello_api.security.principals import ANYBODY, Principal, Scope
 from ritornello_api.security.rates import Rates, address_key
 from ritornello_api.security.tickets import Use
 from ritornello_api.security.tls import ServerTls
@@ -34,8 +28,6 @@ from ritornello_api.security.tokens import Authenticator, NoTokens, Tokens, hash
 __all__ = [
     "ANYBODY",
     "Authenticator",
-    "CertificateError",
-    "FileError",
     "FileWatch",
     "Forbidden",
     "NoTokens",
@@ -43,9 +35,7 @@ __all__ = [
     "Rates",
     "Scope",
     "ServerTls",
-    "Themes",
     "Tokens",
-    "TokensError",
     "Unauthenticated",
     "Use",
     "Watched",

@@ -9,27 +9,21 @@ page, schema  the table as documentation, and as a JSON schema
 errors        what is wrong, and what to write instead
 """
 
-from ritornello_api.settings.build import HttpSettings, OperationSettings, ServerSettings, build
-from ritornello_api.settings.errors import SettingsProblem, SettingsProblems
+from ritornello_api.settings.build import ServerSettings, build
+from ritornello_api.settings.errors import SettingsProblems
 from ritornello_api.settings.flags import SettingsCommand, read_flags, settings_options
 from ritornello_api.settings.page import settings_page
 from ritornello_api.settings.schema import json_schema
-from ritornello_api.settings.sources import Found, Reading, read_sources
-from ritornello_api.settings.table import GROUPS, SETTINGS, TABLE, Kind, Setting
+from ritornello_api.settings.sources import Reading, read_sources
+from ritornello_api.settings.table import GROUPS, SETTINGS, TABLE
 
 __all__ = [
     "GROUPS",
     "SETTINGS",
     "TABLE",
-    "Found",
-    "HttpSettings",
-    "Kind",
-    "OperationSettings",
     "Reading",
     "ServerSettings",
-    "Setting",
     "SettingsCommand",
-    "SettingsProblem",
     "SettingsProblems",
     "build",
     "json_schema",

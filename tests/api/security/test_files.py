@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from ritornello_api.security import FileError, FileWatch, Watched
+from ritornello_api.security import FileWatch, Watched
+from ritornello_api.security.errors import FileError
 from ritornello_api.security.files import FILE_BYTES_MAX
 from tests.api.security.files import swap, until
 

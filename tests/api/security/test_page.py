@@ -4,7 +4,8 @@ import re
 import subprocess
 from pathlib import Path
 
-from ritornello_api.security import Scope, Themes, hash_token
+from ritornello_api.security import Scope, hash_token
+from ritornello_api.security.principals import Themes
 from ritornello_api.security.tokens_file import parse_tokens
 from ritornello_api.words.identifiers import theme_number
 

@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ritornello_api.security import ANYBODY, Forbidden, Principal, Scope, Themes
+from ritornello_api.security import ANYBODY, Forbidden, Principal, Scope
+from ritornello_api.security.principals import Themes
 from ritornello_state.limits import THEME_MAX
 
 READ, CALL, OPERATE, ADMIN = Scope.READ, Scope.CALL, Scope.OPERATE, Scope.ADMIN

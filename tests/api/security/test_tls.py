@@ -12,7 +12,8 @@ from aiohttp import ClientSession, TCPConnector, web
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from ritornello_api.security import CertificateError, FileError, FileWatch, ServerTls
+from ritornello_api.security import FileWatch, ServerTls
+from ritornello_api.security.errors import CertificateError, FileError
 from tests.api.security.files import swap, until, write_pair
 
 BOTH_VERSIONS = pytest.mark.parametrize(

@@ -7,7 +7,6 @@ import pytest
 from ritornello_api.security import (
     ANYBODY,
     Authenticator,
-    FileError,
     NoTokens,
     Principal,
     Scope,
@@ -16,6 +15,7 @@ from ritornello_api.security import (
     hash_token,
     new_token,
 )
+from ritornello_api.security.errors import FileError
 from tests.api.security.files import entry, swap
 
 

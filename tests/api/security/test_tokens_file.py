@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ritornello_api.security import TokensError, hash_token, new_token
+from ritornello_api.security import hash_token, new_token
+from ritornello_api.security.errors import TokensError
 from ritornello_api.security.principals import Principal
 from ritornello_api.security.tokens_file import TOKENS_MAX, parse_tokens
 from tests.api.security.files import entry

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ritornello_api.settings import SETTINGS, TABLE, Kind, Setting
+from ritornello_api.settings import SETTINGS, TABLE
 from ritornello_api.settings.addresses import is_loopback, parse_address
 from ritornello_api.settings.kinds import (
     InvalidValueError,
@@ -18,7 +18,7 @@ from ritornello_api.settings.kinds import (
     to_text,
     to_toml,
 )
-from ritornello_api.settings.table import Value
+from ritornello_api.settings.table import Kind, Setting, Value
 from ritornello_cluster import Address
 
 LABELS = st.from_regex(r"[a-z0-9_]([a-z0-9_-]{0,8}[a-z0-9_])?", fullmatch=True)

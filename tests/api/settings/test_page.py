@@ -10,17 +10,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from ritornello_api.settings import (
-    GROUPS,
-    SETTINGS,
-    TABLE,
-    Kind,
-    Setting,
-    build,
-    json_schema,
-    settings_page,
-)
+from ritornello_api.settings import GROUPS, SETTINGS, TABLE, build, json_schema, settings_page
 from ritornello_api.settings.kinds import InvalidValueError, read_toml
+from ritornello_api.settings.table import Kind, Setting
 from ritornello_cluster import Address
 from tests.api.settings.reading import read
 from tests.api.settings.test_kinds import SETTINGS_WITH_VALUES

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 import ritornello.cli
-from ritornello_api.settings import SETTINGS, TABLE, Found
+from ritornello_api.settings import SETTINGS, TABLE
+from ritornello_api.settings.sources import Found
 from ritornello_cluster import Address
 from tests.api.settings.reading import problem, problems, read
 

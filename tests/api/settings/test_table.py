@@ -4,19 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from ritornello_api.settings import (
-    GROUPS,
-    SETTINGS,
-    TABLE,
-    HttpSettings,
-    Kind,
-    OperationSettings,
-    Setting,
-    build,
-    read_sources,
-)
+from ritornello_api.settings import GROUPS, SETTINGS, TABLE, build, read_sources
+from ritornello_api.settings.build import HttpSettings, OperationSettings
 from ritornello_api.settings.kinds import read_text, to_text
 from ritornello_api.settings.sources import CONFIG_VARIABLE
+from ritornello_api.settings.table import Kind, Setting
 from ritornello_cluster import NodeSettings
 
 EACH = pytest.mark.parametrize("setting", TABLE, ids=lambda one: one.full_name)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ritornello_api.security import TokensError
+from ritornello_api.security.errors import TokensError
 from ritornello_api.security.tokens_file import parse_tokens
 from tests.api.security.files import entry
 from tests.api.settings.reading import read

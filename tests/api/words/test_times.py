@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner
 
 from ritornello.times import seconds_of
-from ritornello_api.security import TokensError
 from ritornello_api.security.command import new_token_command
+from ritornello_api.security.errors import TokensError
 from ritornello_api.security.tokens_file import parse_tokens
 from ritornello_api.words.times import duration_ms, until_ms
 from tests.api.security.files import entry
