@@ -9,7 +9,7 @@ An operation that exceeds a limit fails with `LimitExceeded`, which has the limi
 value and the limit.
 """
 
-from dataclasses import Field, dataclass, field, fields
+from dataclasses import dataclass, field, fields
 from typing import Any, Final, NamedTuple
 
 KIB: Final = 1024
@@ -89,12 +89,7 @@ def bounded(default: int, minimum: int, maximum: int, reason: str, multiple_of: 
 
 def ranges(owner: type) -> dict[str, Range]:
     """Map the field names of a class to their ranges. All fields must come from `bounded`."""
-
-    def range_of(one: Field[Any]) -> Range:
-        found: Range = one.metadata["range"]
-        return found
-
-    return {one.name: range_of(one) for one in fields(owner)}
+    return {one.name: one.metadata["range"] for one in fields(owner)}
 
 
 @dataclass(frozen=True, slots=True)

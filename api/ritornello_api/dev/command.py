@@ -24,7 +24,7 @@ from ritornello_api.dev.local_cluster import (
     check_count,
 )
 from ritornello_api.process.statuses import ExitStatus
-from ritornello_api.telemetry.logs import has_colours
+from ritornello_api.telemetry.logs import wants_colours
 
 Say = Callable[[str], None]
 
@@ -185,7 +185,7 @@ class Printer:
     """Writes the output of all nodes to one terminal, line by line."""
 
     def __init__(self) -> None:
-        self._colours = has_colours(sys.stdout)
+        self._colours = wants_colours(sys.stdout)
         self._dev = f"{_BOLD}dev{_RESET}   " if self._colours else "dev   "
         self.output_closed = asyncio.Event()  # set when standard output was closed
 

@@ -33,19 +33,12 @@ _METAVARS = {
 
 
 class SettingOption(click.Option):
-    """The flag of one setting."""
+    """The flag of one setting. Its help text has the default and the environment variable."""
 
     def __init__(self, param_decls: Sequence[str], *, setting: Setting, **attributes: Any) -> None:  # noqa: ANN401 - as in click
-        super().__init__(param_decls, help=setting.help, **attributes)
+        text = f"{setting.help}  [{default_text(setting)}; {setting.variable}]"
+        super().__init__(param_decls, help=text, **attributes)
         self.setting = setting
-
-    def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
-        """Add the default and the environment variable to the help text."""
-        record = super().get_help_record(ctx)
-        if record is None:
-            return None
-        setting = self.setting
-        return record[0], f"{setting.help}  [{default_text(setting)}; {setting.variable}]"
 
 
 class SettingsCommand(click.Command):

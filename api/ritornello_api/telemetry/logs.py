@@ -120,7 +120,7 @@ def configure(format: str, level: str, node_id: str, stream: TextIO | None = Non
             foreign_pre_chain=[*common, structlog.stdlib.ExtraAdder(), _add_request_id],
             processors=[
                 _Finish(node_id),
-                *(_console(node_id, has_colours(stream)) if is_console else _json()),
+                *(_console(node_id, wants_colours(stream)) if is_console else _json()),
             ],
         )
     )
@@ -247,7 +247,7 @@ def _on_one_line(value: object) -> str:
     return text.encode("utf-8", "backslashreplace").decode()  # of lone surrogates
 
 
-def has_colours(stream: TextIO) -> bool:
+def wants_colours(stream: TextIO) -> bool:
     """Whether to use colours: NO_COLOR and FORCE_COLOR override what the terminal suggests."""
     if os.environ.get("NO_COLOR"):
         return False

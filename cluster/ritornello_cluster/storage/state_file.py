@@ -524,11 +524,6 @@ class StateFile:
                 execute_many(connection, _remove, (chunks, table.key), keys)
 
 
-def verify(path: str, cluster_id: str) -> Summary:
-    """Check a whole file that is not in use, such as a backup. Raises `StorageError`."""
-    return receive(path, cluster_id)[1]
-
-
 def receive(
     path: str, cluster_id: str | None = None, between: Callable[[], None] = lambda: None
 ) -> tuple[StateMachine, Summary]:

@@ -15,9 +15,10 @@ from ritornello_api.http import snapshots
 from ritornello_api.security import new_token
 from ritornello_cluster.checkpoints import Checkpoints, CheckpointSettings
 from ritornello_cluster.storage.errors import DiskError, DiskFullError
-from ritornello_cluster.storage.state_file import StateFile, verify
+from ritornello_cluster.storage.state_file import StateFile
 from tests.api.security.files import entry
 from tests.api.servers import HTTP, REPLICA, Running, cluster_of_three, server, until
+from tests.cluster.storage.state_files import verify
 
 SNAPSHOT = "/v1/cluster/snapshot"
 MIB = 1 << 20

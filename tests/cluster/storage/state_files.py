@@ -6,7 +6,7 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 
-from ritornello_cluster.storage.state_file import StateFile
+from ritornello_cluster.storage.state_file import StateFile, Summary, receive
 from ritornello_cluster.storage.state_reading import has_table, read_records, read_sessions
 from ritornello_cluster.storage.state_schema import TABLES
 from ritornello_state import Capture, Item, StateMachine, encode, encode_batch
@@ -116,3 +116,8 @@ class Log:
                 return Remove(target, epoch)
             case _:
                 return Store(target, epoch, 500, 0, "busy")
+
+
+def verify(path: str, cluster_id: str) -> Summary:
+    """Check a whole file that is not in use, such as a backup. Raises `StorageError`."""
+    return receive(path, cluster_id)[1]

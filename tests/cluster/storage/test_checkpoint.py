@@ -27,7 +27,7 @@ from ritornello_cluster.storage.errors import (
     StorageError,
     TooLargeError,
 )
-from ritornello_cluster.storage.state_file import StateFile, Summary, file_digest, verify
+from ritornello_cluster.storage.state_file import StateFile, Summary, file_digest
 from ritornello_state import Item, StateMachine
 from tests.cluster.storage.state_files import (
     CLUSTER,
@@ -37,6 +37,7 @@ from tests.cluster.storage.state_files import (
     listing,
     listing_of,
     opened,
+    verify,
 )
 from tests.state.disk import whole
 

@@ -32,13 +32,7 @@ from ritornello_cluster.storage.errors import (
     StorageError,
     WrongIdentityError,
 )
-from ritornello_cluster.storage.state_file import (
-    StateFile,
-    Summary,
-    file_digest,
-    install,
-    verify,
-)
+from ritornello_cluster.storage.state_file import StateFile, Summary, file_digest, install
 from ritornello_cluster.storage.state_reading import connect
 from ritornello_cluster.storage.state_schema import (
     FORMAT_VERSION,
@@ -60,14 +54,7 @@ from ritornello_state.members import (
     Members,
     encode_members,
 )
-from ritornello_state.operations import (
-    Append,
-    New,
-    Remove,
-    Replace,
-    Send,
-    SetPolicy,
-)
+from ritornello_state.operations import Append, New, Remove, Replace, Send, SetPolicy
 from ritornello_state.policy import POLICY_RANGES
 from ritornello_state.records import SESSION, THEME
 from tests.cluster.storage.state_files import (
@@ -82,6 +69,7 @@ from tests.cluster.storage.state_files import (
     put,
     scratch,
     torn_copy,
+    verify,
 )
 from tests.profiles import IS_LONG
 from tests.state.disk import whole
