@@ -131,7 +131,8 @@ class Policy(Struct, frozen=True, kw_only=True):
 
     `max_active_per_group` limits the active sessions of each group. `max_starts_per_minute` limits
     how many sessions are handed out, and spreads them evenly. With `in_order=1`, only the oldest
-    unfinished session of each group is handed out.
+    unfinished session of each group is handed out. With `take_turns=1`, groups take turns. A
+    session that has been parked for `keep_parked_ms` is removed.
 
     `history` says what the history keeps of ended sessions: nothing (`off`), a `summary`, also the
     details for as long as the result (`keep`), or for as long as the summary (`full`). With `auto`,
@@ -151,6 +152,8 @@ class Policy(Struct, frozen=True, kw_only=True):
     max_starts_per_minute: int = 0
     in_order: int = 0
     history: Literal["auto", "off", "summary", "keep", "full"] = "auto"
+    take_turns: int = 0
+    keep_parked_ms: int = 0
 
 
 class ThemeView(Struct, frozen=True, kw_only=True):
@@ -344,6 +347,8 @@ class PolicyChanges(TypedDict, total=False):
     max_starts_per_minute: int
     in_order: int
     history: Literal["auto", "off", "summary", "keep", "full"]
+    take_turns: int
+    keep_parked_ms: int
 
 
 class SessionPage(Struct, frozen=True, kw_only=True):

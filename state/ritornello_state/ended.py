@@ -17,6 +17,7 @@ class End(IntEnum):
     FINISHED = 1
     REMOVED = 2
     REPLACED = 3  # the session goes on; for a run, a new call ends a round
+    EXPIRED = 4  # it was parked for `keep_parked_ms`
 
 
 class Ended(NamedTuple):

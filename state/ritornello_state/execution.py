@@ -55,7 +55,6 @@ from ritornello_state.policy import History
 from ritornello_state.records import (
     CANCEL,
     HELD_MS,
-    ID_MASK,
     NOTICE,
     SCHEDULE_KEY,
     Consumer,
@@ -102,6 +101,7 @@ _LINK: Final = RULES[Act.LINK]
 _PUBLISH: Final = RULES[Act.PUBLISH]
 _RESET_FAILURES: Final = RULES[Act.RESET_FAILURES]
 _REAP: Final = RULES[Act.REAP]
+_TICK: Final = RULES[Act.TICK]
 _CREATED: Final = EventKind.CREATED
 _APPENDED: Final = EventKind.APPENDED
 _REPLACED: Final = EventKind.REPLACED
@@ -312,17 +312,15 @@ class Executor:
         room_bytes = limits.session_bytes
         while queue and len(acquired) < count:
             for theme in queue[: count - len(acquired)]:
-                place = theme.ready.first()
-                if place is not None:
-                    session = tables.open_session(place & ID_MASK)
-                    if count > 1:  # a single session may always have all the room
-                        room_bytes -= session.data_bytes
-                    if room_bytes < 0 and acquired:
-                        tables.awake.update(queue)  # wakes clients for the remaining sessions
-                        count = 0
-                        break
-                    acquired.append(self._activate(session, _ACQUIRE, consumer))
-                    self._serve(theme)
+                session = tables.open_session(theme.next_id)
+                if count > 1:  # a single session may always have all the room
+                    room_bytes -= session.data_bytes
+                if room_bytes < 0 and acquired:
+                    tables.awake.update(queue)  # wakes clients for the remaining sessions
+                    count = 0
+                    break
+                acquired.append(self._activate(session, _ACQUIRE, consumer))
+                self._serve(theme, session)
             if len(acquired) < count:
                 queue = [theme for theme in queue if theme.can_serve]
         self.handed_out += len(acquired)
@@ -556,6 +554,17 @@ class Executor:
         if self._tables.unused:
             self._tables.mark_used(session, epoch)
         return self._end(session)
+
+    def expire_parked(self) -> None:
+        """Remove a page of the sessions that have been parked for `keep_parked_ms`, for a Tick."""
+        for _ in range(self._tables.limits.tick_page):
+            session = self._tables.expired_parked()
+            if session is None:
+                break
+            _TICK.check(PARKED, NOTHING)
+            if session.theme.history:
+                self._remember(session, End.EXPIRED, None, b"", session.theme.keep_ms)
+            self._end(session)
 
     def _delete_details(self, done: Session) -> None:
         """Let the details in the history go with a result, unless the theme keeps them longer."""
@@ -1052,12 +1061,14 @@ class Executor:
         after_bytes = sum([entry.size_bytes for entry in added])
         self._tables.resize(session, after_bytes - before_bytes)
 
-    def _serve(self, theme: Theme) -> None:
+    def _serve(self, theme: Theme, session: Session) -> None:
         """Record that a theme has handed out a session."""
         if theme.mark != self._ledger.mark:
             self._ledger.will_change(theme)
         self._tables.turn += 1
         theme.served = self._tables.turn
+        if theme.policy.take_turns and session.group:
+            self._tables.count_turn(theme, session.group)
         if theme.policy.max_starts_per_minute:
             self._tables.count_start(theme)
 

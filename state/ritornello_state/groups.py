@@ -12,14 +12,21 @@ With the policy `in_order`, the unfinished sessions of each group stand in a *li
 first one gets into the theme's queue, and only while no session of its group is active. Other
 themes have no line. So a change of this setting takes time for each session that has a group.
 
-Nothing here is stored. Groups are rebuilt from the sessions, their group names and the policy.
+With the policy `take_turns`, the sessions that the groups offer are in a second queue too. There, a
+session counts as due since its group's last `Turn`. This queue decides whenever the first session
+in the theme's queue has a group. So the theme's queue still tells how long sessions have waited.
+
+Only the turns are stored. The rest is rebuilt from the sessions, their group names and the policy.
 """
 
 from collections.abc import Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.shards import Shards
+
+if TYPE_CHECKING:
+    from ritornello_state.records import Turn
 
 _ID_BITS: Final = 64  # as in `records`
 _ID_MASK: Final = (1 << _ID_BITS) - 1
@@ -28,19 +35,20 @@ _ID_MASK: Final = (1 << _ID_BITS) - 1
 class _Group:
     """The queue and the number of active sessions of one group."""
 
-    __slots__ = ("active", "pauses", "queue", "queued")
+    __slots__ = ("active", "pauses", "queue", "queued", "rank")
 
     def __init__(self) -> None:
         self.active = 0
         self.pauses = 0  # number of sessions that pause the group
         self.queue = OrderedInts()  # ready sessions, encoded as in `Theme.ready`
         self.queued: int | None = None  # the item of `queue` that is also in the theme's queue
+        self.rank: int | None = None  # the same session in `Groups.ranks`
 
 
 class Groups:
     """The groups of a theme that are paused, or have ready or active sessions."""
 
-    __slots__ = ("_active", "_bound", "_ready", "by_name", "line", "places")
+    __slots__ = ("_active", "_bound", "_ready", "by_name", "line", "places", "ranks", "turns")
 
     def __init__(self, ready: OrderedInts, bound: int) -> None:
         """`ready` is the theme's queue. `bound` is the limit for each group; 0: no limit."""
@@ -50,6 +58,9 @@ class Groups:
         self._active: dict[str, _Group] = {}  # groups with active sessions
         self.line: OrderedInts | None = None  # the group's name as a number << 64 | id
         self.places: Shards[int, int] = Shards()  # of ready sessions by id, if there is a line
+        # priority << 192 | time << 128 | number of the last turn << 64 | id, with `take_turns`
+        self.ranks: OrderedInts | None = None
+        self.turns: Shards[str, Turn] = Shards()  # dropped after a batch that forgets the group
 
     def add(self, name: str, place: int) -> None:
         """Move a ready session from the theme's queue to its group's queue."""
@@ -104,6 +115,21 @@ class Groups:
         self.line = None
         self.places = Shards()
         self._update_queues()
+
+    def take_turns(self, *, is_on: bool) -> None:
+        """Let the groups take turns from now on, or not."""
+        self.ranks = OrderedInts() if is_on else None
+        for group in self.by_name.values():
+            group.rank = None
+        self._update_queues()
+
+    def set_turn(self, name: str, turn: "Turn | None") -> None:
+        """Set the last turn of a group, or forget it."""
+        if turn is None:
+            self.turns.pop(name)
+        else:
+            self.turns.put(name, turn)
+        self._update_queue(name, self._open(name))
 
     def enter_line(self, name: str, session_id: int) -> None:
         """Add an unfinished session to the line, if there is one."""
@@ -162,8 +188,22 @@ class Groups:
             if first is not None:
                 self._ready.add(first)
             group.queued = first
+        if self.ranks is not None:
+            if group.rank is not None:
+                self.ranks.remove(group.rank)
+            group.rank = None if first is None else _rank(first, self.turns.get(name))
+            if group.rank is not None:
+                self.ranks.add(group.rank)
         if not group.active and not group.pauses and not len(group.queue):
             self.by_name.pop(name)
+
+
+def _rank(place: int, turn: "Turn | None") -> int:
+    """The item of `Groups.ranks` for an item of the theme's queue."""
+    priority, due_ms = place >> 2 * _ID_BITS, place >> _ID_BITS & _ID_MASK
+    # Time moves in Ticks, so the number orders the turns between two of them.
+    since_ms, number = (due_ms, 0) if turn is None else (max(due_ms, turn.at_ms), turn.number)
+    return ((priority << _ID_BITS | since_ms) << _ID_BITS | number) << _ID_BITS | place & _ID_MASK
 
 
 def _number(name: str) -> int:

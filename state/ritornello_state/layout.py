@@ -16,6 +16,7 @@ from ritornello_state.members import (
     FUNCTIONS_LEVEL,
     LINKS_LEVEL,
     MARKERS_LEVEL,
+    TURNS_LEVEL,
     Members,
 )
 from ritornello_state.policy import OLDER_RANGES, UNORDERED_RANGES, Defaults, Policy
@@ -38,6 +39,7 @@ from ritornello_state.records import (
     RECEIPT,
     SESSION,
     THEME,
+    TURN,
     VALUE,
     WINDOW,
     WORKER,
@@ -60,6 +62,13 @@ FUNCTIONS_VERSION: Final = 5  # from level 3 on; adds messages, names of themes,
 DEFAULTS_VERSION: Final = 6  # from level 5 on; adds defaults of policies, and a cause
 LINKS_VERSION: Final = 7  # from level 6 on; adds links, values, times of messages, and `in_order`
 DECLARATIONS_VERSION: Final = 8  # from level 7 on; adds functions, workers, deletions and `history`
+TURNS_VERSION: Final = 9  # from level 9 on; adds turns, `take_turns` and `keep_parked_ms`
+# Settings that a stored policy has after its defaults, up to the last one that is set.
+LATER_SETTINGS: Final = ("in_order", "history", "take_turns", "keep_parked_ms")
+POLICY_LENGTHS: Final = (
+    len(OLDER_RANGES),
+    *[len(UNORDERED_RANGES) + n for n in (1, 3, 4, 5, 6, 7)],
+)
 
 # Such an int has two digits of 30 bits in CPython, and needs 32 bytes.
 DIGEST_MASK: Final = 2**60 - 1
@@ -112,11 +121,12 @@ FIELDS: Final[dict[int, tuple[str, ...]]] = {
     WORKER: ("worker_id", "name", "host", "version", "slots", "started_ms", "declared"),
     PULSE: ("worker_id", "active", "seen_ms", "expires_ms"),
     DELETION: ("session_id", "only_details", "log_index", "expires_ms"),
+    TURN: ("theme_id", "name", "at_ms", "number"),
     CHECK: ("digest", "applied_index"),
 }
 
 # The first fields of a record identify it among those of its kind: one field, or two.
-_PAIRS: Final = (ANSWERS, MESSAGE, VALUE, LINK, DECLARATION, DELETION)
+_PAIRS: Final = (ANSWERS, MESSAGE, VALUE, LINK, DECLARATION, DELETION, TURN)
 KEYS: Final = {kind: names[: 2 if kind in _PAIRS else 1] for kind, names in FIELDS.items()}
 Identity = int | bytes | str | tuple[str, int] | tuple[int, int] | tuple[int, str]
 
@@ -125,7 +135,7 @@ _IDENTITY_OF: Final[dict[int, Callable[[Record], Any]]] = {
     kind: attrgetter(*names) for kind, names in KEYS.items()
 }
 # Records whose fields are their attributes with the same names, unchanged.
-_PLAIN: Final = (CONSUMER, WINDOW, NAME, GROUP, VALUE, PARENT, DECLARATION, PULSE)
+_PLAIN: Final = (CONSUMER, WINDOW, NAME, GROUP, VALUE, PARENT, DECLARATION, PULSE, TURN)
 _FIELDS_OF: Final[dict[int, Callable[[Record], tuple[Any, ...]]]] = {
     kind: attrgetter(*FIELDS[kind]) for kind in _PLAIN
 }
@@ -153,7 +163,7 @@ class Item(NamedTuple):
 def version_at(level: int) -> int:
     """The version of the layout for a state with the rules of this level."""
     if level >= DECLARATIONS_LEVEL:
-        return DECLARATIONS_VERSION
+        return TURNS_VERSION if level >= TURNS_LEVEL else DECLARATIONS_VERSION
     if level >= LINKS_LEVEL:
         return LINKS_VERSION
     if level >= DEFAULTS_LEVEL:
@@ -161,8 +171,8 @@ def version_at(level: int) -> int:
     return FUNCTIONS_VERSION if level >= FUNCTIONS_LEVEL else LAYOUT_VERSION
 
 
-def level_of_newest(members: Members | None) -> int:
-    """The level of a state with the newest layout. Two levels share it, so the members decide."""
+def level_with_declarations(members: Members | None) -> int:
+    """The level of a state with `DECLARATIONS_VERSION`. Two levels share it: the members decide."""
     has_risen = members is not None and members.level >= MARKERS_LEVEL
     return MARKERS_LEVEL if has_risen else DECLARATIONS_LEVEL
 
@@ -251,12 +261,12 @@ def policy_fields(
 ) -> tuple[Any, ...]:
     """The stored form of a policy. Later additions are left out if they are not used."""
     values = tuple([getattr(policy, name) for name in UNORDERED_RANGES])
-    if policy.in_order or policy.history:
+    later = [getattr(policy, name) for name in LATER_SETTINGS]
+    while later and not later[-1]:
+        later.pop()
+    if later or defaults is not None:
         settings, manual = defaults or Defaults((), ())
-        values = (*values, started_us, settings, manual, policy.in_order)
-        return (*values, policy.history) if policy.history else values
-    if defaults is not None:
-        return (*values, started_us, defaults.settings, defaults.manual)
+        return (*values, started_us, settings, manual, *later)
     older = len(OLDER_RANGES)
     return (*values, started_us) if any(values[older:]) else values[:older]
 

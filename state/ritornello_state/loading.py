@@ -21,8 +21,11 @@ from ritornello_state.layout import (
     DEFAULTS_VERSION,
     FIELDS,
     FUNCTIONS_VERSION,
+    LATER_SETTINGS,
     LAYOUT_VERSION,
     LINKS_VERSION,
+    POLICY_LENGTHS,
+    TURNS_VERSION,
     Item,
 )
 from ritornello_state.limits import (
@@ -41,6 +44,7 @@ from ritornello_state.members import (
     FUNCTIONS_LEVEL,
     LIMITS_LEVEL,
     LINKS_LEVEL,
+    TURNS_LEVEL,
     members_of,
 )
 from ritornello_state.ordered import OrderedInts
@@ -74,6 +78,7 @@ from ritornello_state.records import (
     RECEIPT,
     SESSION,
     THEME,
+    TURN,
     VALUE,
     WINDOW,
     WORKER,
@@ -93,6 +98,7 @@ from ritornello_state.records import (
     SessionLink,
     Theme,
     ThemeName,
+    Turn,
     Value,
     Window,
     Worker,
@@ -102,7 +108,6 @@ from ritornello_state.tables import Tables
 from ritornello_state.transitions import DONE
 
 _number = attrgetter("number")
-_POLICY_LENGTHS = (len(OLDER_RANGES), *(len(UNORDERED_RANGES) + more for more in (1, 3, 4, 5)))
 _STARTED_MAX_US = 2 * TIME_MAX_MS * 1000
 _CONSUMER_ID = FIELDS[SESSION].index("consumer_id")
 _SAME_KEY = "another session has the same key"
@@ -144,6 +149,7 @@ class Loader:
             WORKER: _worker,
             PULSE: _pulse,
             DELETION: _deletion,
+            TURN: _turn,
         }
 
     def feed(self, items: Iterable[Item]) -> None:
@@ -175,6 +181,8 @@ class Loader:
         self._places[tables.sleeping] += prepared.sleeping
         for theme_id, packed in prepared.packed.items():
             theme = _add_packed(tables, theme_id, packed)
+            if packed.parked:
+                self._places[theme.parked] += packed.parked
             if packed.ready:
                 self._places[theme.ready] += packed.ready
                 tables.awake.add(theme)
@@ -201,6 +209,8 @@ class Loader:
             if function.find(function.deciding_hash) is None:
                 raise DamagedStateError(f"function {theme_id}: its declaration is missing")
             tables.follow_declaration(theme_id)
+        for theme in tables.themes.values():
+            tables.plan_expiry(theme)
         digest = (tables.ledger.digest() + layout.digest_of(self._meta)) & layout.DIGEST_MASK
         if digest != self._digest:
             raise DamagedStateError(f"the digest of the state is {digest}, expected {self._digest}")
@@ -225,7 +235,9 @@ class Loader:
             elif fields[0] == LINKS_VERSION:
                 found.level = LINKS_LEVEL
             elif fields[0] == DECLARATIONS_VERSION:
-                found.level = layout.level_of_newest(found.members)
+                found.level = layout.level_with_declarations(found.members)
+            elif fields[0] == TURNS_VERSION:
+                found.level = TURNS_LEVEL
             self._meta = item
             return
         tables = self._tables
@@ -254,7 +266,7 @@ def _is_session(item: object) -> bool:
 
 def _tables(fields: tuple[Any, ...]) -> Tables:
     version, applied_index, term, now_ms, horizon, *counters = fields[: len(FIELDS[META])]
-    if version not in range(LAYOUT_VERSION, DECLARATIONS_VERSION + 1):
+    if version not in range(LAYOUT_VERSION, TURNS_VERSION + 1):
         raise ValueError(f"layout version {version} is not supported")
     last_session_id, key_epoch, turn, limits = counters
     settings = {}
@@ -281,12 +293,12 @@ def _theme(tables: Tables, fields: tuple[Any, ...]) -> Theme:
     theme_id, policy, paused, served = fields
     require(theme_id not in tables.themes, "duplicate")
     theme = tables.themes[checked_int(theme_id, THEME_MAX)] = Theme(theme_id, 0)
-    require(len(policy) in _POLICY_LENGTHS, "the policy has an unknown number of settings")
+    require(len(policy) in POLICY_LENGTHS, "the policy has an unknown number of settings")
     settings = dict(zip(UNORDERED_RANGES, policy, strict=False))
     later = policy[len(UNORDERED_RANGES) :]  # see `layout.policy_fields`
     later, newest = later[:3], later[3:]
     if newest:
-        settings.update(zip(("in_order", "history"), newest, strict=False))
+        settings.update(zip(LATER_SETTINGS, newest, strict=False))
         require(bool(newest[-1]), "the policy has unnecessary settings")
     _check_settings(settings.items())
     tables.set_policy(theme, Policy(**settings))
@@ -494,6 +506,15 @@ def _deletion(tables: Tables, fields: tuple[Any, ...]) -> Deletion:
     require(tables.deletions.find(deletion) is None, "duplicate")
     tables.attach(deletion)
     return deletion
+
+
+def _turn(tables: Tables, fields: tuple[Any, ...]) -> Turn:
+    theme_id, name, at_ms, number = fields
+    groups = tables.themes[theme_id].groups
+    require(name in groups.by_name and name not in groups.turns, "duplicate, or without a group")
+    turn = Turn(theme_id, name, checked_int(at_ms, tables.now_ms), checked_int(number, tables.turn))
+    tables.attach(turn)
+    return turn
 
 
 def _owner(tables: Tables, session_id: int) -> Session:

@@ -37,8 +37,10 @@ from ritornello_state.members import (
     DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
+    LEVEL,
     LIMITS_LEVEL,
     LINKS_LEVEL,
+    TURNS_LEVEL,
     Members,
     decode_members,
     is_members,
@@ -131,7 +133,7 @@ class StateMachine:
         self._tables = tables = Tables(limits) if tables is None else tables
         self._executor = executor = Executor(tables)
         self._upkeep = upkeep = Upkeep(tables)
-        declaring = Declaring(tables, upkeep)
+        self._declaring = declaring = Declaring(tables, upkeep)
         in_txn: dict[type[Operation], Handler] = {
             op.New: executor.new,
             op.Append: executor.append,
@@ -168,7 +170,7 @@ class StateMachine:
         }
         everything: dict[type[Operation], Handler] = {
             **repeatable,
-            op.Tick: declaring.tick,
+            op.Tick: self._tick,
             op.Barrier: upkeep.barrier,
             op.Heartbeat: upkeep.heartbeat,
             op.Idempotent: self._idempotent,
@@ -279,11 +281,16 @@ class StateMachine:
                 self._upkeep.use_exponential_backoff()
             tables.level = LIMITS_LEVEL
         if members.level >= DEFAULTS_LEVEL:
-            tables.level = max(tables.level, min(members.level, DECLARATIONS_LEVEL))
-        if tables.level >= DECLARATIONS_LEVEL:
-            tables.level = layout.level_of_newest(members)
+            tables.level = max(tables.level, min(members.level, LEVEL))
+        if DECLARATIONS_LEVEL <= tables.level < TURNS_LEVEL:
+            tables.level = layout.level_with_declarations(members)
         self._select_operations()
         return Applied(index, ())
+
+    def _tick(self, operation: tuple[Any, ...]) -> int:
+        now_ms = self._declaring.tick(operation)
+        self._executor.expire_parked()
+        return now_ms
 
     def _txn(self, operation: tuple[Any, ...]) -> Done:
         tables = self._tables

@@ -76,6 +76,11 @@ class Policy:
     history: int = bounded(
         0, 0, 4, "What the history keeps of ended sessions; auto: what the function declares."
     )
+    # The fields below need level 9: see `HISTORY_RANGES`.
+    take_turns: int = bounded(0, 0, 1, "1: groups take turns, so that none waits behind another.")
+    keep_parked_ms: int = bounded(
+        0, 0, _REPEAT_MAX_MS, "How long a session stays parked before it is removed; 0: no limit."
+    )
 
     def delay_ms(self, session_id: int, attempts: int) -> int:
         """The delay until a session is due again after `attempts` attempts."""
@@ -112,6 +117,7 @@ POLICY_RANGES = ranges(Policy)
 OLDER_RANGES = dict(list(POLICY_RANGES.items())[:9])
 UNORDERED_RANGES = dict(list(POLICY_RANGES.items())[:11])  # settings that exist below level 6
 ORDERED_RANGES = dict(list(POLICY_RANGES.items())[:12])  # settings that exist below level 7
+HISTORY_RANGES = dict(list(POLICY_RANGES.items())[:13])  # settings that exist below level 9
 DEFAULT_POLICY = Policy()
 # For themes with a name, such as the themes of durable functions
 NAMED_POLICY = Policy(backoff=int(Backoff.EXPONENTIAL))

@@ -23,7 +23,7 @@ from ritornello_state.limits import (
 from ritornello_state.operations import Cause
 from ritornello_state.packing import PACKED_MAX_BYTES, pack_item
 from ritornello_state.policy import POLICY_RANGES
-from ritornello_state.records import ID_BITS, PRIORITY_SHIFT, SESSION
+from ritornello_state.records import ID_BITS, PRIORITY_SHIFT, SCHEDULE_KEY, SESSION
 from ritornello_state.transitions import ACTIVE, DONE, PARKED, READY, STORED, WAITING, Phase
 
 DUE_MAX_MS = 2 * TIME_MAX_MS
@@ -50,6 +50,7 @@ class Packed(NamedTuple):
     sessions: list[bytes]
     sizes: list[int]
     ready: list[int]  # entries for `Theme.ready`
+    parked: list[int]  # entries for `Theme.parked`
     counts: list[int]  # by phase
 
 
@@ -162,19 +163,21 @@ def _prepare(item: tuple[Any, ...], bounds: Bounds, found: Prepared) -> int:
         return digest
     packed = found.packed.get(theme_id)
     if packed is None:
-        packed = found.packed[theme_id] = Packed([], [], [], [], [], [0] * len(Phase))
-    ids, keys, sessions, sizes, ready, counts = packed
+        packed = found.packed[theme_id] = Packed([], [], [], [], [], [], [0] * len(Phase))
+    ids, keys, sessions, sizes, ready, parked, counts = packed
     ids.append(session_id)
     keys.append(key)
     sessions.append(pack_item(encoded, chunks, digest, stored_phase))
     sizes.append(size_bytes)
     # The same as `Tables.enter`, without an object.
-    if phase is not PARKED:
-        if place > horizon:
-            found.sleeping.append(place)
-        else:
-            phase = READY
-            ready.append(priority << PRIORITY_SHIFT | place)
+    if phase is PARKED:
+        if key != SCHEDULE_KEY:
+            parked.append(place)
+    elif place > horizon:
+        found.sleeping.append(place)
+    else:
+        phase = READY
+        ready.append(priority << PRIORITY_SHIFT | place)
     counts[phase] += 1
     return digest
 

@@ -51,7 +51,8 @@ DECLARATION: Final = 14
 WORKER: Final = 15
 PULSE: Final = 16
 DELETION: Final = 17
-CHECK: Final = 18
+TURN: Final = 18
+CHECK: Final = 19
 
 NEVER: Final = -1
 # The due time of a result that has expired, and stays only for a parent. No Tick reaches it.
@@ -103,11 +104,13 @@ class Theme(Record):
     __slots__ = (
         "counts",
         "defaults",
+        "expiry",
         "grouped",
         "groups",
         "history",
         "keep_ms",
         "keys",
+        "parked",
         "paused",
         "policy",
         "ready",
@@ -140,6 +143,9 @@ class Theme(Record):
         # priority << 128 | due_ms << 64 | id; at most the first session of each group
         self.ready = OrderedInts()
         self.groups = Groups(self.ready, 0)
+        # time of parking << 64 | id. Without the schedule, which must not end unnoticed.
+        self.parked = OrderedInts()
+        self.expiry = 0  # its item in `Tables.expiring`; 0: none
         self.throttled_until_ms = 0  # no start before this time, to keep the pace; 0: now
         self.counts = [0] * len(Phase)  # number of sessions by phase
         self.size_bytes = 0
@@ -157,6 +163,14 @@ class Theme(Record):
         """Whether Acquire can hand out one of the theme's sessions now."""
         is_free = not self.paused and not self.throttled_until_ms
         return is_free and len(self.ready) > 0 and self.has_room
+
+    @property
+    def next_id(self) -> int:
+        """The session that Acquire hands out next. The theme must be able to serve."""
+        session_id, ranks = (self.ready.first() or 0) & ID_MASK, self.groups.ranks
+        if ranks is not None and session_id in self.grouped:
+            return (ranks.first() or 0) & ID_MASK
+        return session_id
 
     @property
     def oldest_due_ms(self) -> int | None:
@@ -542,6 +556,20 @@ class SessionGroup(Record):
     def size_bytes(self) -> int:
         """How much the record adds to the state's size."""
         return GROUP_OVERHEAD_BYTES + len(self.name)
+
+
+class Turn(Record):
+    """When Acquire has last served a group that takes turns. A new turn is a new record."""
+
+    __slots__ = ("at_ms", "name", "number", "theme_id")
+    kind = TURN
+
+    def __init__(self, theme_id: int, name: str, at_ms: int, number: int) -> None:
+        super().__init__()
+        self.theme_id = theme_id
+        self.name = name
+        self.at_ms = at_ms
+        self.number = number  # the value of `Tables.turn`
 
 
 class ThemeName(Record):

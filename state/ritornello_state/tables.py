@@ -60,8 +60,10 @@ from ritornello_state.records import (
     PRIORITY_SHIFT,
     PULSE,
     RECEIPT,
+    SCHEDULE_KEY,
     SESSION,
     THEME,
+    TURN,
     VALUE,
     WINDOW,
     WORKER,
@@ -80,6 +82,7 @@ from ritornello_state.records import (
     SessionLink,
     Theme,
     ThemeName,
+    Turn,
     Value,
     Window,
     Worker,
@@ -104,6 +107,7 @@ _READY: Final = EventKind.READY
 _REMOVED: Final = EventKind.REMOVED
 _THEME_BITS: Final = 32
 _PART_SESSIONS: Final = 1024
+_ATTACHED: Final = (Value, Parent, SessionLink, Deletion, Turn)  # see `Tables.attach`
 _NO_VALUES: Final[Mapping[str, Value]] = {}
 
 
@@ -147,6 +151,7 @@ class Tables:
         self.notices: Shards[int, int] = Shards()  # their number, by session id; never 0
         self.sleeping = OrderedInts()  # due_ms << 64 | id
         self.throttled = OrderedInts()  # throttled_until_ms << 32 | id, of themes
+        self.expiring = OrderedInts()  # when a theme's first parked session expires << 32 | id
         self.leases = LeaseCalendar(self.unpacked.get, self.consumers.get)
         self.expiries = Expiries()  # of receipts
         self.worker_expiries = Expiries()
@@ -298,7 +303,11 @@ class Tables:
         theme = session.theme
         if session.phase is ACTIVE:
             self.leases.enter(session)
-        elif session.phase is not PARKED:
+        elif session.phase is PARKED:
+            if session.key != SCHEDULE_KEY:
+                theme.parked.add(session.place)
+                self.plan_expiry(theme)
+        else:
             place = session.place
             if place <= self.horizon:
                 session.phase = READY
@@ -325,7 +334,11 @@ class Tables:
                 self.idle[session.consumer] = None
             if theme.policy.max_active:
                 self.awake.add(theme)
-        elif phase is not PARKED:
+        elif phase is PARKED:
+            if session.key != SCHEDULE_KEY:
+                theme.parked.remove(session.place)
+                self.plan_expiry(theme)
+        else:
             place = session.place
             if phase is READY:
                 theme.ready.remove(session.priority << PRIORITY_SHIFT | place)
@@ -363,6 +376,30 @@ class Tables:
         elif session.phase is STORED and session.pauses_group:
             theme.groups.pause(group.name, -1)
             self.awake.add(theme)
+
+    def count_turn(self, theme: Theme, group: str) -> None:
+        """Send a group that was just served behind the others."""
+        last = theme.groups.turns.get(group)
+        if last is not None:
+            self.discard(last)
+        self.add(Turn(theme.theme_id, group, self.now_ms, self.turn))
+
+    def plan_expiry(self, theme: Theme) -> None:
+        """Update `expiring`, after the parked sessions or the policy of a theme have changed."""
+        if theme.expiry:
+            self.expiring.remove(theme.expiry)
+            theme.expiry = 0
+        if theme.policy.keep_parked_ms and (first := theme.parked.first()) is not None:
+            expires_ms = (first >> ID_BITS) + theme.policy.keep_parked_ms
+            theme.expiry = expires_ms << _THEME_BITS | theme.theme_id
+            self.expiring.add(theme.expiry)
+
+    def expired_parked(self) -> Session | None:
+        """The parked session that has expired first, if any. It may be changed."""
+        first = self.expiring.first()
+        if first is None or first >> _THEME_BITS > self.now_ms:
+            return None
+        return self.open_session((self.themes[first & THEME_MAX].parked.first() or 0) & ID_MASK)
 
     def rebind(self, session: Session, consumer: Consumer | None) -> None:
         """Give an active session another consumer, or none."""
@@ -497,7 +534,7 @@ class Tables:
         ranks = set(theme.ready).union(*theme.groups.queues())
         return (rank & ID_MASK for rank in sorted(ranks))
 
-    # Values, links and deletions
+    # Values, links, deletions and turns
 
     def values_of(self, session_id: int) -> Mapping[str, Value]:
         """The values of a session, by name."""
@@ -507,17 +544,17 @@ class Tables:
         """How much its values add to the size of a session."""
         return sum([one.size_bytes for one in self.values_of(session_id).values()])
 
-    def add(self, record: Value | Parent | SessionLink | Deletion) -> None:
+    def add(self, record: Value | Parent | SessionLink | Deletion | Turn) -> None:
         """Add a new record. For a value, the caller changes the size of the session."""
         self.ledger.created(record)
         self.attach(record)
 
-    def discard(self, record: Value | Parent | SessionLink | Deletion) -> None:
+    def discard(self, record: Value | Parent | SessionLink | Deletion | Turn) -> None:
         """The reverse of `add`."""
         self.ledger.removed(record)
         self._detach(record)
 
-    def attach(self, record: Value | Parent | SessionLink | Deletion) -> None:
+    def attach(self, record: Value | Parent | SessionLink | Deletion | Turn) -> None:
         """Add a new, loaded or restored record to its index."""
         if isinstance(record, Value):
             values = self.values.get(record.session_id) or {}
@@ -529,11 +566,13 @@ class Tables:
         elif isinstance(record, Deletion):
             self.deletions.add(record)
             self.size_bytes += DELETION_BYTES
+        elif isinstance(record, Turn):
+            self.themes[record.theme_id].groups.set_turn(record.name, record)
         else:
             self.links.add(record)
             self.size_bytes += LINK_BYTES
 
-    def _detach(self, record: Value | Parent | SessionLink | Deletion) -> None:
+    def _detach(self, record: Value | Parent | SessionLink | Deletion | Turn) -> None:
         if isinstance(record, Value):
             values = self.values.get(record.session_id) or {}
             del values[record.name]
@@ -545,6 +584,8 @@ class Tables:
         elif isinstance(record, Deletion):
             self.deletions.remove(record)
             self.size_bytes -= DELETION_BYTES
+        elif isinstance(record, Turn):
+            self.themes[record.theme_id].groups.set_turn(record.name, None)
         else:
             self.links.remove(record)
             self.size_bytes -= LINK_BYTES
@@ -645,7 +686,7 @@ class Tables:
 
     @property
     def next_expiry_ms(self) -> int | None:
-        """When the next receipt, worker or deletion expires, or None."""
+        """When the next receipt, worker, deletion or parked session expires, or None."""
         receipt, deletion = self.first_to_expire(), self.deletions.first_to_expire()
         worker = self.worker_expiries.first()
         found_ms = None if receipt is None else receipt.expires_ms
@@ -653,6 +694,9 @@ class Tables:
             found_ms = deletion.expires_ms
         if worker is not None and (found_ms is None or worker[0] < found_ms):
             found_ms = worker[0]
+        parked = self.expiring.first()
+        if parked is not None and (found_ms is None or parked >> _THEME_BITS < found_ms):
+            found_ms = parked >> _THEME_BITS
         return found_ms
 
     # Themes and consumers
@@ -712,6 +756,9 @@ class Tables:
             )
         elif before.in_order and not policy.in_order:
             theme.groups.end_line()
+        if policy.take_turns != before.take_turns:
+            theme.groups.take_turns(is_on=bool(policy.take_turns))
+        self.plan_expiry(theme)
         if policy.max_starts_per_minute != before.max_starts_per_minute:
             theme.started_us = 0
             self.throttle(theme)
@@ -872,14 +919,14 @@ class Tables:
 
     def end_batch(self) -> tuple[int, ...]:
         """End a batch: drop empty records. Returns themes that may have sessions to hand out."""
+        if self.ungrouped:
+            self._forget_groups()  # needs their themes
         if self.idle or self.to_tidy:
             self._drop_idle()
         if self.unneeded:
             self._forget_messages()
         if self.seen:
             self._forget_notices()
-        if self.ungrouped:
-            self._forget_groups()
         if not self.awake:
             return ()
         awake = sorted([theme.theme_id for theme in self.awake if theme.can_serve])
@@ -928,12 +975,16 @@ class Tables:
         self.seen.clear()
 
     def _forget_groups(self) -> None:
-        """Drop the groups of removed sessions. No rollback can restore these now."""
+        """Drop the groups of removed sessions, and the turns of groups that have no work left."""
         for group in self.ungrouped:
             session_id, grouped = group.session_id, group.theme.grouped
             if not self.has_session(session_id) and grouped.get(session_id) is group:
                 grouped.pop(session_id)
                 self.ledger.removed(group)
+            groups = group.theme.groups
+            turn = groups.turns.get(group.name) if groups.turns.size else None
+            if turn is not None and group.name not in groups.by_name:
+                self.discard(turn)
         self.ungrouped.clear()
 
     def scalars(self) -> tuple[int, ...]:
@@ -967,7 +1018,7 @@ class Tables:
                 del record.chunks[undo.chunk_count :]
             elif isinstance(record, Theme):
                 self.throttle(record)
-            elif record in gone and isinstance(record, (Value, Parent, SessionLink, Deletion)):
+            elif record in gone and isinstance(record, _ATTACHED):
                 self.attach(record)
             self.ledger.undone(undo, removed=record in gone)
         for session in sessions:
@@ -991,7 +1042,7 @@ class Tables:
                 self._count_notice(record.session_id, -1)
         elif isinstance(record, SessionGroup):
             record.theme.grouped.pop(record.session_id)
-        elif isinstance(record, (Value, Parent, SessionLink, Deletion)):
+        elif isinstance(record, _ATTACHED):
             self._detach(record)
         self.ledger.removed(record)
 
@@ -1027,6 +1078,7 @@ class Tables:
             WORKER: list(self.workers.values()),
             PULSE: list(self.pulses.values()),
             DELETION: list(self.deletions.by_key.values()),
+            TURN: [one for theme in self.themes.values() for one in theme.groups.turns.values()],
         }
         return [by_kind.get(kind, ()) for kind in range(CHECK)]
 
@@ -1046,6 +1098,8 @@ class Tables:
                 found += [*theme.keys.parts, *theme.roll.parts, *theme.ready.parts]
                 found += [*theme.groups.by_name.parts, *theme.groups.places.parts]
                 found += () if theme.groups.line is None else theme.groups.line.parts
+                found += [*theme.parked.parts, *theme.groups.turns.parts]
+                found += () if theme.groups.ranks is None else theme.groups.ranks.parts
             found += [theme, *theme.grouped.parts]
             theme.grouped = Shards()  # groups refer to their theme
         sessions = list(self.unpacked.values())

@@ -147,6 +147,7 @@ TRANSITIONS: Final[tuple[Transition, ...]] = (
     Transition(WAITING, Act.STORE, _PRODUCER, READY, "due at once"),
     Transition(PARKED, Act.UNPARK, _PRODUCER, READY, "due now, attempts 0"),
     Transition(PARKED, Act.REMOVE, _PRODUCER, NOTHING),
+    Transition(PARKED, Act.TICK, _CLUSTER, NOTHING, "keep_parked_ms is over"),
     Transition(DONE, Act.REMOVE, _PRODUCER, NOTHING),
     Transition(DONE, Act.TICK, _CLUSTER, NOTHING, "keep has expired, and not linked"),
     Transition(

@@ -23,9 +23,10 @@ from ritornello_state.limits import (
     TIME_MAX_MS,
     Range,
 )
-from ritornello_state.members import DECLARATIONS_LEVEL, LIMITS_LEVEL, LINKS_LEVEL
+from ritornello_state.members import DECLARATIONS_LEVEL, LIMITS_LEVEL, LINKS_LEVEL, TURNS_LEVEL
 from ritornello_state.policy import (
     DEFAULT_POLICY,
+    HISTORY_RANGES,
     NAMED_POLICY,
     OLDER_RANGES,
     ORDERED_RANGES,
@@ -111,8 +112,10 @@ class Upkeep:
     @property
     def _policy_ranges(self) -> dict[str, Range]:
         """The settings of a policy that the cluster's level has."""
+        if self._tables.level >= TURNS_LEVEL:
+            return POLICY_RANGES
         if self._tables.level >= LINKS_LEVEL:
-            return POLICY_RANGES if self._tables.level >= DECLARATIONS_LEVEL else ORDERED_RANGES
+            return HISTORY_RANGES if self._tables.level >= DECLARATIONS_LEVEL else ORDERED_RANGES
         return UNORDERED_RANGES if self._tables.level >= LIMITS_LEVEL else OLDER_RANGES
 
     def _follow_defaults(self, theme: Theme, manual: tuple[str, ...]) -> None:

@@ -16,7 +16,7 @@ import ritornello
 import ritornello.testing
 from ritornello.errors import RitornelloError
 from ritornello_api.process.statuses import ExitStatus
-from ritornello_state.members import LEVEL
+from ritornello_cluster.storage.state_schema import FORMAT_VERSION
 from tests.api.servers import server
 from tests.crash.test_upgrades import source
 from tests.formats import mixed
@@ -174,9 +174,9 @@ async def test_nodes_and_workers_are_rolled_back_under_load(
     assert [label for label, found in keys_of.items() if len(found) > 1] == []
 
 
-@pytest.mark.parametrize("commit", ["db40ddb"], indirect=True)  # it knows all formats of files
+@pytest.mark.parametrize("commit", ["db40ddb"], indirect=True)
 async def test_an_earlier_release_refuses_the_data_of_a_later_level(
-    commit: str, old: str, tmp_path: Path
+    old: str, tmp_path: Path
 ) -> None:
     async with server(tmp_path):
         directory = tmp_path / "node-1"
@@ -191,4 +191,4 @@ async def test_an_earlier_release_refuses_the_data_of_a_later_level(
         timeout=LONG_S,
     )
     assert done.returncode == ExitStatus.DISK, done.stderr
-    assert f"level {LEVEL}, but this release only supports level {LEVELS[commit]}" in done.stderr
+    assert f"format version {FORMAT_VERSION}, but this release only reads" in done.stderr

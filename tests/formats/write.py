@@ -121,6 +121,11 @@ async def live(directory: Path) -> None:
         await node.submit(Finish(read.session_id, read.epoch, b"result", HOUR_MS))
         await node.submit(Remove(read.session_id, None))
         await node.submit(SetPolicy(7, (("history", 2),)))
+        await node.submit(SetPolicy(11, (("take_turns", 1), ("keep_parked_ms", 87_600 * HOUR_MS))))
+        for group in ("large", "large", "small"):
+            await node.submit(New(11, group=group, repeat_after_ms=0))
+        served: Any = await node.submit(Acquire((11,)))
+        await node.submit(Park(served[0].session_id, served[0].epoch, "expires"))
         index = node.machine.applied_index
         while node.status().checkpoint_index < index:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.01)

@@ -120,6 +120,8 @@ class Program(Client):
                     return
                 await self.pause(0.3)
         await self.answer(self.node(), ask.SetPolicy(WORK, WORK_LIMITS))
+        for theme in (WORK, THEME) if self.random.random() < 0.5 else ():  # refused below level 9
+            await self.answer(self.node(), ask.SetPolicy(theme, (("take_turns", 1),)))
         while not self.runs.is_over:
             play(self.acquire())
             if not self.runs.is_closing and self.random.random() < 0.5:

@@ -24,6 +24,7 @@ from ritornello_state.members import (
     FUNCTIONS_LEVEL,
     LINKS_LEVEL,
     MARKERS_LEVEL,
+    TURNS_LEVEL,
     Listed,
     Members,
     encode_members,
@@ -56,6 +57,7 @@ from ritornello_state.operations import (
 from ritornello_state.records import ANSWERS, CHECK, META, WINDOW
 
 # After this log entry, a cluster accepts all operations.
+LEVEL_9 = encode_members(Members("c", TURNS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 LEVEL_8 = encode_members(Members("c", MARKERS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 LEVEL_7 = encode_members(
     Members("c", DECLARATIONS_LEVEL, (Listed("node-1", "", 1, is_voter=True),))
@@ -225,8 +227,13 @@ def rich_batches() -> list[bytes]:
         DeleteHistory(REMOVED_ID, 3_600_000),
         SetPolicy(9, (("history", 2),)),
     )
-    driver.apply_bytes(LEVEL_8)
+    driver.apply_bytes(LEVEL_9)
     driver.advance(1000)
+    driver.apply(
+        SetPolicy(9, (("take_turns", 1), ("keep_parked_ms", 3_600_000))),
+        New(9, priority=0, repeat_after_ms=0, group="bob"),
+        Acquire((9,)),
+    )
     return driver.batches
 
 

@@ -109,7 +109,7 @@ from ritornello_state.operations import (
     Unpark,
 )
 from ritornello_state.policy import POLICY_RANGES, Backoff, Policy
-from ritornello_state.records import HELD_MS, NOTICE, HistoryEntry
+from ritornello_state.records import HELD_MS, NOTICE, SCHEDULE_KEY, HistoryEntry
 from ritornello_state.results import (
     Acquired,
     Created,
@@ -253,6 +253,7 @@ class ModelTheme:
     starts_ms: list[int] = field(default_factory=list)  # all starts since the theme got a pace
     defaults: dict[str, int] = field(default_factory=dict)
     manual: set[str] = field(default_factory=set)  # only while there are defaults
+    turns: dict[str, tuple[int, int]] = field(default_factory=dict)  # time and number, by group
 
 
 @dataclass
@@ -322,6 +323,7 @@ class Model:
         self.knows_links = False
         self.knows_declarations = False
         self.knows_markers = False
+        self.knows_turns = False
         self.created_in_txn: set[int] = set()
         self.is_in_txn = False
         # Set for each batch:
@@ -377,20 +379,41 @@ class Model:
         theme = self.state.themes.get(theme_id)
         if theme is None or theme.paused or self.next_start_ms(theme) > self.now_ms:
             return None
-        paused = {
+        paused = self.paused_groups(theme_id)
+        first: dict[str, ModelSession] = {}  # of each group that may be served, in their order
+        for one in self.ready_ids(theme_id):
+            group = self.state.sessions[one].group
+            if group and theme.policy.in_order and not self.has_turn(self.state.sessions[one]):
+                continue
+            if group not in paused and self.limit_reached(theme_id, group) is None:
+                first.setdefault(group, self.state.sessions[one])
+        found = list(first.values())
+        if theme.policy.take_turns and found and found[0].group:
+
+            def rank(one: ModelSession) -> tuple[int, ...]:
+                at_ms, number = theme.turns.get(one.group, (0, 0))
+                return one.priority, max(one.due_ms, at_ms), number, one.session_id
+
+            found = sorted([one for one in found if one.group], key=rank)
+        return found[0].session_id if found else None
+
+    def paused_groups(self, theme_id: int) -> set[str]:
+        return {
             one.group
             for one in self.of_theme(theme_id)
             if one.group
             and self.phase(one) is Phase.STORED
             and [entry.cause for entry in one.history[-1:]] == [Cause.PAUSES_GROUP]
         }
-        for one in self.ready_ids(theme_id):
-            group = self.state.sessions[one].group
-            if group and theme.policy.in_order and not self.has_turn(self.state.sessions[one]):
-                continue
-            if group not in paused and self.limit_reached(theme_id, group) is None:
-                return one
-        return None
+
+    def parked_expiries(self) -> list[tuple[int, int, int, int]]:
+        """When parked sessions expire, with their theme, time of parking and id."""
+        return sorted(
+            (one.due_ms + theme.policy.keep_parked_ms, theme_id, one.due_ms, one.session_id)
+            for theme_id, theme in self.state.themes.items()
+            for one in self.of_theme(theme_id, Phase.PARKED)
+            if theme.policy.keep_parked_ms and one.key != SCHEDULE_KEY
+        )
 
     def has_turn(self, session: ModelSession) -> bool:
         """Whether no session of its group is active, or is earlier and unfinished."""
@@ -563,6 +586,9 @@ class Model:
         state = self.state
         self.overlooked -= {theme_id for _, _, theme_id, _, _ in state.events}
         for theme_id, theme in list(state.themes.items()):
+            busy = {one.group for one in self.of_theme(theme_id, Phase.READY, Phase.ACTIVE)}
+            busy |= self.paused_groups(theme_id)
+            theme.turns = {name: one for name, one in theme.turns.items() if name in busy}
             is_default = theme.policy == self.first_policy(theme_id) and not theme.paused
             is_default = is_default and not theme.defaults
             if is_default and not self.of_theme(theme_id) and theme_id not in self.overlooked:
@@ -1162,6 +1188,8 @@ class Model:
                     state.handed_out += 1
                     theme = state.themes[theme_id]
                     theme.served = state.turn
+                    if theme.policy.take_turns and session.group:
+                        theme.turns[session.group] = self.now_ms, state.turn
                     if theme.policy.max_starts_per_minute:
                         theme.starts_ms.append(self.now_ms)
                     served = True
@@ -1234,6 +1262,7 @@ class Model:
         later = [] if self.knows_functions else ["max_active_per_group", "max_starts_per_minute"]
         later += [] if self.knows_links else ["in_order"]
         later += [] if self.knows_declarations else ["history"]
+        later += [] if self.knows_turns else ["take_turns", "keep_parked_ms"]
         return {name: one for name, one in POLICY_RANGES.items() if name not in later}
 
     def do_SetPolicy(self, operation: SetPolicy) -> Result:  # noqa: N802

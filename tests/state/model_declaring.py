@@ -4,7 +4,7 @@ import copy
 from dataclasses import dataclass, field
 from typing import Any
 
-from ritornello_state import Deleted, Limits, Operation, Phase, Result, limits, operations
+from ritornello_state import Act, Deleted, Limits, Operation, Phase, Result, limits, operations
 from ritornello_state.declaring import hash_of
 from ritornello_state.errors import NameConflict
 from ritornello_state.members import DECLARATIONS_LEVEL, MARKERS_LEVEL
@@ -17,6 +17,7 @@ from ritornello_state.records import (
     HELD_MS,
     PULSE,
     SCHEDULE_KEY,
+    TURN,
     WORKER,
 )
 from tests.state.model import MALFORMED, Fail, Model, ModelSession, _check_limit, _raise_exceeded
@@ -97,13 +98,15 @@ class DeclaringModel(Model):
         }
 
     def rows(self) -> set[tuple[int, Any]]:
-        """Kind and fields of the records of level 7."""
+        """Kind and fields of the records of level 7 and later."""
         found: set[tuple[int, Any]] = {
             (DELETION, (*key, *one)) for key, one in self.state.deletions.items()
         }
         for theme, function in self.state.functions.items():
             found.add((FUNCTION, (theme, function.deciding, function.removal)))
             found |= {(DECLARATION, (theme, h, *one)) for h, one in function.declarations.items()}
+        for theme_id, its in self.state.themes.items():
+            found |= {(TURN, (theme_id, name, *turn)) for name, turn in its.turns.items()}
         for worker_id, one in self.workers.items():
             declared = tuple(sorted(one.declared.items()))
             found.add((WORKER, (worker_id, *one.about, one.started_ms, declared)))
@@ -203,6 +206,9 @@ class DeclaringModel(Model):
         for expires_ms, key in sorted((one[1], key) for key, one in deletions.items())[:page]:
             if expires_ms <= self.now_ms:
                 del deletions[key]
+        for expires_ms, _, _, session_id in self.parked_expiries()[:page]:
+            if expires_ms <= self.now_ms:
+                self._remove(self.state.sessions[session_id], Act.TICK)
         return result
 
     # Ends of sessions

@@ -62,7 +62,7 @@ from ritornello_state.records import (
 )
 from ritornello_state.results import unpack_result
 from tests.state.disk import Disk
-from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8
+from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9
 from tests.state.model import (
     Asked,
     Expected,
@@ -113,7 +113,7 @@ class Junk:
 
 @dataclass(frozen=True)
 class RaiseLevel:
-    """Raise the cluster's level: first to 3, then to 5, then to 6."""
+    """Raise the cluster's level: first to 3, then to 5, then by one."""
 
 
 @dataclass(frozen=True)
@@ -411,8 +411,11 @@ class Run:
             case RaiseLevel():
                 model = self.model
                 steps = model.knows_functions + model.knows_defaults + model.knows_links
-                steps += model.knows_declarations
-                self._apply_everywhere((LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8)[steps])
+                steps += model.knows_declarations + model.knows_markers
+                self._apply_everywhere(
+                    (LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9)[steps]
+                )
+                model.knows_turns = model.knows_markers
                 model.knows_markers = model.knows_declarations
                 model.knows_declarations = model.knows_links
                 model.knows_links = model.knows_defaults
@@ -545,6 +548,7 @@ class Run:
             assert (theme.history, theme.keep_ms) == model.kept(theme_id)
             assert theme.served == expected.served
             assert theme.can_serve == model.can_serve(theme_id)
+            assert not theme.can_serve or theme.next_id == model.next_id(theme_id)
             sessions = model.of_theme(theme_id)
             counts = Counter(model.phase(one) for one in sessions)
             assert theme.counts == [counts[phase] for phase in Phase]
@@ -690,6 +694,7 @@ class Run:
         ]
         starts_ms = map(model.next_start_ms, model.state.themes.values())
         times += [one for one in starts_ms if one > model.now_ms]
+        times += [expires_ms for expires_ms, *_ in model.parked_expiries()]
         times += [model.now_ms] if model.ended_links() else []
         next_wake_ms = self.machine.next_wake_ms
         if times:

@@ -163,9 +163,17 @@ _POLICIES: dict[str, tuple[int, ...]] = {
     "max_starts_per_minute": (3, 60, 300, 600),
     "in_order": (1,),
     "history": (1, 2, 3, 3, 4),
+    "take_turns": (1,),
+    "keep_parked_ms": (1, 100, 1000),
 }
 # These limits are set more often, because they only matter in themes with several sessions.
-_SHARING = ("max_active_per_group", "max_starts_per_minute", "in_order", "in_order")
+_SHARING: tuple[str, ...] = (
+    "max_active_per_group",
+    "max_starts_per_minute",
+    "in_order",
+    "in_order",
+)
+_SHARING += ("take_turns", "take_turns", "take_turns", "keep_parked_ms", "keep_parked_ms")
 
 _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     New: 16,
@@ -267,7 +275,7 @@ class Writer:
 
     def step(self) -> Step:
         model = self.model
-        if not model.knows_markers and self.chance(10 if model.knows_functions else 5):
+        if not model.knows_turns and self.chance(10 if model.knows_functions else 5):
             return RaiseLevel()
         kinds = (
             (self.batch, 70),
@@ -547,6 +555,7 @@ class Writer:
                 model.deadline_ms(one) for one in self._sessions() if one.phase is Phase.ACTIVE
             ]
             times += [one.expires_ms for one in model.receipts.values()] + model.expiries()[-1:]
+            times += [expires_ms for expires_ms, *_ in model.parked_expiries()]
             times = [one for one in times if now_ms < one < now_ms + 100_000]
             if times:
                 by_ms = random.choice(times) - now_ms + random.choice((-1, 0, 0, 0, 1, 128))

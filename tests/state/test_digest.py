@@ -218,7 +218,7 @@ def test_record_changes_lists_all_fields() -> None:
     assert set(Receipt.__slots__) - {"size_bytes"} == set(RECORD_CHANGES[Receipt])
     own = {name for name in RECORD_CHANGES[Theme] if "." not in name}
     derived = {"counts", "groups", "keys", "ready", "throttled_until_ms", "roll", "size_bytes"}
-    derived |= {"history", "keep_ms"}
+    derived |= {"history", "keep_ms", "parked", "expiry"}
     elsewhere = {"grouped", "policy", "started_us"}  # `started_us` is part of the policy's record
     assert set(Theme.__slots__) - derived - elsewhere == own
 

@@ -181,6 +181,8 @@ VALID: tuple[Operation, ...] = (
     SetPolicy(RICH_THEME, (("repeat_ms", 1000), ("max_active", 3))),
     SetDefaults(RICH_THEME, (("repeat_ms", 1000), ("max_active", 3))),
     ResetPolicy(9, "max_active_per_group"),
+    ResetPolicy(9, "take_turns"),
+    SetPolicy(RICH_THEME, (("take_turns", 1), ("keep_parked_ms", 1))),
     Store(ACTIVE_ID, 1, 1000, Cause.PAUSES_GROUP),
     Pause(RICH_THEME),
     Resume(PAUSED_THEME),

@@ -26,7 +26,7 @@ from ritornello_state.leases import BUCKET_MS
 from ritornello_state.limits import TIME_MAX_MS
 from ritornello_state.operations import Store, Tick
 from ritornello_state.records import HELD_MS
-from tests.state.model import ASLEEP, ModelWindow
+from tests.state.model import ASLEEP, ModelTheme, ModelWindow
 from tests.state.model_run import MANY, Batch, Run
 from tests.state.model_steps import Writer
 
@@ -103,6 +103,7 @@ def test_every_session_becomes_ready_or_parked_in_time(seed: int, steps: int) ->
     caretaker = Caretaker(run, writer.random)
     latest_ms = caretaker.latest_ms()
     done = {one.session_id for one in run.machine.sessions() if one.phase is Phase.DONE}
+    themes = {one.session_id: one.theme.theme_id for one in run.machine.sessions()}
     for _ in range(ROUNDS):
         waiting = caretaker.waiting()
         if not waiting:
@@ -112,8 +113,11 @@ def test_every_session_becomes_ready_or_parked_in_time(seed: int, steps: int) ->
         for session_id, at_ms in waiting.items():
             session = run.machine.session(session_id)
             if session is None or session.due_ms == HELD_MS:
-                assert session_id in done
-                assert latest_ms[session_id] <= now_ms
+                expires = run.model.state.themes.get(
+                    themes[session_id], ModelTheme()
+                ).policy.keep_parked_ms
+                assert session_id in done or expires
+                assert latest_ms[session_id] <= now_ms or session_id not in done
                 continue
             if at_ms <= now_ms:
                 assert session.phase is not Phase.ACTIVE, "not reaped in time"

@@ -30,7 +30,7 @@ from ritornello_state.operations import (
     field_names,
 )
 from ritornello_state.transitions import RULES
-from tests.state.driver import LEVEL_6, Driver, contents
+from tests.state.driver import LEVEL_9, Driver, contents
 
 THEME, KEY = 7, b"key"
 DELAY_MS = 60_000  # of sessions that are stored but not due
@@ -50,13 +50,14 @@ LEAVE: dict[Phase, Operation] = {
 
 # Operations that prepare an attempt.
 LAST_ATTEMPT = SetPolicy(THEME, (("max_attempts", 1),))
+PARKED_EXPIRE = SetPolicy(THEME, (("keep_parked_ms", 1),))
 LEASE_ENDS = Tick(LEASE_MS)
 
 
 def session_in(phase: Phase) -> Driver:
     """A machine whose session 1 is in this phase. Its only epoch is 1."""
     driver = Driver()
-    driver.apply_bytes(LEVEL_6)
+    driver.apply_bytes(LEVEL_9)
     driver.new(THEME, key=KEY)
     if phase is not ACTIVE:
         driver.succeed(LEAVE[phase])
@@ -100,7 +101,7 @@ ATTEMPTS: dict[Actor, dict[Act, tuple[tuple[Operation, ...], ...]]] = {
         Act.LINK: ((Link(1, (1,)),),),
     },
     CLUSTER: {
-        Act.TICK: ((Tick(DELAY_MS),),),
+        Act.TICK: ((Tick(DELAY_MS),), (PARKED_EXPIRE, Tick(DELAY_MS))),
         Act.REAP: (
             (LEASE_ENDS, Store(1, 1, DELAY_MS, Cause.STALE)),
             (LEASE_ENDS, Store(1, 1, 0, Cause.STALE)),

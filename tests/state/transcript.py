@@ -45,6 +45,7 @@ incarnation=2 sequence=7 term=3`. Times count from the start of the scenario.
     level 6            also links, values, times of messages, and in_order
     level 7            also workers, declarations, and the history
     level 8            also set_values
+    level 9            also take_turns and keep_parked_ms
 
 The answers come from one machine. Two more machines apply the same batches, and all must agree. One
 is exported and loaded after each command. The other is not inspected before the end, because
@@ -95,7 +96,7 @@ from ritornello_state.records import (
     WINDOW,
 )
 from tests.state.disk import Disk
-from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8
+from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9
 from tests.state.words import (
     START_MS,
     Arguments,
@@ -504,9 +505,16 @@ class Runner:
 
     def _raise_level(self, command: Command) -> list[str]:
         level = _only_word(command, "level")
-        entries = {"3": LEVEL_3, "5": LEVEL_5, "6": LEVEL_6, "7": LEVEL_7, "8": LEVEL_8}
+        entries = {
+            "3": LEVEL_3,
+            "5": LEVEL_5,
+            "6": LEVEL_6,
+            "7": LEVEL_7,
+            "8": LEVEL_8,
+            "9": LEVEL_9,
+        }
         if level not in entries:
-            raise ValueError("the only levels are 3, 5, 6, 7 and 8")
+            raise ValueError("the only levels are 3 and 5 to 9")
         self._apply(entries[level])
         return [f"the level is {level}"]
 

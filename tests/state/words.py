@@ -70,6 +70,7 @@ from ritornello_state.records import (
     RECEIPT,
     SESSION,
     THEME,
+    TURN,
     VALUE,
     WINDOW,
     WORKER,
@@ -111,6 +112,7 @@ _KIND_NAMES = {
     WORKER: "worker",
     PULSE: "pulse",
     DELETION: "deletion",
+    TURN: "turn",
 }
 
 

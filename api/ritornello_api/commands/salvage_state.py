@@ -17,22 +17,10 @@ from typing import Any
 from ritornello_api.commands.disk import rolled_back
 from ritornello_api.commands.rebirth import SESSION_STEP
 from ritornello_cluster.storage.state_reading import chunk_tables, connect
-from ritornello_cluster.storage.state_schema import (
-    FORMAT_VERSION,
-    POLICIES_VERSION,
-    TABLE_BY_KIND,
-    TIMES_VERSION,
-    Row,
-)
+from ritornello_cluster.storage.state_schema import BY_LAYOUT, TABLE_BY_KIND, Row
 from ritornello_state import FIELDS, Cause, Item, Loader, Phase, StateMachine, layout
 from ritornello_state.errors import DamagedStateError
-from ritornello_state.layout import (
-    DECLARATIONS_VERSION,
-    DEFAULTS_VERSION,
-    FUNCTIONS_VERSION,
-    LAYOUT_VERSION,
-    LINKS_VERSION,
-)
+from ritornello_state.layout import FUNCTIONS_VERSION, LAYOUT_VERSION
 from ritornello_state.limits import COUNTER_MAX, HOUR_MS, SEQUENCE_MAX, TIME_MAX_MS
 from ritornello_state.policy import DEFAULT_POLICY
 from ritornello_state.records import (
@@ -60,11 +48,7 @@ _AHEAD_MS = 24 * HOUR_MS  # how far the cluster's clock may be ahead of this mac
 # cluster could not continue from them.
 _COUNTERS_MAX = SEQUENCE_MAX // 2
 _COUNTERS = {META: ("key_epoch", "turn"), SESSION: ("epoch", "revision")}
-_LAYOUTS = {  # by format
-    POLICIES_VERSION: DEFAULTS_VERSION,
-    TIMES_VERSION: LINKS_VERSION,
-    FORMAT_VERSION: DECLARATIONS_VERSION,
-}
+_LAYOUTS = {version: one for one, version in BY_LAYOUT.items() if one > FUNCTIONS_VERSION}
 
 
 class CheckpointScan:

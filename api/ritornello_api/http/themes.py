@@ -51,6 +51,8 @@ class PolicyView(Struct, kw_only=True):
     max_starts_per_minute: int
     in_order: int
     history: HistoryName
+    take_turns: int
+    keep_parked_ms: int
 
 
 # The cluster checks whether numbers are in range, and its errors name the range.

@@ -42,6 +42,8 @@ def row_of(ended: Ended, end: int) -> Row | None:
     last, result, next_call = _UNKNOWN, None, None
     if ended.how is End.FINISHED:
         outcome, result = Outcome.RETURNED, ended.data
+    elif ended.how is End.EXPIRED:
+        outcome = Outcome.FAILED
     elif ended.how is End.REMOVED:
         # A handler removes its session when the work is done. A run does so when it is cancelled.
         outcome = Outcome.RETURNED if call is None and ended.by_holder else Outcome.CANCELLED
@@ -68,7 +70,7 @@ def row_of(ended: Ended, end: int) -> Row | None:
         begun_ms, causes = last_round(history, planned_ms)
         started_ms, note = max(started_ms, begun_ms), _trouble_in(ended.chunks)
         failures, error = all_failures(causes), last_error(causes, note)
-        if outcome is Outcome.FAILED:  # the session's history does not have the last attempt yet
+        if last.outcome == "failed":  # the session's history does not have the last attempt yet
             failures = max(failures + 1, min(last.failures, _FAILURES_MAX))
         elif note is not None:  # a long run's history may have lost its failures
             failures = max(failures, 1)

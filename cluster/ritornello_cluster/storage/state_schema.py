@@ -3,7 +3,7 @@
 Version 5 of the format added the list of members, and a separate table for long chunks. Version 6
 added messages, groups and names of themes. Version 7 has the same tables, with more in policies and
 histories. Version 8 added values, links, and the times of messages. Version 9 added functions,
-workers and deletions. A file is upgraded only when
+workers and deletions, and version 10 the turns of groups. A file is upgraded only when
 the state needs it (see `version_of`). Until then, the previous release can still open it. The first
 release with version 6 had no table for groups: its files get one at level 4 (see `needs_groups`).
 
@@ -34,15 +34,25 @@ from ritornello_state.layout import (
     DEFAULTS_VERSION,
     FUNCTIONS_VERSION,
     KEYS,
+    LATER_SETTINGS,
     LINKS_VERSION,
+    POLICY_LENGTHS,
+    TURNS_VERSION,
     Identity,
 )
 from ritornello_state.members import LIMITS_LEVEL, Members
-from ritornello_state.policy import OLDER_RANGES, UNORDERED_RANGES
+from ritornello_state.policy import UNORDERED_RANGES
 
 # Also stored in `user_version`. Raise FORMAT_VERSION whenever LAYOUT_VERSION is raised.
 OLDEST_VERSION, MEMBERS_VERSION, MESSAGES_VERSION, POLICIES_VERSION = 4, 5, 6, 7
-TIMES_VERSION, FORMAT_VERSION = 8, 9
+TIMES_VERSION, WORKERS_VERSION, FORMAT_VERSION = 8, 9, 10
+BY_LAYOUT = {
+    FUNCTIONS_VERSION: MESSAGES_VERSION,
+    DEFAULTS_VERSION: POLICIES_VERSION,
+    LINKS_VERSION: TIMES_VERSION,
+    DECLARATIONS_VERSION: WORKERS_VERSION,
+    TURNS_VERSION: FORMAT_VERSION,
+}
 APPLICATION_ID = 0x52746E6C  # "Rtnl", identifies the file's type to `file` and SQLite
 PAGE_BYTES = 16_384
 
@@ -220,6 +230,13 @@ _OF_WORKERS: dict[str, str] = {
     PRIMARY KEY (session_id, only_details)
 ) WITHOUT ROWID""",
 }
+_TURNS = """CREATE TABLE turns (
+    theme_id INTEGER,
+    name TEXT,
+    at_ms INTEGER NOT NULL,
+    number INTEGER NOT NULL,
+    PRIMARY KEY (theme_id, name)
+) WITHOUT ROWID"""
 # The text that SQLite makes when the column is added.
 _TIMED_MESSAGES = _OF_FUNCTIONS["messages"].replace("BLOB NOT NULL", "BLOB NOT NULL, at_ms INTEGER")
 _WITH_LINKS = {**_WITH_MEMBERS, **_OF_FUNCTIONS, "messages": _TIMED_MESSAGES, **_OF_LINKS}
@@ -229,7 +246,8 @@ SCHEMAS = {
     MESSAGES_VERSION: {**_WITH_MEMBERS, **_OF_FUNCTIONS},
     POLICIES_VERSION: {**_WITH_MEMBERS, **_OF_FUNCTIONS},
     TIMES_VERSION: _WITH_LINKS,
-    FORMAT_VERSION: {**_WITH_LINKS, **_OF_WORKERS},
+    WORKERS_VERSION: {**_WITH_LINKS, **_OF_WORKERS},
+    FORMAT_VERSION: {**_WITH_LINKS, **_OF_WORKERS, "turns": _TURNS},
 }
 
 GROUPS = "session_groups"
@@ -246,7 +264,8 @@ MIGRATIONS: dict[int, tuple[str, ...]] = {
     MESSAGES_VERSION: tuple(_OF_FUNCTIONS.values()),
     POLICIES_VERSION: (),
     TIMES_VERSION: ("ALTER TABLE messages ADD COLUMN at_ms INTEGER", *_OF_LINKS.values()),
-    FORMAT_VERSION: tuple(_OF_WORKERS.values()),
+    WORKERS_VERSION: tuple(_OF_WORKERS.values()),
+    FORMAT_VERSION: (_TURNS,),
 }
 
 # In a table without rowids, a row with a longer chunk needs a page of its own.
@@ -333,14 +352,8 @@ _AT_MS = len(FIELDS[records.MESSAGE])
 
 def version_of(fields: Row) -> int:
     """Return the format version that a state needs, given the fields of its META."""
-    if fields[0] == DECLARATIONS_VERSION:
-        return FORMAT_VERSION
-    if fields[0] == LINKS_VERSION:
-        return TIMES_VERSION
-    if fields[0] == DEFAULTS_VERSION:
-        return POLICIES_VERSION
-    if fields[0] == FUNCTIONS_VERSION:
-        return MESSAGES_VERSION
+    if fields[0] in BY_LAYOUT:
+        return BY_LAYOUT[fields[0]]
     return MEMBERS_VERSION if len(fields) > len(FIELDS[records.META]) else OLDEST_VERSION
 
 
@@ -374,8 +387,8 @@ def _tuples(value: Any) -> Any:  # noqa: ANN401 - any JSON value
 
 
 # See `layout.policy_fields`.
-_SETTINGS = (*UNORDERED_RANGES, "started_us", "defaults", "manual", "in_order", "history")
-_POLICIES = (_SETTINGS, _SETTINGS[:-1], _SETTINGS[:-2], _SETTINGS[:-4], tuple(OLDER_RANGES))
+_SETTINGS = (*UNORDERED_RANGES, "started_us", "defaults", "manual", *LATER_SETTINGS)
+_POLICIES = [_SETTINGS[:length] for length in POLICY_LENGTHS]
 
 
 def _theme_row(fields: Row) -> Row:
@@ -479,5 +492,6 @@ TABLES = (
     Table(records.WORKER, "workers", _worker_row, _worker_fields),
     Table(records.PULSE, "pulses"),
     Table(records.DELETION, "deletions"),
+    Table(records.TURN, "turns"),
 )
 TABLE_BY_KIND = {table.kind: table for table in TABLES}

@@ -155,7 +155,8 @@ class AppBase:
 
         `max_active`, `max_active_per_group` and `max_starts_per_minute` limit the runs over all
         workers. A worker brings these limits and the pauses to the cluster when it starts. What an
-        operator sets by hand wins.
+        operator sets by hand wins. With `take_turns`, no `group` waits behind all runs of another.
+        A run that has been parked for `keep_parked` ends as failed, without undoing its steps.
 
         With `every` (`"10m"`) or `cron` (`"0 6 * * mon-fri"`), the function also runs on a
         schedule, one run at a time. `zone` is the time zone of `cron`, by default UTC. If runs were

@@ -55,6 +55,8 @@ class Definition:
         in_order: bool = False,
         give_way: bool = False,
         history: History = "keep",
+        take_turns: bool = False,
+        keep_parked: Seconds | None = None,
     ) -> None:
         """`access` has the style of the function. `hooks` is the app's own list."""
         schedule = None
@@ -79,7 +81,8 @@ class Definition:
         self.defaults = defaults_of(
             pause,
             pause_max,
-            in_order=in_order,
+            keep_parked,
+            {"in_order": in_order, "take_turns": take_turns},
             max_active=max_active,
             max_active_per_group=max_active_per_group,
             max_starts_per_minute=max_starts_per_minute,
@@ -155,8 +158,9 @@ class Definition:
     @property
     def missing(self) -> str:
         """The possible reasons why a run is missing, and how to keep results longer."""
+        parked = "has failed and expired, " if "keep_parked_ms" in self.defaults else ""
         return (
-            f"was cancelled, or its result has expired: {self.name} has "
+            f"{parked}was cancelled, or its result has expired: {self.name} has "
             f'keep="{time_text(self.keep_s)}"'
             " in this program. To keep results longer, set a longer `keep` in @app.function"
         )

@@ -33,13 +33,23 @@ class FunctionOptions(TypedDict, total=False):
     in_order: bool
     give_way: bool
     history: Literal["summary", "keep", "full"]
+    take_turns: bool
+    keep_parked: Seconds | None
 
 
 def defaults_of(
-    pause: Seconds | None, pause_max: Seconds | None, *, in_order: bool, **limits: int | None
+    pause: Seconds | None,
+    pause_max: Seconds | None,
+    keep_parked: Seconds | None,
+    flags: dict[str, bool],
+    **limits: int | None,
 ) -> dict[str, int]:
     """Convert options to the defaults of a theme's policy. Raises TypeError and ValueError."""
-    settings: dict[str, int] = {"in_order": 1} if in_order else {}
+    settings = {name: 1 for name, is_on in flags.items() if is_on}
+    if keep_parked is not None:
+        settings["keep_parked_ms"] = round(1000 * duration_of(keep_parked, "keep_parked"))
+        if not settings["keep_parked_ms"]:  # the policy would take 0 for "no limit"
+            raise ValueError("keep_parked is 0: give a time, or None to keep parked runs")
     if pause is not None:
         settings["repeat_ms"] = round(1000 * duration_of(pause, "pause"))
     first_ms = settings.get("repeat_ms", 0)

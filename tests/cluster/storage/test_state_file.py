@@ -42,6 +42,7 @@ from ritornello_cluster.storage.state_schema import (
     PAGE_BYTES,
     POLICIES_VERSION,
     TIMES_VERSION,
+    WORKERS_VERSION,
 )
 from ritornello_state import Capture, Item
 from ritornello_state.layout import FIELDS
@@ -50,6 +51,7 @@ from ritornello_state.members import (
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
     LINKS_LEVEL,
+    TURNS_LEVEL,
     Listed,
     Members,
     encode_members,
@@ -268,7 +270,8 @@ def test_the_variable_limit_of_old_sqlite_releases_is_respected(
         (FUNCTIONS_LEVEL, MESSAGES_VERSION),
         (DEFAULTS_LEVEL, POLICIES_VERSION),
         (LINKS_LEVEL, TIMES_VERSION),
-        (DECLARATIONS_LEVEL, FORMAT_VERSION),
+        (DECLARATIONS_LEVEL, WORKERS_VERSION),
+        (TURNS_LEVEL, FORMAT_VERSION),
     ],
 )
 def test_a_list_of_members_raises_the_format_version(

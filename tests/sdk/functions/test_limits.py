@@ -131,6 +131,7 @@ async def test_a_worker_does_not_start_without_its_limits(ritornello_server: Loc
         ({"max_active_per_group": "2"}, "max_active_per_group is '2'"),
         ({"pause": "soon"}, "pause is 'soon', which is not a time"),
         ({"pause": "1h", "pause_max": "1m"}, "pause_max is 1m, which is less than the pause of 1h"),
+        ({"keep_parked": 0}, "keep_parked is 0"),
         ({"timeout": 0}, "timeout is 0"),
     ],
 )

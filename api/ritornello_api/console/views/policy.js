@@ -21,6 +21,8 @@ const TITLES = {
   max_active_per_group: "Active sessions per group",
   max_starts_per_minute: "Starts per minute",
   in_order: "Each group in order (0 or 1)",
+  take_turns: "Groups take turns (0 or 1)",
+  keep_parked_ms: "Remove parked sessions after",
   history: "History of ended sessions",
 };
 const CHOICES = { fixed: "stay the same", exponential: "double each time" };
@@ -32,7 +34,7 @@ const STEADY = 50; // after so many failures, pauses no longer grow
 // How to show, edit and parse a field, which depends on the unit or prefix in its name.
 function kindOf(name) {
   if (name.endsWith("_ms")) {
-    const isBound = name === "progress_ms";
+    const isBound = name === "progress_ms" || name === "keep_parked_ms";
     return {
       show: (ms) => (isBound && !ms ? NONE : duration(ms)),
       write: (ms) => (isBound && !ms ? "" : editable(ms)),
