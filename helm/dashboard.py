@@ -7,6 +7,7 @@ _COLUMNS = 3
 _WIDTH, _HEIGHT = 24 // _COLUMNS, 8
 _DATA_SOURCE = {"type": "prometheus", "uid": "${datasource}"}
 _SELECTOR = 'namespace=~"$namespace",service=~"$service"'
+_OUTCOMES = "function, outcome"
 
 
 class Panel(NamedTuple):
@@ -47,6 +48,39 @@ PANELS: tuple[Panel, ...] = (
         },
         "If it grows, the theme needs more workers.",
     ),
+    Panel(
+        "Ended runs",
+        "ops",
+        {"{{function}} {{outcome}}": _rate("ritornello_function_runs_total", _OUTCOMES) + " > 0"},
+    ),
+    Panel(
+        "Failed attempts",
+        "ops",
+        {
+            "{{function}} {{outcome}}": f"sum by ({_OUTCOMES}) (rate("
+            'ritornello_function_attempts_total{SELECTOR,outcome=~"failed|lost|parked"}'
+            "[$__rate_interval])) > 0"
+        },
+        "A lost attempt has lost its worker. After a parked one, the run waits for a person.",
+    ),
+    Panel(
+        "Wait for a worker, 99 %",
+        "s",
+        {"{{function}}": _quantile("ritornello_function_queue_seconds", "function")},
+    ),
+    Panel(
+        "Time on a worker, 99 %",
+        "s",
+        {"{{function}}": _quantile("ritornello_function_attempt_seconds", "function")},
+        "For each attempt, once it has ended.",
+    ),
+    Panel(
+        "Duration of runs, 99 %",
+        "s",
+        {"{{function}}": _quantile("ritornello_function_run_seconds", "function")},
+        "From start to end, with all waits and retries.",
+    ),
+    Panel("Warnings", "short", {"{{code}}": "max by (code) (ritornello_warnings{SELECTOR}) > 0"}),
     Panel(
         "Sessions taken back from lost consumers",
         "ops",

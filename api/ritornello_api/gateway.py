@@ -9,7 +9,7 @@ Each callback is called once, with the current state, perhaps before the method 
 
 import asyncio
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from heapq import nsmallest
 from itertools import islice
 from operator import attrgetter, itemgetter
@@ -32,7 +32,7 @@ from ritornello_api.words.views import answer_of, cause_name, linked_view, messa
 from ritornello_cluster import Node, NodeSettings
 from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.network.tls import TlsSource
-from ritornello_cluster.queues import Callback
+from ritornello_cluster.queues import Callback, DoubleQueue
 from ritornello_state import (
     Applied,
     Cause,
@@ -198,9 +198,15 @@ class Gateway:
 
     def read(self, callback: Callback, *, timeout_ms: int | None = None) -> None:
         """Call back once this node has applied all changes that were acknowledged before now."""
-        node = self._node
-        timeout_s = (node.settings.timeout_ms if timeout_ms is None else timeout_ms) / 1000
-        node.replica.queue.read(callback, timeout_s)
+        self._queue.read(callback, (self.timeout_ms if timeout_ms is None else timeout_ms) / 1000)
+
+    @property
+    def _queue(self) -> DoubleQueue:
+        return self._node.replica.queue
+
+    def has_proposed(self, applied: Applied) -> bool:
+        """Whether this node has made a batch with `runs` since its start."""
+        return applied.proposer == (self._queue.proposer, self._queue.incarnation)
 
     def session(
         self,
@@ -354,7 +360,7 @@ class Gateway:
         """Whether workers have declared a function with this theme."""
         return theme_id in self._machine.functions
 
-    def declared_themes(self) -> Iterable[int]:
+    def declared_themes(self) -> Collection[int]:
         """The themes of all declared functions. Use them before the next `await`."""
         return self._machine.functions
 
@@ -495,6 +501,15 @@ class Gateway:
         """The active sessions of a consumer, as (id, epoch)."""
         return list(self._machine.held_by(consumer))
 
+    def held_data(self, themes: Collection[int]) -> Iterator[tuple[int, Sequence[bytes]]]:
+        """The theme and the chunks of each session that a consumer holds in these themes."""
+        machine = self._machine
+        for consumer in machine.consumers():
+            for session_id, _ in machine.held_by(consumer):
+                session = machine.session(session_id)
+                if session is not None and session.theme.theme_id in themes:
+                    yield session.theme.theme_id, tuple(session.chunks)
+
     def ready_count(self, theme_id: int) -> int:
         """Estimate how many sessions of a theme an Acquire would find."""
         theme = self._machine.theme(theme_id)
@@ -528,23 +543,6 @@ class Gateway:
     def some_theme_ids(self, limit: int) -> list[int]:
         """Up to `limit` themes, in any order."""
         return [one.theme_id for one in islice(self._machine.themes(), limit)]
-
-    async def all_themes(self) -> ThemeView:
-        """The number of sessions in each phase, over all themes."""
-        themes = list(self._machine.themes())
-        counts = [0] * len(Phase)
-        for start in range(0, len(themes), _TURN_THEMES):
-            turn = [one.counts for one in themes[start : start + _TURN_THEMES]]
-            counts = list(map(sum, zip(counts, *turn, strict=True)))
-            await asyncio.sleep(0)
-        return ThemeView(
-            0,
-            stored=counts[Phase.STORED] + counts[Phase.WAITING],
-            ready=counts[Phase.READY],
-            active=counts[Phase.ACTIVE],
-            parked=counts[Phase.PARKED],
-            done=counts[Phase.DONE],
-        )
 
     async def worst_themes(
         self, order: str, after: tuple[int, ...], limit: int, may_see: Callable[[int], bool]
@@ -686,7 +684,7 @@ class Gateway:
     @property
     def waiting(self) -> int:
         """Operations that wait for a batch."""
-        return self._node.replica.queue.depth
+        return self._queue.depth
 
     def consumer(self, name: bytes) -> bytes:
         """Make the name that the cluster uses for a consumer with a connection to this node."""

@@ -106,6 +106,7 @@ class Server:
         self._watch: FileWatch | None = None
         self._front: FrontEnd | None = None
         self._is_serving = False
+        self._tasks: list[asyncio.Task[None]] = []
 
     @property
     def front(self) -> FrontEnd:
@@ -182,8 +183,8 @@ class Server:
         self._is_serving = True
         self.gateway.on_outage(self._front.move_all)
         metrics.loop_lag.start()
-        self._front.activity.start()
-        self._front.warnings.start()
+        for one in (self._front.activity, self._front.warnings):
+            self._tasks.append(asyncio.create_task(one.run()))
         for host, port in self.addresses:
             scheme = "http" if tls is None else "https"
             written = f"[{host}]" if ":" in host else host
@@ -300,8 +301,9 @@ class Server:
             await asyncio.sleep(_POLL_S)
 
     async def _close(self) -> None:
-        if self._front is not None:
-            await self._front.warnings.stop()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         if self._listener is not None:
             await self._listener.stop()
         await self.gateway.stop()  # also answers pending requests, so close connections later
@@ -309,7 +311,6 @@ class Server:
             await self._listener.close()
         if self._front is not None:
             self._front.metrics.loop_lag.stop()
-            await self._front.activity.stop()
             if self._front.tracing is not None:
                 await self._front.tracing.stop()
         if self._watch is not None:

@@ -1,7 +1,7 @@
 """Ended sessions: what a session was just before an operation overwrote or removed its data.
 
-`StateMachine.apply` returns them for themes with a history. They are not part of the state, and
-never change, so another thread may read them.
+`StateMachine.apply` returns them for functions, and for themes with a history. They are not part of
+the state, and never change, so another thread may read them.
 """
 
 from enum import IntEnum

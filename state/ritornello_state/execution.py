@@ -28,7 +28,7 @@ from ritornello_state.errors import (
     UnseenMessages,
     WrongPhase,
 )
-from ritornello_state.events import EventKind, RawEvent
+from ritornello_state.events import EventKind, Move, RawEvent
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     COUNTER_MAX,
@@ -147,6 +147,7 @@ class Executor:
         self._ledger = tables.ledger
         self._unpacked = tables.unpacked
         self._links = tables.links
+        self._functions = tables.functions
         self.last_before_txn = 0  # the last session id when the current transaction began
         # Reset for each batch:
         self.events: list[RawEvent] = []
@@ -154,6 +155,7 @@ class Executor:
         self.handed_out = 0
         self.moved: list[int] = []
         self.ended: list[Ended] = []
+        self.runs: list[Move | Ended] = []
 
     # Operations, in the order of the transition table
 
@@ -364,7 +366,7 @@ class Executor:
         if data:
             growth_bytes += len(data) + CHUNK_OVERHEAD_BYTES
         self._check_state(growth_bytes)
-        if session.theme.history:
+        if session.theme.history or session.theme.theme_id in self._functions:
             self._remember(session, End.REPLACED, epoch, data, session.theme.keep_ms)
         self._change(session)
         if tables.unused:
@@ -547,7 +549,7 @@ class Executor:
         if session.phase is DONE:
             self._delete_details(session)
         else:
-            if session.theme.history:
+            if session.theme.history or session.theme.theme_id in self._functions:
                 self._remember(session, End.REMOVED, epoch, b"", session.theme.keep_ms)
             if session.key is not None and session.key == SCHEDULE_KEY:
                 self._end_schedule(session, is_abandoned=is_abandoned)
@@ -602,7 +604,7 @@ class Executor:
                 UnseenMessages(session.session_id, tables.next_message(session.session_id))
             )
         self._check_only_chunk(len(result))
-        if session.theme.history:
+        if session.theme.history or session.theme.theme_id in self._functions:
             self._remember(session, End.FINISHED, epoch, result, keep_ms)
         if session.key is not None and session.key == SCHEDULE_KEY:
             self._end_schedule(session, is_abandoned=False)
@@ -841,35 +843,37 @@ class Executor:
     def _remember(
         self, session: Session, how: End, epoch: int | None, data: bytes, keep_ms: int
     ) -> None:
-        """Report a session for the history. Call this after all checks, before the first change."""
+        """Report the end of a session. Call this after all checks, before the first change."""
         tables, theme = self._tables, session.theme
         name = tables.names.get(theme.theme_id)
         messages = [(m.number, m.name, m.data, m.at_ms) for m in tables.messages_of(session)]
         values = [(v.name, v.data, v.at_ms) for v in tables.values_of(session.session_id).values()]
-        self.ended.append(
-            Ended(
-                how,
-                session.session_id,
-                theme.theme_id,
-                "" if name is None else name.name,
-                session.key,
-                session.group,
-                session.created_ms,
-                tables.now_ms,
-                session.phase,
-                epoch is not None,
-                session.attempts,
-                session.history,
-                tuple(session.chunks),
-                tuple(messages),
-                tuple(sorted(values)),  # their order differs between nodes
-                data,
-                keep_ms,
-                theme.history,
-                session.trace,
-                session.size_bytes + len(data),
-            )
+        ended = Ended(
+            how,
+            session.session_id,
+            theme.theme_id,
+            "" if name is None else name.name,
+            session.key,
+            session.group,
+            session.created_ms,
+            tables.now_ms,
+            session.phase,
+            epoch is not None,
+            session.attempts,
+            session.history,
+            tuple(session.chunks),
+            tuple(messages),
+            tuple(sorted(values)),  # their order differs between nodes
+            data,
+            keep_ms,
+            theme.history,
+            session.trace,
+            session.size_bytes + len(data),
         )
+        if theme.history:
+            self.ended.append(ended)
+        if theme.theme_id in self._functions:
+            self.runs.append(ended)
 
     # Checks
 
@@ -996,6 +1000,8 @@ class Executor:
 
     def _activate(self, session: Session, rule: Rule, consumer: Consumer | None) -> Acquired:
         rule.check(session.phase, ACTIVE)
+        if session.theme.theme_id in self._functions:
+            self._report_move(session, ACTIVE, 0)
         policy = session.theme.policy
         self._revise(session)
         self._tables.leave(session)
@@ -1015,6 +1021,8 @@ class Executor:
     ) -> None:
         """Take a session from its holder. `_settle` must follow, to index the session again."""
         rule.check(session.phase, phase)
+        if session.theme.theme_id in self._functions and phase is not DONE:
+            self._report_move(session, phase, int(cause))
         self._revise(session)
         self._tables.leave(session)
         session.phase = phase
@@ -1076,6 +1084,11 @@ class Executor:
         self.events.append(
             (kind, session.session_id, session.theme.theme_id, session.key, session.revision)
         )
+
+    def _report_move(self, session: Session, phase: Phase, cause: int) -> None:
+        theme_id, now_ms = session.theme.theme_id, self._tables.now_ms
+        waited_ms = max(now_ms - session.due_ms, 0)
+        self.runs.append((session.session_id, theme_id, phase, cause, waited_ms, now_ms))
 
     def _emit_stored(self, session: Session) -> None:
         self._emit(_STORED, session)

@@ -29,7 +29,7 @@ from ritornello_state.errors import (
     TxnAborted,
     UnknownOperation,
 )
-from ritornello_state.events import Event, RawEvent
+from ritornello_state.events import Event, Move, RawEvent
 from ritornello_state.execution import Executor
 from ritornello_state.ledger import Capture
 from ritornello_state.limits import LIMIT_RANGES, LIMITS, RECEIPT_OVERHEAD_BYTES, Limits
@@ -96,6 +96,10 @@ class Applied:
     """The ended sessions of themes with a history, in order."""
     deleted: tuple[Deleted, ...]
     """What the history must delete, after it has added `ended`."""
+    runs: tuple[Move | Ended, ...]
+    """What has happened to the runs of declared functions, in order."""
+    proposer: tuple[str, int]
+    """The node that has made the batch, and its incarnation; only if there are `runs`."""
 
     def __init__(  # a generated one would not be compiled
         self,
@@ -108,6 +112,8 @@ class Applied:
         moved: tuple[int, ...] = (),
         ended: tuple[Ended, ...] = (),
         deleted: tuple[Deleted, ...] = (),
+        runs: tuple[Move | Ended, ...] = (),
+        proposer: tuple[str, int] = ("", 0),
     ) -> None:
         self.index = index
         self.results = results
@@ -118,6 +124,8 @@ class Applied:
         self.moved = moved
         self.ended = ended
         self.deleted = deleted
+        self.runs = runs
+        self.proposer = proposer
 
     def events(self) -> Iterator[Event]:
         """The changes, in order."""
@@ -265,6 +273,9 @@ class StateMachine:
         applied = Applied(index, answers, awake=awake, raw_events=tuple(events), moved=tuple(moved))
         if executor.ended:
             applied.ended, executor.ended = tuple(executor.ended), []
+        if executor.runs:
+            applied.runs, executor.runs = tuple(executor.runs), []
+            applied.proposer = header.proposer, header.incarnation
         if tables.deletions.fresh:
             applied.deleted = tables.deletions.take_fresh()
         return applied
@@ -300,7 +311,7 @@ class StateMachine:
             raise Refused(LimitExceeded("txn_operations", len(operations), limits.txn_operations))
         executor = self._executor
         event_count, handed_out = len(executor.events), executor.handed_out
-        end_count = len(executor.ended)
+        end_count, run_count = len(executor.ended), len(executor.runs)
         executor.last_before_txn = tables.last_session_id
         scalars = tables.scalars()
         undos = tables.ledger.begin()
@@ -313,6 +324,7 @@ class StateMachine:
             tables.undo(undos, scalars)
             del executor.events[event_count:]
             del executor.ended[end_count:]
+            del executor.runs[run_count:]
             executor.handed_out = handed_out
             raise Refused(TxnAborted(len(results), refused.failure)) from refused
         tables.ledger.end()

@@ -13,6 +13,8 @@ from tests.helm.rendering import RELEASE, only, read_texts, render
 
 PODS = [f"{RELEASE}-{number}" for number in range(3)]
 LEADER, FOLLOWER = PODS[:2]
+ATTEMPTS = 'ritornello_function_attempts_total{function="ship",outcome="%s"}'
+QUEUE = 'ritornello_function_queue_seconds_bucket{function="ship",le="%s"}'
 
 # Series of each pod over 20 minutes, in promtool's notation: `0+1x20` starts with 0 and grows by 1.
 HEALTHY = {
@@ -36,6 +38,13 @@ HEALTHY = {
     'ritornello_warnings{code="theme_paused"}': "1x20",
     'ritornello_reaped_sessions_total{cause="stale"}': "5x20",
     'ritornello_sessions{phase="parked"}': "0x20",
+    'ritornello_warnings{code="workers_full"}': "0x20",
+    ATTEMPTS % "returned": "0+10x20",
+    ATTEMPTS % "failed": "0+1x20",
+    ATTEMPTS % "parked": "0x20",
+    QUEUE % "300.0": "0+10x20",
+    QUEUE % "1800.0": "0+10x20",
+    QUEUE % "+Inf": "0+10x20",
 }
 ALL_DEAD = dict.fromkeys(HEALTHY, "_x20")
 FIRING = {
@@ -61,6 +70,10 @@ FIRING = {
     "RitornelloWarning": {'ritornello_warnings{code="disk_slow"}': {FOLLOWER: "1x20"}},
     "RitornelloLeasesLost": {'ritornello_reaped_sessions_total{cause="stale"}': {LEADER: "0+2x20"}},
     "RitornelloSessionsParked": {'ritornello_sessions{phase="parked"}': "1x20"},
+    "RitornelloFunctionFailing": {ATTEMPTS % "failed": {FOLLOWER: "0+10x20"}},
+    "RitornelloFunctionFailing, at once": {ATTEMPTS % "parked": "0+10x20"},
+    "RitornelloFunctionWaits": {QUEUE % "300.0": "0+5x20"},
+    "RitornelloWorkersFull": {'ritornello_warnings{code="workers_full"}': "1x20"},
 }
 
 

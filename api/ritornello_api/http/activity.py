@@ -20,6 +20,9 @@ class Series(Struct, kw_only=True):
     the step. `requests`, `p50_ms` and `p99_ms` are the number of requests to the answering node,
     and their duration without long polls. All other fields count events in the whole cluster.
 
+    Fields with `attempts` in their names count only runs of functions. `waited_ms` is the time that
+    all begun attempts had waited for a worker, and `worked_ms` the time of all ended attempts.
+
     If a single theme was requested, `requests`, `p50_ms`, `p99_ms` and `operations` are missing.
     `operations` is also missing if the token is limited to some themes.
     """
@@ -31,6 +34,11 @@ class Series(Struct, kw_only=True):
     parked: Counts
     done: Counts
     removed: Counts
+    begun_attempts: Counts
+    ended_attempts: Counts
+    failed_attempts: Counts
+    waited_ms: Counts
+    worked_ms: Counts
     operations: Counts | UnsetType = UNSET
     ready: Counts
     active: Counts

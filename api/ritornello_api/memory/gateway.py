@@ -6,7 +6,7 @@ from typing import cast
 from ritornello_api.gateway import Gateway
 from ritornello_api.memory.node import TIMEOUT_MS, MemoryNode
 from ritornello_cluster import Node
-from ritornello_cluster.queues import Callback
+from ritornello_cluster.queues import DoubleQueue
 
 
 class MemoryGateway(Gateway):
@@ -27,9 +27,9 @@ class MemoryGateway(Gateway):
         self.memory = MemoryNode(self)
         self._attach(cast("Node", self.memory))  # has all methods that `Gateway` calls
 
-    def read(self, callback: Callback, *, timeout_ms: int | None = None) -> None:
-        timeout_s = (TIMEOUT_MS if timeout_ms is None else timeout_ms) / 1000
-        self.memory.queue.read(callback, timeout_s)
+    @property
+    def _queue(self) -> DoubleQueue:
+        return self.memory.queue
 
     def tell_members(self, notes: bytes) -> None:
         """Do nothing: there are no other members."""
@@ -45,7 +45,3 @@ class MemoryGateway(Gateway):
 
     def on_outage(self, call: Callable[[], object]) -> None:
         """Do nothing, because a node in memory has no outages."""
-
-    @property
-    def waiting(self) -> int:
-        return self.memory.queue.depth

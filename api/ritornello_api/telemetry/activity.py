@@ -8,9 +8,8 @@ theme is unknown.
 """
 
 import asyncio
-import contextlib
 import time
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence
 from itertools import islice
 from operator import itemgetter
@@ -20,12 +19,12 @@ from ritornello_api.gateway import Gateway, ThemeView
 from ritornello_api.telemetry.metrics import Metrics
 from ritornello_api.websocket.meters import WebSocketMeters
 from ritornello_api.words.requests import Acquire
-from ritornello_cluster.meters import REQUEST_BUCKETS_S
+from ritornello_cluster.meters import REQUEST_BUCKETS_S, Survey
 from ritornello_state import Applied, EventKind
 
 STEP_MS = 10_000
 STEPS_MAX = 360
-THEMES_MAX = 100  # themes that are counted separately; each takes 200 bytes in each step
+THEMES_MAX = 100  # themes that are counted separately; each takes 300 bytes in each step
 
 _MINUTE_STEPS = 60_000 // STEP_MS
 _LOOK_S = 0.1
@@ -60,6 +59,11 @@ class Tally(NamedTuple):
     parked_now: int = 0
     stored_now: int = 0
     done_now: int = 0
+    begun_attempts: int = 0
+    ended_attempts: int = 0
+    failed_attempts: int = 0
+    waited_ms: int = 0
+    worked_ms: int = 0
 
 
 class Step(NamedTuple):
@@ -93,35 +97,24 @@ class Activity:
         self._websockets = websockets
         self.is_counting = False
         self._steps: deque[Step] = deque(maxlen=STEPS_MAX)
-        self._task: asyncio.Task[None] | None = None
         self._count_anew()
 
     def _count_anew(self) -> None:
         self._operations = 0
         self._events: Counter[tuple[EventKind, int]] = Counter()  # by kind and theme
         self._failed: Counter[int] = Counter()  # by theme
+        self._metrics.functions.recent = defaultdict(int)
         self._answered, self._durations = self._requests()
 
-    # Start and stop
-
-    def start(self) -> None:
-        """Start on the running loop."""
-        self._task = asyncio.ensure_future(self._run())
-
-    async def stop(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._task
-
-    async def _run(self) -> None:
+    async def run(self) -> None:
+        """Add a step every 10 s, until the task is cancelled."""
         # Until the node is ready, it applies old entries, which would count as current activity.
         while not self._gateway.is_ready:  # noqa: ASYNC110 - rare, and short
             await asyncio.sleep(_LOOK_S)
         self.begin()
         while True:
-            await asyncio.sleep((STEP_MS - _wall_ms() % STEP_MS) / 1000)
-            await self.end_step(round(_wall_ms() / STEP_MS) * STEP_MS)
+            await asyncio.sleep((STEP_MS - wall_ms() % STEP_MS) / 1000)
+            await self.end_step(round(wall_ms() / STEP_MS) * STEP_MS)
 
     def begin(self) -> None:
         """Start counting now."""
@@ -150,6 +143,7 @@ class Activity:
         """Add a step with the counts since the previous one."""
         events, failed, operations = self._events, self._failed, self._operations
         answered, durations = self._answered, self._durations
+        recent, of_all = self._metrics.functions.recent, Counter[str]()
         self._count_anew()
         kinds: Counter[EventKind] = Counter()
         busy: Counter[int] = Counter()
@@ -158,7 +152,9 @@ class Activity:
             busy[theme] += count
             if not number % _TURN:
                 await asyncio.sleep(0)
-        together = await self._gateway.all_themes()
+        for (field, _), count in recent.items():
+            of_all[field] += count
+        together = await self._gateway.survey(busiest=0)
         # Prefer themes with events, then themes of the previous step, then any others.
         busiest = [theme for theme, _ in busy.most_common(THEMES_MAX)]
         earlier = self._steps[-1].themes if self._steps else ()
@@ -172,13 +168,13 @@ class Activity:
                 [events[kind, theme] for kind in _KINDS],
                 failed[theme],
                 there.get(theme) or ThemeView(theme),
-            )
+            )._replace(**{field: recent[field, theme] for field in of_all})
             for theme in themes[:THEMES_MAX]
         }
         lasted = [now - before for now, before in zip(self._durations, durations, strict=True)]
         step = Step(
             end_ms,
-            _tally([kinds[kind] for kind in _KINDS], failed.total(), together),
+            _tally([kinds[kind] for kind in _KINDS], failed.total(), together)._replace(**of_all),
             tallies,
             has_all,
             operations,
@@ -220,9 +216,8 @@ class Activity:
         return count, list(map(sum, zip(*found, strict=True)))
 
 
-def _tally(happened: list[int], failed: int, now: ThemeView) -> Tally:
-    levels = now.ready, now.active, now.parked, now.stored, now.done
-    return Tally._make([*happened, failed, *levels])
+def _tally(happened: list[int], failed: int, now: ThemeView | Survey) -> Tally:
+    return Tally(*[*happened, failed, now.ready, now.active, now.parked, now.stored, now.done])
 
 
 def _quantile_ms(buckets: Sequence[int], part: float) -> float | None:
@@ -236,5 +231,5 @@ def _quantile_ms(buckets: Sequence[int], part: float) -> float | None:
     return None
 
 
-def _wall_ms() -> int:
+def wall_ms() -> int:
     return time.time_ns() // 1_000_000

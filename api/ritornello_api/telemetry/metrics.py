@@ -5,7 +5,7 @@ lists all metrics: each row has a name with its labels, a help text, and a funct
 value. A row without a function gets the value from the node's counter with the same name.
 `docs/metrics.md` is generated from the list.
 
-Labels have few values: routes, codes, members, and the `THEMES_MAX` busiest themes. Labels never
+Labels have few values: routes, codes, members, some functions, and the busiest themes. Labels never
 contain a key, a session, a token, or anything else from a client, except names of themes.
 
 The counters of prometheus-client are not used: an increment takes a microsecond, because of a lock
@@ -34,6 +34,7 @@ from ritornello_api.gateway import Gateway
 from ritornello_api.process import release
 from ritornello_api.security.files import Watched
 from ritornello_api.telemetry import logs
+from ritornello_api.telemetry.functions import FunctionMeter, FunctionMeters
 from ritornello_api.telemetry.meters import LAG_PERIOD_S, OTHER, HttpMeter, LoopLag, RefusalMeter
 from ritornello_api.words.answers import PhaseName
 from ritornello_api.words.requests import op_name
@@ -65,6 +66,7 @@ class Reading(NamedTuple):
     node: NodeMeters
     survey: Survey
     history: HistoryStatus
+    functions: dict[str, FunctionMeter]
 
 
 class _UnmeasuredError(Exception):
@@ -436,6 +438,32 @@ METRICS: tuple[Declared, ...] = (
         "when the node last stopped).",
         lambda r: r.node.reaped,
     ),
+    # Functions
+    _counter(
+        "function_attempts_total{function,outcome}",
+        "Ended attempts, by outcome. The failures are failed, lost and parked.",
+        lambda r: {(f, to): n for f, one in r.functions.items() for to, n in one.attempts.items()},
+    ),
+    _counter(
+        "function_runs_total{function,outcome}",
+        "Ended runs, by the phase that they ended in. A parked run has not ended.",
+        lambda r: {(f, to): n for f, one in r.functions.items() for to, n in one.runs.items()},
+    ),
+    _histogram(
+        "function_queue_seconds{function}",
+        "Time from when a run was due until a worker took it, for each attempt.",
+        lambda r: {name: one.queue_s.values() for name, one in r.functions.items()},
+    ),
+    _histogram(
+        "function_attempt_seconds{function}",
+        "Time that a worker spent on an attempt.",
+        lambda r: {name: one.attempt_s.values() for name, one in r.functions.items()},
+    ),
+    _histogram(
+        "function_run_seconds{function}",
+        "Time from the start of a run to its end, with all waits and retries.",
+        lambda r: {name: one.run_s.values() for name, one in r.functions.items()},
+    ),
     # The front end
     _gauge(
         "operators",
@@ -564,6 +592,7 @@ class Metrics:
         self.http = HttpMeter(())
         self.refusals = RefusalMeter()
         self.loop_lag = LoopLag()
+        self.functions = FunctionMeters(node)
         self.files: dict[str, Watched[Any]] = {}
         self.connection_count: Callable[[], int] = lambda: len(front.connections)
         self.version = release.version()
@@ -583,11 +612,11 @@ class Metrics:
         """All metrics as text. Takes a few ms, and lets other tasks run in between."""
         if self._node.is_started:
             survey = await self._node.survey(busiest=THEMES_MAX)
-            history = self._node.history.status()
-            reading = Reading(self, self._front, self._node.meters(), survey, history)
+            history, functions = self._node.history.status(), self.functions.by_label()
+            reading = Reading(self, self._front, self._node.meters(), survey, history, functions)
         else:
             nothing: Any = _Nothing()
-            reading = Reading(self, self._front, nothing, nothing, nothing)
+            reading = Reading(self, self._front, nothing, nothing, nothing, {})
         loop = asyncio.get_running_loop()
         text: list[bytes] = []
         begin_s = loop.time()

@@ -7,7 +7,6 @@ A node logs the warnings about itself. The leader also logs all other warnings t
 """
 
 import asyncio
-import contextlib
 import logging
 import time
 from collections import Counter, deque
@@ -25,7 +24,10 @@ from ritornello_api.gateway import Gateway
 from ritornello_api.security.files import Watched
 from ritornello_api.security.tls import ServerTls
 from ritornello_api.telemetry import warnings
+from ritornello_api.telemetry.activity import wall_ms
+from ritornello_api.telemetry.full_workers import full_workers
 from ritornello_api.telemetry.warnings import CODES, IDLE_MS, LEVELS, ClusterWarning
+from ritornello_api.words.identifiers import theme_number
 from ritornello_cluster import MemberStatus
 from ritornello_state.limits import MINUTE_MS
 
@@ -85,29 +87,19 @@ class WarningList:
         self._seen: dict[tuple[str, str | None, str | None], _Seen] = {}
         self._samples = deque([_Sample(0, 0.0, 0)], maxlen=10 * _MINUTE + 1)
         self._themes: dict[int, int | None] = {}  # see `Gateway.troubled_themes`
+        self._full: tuple[set[int], ClusterWarning | None] = set(), None  # see `full_workers`
         self._failing: list[int] = []  # themes whose schedule has failed
         self._themes_due_s = 0.0  # when to read the themes again
         self._backup_ms = 0
         self._failed_backup_ms = 0
         self._backup_error = ""
-        self._task: asyncio.Task[None] | None = None
-
-    def start(self) -> None:
-        """Start on the running loop."""
-        self._task = asyncio.ensure_future(self._run())
-
-    async def stop(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._task
 
     def backup_ended(self, error: str = "") -> None:
         """Record that a backup was downloaded from this node, or why the download failed."""
         if error:
-            self._failed_backup_ms, self._backup_error = _wall_ms(), error
+            self._failed_backup_ms, self._backup_error = wall_ms(), error
         else:
-            self._backup_ms = _wall_ms()
+            self._backup_ms = wall_ms()
 
     # The list
 
@@ -145,7 +137,7 @@ class WarningList:
             node,
             None if self.tls is None else self.tls.validity,
             None if peer_tls is None else peer_tls.validity,
-            _wall_ms(),
+            wall_ms(),
         )
         unused = [name for name, one in self._files.items() if one.problem]
         if peer_tls is not None and peer_tls.problem:
@@ -156,10 +148,15 @@ class WarningList:
 
     def _of_themes(self, may_theme: Callable[[int], bool]) -> Iterator[ClusterWarning]:
         now_ms = self._gateway.time_ms
+        blocked, full = self._full
+        if full and any(map(may_theme, blocked)):
+            may_see = not full.theme or may_theme(theme_number(full.theme) or 0)
+            yield full if may_see else warnings.WORKERS_FULL
         for one in self._gateway.themes(islice(filter(may_theme, self._themes), THEMES_MAX)):
             is_stuck = one.oldest_due_ms == self._themes[one.theme]
             is_function = self._gateway.is_declared(one.theme)
-            yield from warnings.of_theme(one, now_ms, is_stuck=is_stuck, is_function=is_function)
+            view = one._replace(oldest_due_ms=None) if one.theme in blocked else one
+            yield from warnings.of_theme(view, now_ms, is_stuck=is_stuck, is_function=is_function)
         for theme in islice(filter(may_theme, self._failing), THEMES_MAX):
             name = str(self._gateway.theme_label(theme))
             yield from warnings.of_schedule(name, plan_of(self._gateway, theme).error)
@@ -175,7 +172,8 @@ class WarningList:
 
     # Every few seconds
 
-    async def _run(self) -> None:
+    async def run(self) -> None:
+        """Update the list, until the task is cancelled."""
         while True:
             try:
                 self._look()
@@ -188,7 +186,10 @@ class WarningList:
         """Find the themes to check. The longer this takes, the less often it is done."""
         begin_s = time.monotonic()
         if begin_s >= self._themes_due_s:
-            self._themes = await self._gateway.troubled_themes(self._gateway.time_ms - IDLE_MS)
+            found = await self._gateway.troubled_themes(self._gateway.time_ms - IDLE_MS)
+            late = self._gateway.themes(theme for theme, due_ms in found.items() if due_ms)
+            unlimited = {one.theme for one in late if not warnings.limit_of(one)}
+            self._full, self._themes = await full_workers(self._gateway, unlimited), found
             self._failing = await failing_schedules(self._gateway)
             self._themes_due_s = begin_s + (time.monotonic() - begin_s) / _THEMES_SHARE
 
@@ -247,7 +248,3 @@ def _notes_of(one: MemberStatus) -> _Notes:
         and (one.is_connected or told.code == "peer_certificate_expires")
     ]
     return notes
-
-
-def _wall_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -4,15 +4,17 @@ The console, the command line, alerts and logs show the same list: see `warning_
 `docs/operations.md` has a table of all codes.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Literal, get_args
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ritornello_api.gateway import ThemeView
 from ritornello_cluster import MemberStatus
 from ritornello_cluster.history.keeper import HistoryStatus
 from ritornello_cluster.network.certificates import Validity
+from ritornello_runs.lines import one_line
 from ritornello_state.limits import DAY_MS, HOUR_MS, KIB, MINUTE_MS, SECOND_MS
 
 Code = Literal[
@@ -36,6 +38,7 @@ Code = Literal[
     "theme_late",
     "theme_paused",
     "versions_differ",
+    "workers_full",
 ]
 CODES: tuple[Code, ...] = get_args(Code)
 Level = Literal["bad", "warn", "info"]
@@ -78,6 +81,7 @@ class ClusterWarning(Struct, frozen=True):
 
 
 Found = Iterator[ClusterWarning]
+WORKERS_FULL = ClusterWarning("workers_full", "warn", "Runs wait for full workers", "Add workers.")
 
 
 # About one node
@@ -307,7 +311,7 @@ def of_theme(one: ThemeView, now_ms: int, *, is_stuck: bool, is_function: bool =
     elif one.oldest_due_ms is not None:
         waited_ms = now_ms - one.oldest_due_ms
         waiting = f"{_many(one.ready, noun)} due, the oldest for {_duration(waited_ms)}"
-        limit = _limit_of(one)
+        limit = limit_of(one)
         if waited_ms > IDLE_MS and is_stuck and not one.active and not limit:
             yield ClusterWarning(
                 "no_workers",
@@ -328,6 +332,26 @@ def of_theme(one: ThemeView, now_ms: int, *, is_stuck: bool, is_function: bool =
             )
 
 
+def of_workers(
+    names: list[str], steps: Mapping[tuple[str, str], list[int]], now_ms: int
+) -> ClusterWarning:
+    """Report full workers. `steps` says since when runs are in each slow step of a function."""
+    some = one_line(", ".join(sorted(names)[:3])) + ", ..." * bool(names[3:])
+    text = f"Runs wait for {_many(len(names), 'full worker')} ({some})"
+    if not steps:
+        return replace(WORKERS_FULL, text=text)
+    (name, step), begun_ms = max(steps.items(), key=lambda one: len(one[1]))
+    return ClusterWarning(
+        "workers_full",
+        "warn",
+        f"{text}, busy with {_many(len(begun_ms), 'run')} of {name} in the step {one_line(step)} "
+        f"for up to {_duration(now_ms - min(begun_ms))}",
+        f"`ritornello runs list {name} --phase running` shows them. If the step hangs, give it a "
+        f"`timeout`. To leave room for other functions, limit {name} with `max_active`.",
+        theme=name,
+    )
+
+
 def of_schedule(name: str, error: str) -> Found:
     """Report a schedule from a failure until a success. `error` is empty at other times."""
     if error:
@@ -341,7 +365,7 @@ def of_schedule(name: str, error: str) -> Found:
         )
 
 
-def _limit_of(one: ThemeView) -> str:
+def limit_of(one: ThemeView) -> str:
     """A sentence about the limit of the policy that may delay due sessions, or an empty text."""
     policy = one.policy
     if policy.max_active and one.active >= policy.max_active:

@@ -143,3 +143,29 @@ groups:
           summary: "{{ $value }} sessions are parked, usually because they failed too often."
           description: "`ritornello status` names their themes. Fix the cause, and unpark or remove them."
           runbook: docs/operations.md#warnings
+
+      # Functions fail, or wait.
+      - alert: RitornelloFunctionFailing
+        expr: sum by (function) (rate(ritornello_function_attempts_total{SELECTOR,outcome=~"failed|lost|parked"}[10m])) / sum by (function) (rate(ritornello_function_attempts_total{SELECTOR}[10m])) > 0.2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the attempts of {{ $labels.function }} fail."
+          description: The function's page in the console shows the errors.
+          runbook: docs/metrics.md#functions
+      - alert: RitornelloFunctionWaits
+        expr: histogram_quantile(0.9, sum by (function, le) (rate(ritornello_function_queue_seconds_bucket{SELECTOR}[10m]))) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "10 % of the attempts of {{ $labels.function }} wait more than {{ $value | humanizeDuration }} for a worker."
+          description: Add workers, or raise the function's limits.
+          runbook: docs/metrics.md#functions
+      - alert: RitornelloWorkersFull
+        expr: max(ritornello_warnings{SELECTOR,code="workers_full"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Runs wait, because all their workers are full.
+          description: "`ritornello status` names the workers, and the step that fills them."
+          runbook: docs/operations.md#warnings

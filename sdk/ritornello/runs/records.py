@@ -103,6 +103,7 @@ ENDED = "ritornello.ended"  # name of the message in which the cluster reports a
 SCHEDULE = "schedule"  # the key of a function's scheduled run
 KEPT_STEPS = "steps."  # begins the names of the themes for `keep_steps`
 IO = "asyncio.Future"  # stands for an interrupted wait that is no lock, event, queue or sleep
+SLOW_MS = 5000  # a step that has run this long gets a note
 
 # Reasons with which workers store a run, and which readers act on. Earlier workers send them too,
 # so their wording is fixed. See `own_reason` for the reasons of users.

@@ -129,12 +129,16 @@ class OpenRun:
             failures=self._failures,
             error=error or UNSET,
             failed_step=(note and note.trouble and note.trouble.step) or UNSET,
-            step=(phase == "running" and ", ".join(timeline.slow.values())) or UNSET,
             worker=timeline.worker or UNSET,
             awaits=timeline.awaits or UNSET,
             waits_at=timeline.line or UNSET,
             waits_for=[self.steps.view(*one) for one in waits[:_WAITS_MAX]] or UNSET,
         )
+        if phase == "running" and timeline.slow:
+            run.step = ", ".join(name for _, name in timeline.slow.values())
+            # The note can be from an attempt whose worker was lost.
+            free_ms = session.history[-1].last_ms if session.history else session.created_ms
+            run.step_ms = max(min(timeline.slow.values())[0], free_ms)
         run.summary = self._summary(run, has_raised=note is not None)
         if with_details:
             add_details(run, timeline, note)

@@ -9,7 +9,7 @@ Any client can write a journal, so nothing here raises for bad data.
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from .records import Call, Kind, Record, apply_rewinds, format_of, kind_of, record_of
+from .records import SLOW_MS, Call, Kind, Record, apply_rewinds, format_of, kind_of, record_of
 
 
 @dataclass(slots=True)
@@ -38,7 +38,7 @@ class Timeline:
     unknown_count: int = 0
     trouble: Record | None = None  # the note of the last failure
     failures: tuple[int, int] | None = None  # before the run waited again, and that attempt
-    slow: dict[str, str] = field(default_factory=dict)  # slow steps in progress, by task
+    slow: dict[str, tuple[int, str]] = field(default_factory=dict)  # by task: since when, and step
     worker: str = ""  # the last known one
     awaits: str = ""  # the other runs that the function waits for
     line: str = ""  # where a task waits for something that is no event of the run
@@ -73,7 +73,7 @@ class Timeline:
         match kind := kind_of(one):
             case Kind.NOTE:
                 if one.begun:
-                    self.slow[one.task] = one.begun
+                    self.slow[one.task] = one.at - SLOW_MS, one.begun
                 if one.trouble is not None:
                     self.trouble = one
                 self.anew = one.anew or self.anew

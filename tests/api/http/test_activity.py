@@ -20,7 +20,7 @@ def _no_automatic_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run(self: activity.Activity) -> None:
         self.begin()
 
-    monkeypatch.setattr(activity.Activity, "_run", run)
+    monkeypatch.setattr(activity.Activity, "run", run)
 
 
 async def series(caller: Client, query: str = "") -> Any:

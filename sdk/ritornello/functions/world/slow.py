@@ -11,8 +11,9 @@ import time
 from collections.abc import Callable
 
 from ritornello.functions.core.waits import Wait
+from ritornello.runs.records import SLOW_MS
 
-SLOW_S = 5.0
+SLOW_S = SLOW_MS / 1000
 _LOOK_S = 1.0
 
 

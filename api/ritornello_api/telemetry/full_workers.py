@@ -1,0 +1,38 @@
+"""The warning about runs that wait because all their workers are full."""
+
+import asyncio
+from collections import defaultdict
+from itertools import islice
+
+from ritornello_api.gateway import Gateway
+from ritornello_api.runs.journals import Turns, read
+from ritornello_api.telemetry.warnings import ClusterWarning, of_workers
+
+_RUNS_MAX = 1000  # running runs to read
+
+
+async def full_workers(gateway: Gateway, late: set[int]) -> tuple[set[int], ClusterWarning | None]:
+    """Find the late themes that have only full workers, and the step that fills these."""
+    full: dict[str, set[int]] = {}  # the themes of each worker
+    for worker in list(gateway.workers.values()):
+        if late and worker.worker_id in gateway.workers:
+            themes = {theme for theme, _ in worker.declared}
+            if not 0 < worker.slots <= gateway.pulse(worker.worker_id).active:
+                late = late - themes
+            # The record of a dead worker stays for a while, but its runs are no longer active.
+            elif (
+                late & themes and sum(one.active for one in gateway.themes(themes)) >= worker.slots
+            ):
+                full[worker.name] = themes
+            await asyncio.sleep(0)
+    names = [name for name, themes in full.items() if late & themes]
+    if not names:
+        return set(), None
+    served, turns = set[int]().union(*full.values()), Turns()
+    steps: dict[tuple[str, str], list[int]] = defaultdict(list)
+    for theme, chunks in list(islice(gateway.held_data(served), _RUNS_MAX)):
+        timeline = await read(chunks, turns)
+        if timeline and timeline.slow and timeline.worker in names:
+            since_ms, step = min(timeline.slow.values())
+            steps[gateway.theme_name(theme), step].append(since_ms)
+    return late & served, of_workers(names, steps, gateway.time_ms)

@@ -1,0 +1,105 @@
+"""Counts the attempts and the ended runs of declared functions.
+
+`recent` covers the whole log, but a node's metrics cover only its own batches since its start. So
+each event is in the metrics of one node, whoever leads, and a replay does not count it again.
+"""
+
+from collections import defaultdict
+
+from ritornello_api.gateway import Gateway
+from ritornello_cluster.histogram import Histogram
+from ritornello_cluster.history.ends import row_of
+from ritornello_cluster.history.rows import Outcome
+from ritornello_runs.records import RESTARTS
+from ritornello_state import Applied, Cause
+from ritornello_state.ended import End, Ended
+from ritornello_state.records import SCHEDULE_KEY
+from ritornello_state.transitions import ACTIVE, PARKED
+
+FUNCTIONS_MAX = 200  # functions with a label of their own; each adds 55 lines to a scrape
+_BUCKETS_S = (0.01, 0.05, 0.25, 1, 5, 15, 60, 300, 1800, 7200, 86_400)
+_FAILURES = ("failed", "lost", "parked")
+_CAUSES: dict[int, str] = {Cause.FAILED: "failed", Cause.DISCONNECTED: "lost", Cause.STALE: "lost"}
+
+
+class FunctionMeter:
+    """The metrics of a function. All begin at 0: Prometheus sees no increase in a new series."""
+
+    def __init__(self) -> None:
+        self.attempts = dict.fromkeys(("returned", "cancelled", "suspended", *_FAILURES), 0)
+        self.runs = {one.name.lower(): 0 for one in Outcome}
+        self.queue_s, self.attempt_s, self.run_s = (Histogram(_BUCKETS_S) for _ in range(3))
+
+
+class FunctionMeters:
+    """The counts of all functions."""
+
+    def __init__(self, gateway: Gateway) -> None:
+        self.recent: dict[tuple[str, int], int] = defaultdict(int)  # by field of `Tally` and theme
+        self._gateway = gateway
+        self._meters: dict[int, FunctionMeter] = {}  # by theme
+        self._others, self._foreign = FunctionMeter(), FunctionMeter()  # nobody reads the second
+        self._declared = 0  # the number of functions when `_meters` were chosen
+        self._begun_ms: dict[int, int] = {}  # of the attempts in progress, by session
+        self._rounds: dict[int, str] = {}  # the outcome, if such an attempt has ended a round
+        gateway.watchers.append(self)
+
+    def by_label(self) -> dict[str, FunctionMeter]:
+        """Choose the functions that have a label: the first by name, so that all nodes agree."""
+        name_of, declared = self._gateway.theme_name, self._gateway.declared_themes()
+        chosen, self._declared = sorted(declared, key=name_of)[:FUNCTIONS_MAX], len(declared)
+        self._meters = {theme: self._meters.get(theme) or FunctionMeter() for theme in chosen}
+        others = {"(others)": self._others} if self._declared > FUNCTIONS_MAX else {}
+        return {name_of(theme): one for theme, one in self._meters.items()} | others
+
+    def on_applied(self, applied: Applied) -> None:
+        is_own = applied.runs and self._gateway.has_proposed(applied)
+        if is_own and len(self._gateway.declared_themes()) != self._declared:
+            self.by_label()
+        for one in applied.runs:
+            theme = one.theme if isinstance(one, Ended) else one[1]
+            meter = self._meters.get(theme, self._others) if is_own else self._foreign
+            if isinstance(one, Ended):
+                self._end_run(one, meter)
+                continue
+            session_id, _, phase, cause, waited_ms, now_ms = one
+            if phase is ACTIVE:
+                self._begun_ms[session_id] = now_ms
+                self.recent["begun_attempts", theme] += 1
+                self.recent["waited_ms", theme] += waited_ms
+                meter.queue_s.observe(waited_ms / 1000)
+            else:
+                how = "parked" if phase is PARKED else _CAUSES.get(cause, "suspended")
+                self._end_attempt(session_id, theme, how, now_ms, meter)
+
+    def on_installed(self) -> None:
+        """Forget the attempts in progress: they may have ended before the snapshot."""
+        self._begun_ms, self._rounds = {}, {}
+
+    def _end_attempt(
+        self, run: int, theme: int, how: str, at_ms: int, meter: FunctionMeter
+    ) -> None:
+        how = self._rounds.pop(run, how)
+        meter.attempts[how] += 1
+        self.recent["ended_attempts", theme] += 1
+        if how in _FAILURES:
+            self.recent["failed_attempts", theme] += 1
+        if (begun_ms := self._begun_ms.pop(run, None)) is not None:
+            self.recent["worked_ms", theme] += at_ms - begun_ms
+            meter.attempt_s.observe((at_ms - begun_ms) / 1000)
+
+    def _end_run(self, ended: Ended, meter: FunctionMeter) -> None:
+        how, started_ms = "returned" if ended.how is End.FINISHED else "cancelled", ended.created_ms
+        goes_on = ended.how is End.REPLACED
+        # Only a session with rounds needs its call decoded, which takes long.
+        has_restarted = ended.history and any(one.reason == RESTARTS for one in ended.history)
+        if goes_on or has_restarted or ended.key == SCHEDULE_KEY:
+            if (row := row_of(ended._replace(details=0), 0)) is None:
+                return
+            how, started_ms = row.summary.outcome.name.lower(), row.summary.started_ms
+        meter.runs[how] += 1
+        meter.run_s.observe((ended.ended_ms - started_ms) / 1000)
+        if ended.phase is ACTIVE and not goes_on:
+            self._end_attempt(ended.session_id, ended.theme, how, ended.ended_ms, meter)
+        elif how in {"returned", "failed"}:  # the worker will store the run as for a sleep
+            self._rounds[ended.session_id] = how

@@ -1,0 +1,220 @@
+"""What the metrics, the activity and the warnings say about functions."""
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from aiohttp import ClientSession
+
+import ritornello
+from ritornello_api.memory.server import MemoryServer
+from ritornello_api.telemetry import activity, functions, warning_list
+from tests.api.http.client import Client, client
+from tests.api.servers import Running, running, three_nodes, until
+from tests.api.telemetry.test_metrics import parsed
+from tests.api.telemetry.test_warnings import eventually
+
+
+@pytest.fixture
+async def memory(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[MemoryServer]:
+    monkeypatch.setattr(warning_list, "_LOOK_S", 0.02)
+    monkeypatch.setattr(warning_list, "_THEMES_SHARE", 1)
+    server = MemoryServer()
+    await server.start()
+    server.freeze()
+    yield server
+    await server.stop()
+
+
+@pytest.fixture
+async def http(memory: MemoryServer) -> AsyncIterator[Client]:
+    async with ClientSession() as session:
+        yield Client(session, memory.url, {})
+
+
+async def declare(http: Client, *names: str, worker: str = "web-1", active: int = 0) -> None:
+    one = {"parameters": [], "attempts": 3, "keep_ms": 0}
+    fields = {"name": worker, "slots": 2, "active": active, "functions": dict.fromkeys(names, one)}
+    assert (await http.put(f"/v1/workers/{worker}", json=fields)).status == 200
+
+
+async def start(http: Client, name: str = "ship") -> str:
+    answer = await http.post(f"/v1/functions/{name}/runs", json={})
+    assert answer.status == 201, answer
+    return f"/v1/sessions/{answer.json['id']}"
+
+
+async def attempt(http: Client, run: str, verdict: str) -> None:
+    epoch = (await http.post(f"{run}/acquire")).json["epoch"]
+    assert (await http.post(f"{run}/{verdict}", epoch=epoch)).status == 200
+
+
+async def counts(*nodes: Client, function: str = "ship") -> dict[str, float]:
+    """The sums over nodes, without buckets and zeros, such as `{"runs returned": 1}`."""
+    found: dict[str, float] = Counter()
+    for one in nodes:
+        for (name, labels), value in parsed(
+            (await one.get("/metrics")).body.decode()
+        ).samples.items():
+            given = dict(labels)
+            if value and given.get("function") == function and "le" not in given:
+                short = name.removeprefix("ritornello_function_").removesuffix("_total")
+                found[f"{short} {given.get('outcome', '')}".strip()] += value
+    return dict(found)
+
+
+async def test_waiting_and_working_are_counted_apart(memory: MemoryServer, http: Client) -> None:
+    await declare(http, "ship")
+    run = await start(http)
+    for verdict in ("store?cause=failed&repeat_after=5", "store?repeat_after=5", "finish"):
+        await memory.advance(7)
+        epoch = (await http.post(f"{run}/acquire")).json["epoch"]
+        await memory.advance(3)
+        await http.post(f"{run}/{verdict}", epoch=epoch)
+    assert await counts(http) == pytest.approx(
+        {
+            "attempts failed": 1,
+            "attempts suspended": 1,
+            "attempts returned": 1,
+            "runs returned": 1,
+            "queue_seconds_count": 3,
+            "queue_seconds_sum": 7 + 2 + 2,
+            "attempt_seconds_count": 3,
+            "attempt_seconds_sum": 9,
+            "run_seconds_count": 1,
+            "run_seconds_sum": 30,
+        },
+        abs=0.1,
+    )
+
+
+async def test_each_way_to_end_has_its_outcome(memory: MemoryServer, http: Client) -> None:
+    await declare(http, "ship")
+    assert (await http.patch("/v1/themes/ship/policy", json={"history": "off"})).status == 200
+    parked, lost, rounds = [await start(http) for _ in range(3)]
+    await attempt(http, parked, "park")
+    await http.delete(parked)
+    for number, outcome in enumerate(("failed", "restarted")):
+        epoch = (await http.post(f"{rounds}/acquire")).json["epoch"]
+        call = {"function": "ship", "anew": str(number), "last": {"outcome": outcome}}
+        for _ in range(2):  # the second is a rewind, which ends no round
+            await http.post(f"{rounds}/replace", msgspec.json.encode(call), epoch=epoch)
+        await http.post(f"{rounds}/store?repeat_after=0", epoch=epoch)
+    await http.post(f"{lost}/acquire")
+    await memory.advance(60, heartbeats=False)
+    found = {name: count for name, count in (await counts(http)).items() if " " in name}
+    assert found == dict.fromkeys(
+        [f"attempts {one}" for one in ("parked", "lost", "failed", "suspended")]
+        + [f"runs {one}" for one in ("cancelled", "failed", "restarted")],
+        1,
+    )
+
+
+async def test_a_refused_transaction_counts_nothing(http: Client) -> None:
+    await declare(http, "ship")
+    run = (await start(http)).rpartition("/")[2]
+    twice = [{"op": "remove", "id": run}] * 2
+    assert (await http.post("/v1/txn", json={"operations": twice})).json["code"] == "txn_aborted"
+    assert await counts(http) == {}
+
+
+async def test_later_functions_share_a_label(http: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(functions, "FUNCTIONS_MAX", 2)
+    await declare(http, *"dcba")
+    for name in "dcb":
+        await attempt(http, await start(http, name), "park")
+    scrape = parsed((await http.get("/metrics")).body.decode())
+    found = scrape.families["ritornello_function_attempts"].samples
+    parked = {one.labels["function"]: one.value for one in found if "parked" in one.labels.values()}
+    assert parked == {"a": 0, "b": 1, "(others)": 2}
+
+
+@pytest.mark.slow
+async def test_the_sum_over_nodes_counts_each_attempt_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def no_steps(self: activity.Activity) -> None:
+        self.begin()
+
+    async def work(callers: list[Client]) -> None:
+        """At each node, a run fails, and is parked at the next node."""
+        for here, there in zip(callers, [*callers[1:], callers[0]], strict=True):
+            run = await start(here)
+            await attempt(here, run, "store?cause=failed&repeat_after=0")
+            await asyncio.sleep(0.2)
+            await attempt(there, run, "park")
+
+    async def failures(nodes: list[Running], callers: list[Client]) -> list[float]:
+        await until(lambda: len({one.front.gateway.applied_index for one in nodes}) == 1)
+        found = await counts(*callers)
+        return [found.get(f"attempts {one}", 0) for one in ("failed", "parked")]
+
+    monkeypatch.setattr(activity.Activity, "run", no_steps)
+    settings = three_nodes(tmp_path)
+    async with AsyncExitStack() as stack:
+        nodes = await stack.enter_async_context(running(settings))
+        callers = [await stack.enter_async_context(client(one)) for one in nodes]
+        await declare(callers[0], "ship")
+        await work(callers)
+        assert await failures(nodes, callers) == [3, 3]
+        assert 0.4 < (await counts(*callers))["queue_seconds_sum"] < 30
+        for node, caller in zip(nodes, callers, strict=True):  # the activity is of all nodes
+            await node.front.activity.end_step(activity.STEP_MS)
+            for query in ("", "?theme=ship"):
+                series = (await caller.get(f"/v1/activity{query}")).json["series"]
+                assert [series[f"{one}_attempts"] for one in ("begun", "ended", "failed")] == [
+                    [6]
+                ] * 3
+                assert series["waited_ms"][0] > 400
+
+        at = next(i for i, one in enumerate(nodes) if one.front.gateway.leader == one.node_id)
+        await nodes[at].leave()
+        await work(callers[:at] + callers[at + 1 :])
+        [nodes[at]] = await stack.enter_async_context(running([settings[at]]))
+        callers[at] = await stack.enter_async_context(client(nodes[at]))
+        assert await failures(nodes, callers) == [2 + 2, 2 + 2]  # without the old leader's one
+        assert await counts(callers[at]) == {}
+        await work(callers)
+        assert await failures(nodes, callers) == [7, 7]
+
+
+async def warnings_of(http: Client) -> list[tuple[str, str | None]]:
+    return [(one["code"], one["theme"]) for one in (await http.get("/v1/cluster")).json["warnings"]]
+
+
+async def test_full_workers_are_named_with_their_step(memory: MemoryServer, http: Client) -> None:
+    await declare(http, "charge", "mail", active=2)
+    begun_ms = memory.now_ms
+    async with ritornello.Client(memory.url) as worker:
+        runs = [await start(http, name) for name in ("charge", "charge", "charge", "mail")]
+        held = [await worker.take(one.rpartition("/")[2]) for one in runs[:2]]
+        await memory.advance(5)
+        note: dict[str, Any] = {"n": 0, "begun": "pay", "at": memory.now_ms, "worker": "web-1"}
+        for one in held:
+            await one.append(msgspec.json.encode(note))
+        await memory.advance(65)
+        await eventually(lambda: warnings_of(http), [("workers_full", "charge")])
+        [told] = (await http.get("/v1/cluster")).json["warnings"]
+        assert told["text"] == (
+            "Runs wait for 1 full worker (web-1), busy with 2 runs of charge in the step pay for "
+            "up to 70 s"
+        )
+        run = (await http.get(f"/v1/runs/{held[0].id}")).json
+        assert (run["step"], run["step_ms"]) == ("pay", pytest.approx(begun_ms, abs=100))
+
+        await declare(http, "charge", "mail", worker="idle")  # it has room, but takes nothing
+        await eventually(lambda: warnings_of(http), [("no_workers", "mail")])
+        await http.delete("/v1/workers/idle")
+        await eventually(lambda: warnings_of(http), [("workers_full", "charge")])
+        for one in held:  # the worker is dead, but its record has not expired
+            await one.park("lost")
+
+    async def codes() -> set[str]:
+        return {code for code, _ in await warnings_of(http)}
+
+    await eventually(codes, {"no_workers", "sessions_parked"})
