@@ -157,6 +157,10 @@ class RunNotFound(SessionNotFound, codes=("run_not_found", "function_not_found")
         return one_line(self.detail)  # the code can be that of a session, for earlier programs
 
 
+# Earlier programs record and compare `type(error).__name__`. Tracebacks show `__qualname__`.
+RunNotFound.__name__ = SessionNotFound.__name__
+
+
 class LeaseLost(RequestError, codes=("lease_lost",)):
     """You no longer hold the session: its lease expired, or another client took or ended it.
 

@@ -169,7 +169,7 @@ async def test_a_parked_schedule_is_logged(
     async with client.acquire("report", wait=5) as session:
         await session.park("no\nprinter")
     async with working(app), asyncio.timeout(60):
-        while "ritornello sessions unpark report/schedule" not in caplog.text:  # noqa: ASYNC110 - there is no event
+        while "ritornello runs unpark report/schedule" not in caplog.text:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.005)
     assert "the schedule of report is parked: no\N{REPLACEMENT CHARACTER}printer; " in caplog.text
 

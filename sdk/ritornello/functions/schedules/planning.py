@@ -99,7 +99,7 @@ class Planner:
         call = Journal(view.chunks).call
         if view.phase == "parked" and self.is_new:
             _log.warning(
-                "the schedule of %s is parked: %s; to continue: ritornello sessions unpark %s/%s",
+                "the schedule of %s is parked: %s; to continue: ritornello runs unpark %s/%s",
                 self.name,
                 one_line(view.history[-1].reason),
                 self.name,
