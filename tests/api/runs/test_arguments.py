@@ -17,7 +17,6 @@ from msgspec import Meta, Raw
 
 import ritornello
 from ritornello.errors import RunParked
-from ritornello.functions.definition import Definition
 from ritornello.functions.working.cluster_declaration import declaration_of
 from ritornello.runs.records import Call
 from ritornello.testing import LocalServer
@@ -169,7 +168,9 @@ def check(kinds: list[Any], values: list[Any], by_place: int) -> bool:
     def bill(a, b=None): ...
 
     bill.__annotations__ = dict(zip("ab", kinds, strict=False))
-    definition = Definition(bill, None, 1, 0, None, ())
+    app = ritornello.sync.App()
+    app.function(bill)
+    (definition,) = app.definitions
     body = encoded("bill", msgspec.convert(declaration_of(definition), Declaration))
 
     def split(given: list[Any]) -> tuple[Any, dict[str, Any]]:
