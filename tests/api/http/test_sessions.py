@@ -156,10 +156,10 @@ async def test_a_long_poll_ends_when_a_session_becomes_due(caller: Client) -> No
 
 
 async def test_a_request_for_too_much_is_refused_even_if_nothing_is_due(caller: Client) -> None:
-    for fields in ({"themes": [7], "count": 2000}, {"themes": [*range(4097)]}):
-        for wait in (0, 20):
-            refused = await caller.post("/v1/acquire", json={**fields, "wait": wait})
-            assert refused.problem == (422, "limit_exceeded"), wait
+    many = "themes=" + ",".join(map(str, range(300)))  # only a request that waits can have them
+    for query in ("themes=7&count=2000", "themes=7&count=2000&wait=20", many):
+        refused = await caller.post(f"/v1/acquire?{query}")
+        assert refused.problem == (422, "limit_exceeded"), query[:40]
 
 
 async def test_a_long_poll_returns_nothing_after_its_time(caller: Client) -> None:
