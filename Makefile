@@ -214,7 +214,7 @@ docs: $(STAMP) ## Generate the pages of docs/ and the chart's files
 	$(BIN)/python -m docs.generate
 
 # The benchmarks for docs/performance.md. Others: cluster, growth, sizing, state_machine.
-BENCHMARKS ?= peers failovers front_end client functions activations operators stored history_search history_cost
+BENCHMARKS ?= peers failovers front_end client functions activations operators stored history_search history_cost run_counts
 # COMPILED=0 measures pure Python instead of the server of `make wheel` and the Docker image.
 COMPILED ?= 1
 .PHONY: bench

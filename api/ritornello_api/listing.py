@@ -23,7 +23,7 @@ from ritornello_state import Phase, Session, StateMachine, Theme
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.records import ID_MASK
 
-TURN_IDS = 256  # ids to check in one turn: 2 ms, if all sessions are packed
+TURN_IDS = 64  # ids to check in one turn: up to 1 ms. A write waits for several turns
 PAGE_IDS = 65_536  # ids to check for one page: up to half a second of work
 PAGE_BYTES = 1 << 20  # approximate maximum size of a page
 

@@ -60,8 +60,8 @@ async def cancel(call: Call) -> web.Response:
     if undoes is None:
         _refuse_used_key(call)
         run = await find_open(call, target)
-        undoes, session_id = _undoes(call, run, fields), ask.session_of(run.session.id)
-        await _change(call, session_id, keys[undoes], _asking if undoes else _removing)
+        undoes, session_id = undoes_steps(call, run, fields), ask.session_of(run.session.id)
+        await _change(call, session_id, keys[undoes], asking if undoes else _removing)
     if undoes:
         await _wake(call, session_id or target)
     return call.answer(
@@ -69,7 +69,8 @@ async def cancel(call: Call) -> web.Response:
     )
 
 
-def _undoes(call: Call, run: OpenRun, fields: CancelFields) -> bool:
+def undoes_steps(call: Call, run: OpenRun, fields: CancelFields) -> bool:
+    """Whether a cancellation asks the run to undo its steps. Raises `Refusal`."""
     if fields.force:
         return False
     known = declared(call.front.gateway, run.session.theme)
@@ -88,7 +89,7 @@ def _undoes(call: Call, run: OpenRun, fields: CancelFields) -> bool:
     return True
 
 
-def _asking(run: OpenRun) -> list[Operation]:
+def asking(run: OpenRun) -> list[Operation]:
     return [{"op": "send", "id": run.session.id, "name": CANCEL}]
 
 
@@ -104,7 +105,7 @@ async def _wake(call: Call, target: Target) -> None:
     if not any(one.name == CANCEL for one in session.messages or ()):
         return  # a later run with the same key
     try:
-        await _submit(call, [repairs.waking(session)], None)
+        await submit(call, [repairs.waking(session)], None)
     except Refusal as error:  # the message is there, so the outcome is not `not_applied`
         detail = f"the run is cancelled, but may not be awake: {error.problem.detail}"
         raise refusal(504, "timed_out", detail, retryable=True, outcome="unknown") from error
@@ -191,11 +192,9 @@ async def _repair(
         if wanted not in {None, run.session.revision}:
             raise refusal(409, "run_changed", "the run has changed since you read it")
         try:
-            operations = plan(run)
+            return plan(run)
         except repairs.RefusedError as error:
             raise refusal(_STATUSES.get(error.code, 409), error.code, str(error)) from error
-        has_level = call.front.gateway.level >= ask.SetValues.becomes.since
-        return operations if has_level else repairs.without_values(operations)
 
     key = idempotency_key(call, name, target, fields)
     if key is not None:
@@ -229,7 +228,7 @@ async def _change(call: Call, target: Target, key: str | None, plan: Plan) -> Op
             return None
         if not operations:
             return run
-        if await _submit(call, operations, key):
+        if await submit(call, operations, key):
             await _use_up_key(call)
             return run
         target = ask.session_of(run.session.id)  # its key may get another run
@@ -248,12 +247,16 @@ async def _use_up_key(call: Call) -> None:
             await call.submit(ask.Txn(operations=[], idempotency_key=key).encoded(None))
 
 
-async def _submit(call: Call, planned: list[Operation], key: str | None) -> bool:
+async def submit(
+    call: Call, planned: list[Operation], key: str | None, *, is_logged: bool = True
+) -> bool:
     """Do a transaction. False if the run has changed since it was read."""
+    if call.front.gateway.level < ask.SetValues.becomes.since:
+        planned = repairs.without_values(planned)
     operations = msgspec.convert(planned, list[ask.TxnRequest])
     txn = ask.Txn(operations=operations, idempotency_key=key)
     try:
-        await call.submit(txn.encoded(None), weight=txn.weight, asked=operations)
+        await call.submit(txn.encoded(None), weight=txn.weight, asked=operations * is_logged)
     except Refusal as error:
         cause = error.problem.extra.get("cause") or error.problem.fields()
         if cause["code"] in repairs.CHANGED or cause["code"] == "idempotency_mismatch":

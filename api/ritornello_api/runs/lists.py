@@ -1,5 +1,6 @@
 """Lists runs, newest first."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import get_args
@@ -22,23 +23,29 @@ from ritornello_api.words.identifiers import key_text, session_number, session_t
 from ritornello_api.words.problems import bad_request
 from ritornello_api.words.requests import key_of
 from ritornello_api.words.requests import session_of as id_of
+from ritornello_api.words.times import duration_ms
 from ritornello_api.words.views import phases_of
 from ritornello_cluster.history import rows
-from ritornello_runs.answers import EndedPhase, OpenPhase, Run
+from ritornello_runs.answers import EndedPhase, OpenPhase
+from ritornello_runs.causes import cause_in, cause_of, is_cause
+from ritornello_runs.failures import FAILURES
+from ritornello_runs.records import call_of
 from ritornello_runs.status import OpenRun
 from ritornello_state import Phase, Session
 from ritornello_state.limits import MIB
+from ritornello_state.operations import CAUSE_NAMES
 
-_TEXTS = ("function", "key", "group", "search", "parent")
-_OPTIONS = ("ended", *_TEXTS, "phase", "failed", "since", "until", "limit", "cursor")
+_TEXTS = ("function", "key", "group", "search", "parent", "cause", "step", "reason")
+FILTERS = ("ended", *_TEXTS, "phase", "failed", "since", "until", "older_than")
 _TEXT_CHARS_MAX = 4096
 _CANDIDATES = 2000  # sessions whose journals a page reads at most
 _READ_BYTES = 8 * MIB  # and their size
 _SESSION_PHASES = {"running": "active", "ready": "ready", "parked": "parked"}
+_STORED = phases_of("stored")
 
 
 @dataclass(frozen=True, slots=True)
-class _Filters:
+class Filters:
     """What both lists can be asked."""
 
     theme: int | None
@@ -51,6 +58,16 @@ class _Filters:
     since_ms: int | None
     until_ms: int | None
     limit: int
+    cause: str | None
+    step: str | None
+    reason: str  # after `str.casefold`
+    updated_ms: int | None  # only runs that have not changed since then
+
+    @property
+    def needs_journal(self) -> bool:
+        """Whether `may_pass` is not enough to know that an open run passes."""
+        is_stored = self.phase in {"planned", "sleeping", "waiting"}
+        return is_stored or self.failed is not None or self.parent is not None
 
 
 async def show_all(call: Call) -> web.Response:
@@ -58,16 +75,23 @@ async def show_all(call: Call) -> web.Response:
 
     Open runs are sorted by id, and ended ones by their end, both newest first.
     """
-    given = call.options(*_OPTIONS)
+    given = call.options(*FILTERS, "limit", "cursor")
     is_ended = bool(flag_in(given, "ended"))
-    filters = _filters(call, given, is_ended=is_ended)
+    filters = filters_in(call, given, is_ended=is_ended)
     # The cursors of the two lists differ in length, so that a mix-up is refused.
     before, *_ = cursor_in(given, 0, 0) if is_ended else cursor_in(given, 0)
     await call.catch_up()
-    return call.answer(await (_ended if is_ended else _open)(call, filters, before))
+    if is_ended:
+        return call.answer((await ended_page(call, filters, before))[0])
+    found, before = await open_page(call, filters, before)
+    runs = [one.view(with_details=False) for one in found]
+    return call.answer(
+        RunsAnswer(runs=runs, cursor=cursor_text(before) if before else None, gaps=[])
+    )
 
 
-def _filters(call: Call, given: dict[str, str], *, is_ended: bool) -> _Filters:
+def filters_in(call: Call, given: dict[str, str], *, is_ended: bool) -> Filters:
+    """Parse the filters in a query. Raises `Refusal`."""
     for name in _TEXTS:
         if name in given and not 0 < len(given[name]) <= _TEXT_CHARS_MAX:
             raise bad_request(f"{name} must have 1 to {_TEXT_CHARS_MAX} characters")
@@ -75,8 +99,13 @@ def _filters(call: Call, given: dict[str, str], *, is_ended: bool) -> _Filters:
     if phase is not None and phase not in phases:
         which = "ended runs" if is_ended else "open runs (for others, add ended=true)"
         raise bad_request(f"phase is {phase[:40]!a}; for {which}, write {', '.join(phases)}")
+    if is_ended and (only_open := given.keys() & {"step", "reason", "older_than"}):
+        raise bad_request(f"{min(only_open)} selects only open runs; for ended ones, use cause")
+    age_ms = duration_ms(age := given.get("older_than", "0"))
+    if age_ms is None:
+        raise bad_request(f"older_than is {age[:40]!a}; write a time such as 90, 5m or 3d")
     since_ms, until_ms = span_in(given, call.front.gateway.time_ms)
-    return _Filters(
+    return Filters(
         theme=theme_of(call, given["function"]) if "function" in given else None,
         key=key_of(given["key"]) if "key" in given else None,
         group=given.get("group"),
@@ -87,11 +116,15 @@ def _filters(call: Call, given: dict[str, str], *, is_ended: bool) -> _Filters:
         since_ms=since_ms,
         until_ms=until_ms,
         limit=number_in(given, "limit", PAGE, 1, PAGE_MAX),
+        cause=given.get("cause"),
+        step=given.get("step"),
+        reason=given.get("reason", "").casefold(),
+        updated_ms=call.front.gateway.time_ms - age_ms if age_ms else None,
     )
 
 
-async def _ended(call: Call, filters: _Filters, before: int) -> RunsAnswer:
-    """A page of the history."""
+async def ended_page(call: Call, filters: Filters, before: int) -> tuple[RunsAnswer, int]:
+    """A page of the history, and the `before` of the next page; 0 at the end."""
     history.require_history(call)
     gateway = call.front.gateway
     query = rows.Query(
@@ -119,74 +152,120 @@ async def _ended(call: Call, filters: _Filters, before: int) -> RunsAnswer:
     if len(ends) > filters.limit:
         del ends[filters.limit :]
         cursor = ends[-1]
+    if filters.cause:
+        ends = [one for one in ends if is_cause(filters.cause, cause_in(by_end[one].error))]
     return RunsAnswer(
         runs=[summary_of(by_end[one], str(gateway.theme_label(by_end[one].theme))) for one in ends],
         cursor=cursor_text(cursor, 0) if cursor else None,
         gaps=history.gaps_of(found.gaps, filters.since_ms, filters.until_ms),
         kept_since_ms=next((one.to_ms for one in found.gaps if one.cause != "missed"), UNSET),
         note=history.note_on(call, filters.theme),
-    )
+    ), cursor
 
 
-async def _open(call: Call, filters: _Filters, before: int) -> RunsAnswer:
-    """A page of open runs. Only their journals say for sure whether they pass the filters."""
-    gateway = call.front.gateway
-    needs_journal = (filters.phase, filters.failed, filters.parent) != (None, None, None)
-    query = listing.Query(
-        start=listing.Place(filters.theme or 0, before),
-        limit=_CANDIDATES if needs_journal else filters.limit,
-        is_newest_first=True,
+async def open_page(call: Call, filters: Filters, before: int) -> tuple[list[OpenRun], int]:
+    """A page of open runs, and the `before` of the next page; 0 at the end."""
+    query = query_of(filters, partial(may_pass, filters), before)
+    page = await sessions_of(call, filters, query)
+    runs: list[OpenRun] = []
+    turns = Turns()
+    for one in page.sessions:
+        if len(runs) == filters.limit or turns.spent_bytes > _READ_BYTES:
+            return runs, id_of(one.id) + 1
+        if run := await passing(call, filters, id_of(one.id), turns):
+            runs.append(run)
+    return runs, page.place.after if page.place else 0
+
+
+def query_of(
+    filters: Filters, accepts: Callable[[Session], bool], before: int | None = None
+) -> listing.Query:
+    """The query for the sessions of open runs. With `before`, the newest are first."""
+    return listing.Query(
+        start=listing.Place(filters.theme or 0, before or 0),
+        is_newest_first=before is not None,
+        limit=_CANDIDATES if filters.needs_journal else filters.limit,
         phases=(
             frozenset(Phase) - {Phase.DONE}
             if filters.phase is None
             else phases_of(_SESSION_PHASES.get(filters.phase, "stored"))
         ),
         key=filters.key or b"",
-        group=filters.group or "",
-        accepts=partial(_may_pass, filters, (filters.search or "").casefold()),
+        accepts=accepts,
     )
+
+
+async def sessions_of(call: Call, filters: Filters, query: listing.Query) -> listing.Page:
+    """A page of sessions, of the functions that the caller may use."""
+    gateway = call.front.gateway
     if filters.theme is not None:
-        page = await listing.page(gateway, query)
-    else:  # a function has a name
-        page = await listing.page_of_all(
-            gateway,
-            query,
-            lambda one: call.principal.may_theme(one) and bool(gateway.theme_name(one)),
-        )
-    runs: list[Run] = []
-    turns, place = Turns(), page.place and page.place.after
-    for one in page.sessions:
-        if len(runs) == filters.limit or turns.spent_bytes > _READ_BYTES:
-            place = id_of(one.id) + 1
-            break
-        session = await session_of(call, id_of(one.id))
-        if session is not None and session.phase != "done":
-            await turns.spend(2048)  # for its view
-            run = await open_run(session, turns)
-            if run is not None and _passes(filters, run):
-                runs.append(run.view(with_details=False))
-    return RunsAnswer(runs=runs, cursor=cursor_text(place) if place else None, gaps=[])
+        return await listing.page(gateway, query)
+    return await listing.page_of_all(  # a function has a name
+        gateway, query, lambda one: call.principal.may_theme(one) and bool(gateway.theme_name(one))
+    )
 
 
-def _may_pass(filters: _Filters, search: str, session: Session) -> bool:
-    """The filters that need no decoding."""
+def may_pass(filters: Filters, session: Session) -> bool:
+    """The filters that need no timeline."""
     first = session.chunks[0] if session.chunks else b""
-    if b'"function"' not in first or (filters.parent and b'"parent"' not in first):
+    if not first.startswith(b'{"function":') and call_of(first) is None:
+        return False
+    if filters.parent and b'"parent"' not in first:
+        return False
+    if filters.group is not None and session.group != filters.group:
         return False
     if filters.since_ms is not None and session.updated_ms < filters.since_ms:
         return False
     if filters.until_ms is not None and session.created_ms >= filters.until_ms:
         return False
+    if filters.updated_ms is not None and session.updated_ms > filters.updated_ms:
+        return False
     if filters.failed and not session.history and len(session.chunks) == 1:
         return False
+    if filters.phase == "failing" and not is_failing(session):
+        return False
+    if filters.reason and not any(
+        filters.reason in one.reason.casefold() for one in session.history[-1:]
+    ):
+        return False
+    if filters.cause or filters.step:
+        cause, _, step = cause_of_session(session)
+        if filters.step not in {None, step} or not is_cause(filters.cause or cause, cause):
+            return False
+    search = filters.search and filters.search.casefold()
     return (
-        search in key_text(session.key or b"").casefold()
+        not search
+        or search in key_text(session.key or b"").casefold()
         or search in session.group.casefold()
         or search == session_text(session.session_id)
     )
 
 
-def _passes(filters: _Filters, run: OpenRun) -> bool:
+def is_failing(session: Session) -> bool:
+    """Whether the run in a session waits for a retry."""
+    has_failed = bool(session.history) and CAUSE_NAMES[session.history[-1].cause] in FAILURES
+    return has_failed and session.phase in _STORED
+
+
+def cause_of_session(session: Session) -> tuple[str, str, str]:
+    """The cause, the error and the step of the run in a session."""
+    for one in reversed(session.history):
+        if (ending := CAUSE_NAMES[one.cause]) != "shutdown":
+            return cause_of(ending, one.reason, session.chunks)
+    return "", "", ""
+
+
+async def passing(call: Call, filters: Filters, id: int, turns: Turns) -> OpenRun | None:
+    """Read an open run that `may_pass`. None unless it passes the other filters, too."""
+    session = await session_of(call, id)
+    if session is None or session.phase == "done":
+        return None
+    await turns.spend(2048)  # for its view
+    run = await open_run(session, turns)
+    return run if run is not None and _passes(filters, run) else None
+
+
+def _passes(filters: Filters, run: OpenRun) -> bool:
     return (
         (filters.phase is None or filters.phase == run.phase)
         and filters.failed in {None, run.has_failed}

@@ -13,6 +13,7 @@ from ritornello_api.http.calls import Call
 from ritornello_api.words import requests as ask
 from ritornello_api.words.problems import bad_request, refusal
 from ritornello_api.words.times import duration_ms, may_mean_months, utc_date
+from ritornello_runs.answers import RunAction
 from ritornello_runs.values import DEPTH_MAX, is_too_deep
 from ritornello_state.limits import DAY_MS, PRIORITY_DEFAULT, TIME_MAX_MS
 
@@ -68,6 +69,26 @@ class ForgetFields(Struct, kw_only=True, forbid_unknown_fields=True):
     if_revision: ask.Revision | None = None
 
 
+class ActionFields(CancelFields, kw_only=True, omit_defaults=True):
+    """The `action`, and its `id`. `undo` and `force` are for `cancel`; `to` or `step` for `rewind`.
+
+    `bring_forward` retries failing runs. It ends sleeps and delays only if the filter has that
+    `phase`.
+    """
+
+    action: RunAction
+    dry_run: bool = False
+    id: Annotated[str, Meta(pattern="^[0-9]{1,15}-[0-9a-f]{8}$")] | None = None
+    to: ask.Messages | None = None
+    step: Annotated[str, Meta(min_length=1)] | None = None
+
+    def __post_init__(self) -> None:
+        if (self.to is not None) + (self.step is not None) != (self.action == "rewind"):
+            raise ValueError("a rewind, and no other action, needs either `to` or `step`")
+        if self.undo + self.force > (self.action == "cancel"):
+            raise ValueError("only `cancel` takes `undo` or `force`, and not both")
+
+
 class NoFields(Struct, forbid_unknown_fields=True):
     """An empty body, or an empty object."""
 
@@ -82,15 +103,15 @@ class _Name:
 _decode_names = msgspec.json.Decoder(dict[_Name, Raw], dec_hook=lambda _, text: _Name(text)).decode
 
 
-async def fields_of(call: Call, kind: type[S]) -> S:
+async def fields_of(call: Call, kind: type[S], *options: str) -> S:
     """Decode a body as JSON, whatever its content type. Null is the default. Raises `Refusal`."""
-    call.options()
+    call.options(*options)
     if "If-Match" in call.request.headers:
         raise bad_request("this request does not support If-Match")
     data = (await call.data()).removeprefix(BOM_UTF8)
     if data.strip() in {b"", b"null"}:
-        return kind()
-    if call.content_type == bodies.MSGPACK:
+        data = b"{}"
+    elif call.content_type == bodies.MSGPACK:
         raise refusal(415, "unsupported_media", f"send the fields as {bodies.JSON}")
     # The call must fit into a chunk. The rest is for indentation.
     if len(data) > (most := 2 * call.front.gateway.limits().chunk_bytes + 4096):

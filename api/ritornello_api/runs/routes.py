@@ -1,13 +1,24 @@
 """The rows for runs in the table of routes."""
 
-from typing import Any
+from dataclasses import replace
+from typing import Any, Literal
 
 from ritornello_api.http.bodies import JSON
 from ritornello_api.http.route import Handler, Option, Reply, Route
-from ritornello_api.runs import answers, calling, changing, lists, reading, remembered, requests
+from ritornello_api.runs import (
+    actions,
+    answers,
+    calling,
+    changing,
+    counts,
+    lists,
+    reading,
+    remembered,
+    requests,
+)
 from ritornello_api.security import Scope
 from ritornello_api.words import requests as ask
-from ritornello_runs.answers import Run, RunPhase
+from ritornello_runs.answers import Run, RunChanges, RunCounts, RunPhase
 
 _READING = (404, 409, 429, 503, 504)
 _WRITING = (*_READING, 412, 422, 507)
@@ -15,6 +26,28 @@ _TIME = "`90m`, `1d`, `yesterday`, or a date such as `2030-01-31 09:00`, by defa
 
 _END = Option("end", str, "The `end` of an earlier round.")
 _LIMIT = Option("limit", ask.PageSize, "The maximum length of the page.")
+_CURSOR = Option("cursor", str, "The `cursor` of the previous page.")
+_FILTERS = (
+    Option("ended", bool, "The ended runs, not the open ones."),
+    Option("function", str, "Only runs of this function."),
+    Option("key", str, "Only runs with this key."),
+    Option("group", str, "Only runs of this group."),
+    Option(
+        "search",
+        str,
+        "Only runs with this id, key or group. For open runs, a part of the key or the group "
+        "is enough, in any case.",
+    ),
+    Option("parent", str, "Only runs that the run with this id has started."),
+    Option("phase", RunPhase, "Only runs in this phase."),
+    Option("failed", bool, "Only runs that have had a failure. With `false`, only the others."),
+    Option("since", str, f"Only runs that have ended, or else changed, since then: {_TIME}"),
+    Option("until", str, "Only runs that have ended, or else begun, before then."),
+    Option("cause", str, "Only runs with this cause, as in counts, or this type of error."),
+    Option("step", str, "Only open runs that have failed in this step."),
+    Option("reason", str, "Only open runs whose last reason has this text, in any case."),
+    Option("older_than", ask.Duration, "Only open runs that have not changed for this time."),
+)
 _RUN = Reply(200, Run, "The run.")
 
 
@@ -117,23 +150,20 @@ RUN_ROUTES = (
         "/v1/runs",
         lists.show_all,
         Reply(200, answers.RunsAnswer, "A page."),
-        Option("ended", bool, "List the ended runs, not the open ones."),
-        Option("function", str, "Only runs of this function."),
-        Option("key", str, "Only runs with this key."),
-        Option("group", str, "Only runs of this group."),
-        Option(
-            "search",
-            str,
-            "Only runs with this id, key or group. For open runs, a part of the key or the group "
-            "is enough, in any case.",
-        ),
-        Option("parent", str, "Only runs that the run with this id has started."),
-        Option("phase", RunPhase, "Only runs in this phase."),
-        Option("failed", bool, "Only runs that have had a failure. With `false`, only the others."),
-        Option("since", str, f"Only runs that have ended, or else changed, since then: {_TIME}"),
-        Option("until", str, "Only runs that have ended, or else begun, before then."),
+        *_FILTERS,
         _LIMIT,
-        Option("cursor", str, "The `cursor` of the previous page."),
+        _CURSOR,
+    ),
+    _get(
+        "/v1/run_counts",
+        counts.count,
+        Reply(200, RunCounts, "The counts."),
+        *_FILTERS,
+        Option("by", Literal["cause", "group"], "What to count by. Default: `cause`."),
+    ),
+    replace(
+        _post("/v1/run_actions", actions.act, requests.ActionFields, Reply(200, RunChanges)),
+        options=(*_FILTERS, _LIMIT, _CURSOR),
     ),
     *_of_a_run("/v1/runs/{id}"),
     *_of_a_run("/v1/functions/{function}/keys/{key}"),

@@ -7,6 +7,8 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 OpenPhase = Literal["planned", "ready", "running", "sleeping", "waiting", "failing", "parked"]
 EndedPhase = Literal["returned", "cancelled", "restarted", "failed", "skipped", "unknown"]
 RunPhase = Literal[OpenPhase, EndedPhase]
+RunAction = Literal["unpark", "bring_forward", "cancel", "rewind"]
+Effects = dict[str, dict[str, int]]  # for each kind of effect: names, and how often
 
 Text = str | UnsetType
 Number = int | UnsetType
@@ -114,3 +116,56 @@ class Run(Struct, kw_only=True):
     messages: list[RunMessage] | UnsetType = UNSET
     unknown_records: Number = UNSET
     gaps: list[Gap] | UnsetType = UNSET
+
+
+class RunCount(Struct, gc=False):
+    """The runs of a function whose cause or group is `value`. It is empty if they have none.
+
+    `example` is the id of one of them. `error` and `step` are those of its last failure.
+    """
+
+    function: str
+    value: str
+    example: str
+    error: str
+    step: str
+    count: int = 0
+    parked: int = 0
+    failing: int = 0
+
+
+class RunCounts(Struct):
+    """How many runs pass a filter, and the 1,000 largest counts, largest first.
+
+    The node stops after ten seconds. Then `is_complete` is false, and there are more runs.
+    """
+
+    total: int
+    counts: list[RunCount]
+    is_complete: bool
+    gaps: list[Gap]
+
+
+class RunChanges(Struct):
+    """What an action has done, or would do: it has `found` runs, and changed `count` of them.
+
+    `skipped` counts the others by reason. `effects` counts what follows, such as steps that are
+    done again. With a `cursor`, more runs may pass the filter.
+    """
+
+    id: str
+    found: int = 0
+    count: int = 0
+    skipped: dict[str, int] = {}
+    effects: Effects = {}
+    gaps: list[Gap] = []
+    cursor: str | None = None
+
+    def add(
+        self, count: int = 0, skipped: dict[str, int] | None = None, effects: Effects | None = None
+    ) -> None:
+        """Add the numbers of further runs."""
+        self.count += count
+        sums = [(self.effects.setdefault(what, {}), one) for what, one in (effects or {}).items()]
+        for total, more in (*sums, (self.skipped, skipped or {})):
+            total.update({name: total.get(name, 0) + one for name, one in more.items()})

@@ -6,8 +6,8 @@ from .records import RESTARTS, SLEEPS, Record
 from .sessions import Cause
 
 PAUSES = frozenset(("requested", "parked"))  # causes that end a series of failures
-_LOST = frozenset(("stale", "disconnected"))
-FAILURES = _LOST | {"failed"}
+LOST = frozenset(("stale", "disconnected"))
+FAILURES = LOST | {"failed"}
 LOSS = "the loss of its worker"
 
 
@@ -50,7 +50,7 @@ def last_round(history: Iterable[Cause], planned_ms: int | None) -> tuple[int, l
 def last_failure(causes: Sequence[Cause], note: Record | None) -> tuple[str, Record | None]:
     """The last error of a round. Also returns the last note of trouble, if it has that error."""
     last = next((one for one in reversed(causes) if one.cause != "shutdown"), None)
-    if last is not None and last.cause in _LOST:
+    if last is not None and last.cause in LOST:
         return LOSS, None
     reason = last.reason if last is not None and last.cause == "failed" else ""
     # A note that does not begin with the reason belongs to an earlier failure.
@@ -64,4 +64,4 @@ def last_error(causes: Sequence[Cause], note: Record | None) -> str:
     if note is not None and note.trouble is not None:
         return note.trouble.error
     last = next((one for one in reversed(causes) if all_failures([one])), None)
-    return "" if last is None else last.reason or LOSS * (last.cause in _LOST)
+    return "" if last is None else last.reason or LOSS * (last.cause in LOST)

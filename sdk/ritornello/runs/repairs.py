@@ -9,9 +9,10 @@ from itertools import islice
 from typing import Any
 
 import msgspec
-from msgspec import Raw
+from msgspec import UNSET, Raw
 from msgspec.structs import replace
 
+from .answers import Effects
 from .checksums import amounts_of, variants_of
 from .failures import FAILURES
 from .lines import one_line
@@ -26,6 +27,7 @@ Operation = dict[str, Any]  # as in a request
 # A transaction that fails with one of these codes needs a new plan: the run has changed.
 CHANGED = frozenset(("lease_lost", "revision_mismatch", "session_not_found", "wrong_phase"))
 FULL = frozenset(("session_chunks", "session_bytes"))  # limits that a long journal can reach
+LEFT_RUNNING = "runs that were started by forgotten steps, and are not stopped"  # an effect
 
 _REASON_CHARS = 256
 _encode = msgspec.json.encode
@@ -96,6 +98,28 @@ def entries_kept(run: OpenRun, step: int | str) -> int:
     if note is not None and note.trouble is not None and note.trouble.step == step:
         return len(timeline.entries)  # a failed step has no entry
     raise RefusedError(f"the run has no step {one_line(step[:100])}")
+
+
+def effects_of(run: OpenRun, to: int | str) -> Effects:
+    """What follows from a rewind."""
+    effects, kept = Effects(), entries_kept(run, to)
+    for number, entry in enumerate(run.timeline.entries[kept:], kept + 1):
+        one = run.steps.view(number, entry)
+        name = one.name or ""
+        if one.children:
+            what = LEFT_RUNNING
+            names = [f"{name.rpartition('.')[0]} {id}" for id in one.children]
+        elif one.kind == "step":
+            what, names = "steps that are done again", [one.label or name]
+        elif one.message is not UNSET:
+            what, names = "messages that are received again", [name]
+        elif one.kind in {"sleep", "message"}:
+            what, names = "sleeps and waits that start again", [name or "sleep"]
+        else:
+            continue
+        counts = effects.setdefault(what, {})
+        counts.update({each: counts.get(each, 0) + 1 for each in names})
+    return effects
 
 
 def _rewinding(run: OpenRun, to: int) -> _Repair:

@@ -1,0 +1,138 @@
+"""Applies an action to the runs that pass a filter, one page for each request.
+
+The client asks for the pages, so it sets the pace, and any node can answer any page. The id of an
+action has the time at which it began. A run that has changed since then is left alone. So a
+repeated page changes no run twice, although no node remembers the action.
+"""
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable
+from functools import partial
+from hashlib import sha256
+
+import msgspec
+from aiohttp import web
+
+from ritornello_api.http.calls import Call, flag_in
+from ritornello_api.http.cursors import cursor_in, cursor_text
+from ritornello_api.runs import changing, lists
+from ritornello_api.runs.requests import ActionFields, fields_of
+from ritornello_api.security.audit import DONE
+from ritornello_api.words import requests as ask
+from ritornello_api.words.problems import Refusal, bad_request, refusal
+from ritornello_runs import repairs
+from ritornello_runs.answers import Effects, RunChanges
+from ritornello_runs.records import CANCEL, SCHEDULE
+from ritornello_runs.repairs import RefusedError
+from ritornello_runs.status import OpenRun
+
+Change = tuple[Callable[[], Awaitable[bool]], Effects]  # the call returns whether it was done
+
+_CHANGED = "the run has changed since this action began"
+
+
+async def act(call: Call) -> web.Response:
+    """Unpark, bring forward, cancel or rewind one page of the runs that pass a filter.
+
+    Begin with a `dry_run`, which changes nothing and gives you an `id`. Send that id with each
+    later request. A request that you repeat with the same id changes no run twice.
+    """
+    options = (*lists.FILTERS, "limit", "cursor")
+    fields, given = await fields_of(call, ActionFields, *options), call.options(*options)
+    wanted = {name: given[name] for name in lists.FILTERS if name in given}
+    if not wanted.keys() - {"ended"}:
+        raise bad_request("say which runs to change, for example with a `function`")
+    if flag_in(given, "ended"):
+        raise bad_request(f"{fields.action} is for open runs")
+    if fields.id is None and ("cursor" in given or not fields.dry_run):
+        raise bad_request("begin with a `dry_run`, and send the `id` of its answer from then on")
+    filters = lists.filters_in(call, given, is_ended=False)
+    (before,) = cursor_in(given, 0)
+    await call.catch_up()
+    answer = RunChanges(fields.id or f"{call.front.gateway.now_ms}-{secrets.token_hex(4)}")
+    began_ms = int(answer.id.partition("-")[0])
+    runs, before = await lists.open_page(call, filters, before)
+    answer.found, answer.cursor = len(runs), cursor_text(before) if before else None
+    changes: list[Change] = []
+    for one in runs:
+        await asyncio.sleep(0)
+        try:
+            changes.append(_repairing(call, fields, filters, one, began_ms))
+        except RefusedError as error:
+            answer.add(skipped={str(error): 1})
+    if changes and not fields.dry_run:
+        await _log_once(call, fields, wanted)
+    whys = await asyncio.gather(*(_do(one, dry_run=fields.dry_run) for one, _ in changes))
+    for (_, effects), why in zip(changes, whys, strict=True):
+        if why:
+            answer.add(skipped={why: 1})
+        else:
+            answer.add(count=1, effects=effects)
+    return call.answer(answer)
+
+
+async def _do(change: Callable[[], Awaitable[bool]], *, dry_run: bool) -> str:
+    """Change a run. Returns why that was not possible, or nothing."""
+    try:
+        return "" if dry_run or await change() else _CHANGED
+    except Refusal as error:
+        problem = error.problem
+        if not problem.retryable and problem.outcome != "unknown":
+            return problem.detail
+        detail = f"some runs may be changed; repeat the request: {problem.detail}"
+        raise refusal(504, "timed_out", detail, retryable=True, outcome="unknown") from error
+
+
+async def _log_once(call: Call, fields: ActionFields, wanted: dict[str, str]) -> None:
+    """Write the audit log before the first change. An idempotency key tells all nodes."""
+    given = {name: one for name, one in msgspec.to_builtins(fields).items() if name != "action"}
+    details = {**given, "filter": wanted}
+    named = ascii((call.principal.name, fields.action, details))
+    key = f"runs.action:{sha256(named.encode()).hexdigest()}"
+    if not call.front.gateway.has_receipt(key.encode()):
+        call.front.audit.write(call.actor, f"runs_{fields.action}_all", DONE, details)
+        await call.submit(ask.Txn(operations=[], idempotency_key=key).encoded(None))
+
+
+def _repairing(
+    call: Call, fields: ActionFields, filters: lists.Filters, run: OpenRun, began_ms: int
+) -> Change:
+    """Plan the change of an open run. Raises `RefusedError`."""
+    session, effects = run.session, Effects()
+    # A busy run changes all the time, and its cancellation cannot be done twice.
+    is_busy = fields.action == "cancel" and session.phase != "parked"
+    if (session.created_ms if is_busy else session.updated_ms) > began_ms:
+        raise RefusedError(_CHANGED)
+    if fields.action == "unpark":
+        operations = repairs.unpark(run)
+    elif fields.action == "bring_forward":
+        if run.phase != "failing" and filters.phase not in {"planned", "sleeping", "waiting"}:
+            raise RefusedError(f"the run is {run.phase}, and does not wait for a retry")
+        operations = repairs.bring_forward(run, call.front.gateway.time_ms)
+    elif fields.action == "rewind":
+        to = fields.step or fields.to or 0
+        operations, effects = repairs.rewind(run, to), repairs.effects_of(run, to)
+    else:
+        if session.key == SCHEDULE and run.timeline.call.at is not None and filters.key is None:
+            raise RefusedError("the run is a schedule, which is cancelled only by its key")
+        operations, effects = _cancelling(call, fields, run)
+    return partial(changing.submit, call, operations, None, is_logged=False), effects
+
+
+def _cancelling(
+    call: Call, fields: ActionFields, run: OpenRun
+) -> tuple[list[repairs.Operation], Effects]:
+    session, function = run.session, {run.timeline.call.function: 1}
+    try:
+        undoes = changing.undoes_steps(call, run, fields)
+    except Refusal as error:
+        raise RefusedError(error.problem.detail) from error
+    if not undoes:
+        return [repairs.removal(session)], {"runs that end at once, without undo steps": function}
+    is_asked = any(one.name == CANCEL for one in session.messages or ())
+    if is_asked and session.phase != "parked":
+        raise RefusedError("the run is cancelled already")
+    waking = [repairs.waking(session)] if session.phase in {"parked", "stored"} else []
+    asking = [] if is_asked else changing.asking(run)
+    return [*waking, *asking], {"runs that undo their steps": function}

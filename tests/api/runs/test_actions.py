@@ -1,0 +1,229 @@
+"""Count runs by cause, and change all runs that pass a filter, over HTTP."""
+
+import asyncio
+import logging
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode
+
+import pytest
+from aiohttp import ClientSession
+
+import ritornello
+from ritornello.testing import LocalServer
+from ritornello_api.security.tokens import new_token
+from tests.api.http.client import Client
+from tests.api.security.files import entry
+from tests.api.servers import server
+
+CHANGED = "the run has changed since this action began"
+
+
+async def counts(http: Client, **query: str) -> dict[str, int]:
+    found = (await http.get(f"/v1/run_counts?{urlencode(query)}")).json
+    assert found["total"] == sum(one["count"] for one in found["counts"])
+    return {one["value"]: one["count"] for one in found["counts"]}
+
+
+async def act(http: Client, query: str, action: str, **fields: Any) -> Any:
+    """Do one page of an action, after a dry run unless it has an id."""
+    path, body = f"/v1/run_actions?{query}", {"action": action, **fields}
+    if "id" not in body:
+        body["id"] = (await http.post(path, json={**body, "dry_run": True})).json["id"]
+    await asyncio.sleep(0.002)  # so that the changes have a later time
+    return (await http.post(path, json=body)).json
+
+
+async def parked(http: Client, function: str = "ship", reason: str = "broken", **start: Any) -> str:
+    id: str = (await http.post(f"/v1/functions/{function}/runs", json=start)).json["id"]
+    await park(http, id, reason)
+    return id
+
+
+async def park(http: Client, id: str, reason: str = "broken") -> None:
+    epoch = (await http.post(f"/v1/sessions/{id}/acquire")).json["epoch"]
+    answer = await http.post(f"/v1/sessions/{id}/park", json={"reason": reason}, epoch=epoch)
+    assert answer.status == 200
+
+
+@pytest.mark.slow
+async def test_the_same_error_at_the_same_place_is_one_cause(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+
+    def charge(name: str) -> int:
+        return dict[str, int]()[name]
+
+    @app.function(attempts=2)
+    async def ship(how: str, name: str) -> None:
+        if how == "step":
+            await app.step(charge, name)
+        if how == "park":
+            raise ritornello.Park(f"customer '{name} smith' isn't known in order a-{len(name)}")
+        if how == "sleep":
+            await app.sleep("30d")
+        if how == "first":
+            raise KeyError(name)
+        raise KeyError(name)
+
+    async with ritornello_server.run(app) as running:
+        for how, number in (("step", 5), ("park", 4), ("first", 3), ("second", 2), ("sleep", 1)):
+            for name in ("anna", "bob", "claire", "dietmar", "x" * 2000)[:number]:
+                await ship.start(how, name, group=name[:4])
+        await running.advance(0)
+        failing = await counts(http, phase="failing")
+        await running.advance("1h")
+        found = await counts(http)
+        line, first = charge.__code__.co_firstlineno + 1, charge.__code__.co_firstlineno + 12
+        in_step = next(iter(found))
+        assert in_step.startswith("KeyError in the step ")
+        assert in_step.endswith(f"charge at test_actions.py:{line}")
+        assert list(found.items())[1:] == [
+            ("customer … isn't known in order …", 4),
+            (f"KeyError at test_actions.py:{first}", 3),
+            (f"KeyError at test_actions.py:{first + 1}", 2),
+            ("", 1),
+        ]
+        assert failing == {cause: one for cause, one in found.items() if "KeyError" in cause}
+        for cause, number in (*list(found.items())[:4], ("KeyError", 10), ("Key", 0)):
+            listed = await http.get(f"/v1/runs?{urlencode({'cause': cause})}")
+            assert len(listed.json["runs"]) == number
+        row = (await http.get("/v1/run_counts")).json["counts"][0]
+        assert (row["function"], row["parked"], row["error"]) == ("ship", 5, "KeyError: 'anna'")
+        assert "in charge" in (await http.get(f"/v1/runs/{row['example']}")).json["trace"]
+        assert await counts(http, step=row["step"]) == {in_step: 5}
+        assert await counts(http, phase="sleeping", by="group") == {"anna": 1}
+        assert await counts(http, failed="false") == {"": 1}
+        await act(http, "cause=KeyError", "cancel", force=True)
+        assert await counts(http, ended="true") == {"KeyError at an unknown place": 10}
+        assert await counts(http, ended="true", cause="ValueError") == {}
+        assert (await act(http, "reason=CUSTOMER", "cancel", force=True))["count"] == 4
+
+
+async def test_a_loss_and_a_timeout_are_causes(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    for reason in ("the loss of its worker", "not done within 5 s", "not done within 0.5 s"):
+        await parked(http, reason=f"3 failures in a row, the last with {reason}")
+    id = (await http.post("/v1/functions/ship/runs")).json["id"]
+    await http.post(f"/v1/sessions/{id}/acquire")
+    ritornello_server.clock.advance(120)
+    assert await counts(http) == {"the loss of its worker": 2, "not done within … s": 2}
+
+
+async def test_an_action_goes_page_by_page_acts_once_and_is_one_line_of_the_audit_log(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "ritornello_api.audit")
+    async with server(tmp_path) as node, ClientSession() as session:
+        http = Client(session, node.url, {})
+        ids = [await parked(http) for _ in range(3)]
+        await http.post("/v1/functions/ship/runs")
+        body = {"action": "unpark", "dry_run": True}
+        plan = (await http.post("/v1/run_actions?function=ship", json=body)).json
+        assert (plan["found"], plan["count"]) == (4, 3)
+        assert plan["skipped"] == {"the run is ready, and only a parked one can be unparked": 1}
+        assert (await counts(http, phase="parked"), caplog.messages) == ({"broken": 3}, [])
+        first = await act(http, "phase=parked&limit=2", "unpark", id=plan["id"])
+        assert (first["count"], bool(first["cursor"])) == (2, True)
+        await park(http, ids[2])
+        again = await act(http, "phase=parked", "unpark", id=plan["id"])
+        assert (again["count"], again["skipped"], again["cursor"]) == (1, {CHANGED: 1}, None)
+        assert caplog.messages == ["runs_unpark_all"]
+        assert vars(caplog.records[0])["details"] == {
+            "id": plan["id"],
+            "filter": {"phase": "parked"},
+        }
+
+
+@pytest.mark.slow
+async def test_cancelled_runs_undo_their_steps(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+    seats: list[str] = []
+
+    @app.function(undo=True, attempts=1)
+    async def ship(name: str) -> str:
+        await app.step(seats.append, name)
+        try:
+            await (app.step(int, "x") if name == "parked" else app.sleep("1d"))
+        except ritornello.Cancelled:
+            await app.step(seats.remove, name)
+            raise
+        return name
+
+    @app.function(every="1d")
+    async def report() -> None: ...
+
+    async with ritornello_server.run(app) as running:
+        await ship.start("parked", key="a", group="g")
+        await ship.start("asleep")
+        await running.advance(1)
+        done = await act(http, "since=2020-01-01", "cancel")
+        assert done["effects"] == {"runs that undo their steps": {"ship": 2}}
+        assert done["skipped"] == {"the run is a schedule, which is cancelled only by its key": 1}
+        await running.advance(1)
+        assert seats == []
+
+
+@pytest.mark.slow
+async def test_a_retry_ends_no_sleep_and_a_rewind_says_what_is_done_again(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+
+    @app.function(attempts=5)
+    async def ship(name: str) -> None:
+        await app.step(len, name)
+        await (app.step(int, name) if name == "failing" else app.sleep("1d"))
+
+    async with ritornello_server.run(app) as running:
+        failing, _ = await ship.start("failing"), await ship.start("asleep")
+        await running.advance(0)
+        done = await act(http, "function=ship", "bring_forward")
+        assert done["skipped"] == {"the run is sleeping, and does not wait for a retry": 1}
+        await running.advance(0)
+        assert (await failing.status()).failures == 2
+        done = await act(http, "function=ship", "rewind", step="len")
+        assert done["effects"]["steps that are done again"] == {"len": 2}
+        await running.advance(0)
+        done = await act(http, "function=ship", "rewind", step="int", dry_run=True)
+        assert (done["count"], done["skipped"]) == (1, {"the run has no step int": 1})
+        assert (await act(http, "phase=sleeping", "bring_forward"))["count"] == 1
+
+
+@pytest.mark.parametrize(
+    ("query", "body", "text"),
+    [
+        ("", {"action": "cancel", "dry_run": True}, "say which runs"),
+        ("function=ship", {"action": "cancel"}, "begin with a `dry_run`"),
+        ("function=ship", {}, "action"),
+        ("function=ship", {"action": "rewind", "dry_run": True}, "either `to` or `step`"),
+        ("function=ship", {"action": "unpark", "force": True}, "only `cancel`"),
+        ("function=ship&ended=true", {"action": "unpark"}, "is for open runs"),
+        ("cause=", {"action": "cancel", "dry_run": True}, "cause must have"),
+    ],
+)
+async def test_unclear_actions_are_refused(http: Client, query: str, body: Any, text: str) -> None:
+    answer = await http.post(f"/v1/run_actions?{query}", json=body)
+    assert (answer.status, text in answer.json["detail"]) == (400, True)
+
+
+async def test_a_token_counts_and_changes_only_its_own_functions(tmp_path: Path) -> None:
+    tokens = {name: new_token() for name in ("all", "bill", "call")}
+    text = entry(tokens["all"], "all", '["operate"]') + entry(tokens["call"], "call", '["call"]')
+    text += entry(tokens["bill"], "bill", '["operate"]', 'themes = ["bill"]')
+    async with server(tmp_path, tokens=text) as node, ClientSession() as session:
+        every, bill, caller = (
+            Client(session, node.url, {"Authorization": f"Bearer {one}"}) for one in tokens.values()
+        )
+        await parked(every, "ship", "no ship")
+        await parked(every, "bill", "no bill")
+        assert await counts(bill) == {"no bill": 1}
+        body = {"action": "unpark", "dry_run": True}
+        assert (await caller.post("/v1/run_actions?phase=parked", json=body)).status == 403
+        assert (await bill.post("/v1/run_actions?function=ship", json=body)).status == 403
+        assert (await act(bill, "phase=parked", "unpark"))["found"] == 1
+        assert await counts(every, phase="parked") == {"no ship": 1}
