@@ -178,6 +178,23 @@ test("a change whose answer is lost is done once", async () => {
   assert.equal(count, 14);
 });
 
+test("many runs are counted and changed", async () => {
+  const filter = { function: "divide", group: "many" };
+  for (let number = 0; number < 3; number++) {
+    const run = await client.start("divide", { args: [0], group: "many" });
+    await assert.rejects(run.result());
+  }
+  const { total, counts } = await client.countRuns(filter);
+  assert.deepEqual([total, counts.length], [3, 1]);
+  const some = { ...filter, cause: counts[0].value };
+  const plan = await client.changeRuns(some, { action: "cancel", dry_run: true });
+  const seen: number[] = [];
+  const options = { perSecond: 2, onProgress: (sums: { count: number }) => seen.push(sums.count) };
+  const done = await client.changeRuns(some, { action: "cancel", id: plan.id }, options);
+  assert.deepEqual([plan.count, seen, done.effects], [3, [2, 3], plan.effects]);
+  assert.equal((await client.countRuns(filter)).total, 0);
+});
+
 test("a silent or old node is passed over, or named", async () => {
   const silent = await serve(() => {});
   const old = await serve(({ method }, answer) => {

@@ -16,24 +16,26 @@ from aiohttp import web
 
 from ritornello_api.http.calls import Call, flag_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
-from ritornello_api.runs import changing, lists
+from ritornello_api.runs import changing, history, lists
 from ritornello_api.runs.requests import ActionFields, fields_of
 from ritornello_api.security.audit import DONE
 from ritornello_api.words import requests as ask
+from ritornello_api.words.identifiers import key_text
 from ritornello_api.words.problems import Refusal, bad_request, refusal
-from ritornello_runs import repairs
-from ritornello_runs.answers import Effects, RunChanges
-from ritornello_runs.records import CANCEL, SCHEDULE
+from ritornello_runs import records, repairs
+from ritornello_runs.answers import Effects, Run, RunChanges
+from ritornello_runs.records import CANCEL, SCHEDULE, call_of
 from ritornello_runs.repairs import RefusedError
 from ritornello_runs.status import OpenRun
 
 Change = tuple[Callable[[], Awaitable[bool]], Effects]  # the call returns whether it was done
 
 _CHANGED = "the run has changed since this action began"
+_REMEMBERED_S = 7 * 86_400  # the maximum
 
 
 async def act(call: Call) -> web.Response:
-    """Unpark, bring forward, cancel or rewind one page of the runs that pass a filter.
+    """Unpark, bring forward, cancel, rewind or start again one page of the runs that pass a filter.
 
     Begin with a `dry_run`, which changes nothing and gives you an `id`. Send that id with each
     later request. A request that you repeat with the same id changes no run twice.
@@ -41,24 +43,33 @@ async def act(call: Call) -> web.Response:
     options = (*lists.FILTERS, "limit", "cursor")
     fields, given = await fields_of(call, ActionFields, *options), call.options(*options)
     wanted = {name: given[name] for name in lists.FILTERS if name in given}
+    is_ended = fields.action == "start_again"
     if not wanted.keys() - {"ended"}:
         raise bad_request("say which runs to change, for example with a `function`")
-    if flag_in(given, "ended"):
-        raise bad_request(f"{fields.action} is for open runs")
+    if flag_in(given, "ended") not in {None, is_ended}:
+        raise bad_request(f"{fields.action} is for {'ended' if is_ended else 'open'} runs")
     if fields.id is None and ("cursor" in given or not fields.dry_run):
         raise bad_request("begin with a `dry_run`, and send the `id` of its answer from then on")
-    filters = lists.filters_in(call, given, is_ended=False)
+    filters = lists.filters_in(call, given, is_ended=is_ended)
     (before,) = cursor_in(given, 0)
     await call.catch_up()
     answer = RunChanges(fields.id or f"{call.front.gateway.now_ms}-{secrets.token_hex(4)}")
     began_ms = int(answer.id.partition("-")[0])
-    runs, before = await lists.open_page(call, filters, before)
+    runs: list[Run] | list[OpenRun]
+    if is_ended:
+        page, before = await lists.ended_page(call, filters, before)
+        runs, answer.gaps = page.runs, page.gaps
+    else:
+        runs, before = await lists.open_page(call, filters, before)
     answer.found, answer.cursor = len(runs), cursor_text(before) if before else None
     changes: list[Change] = []
     for one in runs:
         await asyncio.sleep(0)
         try:
-            changes.append(_repairing(call, fields, filters, one, began_ms))
+            if isinstance(one, Run):
+                changes.append(await _starting(call, one, began_ms))
+            else:
+                changes.append(_repairing(call, fields, filters, one, began_ms))
         except RefusedError as error:
             answer.add(skipped={str(error): 1})
     if changes and not fields.dry_run:
@@ -136,3 +147,41 @@ def _cancelling(
     waking = [repairs.waking(session)] if session.phase in {"parked", "stored"} else []
     asking = [] if is_asked else changing.asking(run)
     return [*waking, *asking], {"runs that undo their steps": function}
+
+
+async def _starting(call: Call, run: Run, began_ms: int) -> Change:
+    """Plan a new run with the arguments of an ended one. Raises `RefusedError`.
+
+    The new run always has a key. So the history shows it when the idempotency key has expired.
+    """
+    gateway, once = call.front.gateway, f"runs.again:{run.id}"
+    row = (await history.row_of(call, ask.session_of(run.id), int(run.end or 0))).value
+    if run.updated_ms > began_ms:
+        raise RefusedError("the run has ended after this action began")
+    first = call_of(row.details.chunks[0]) if row and row.details and row.details.chunks else None
+    if row is None or first is None:
+        raise RefusedError("the history no longer has the arguments of the run")
+    if row.summary.is_round or first.at is not None:
+        raise RefusedError("the run is a round of a schedule, or of a run that restarts")
+    target = row.summary.theme, row.summary.key or f"again-{run.id}".encode()
+    holder, newest = gateway.session_id(target), (await history.row_of(call, target)).value
+    if holder == row.summary.id:
+        raise RefusedError("the run has its key as long as its result is kept")
+    is_replaced = newest is not None and newest.summary.id != row.summary.id
+    if holder or is_replaced or gateway.has_receipt(once.encode()):
+        raise RefusedError("the run was started again already, or a newer run has its key")
+    data = records.Call(first.function, first.args, first.kwargs, context=first.context)
+    new = ask.New(
+        theme=target[0],
+        key=key_text(target[1]),
+        data=msgspec.json.encode(data),
+        repeat_after=0.0,
+        group=run.group or None,
+        idempotency_key=once,
+        remember_for=_REMEMBERED_S,
+    )
+
+    async def start() -> bool:
+        return bool(await call.submit(new.encoded(None)))
+
+    return start, {"new runs that do all steps again": {run.function: 1}}

@@ -35,7 +35,7 @@ from ritornello_state import Phase, Session
 from ritornello_state.limits import MIB
 from ritornello_state.operations import CAUSE_NAMES
 
-_TEXTS = ("function", "key", "group", "search", "parent", "cause", "step", "reason")
+_TEXTS = ("id", "function", "key", "group", "search", "parent", "cause", "step", "reason")
 FILTERS = ("ended", *_TEXTS, "phase", "failed", "since", "until", "older_than")
 _TEXT_CHARS_MAX = 4096
 _CANDIDATES = 2000  # sessions whose journals a page reads at most
@@ -48,6 +48,7 @@ _STORED = phases_of("stored")
 class Filters:
     """What both lists can be asked."""
 
+    id: int | None
     theme: int | None
     key: bytes | None
     group: str | None
@@ -106,6 +107,7 @@ def filters_in(call: Call, given: dict[str, str], *, is_ended: bool) -> Filters:
         raise bad_request(f"older_than is {age[:40]!a}; write a time such as 90, 5m or 3d")
     since_ms, until_ms = span_in(given, call.front.gateway.time_ms)
     return Filters(
+        id=id_of(given["id"]) if "id" in given else None,
         theme=theme_of(call, given["function"]) if "function" in given else None,
         key=key_of(given["key"]) if "key" in given else None,
         group=given.get("group"),
@@ -129,6 +131,7 @@ async def ended_page(call: Call, filters: Filters, before: int) -> tuple[RunsAns
     gateway = call.front.gateway
     query = rows.Query(
         themes=history.themes_of(call) if filters.theme is None else frozenset((filters.theme,)),
+        id=filters.id and min(filters.id, rows.END_MAX),
         key=filters.key,
         group=filters.group,
         parent=filters.parent and min(filters.parent, rows.END_MAX),
@@ -143,7 +146,8 @@ async def ended_page(call: Call, filters: Filters, before: int) -> tuple[RunsAns
     )
     found = await history.search(call, replace(query, text=filters.search))
     pages = [found.value]
-    if (run_id := session_number(filters.search or "")) and not gateway.is_unused_id(run_id):
+    run_id = session_number(filters.search or "")
+    if run_id and filters.id in {None, run_id} and not gateway.is_unused_id(run_id):
         pages.append((await history.search(call, replace(query, id=run_id))).value)
     # Below the highest cursor, one of the pages is incomplete.
     cursor = max(one.cursor or 0 for one in pages)
@@ -209,6 +213,8 @@ def may_pass(filters: Filters, session: Session) -> bool:
     """The filters that need no timeline."""
     first = session.chunks[0] if session.chunks else b""
     if not first.startswith(b'{"function":') and call_of(first) is None:
+        return False
+    if filters.id not in {None, session.session_id}:
         return False
     if filters.parent and b'"parent"' not in first:
         return False

@@ -73,7 +73,7 @@ class ActionFields(CancelFields, kw_only=True, omit_defaults=True):
     """The `action`, and its `id`. `undo` and `force` are for `cancel`; `to` or `step` for `rewind`.
 
     `bring_forward` retries failing runs. It ends sleeps and delays only if the filter has that
-    `phase`.
+    `phase`. `start_again` starts a new run with the arguments, key and group of an ended one.
     """
 
     action: RunAction

@@ -29,6 +29,7 @@ _LIMIT = Option("limit", ask.PageSize, "The maximum length of the page.")
 _CURSOR = Option("cursor", str, "The `cursor` of the previous page.")
 _FILTERS = (
     Option("ended", bool, "The ended runs, not the open ones."),
+    Option("id", str, "Only the run with this id."),
     Option("function", str, "Only runs of this function."),
     Option("key", str, "Only runs with this key."),
     Option("group", str, "Only runs of this group."),

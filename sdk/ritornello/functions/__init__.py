@@ -12,6 +12,7 @@ from ritornello.functions.messages import Message
 from ritornello.functions.steps import Step
 from ritornello.functions.views import RunView, StepView
 from ritornello.functions.world.large import Cleaned
+from ritornello.runs.answers import RunChanges, RunCount, RunCounts
 
 __all__ = [
     "App",
@@ -24,6 +25,9 @@ __all__ = [
     "Later",
     "Message",
     "Run",
+    "RunChanges",
+    "RunCount",
+    "RunCounts",
     "RunFilter",
     "RunSummary",
     "RunView",

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mappin
 from datetime import UTC, datetime
 from functools import partial
 from random import random
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, overload
 from uuid import UUID, uuid4
 
 from ritornello.client import Client
@@ -13,8 +13,9 @@ from ritornello.core.requests import Slot
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.base import AppBase
+from ritornello.functions.calling.actions import change_runs
 from ritornello.functions.calling.function import Function
-from ritornello.functions.calling.lists import RunFilter, RunSummary, list_runs
+from ritornello.functions.calling.lists import RunFilter, RunSummary, checked_queries, list_runs
 from ritornello.functions.calling.results import Ends, results_of
 from ritornello.functions.calling.routes import Routes
 from ritornello.functions.calling.run import Run, as_step, check_name, step_for
@@ -38,6 +39,7 @@ from ritornello.functions.world.large import Cleaned
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerOptions
 from ritornello.runs import questions
+from ritornello.runs.answers import RunAction, RunChanges, RunCounts
 from ritornello.session import Session
 from ritornello.times import duration_of, seconds_of
 from ritornello.verdicts import Verdict
@@ -216,6 +218,41 @@ class App(AppBase):
         """
         async for one in list_runs(Routes(self._access.client), function, filters):
             yield one
+
+    async def count_runs(
+        self,
+        function: str | None = None,
+        *,
+        by: Literal["cause", "group"] = "cause",
+        **filters: Unpack[RunFilter],
+    ) -> RunCounts:
+        """Count the open runs by cause or by group. The filters can ask for ended runs instead."""
+        query = checked_queries(function, filters)[0] | {"by": by}
+        return await Routes(self._access.client).get("/v1/run_counts", RunCounts, query)
+
+    async def change_runs(
+        self,
+        action: RunAction,
+        function: str | None = None,
+        *,
+        to: int | str | None = None,
+        force: bool = False,
+        dry_run: bool = False,
+        id: str | None = None,
+        per_second: float | None = None,
+        progress: Callable[[RunChanges], object] | None = None,
+        **filters: Unpack[RunFilter],
+    ) -> RunChanges:
+        """Unpark, bring forward, cancel, rewind or start again all runs that pass the filters.
+
+        A `dry_run` only says what would happen. Pass the `id` of its answer to leave out the runs
+        that have changed since. With that id, you can also repeat the call after an interruption.
+        `to` is as in `Run.rewind`, and `force` as in `Run.cancel`. `progress` gets the sums so far.
+        """
+        query = checked_queries(function, filters)[-1 if action == "start_again" else 0]
+        place = "step" if isinstance(to, str) else "to"
+        fields = {"action": action, place: to, "force": force, "dry_run": dry_run, "id": id}
+        return await change_runs(Routes(self._access.client), query, fields, per_second, progress)
 
     async def clean_large_values(self, keep: Seconds = "7d") -> Cleaned:
         """Clean up this app's unused large values. A value is used while a run or result has it.

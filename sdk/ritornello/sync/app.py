@@ -78,6 +78,8 @@ class App(AppBase):
     random = operation(waiting.App.random)
     ask = operation(waiting.App.ask)
     runs = iterating(waiting.App.runs)
+    count_runs = blocking(waiting.App.count_runs)
+    change_runs = blocking(waiting.App.change_runs)
     clean_large_values = blocking(waiting.App.clean_large_values)
 
     async def _pause(self, seconds: float) -> None:

@@ -13,12 +13,20 @@ export type { CallOptions, ChangeOptions, ClientOptions };
 const FIRST_POLL_MS = 3_000; // short, to report a missing worker early
 const POLL_MS = 10_000;
 const OUTAGE_PAUSE_MS = 1_000;
+const ACTION_PAGE = 200;
 
 const warned = new Set<string>();
 
 export interface ListOptions extends CallOptions {
   /** Gets the times for which the node lacks ended runs. By default, a warning is logged. */
   onGaps?: (gaps: types.Gap[]) => void;
+}
+
+export interface ActionOptions extends CallOptions {
+  /** Change at most this many runs in a second. */
+  perSecond?: number;
+  /** Gets the sums so far, after each page. */
+  onProgress?: (sums: types.RunChanges) => void;
 }
 
 export class Client {
@@ -71,6 +79,41 @@ export class Client {
       told = JSON.stringify(gaps);
       yield* page.runs;
     }
+  }
+
+  /** Count the open runs, or with `ended: true` the ended ones, by cause or by group. */
+  countRuns(filter: types.RunFilter & { by?: "cause" | "group" } = {}, options: CallOptions = {}) {
+    const query = { ...filter, limit: undefined };
+    return this.#nodes.call<types.RunCounts>("/v1/run_counts", { ...options, query });
+  }
+
+  /**
+   * Apply an action to all runs that pass a filter. A `dry_run` only says what would happen. With
+   * the `id` of its answer, you can repeat the call after an interruption: no run changes twice.
+   */
+  async changeRuns(
+    filter: types.RunFilter,
+    fields: types.ActionFields,
+    { perSecond = Infinity, onProgress, signal }: ActionOptions = {},
+  ): Promise<types.RunChanges> {
+    if (!(perSecond > 0)) throw new TypeError(`perSecond is ${perSecond}, but must be above 0`);
+    const rate = fields.dry_run ? Infinity : perSecond;
+    const query = { ...filter, limit: Math.max(Math.floor(Math.min(rate, ACTION_PAGE)), 1) };
+    const [path, dry] = ["/v1/run_actions", { query, signal, body: { ...fields, dry_run: true } }];
+    const id = fields.id ?? (await this.#nodes.call<types.RunChanges>(path, dry)).id;
+    const sums = { id, found: 0, count: 0, skipped: {}, effects: {} } as types.RunChanges;
+    const ask = { query, signal, body: { ...fields, id } };
+    for await (const page of pages<types.RunChanges>(this.#nodes, path, ask)) {
+      const [found, count] = [sums.found + page.found, sums.count + page.count];
+      Object.assign(sums, { found, count, gaps: page.gaps, cursor: page.cursor });
+      sums.skipped = added(sums.skipped, page.skipped);
+      for (const [what, counts] of Object.entries(page.effects)) {
+        sums.effects[what] = added(sums.effects[what] ?? {}, counts);
+      }
+      onProgress?.(sums);
+      if (page.cursor) await pause((1000 * page.count) / rate, signal);
+    }
+    return sums;
   }
 
   /** The functions that workers have declared. */
@@ -184,6 +227,12 @@ async function* pages<Page extends Paged>(nodes: Nodes, path: string, ask: Ask) 
     yield page;
     cursor = page.cursor;
   } while (cursor);
+}
+
+function added(first: Record<string, number>, second: Record<string, number>) {
+  const sums = new Map(Object.entries(first));
+  for (const [name, count] of Object.entries(second)) sums.set(name, (sums.get(name) ?? 0) + count);
+  return Object.fromEntries(sums);
 }
 
 /** As in a call in JavaScript, `undefined` at the end of the arguments means the default. */

@@ -21,6 +21,9 @@ export type RunFilter = Omit<
   NonNullable<operations["runs_show_all"]["parameters"]["query"]>,
   "cursor" | "since" | "until"
 > & { since?: string | Date; until?: string | Date };
+export type RunCounts = Answer<"runs_count">;
+export type ActionFields = Body<"runs_act">;
+export type RunChanges = Required<Answer<"runs_act">>;
 
 export type RunStatus = Answer<"runs_show">;
 export type Step = Answer<"runs_steps">["steps"][number];

@@ -138,17 +138,19 @@ async def test_an_action_goes_page_by_page_acts_once_and_is_one_line_of_the_audi
 
 
 @pytest.mark.slow
-async def test_cancelled_runs_undo_their_steps(
+async def test_cancelled_runs_undo_their_steps_and_are_started_again_once(
     ritornello_server: LocalServer, http: Client
 ) -> None:
     app = ritornello.App()
     seats: list[str] = []
+    is_broken = True
 
     @app.function(undo=True, attempts=1)
     async def ship(name: str) -> str:
         await app.step(seats.append, name)
         try:
-            await (app.step(int, "x") if name == "parked" else app.sleep("1d"))
+            if is_broken:
+                await (app.step(int, "x") if name == "parked" else app.sleep("1d"))
         except ritornello.Cancelled:
             await app.step(seats.remove, name)
             raise
@@ -166,6 +168,16 @@ async def test_cancelled_runs_undo_their_steps(
         assert done["skipped"] == {"the run is a schedule, which is cancelled only by its key": 1}
         await running.advance(1)
         assert seats == []
+        is_broken = False
+        cancelled = "function=ship&phase=cancelled"
+        assert (await act(http, cancelled, "start_again"))["count"] == 2
+        for pause in (1, "3d"):  # also when the results are no longer kept
+            await running.advance(pause)
+            again = await act(http, cancelled, "start_again")
+            assert (again["found"], again["count"]) == (2, 0)
+        assert sorted(seats) == ["asleep", "parked"]
+        run = (await http.get("/v1/functions/ship/keys/a")).json
+        assert (run["phase"], run["group"]) == ("returned", "g")
 
 
 @pytest.mark.slow
@@ -203,6 +215,7 @@ async def test_a_retry_ends_no_sleep_and_a_rewind_says_what_is_done_again(
         ("function=ship", {"action": "rewind", "dry_run": True}, "either `to` or `step`"),
         ("function=ship", {"action": "unpark", "force": True}, "only `cancel`"),
         ("function=ship&ended=true", {"action": "unpark"}, "is for open runs"),
+        ("step=charge", {"action": "start_again", "dry_run": True}, "only open runs"),
         ("cause=", {"action": "cancel", "dry_run": True}, "cause must have"),
     ],
 )

@@ -3,12 +3,15 @@
 import threading
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 import ritornello.sync
 from ritornello.sync import App, Function
-from tests.api.servers import Running
+from ritornello_api.http import app as http
+from ritornello_api.http.routes import ROUTES
+from tests.api.servers import Running, in_a_thread, server
 from tests.sdk.cli.commands import Shell
 
 BANK = {"is_open": False}
@@ -91,13 +94,58 @@ def test_parked_runs_are_rewound_together(shell: Shell, pay: Function[[str], int
     assert "messages that are received again: 3 cents" in left.out
     assert [one.status().phase for one in found] == ["parked"] * 3
     none = shell.good("runs", "rewind", "--parked", name, "--before", "charge")
-    assert "they have no such step: 3" in none.errors
+    assert "the run has no step charge: 3" in none.errors
     assert none.out == f"0 of 3 parked runs of function {name} rewound\n"
     BANK["is_open"] = True
     some = ("--reason", "zerodivision", "--to", "1")
     result = shell.good("--json", "runs", "rewind", "--parked", name, *some).json
     assert (result["found"], result["count"]) == (3, 3)
     assert [one.result(timeout=60) for one in found] == [300] * 3
+
+
+@pytest.mark.slow
+def test_many_runs_are_counted_cancelled_and_started_again(
+    shell: Shell, pay: Function[[str], int], node: Running
+) -> None:
+    found, name = [parked(pay, f"order-{number}") for number in range(3)], pay.__name__
+    (row,) = shell.good("runs", "count", name).rows
+    assert row[:5] == ["3", "3", "0", name, found[0].id]
+    assert row[5].startswith("ZeroDivisionError at test_repairs.py:")
+    left = shell.at_terminal("sessions", "remove", "--parked", name, typed=b"n\n")
+    assert (
+        f"skips their undo steps: to undo the steps, use `ritornello runs cancel --parked {name}"
+        in left.out
+    )
+    assert shell("runs", "cancel", found[0].id, "--cause", row[5]).status == 2
+    assert shell("runs", "cancel", "--dry-run").status == 2
+    assert "has not ended" in shell("runs", "start-again", found[0].id).errors
+    plan = shell.good("runs", "cancel", "--function", name, "--cause", row[5], "--dry-run")
+    assert f"runs that end at once, without undo steps: 3 {name}" in plan.errors
+    app = App(node.url)
+    seen: list[int] = []
+    begin_s = time.monotonic()
+    app.change_runs("cancel", name, per_second=2, progress=lambda one: seen.append(one.count))
+    assert (seen, time.monotonic() - begin_s > 1) == ([2, 3], True)
+    assert app.count_runs(name, phase="cancelled").total == 3
+    assert shell.good("runs", "start-again", f"{name}/order-1").out == "1 of 1 run started again\n"
+    rest = ("runs", "start-again", "--function", name, "--phase", "cancelled")
+    assert [shell.good("--json", *rest).json["count"] for _ in range(2)] == [2, 0]
+
+
+@pytest.mark.slow
+def test_parked_runs_are_changed_on_a_server_without_actions(
+    shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old = [one for one in ROUTES if not one.path.startswith("/v1/run_")]
+    monkeypatch.setitem(http.Http.__init__.__kwdefaults__, "routes", old)
+    with in_a_thread(server(tmp_path)) as node:
+        shell("new", "ship", "--key", "a", "--data", '{"function": "ship"}', url=node.url)
+        for words, done in (("unpark", "unparked"), ("rewind --to 0", "rewound")):
+            assert shell("sessions", "park", "ship/a", url=node.url).status == 0
+            found = shell("runs", *words.split(), "--parked", "ship", url=node.url)
+            assert found.out == f"1 of 1 parked run of function ship {done}\n"
+        newer = shell("runs", "unpark", "--parked", "ship", "--dry-run", url=node.url)
+        assert "the server is too old" in newer.errors
 
 
 def test_a_wrong_message_is_forgotten(shell: Shell, pay: Function[[str], int]) -> None:

@@ -66,6 +66,7 @@ FOLLOWED = (
     ROOT / "docs" / "http.md",
     ROOT / "docs" / "runs.md",
     ROOT / "docs" / "history.md",
+    ROOT / "docs" / "incidents.md",
 )
 
 

@@ -36,6 +36,7 @@ def blocks_of(page: Path) -> list[Block]:
         (PAGES / "tutorial.md", ROOT / "docs" / "http.md"),
         (PAGES / "people.md", PAGES / "large-values.md", PAGES / "agents.md"),
         (ROOT / "docs" / "runs.md", ROOT / "docs" / "history.md"),
+        (ROOT / "docs" / "incidents.md",),
         (PAGES / "django.md",),
         pytest.param(
             (PAGES / "django-tasks.md",),
@@ -43,7 +44,16 @@ def blocks_of(page: Path) -> list[Block]:
         ),
         (PAGES / "fastapi.md",),
     ],
-    ids=["functions", "sessions", "people", "runs", "django", "django-tasks", "fastapi"],
+    ids=[
+        "functions",
+        "sessions",
+        "people",
+        "runs",
+        "incidents",
+        "django",
+        "django-tasks",
+        "fastapi",
+    ],
 )
 def test_pages_can_be_followed_with_one_server(
     pages: tuple[Path, ...], tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch

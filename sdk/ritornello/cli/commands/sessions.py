@@ -3,6 +3,7 @@
 import contextlib
 import sys
 from collections.abc import Iterator
+from functools import partial
 from itertools import islice
 
 import click
@@ -13,6 +14,7 @@ from ritornello.cli.parked import Parked, Wanted, chosen, filters, listed, of_th
 from ritornello.errors import BadRequest, RequestError, SessionNotFound, WrongPhase
 from ritornello.fields import Target, theme_of
 from ritornello.models import Phase, SessionView
+from ritornello.runs.records import call_of
 from ritornello.sync import Client
 
 _SHOWN_BYTES = 200  # chunks are cut to this size in a table
@@ -267,8 +269,18 @@ def remove(
                 _remove(client, one, is_sure=is_sure)
             say_done(one, "removed", is_json=is_json)
         case of:
-            found = Parked(client, of, wanted, is_sure=is_sure)
+            found = Parked(client, of, wanted, is_sure=is_sure, preview=partial(_warn, client))
             found.change(client.remove_parked, "removed", is_json=is_json)
+
+
+def _warn(client: Client, found: list[SessionView]) -> None:
+    """Warn if the sessions to remove are runs."""
+    with contextlib.suppress(SessionNotFound):
+        if call := call_of(next(iter(client.get(found[0].id).chunks), b"")):
+            output.note(
+                "these are runs, and removing them skips their undo steps: to undo the steps, use "
+                f"`ritornello runs cancel --parked {output.plain(call.function)}`"
+            )
 
 
 def _remove(client: Client, session: str, *, is_sure: bool) -> None:

@@ -18,6 +18,10 @@ class RunFilter(TypedDict, total=False):
     had a failure. `parent` is the id of the run that has started them. `since` and `until` are
     dates with a time zone, or times ago, such as `"2h"` or `"yesterday"`. An ended run counts with
     its end. An open one counts from its start to its last change.
+
+    `cause` is a cause from `App.count_runs`, or only the type of an error. Three filters are only
+    for open runs: the `step` that has failed, a part of the last `reason`, and `older_than`, the
+    time for which a run has not changed.
     """
 
     ended: bool | None
@@ -28,6 +32,10 @@ class RunFilter(TypedDict, total=False):
     parent: str | None
     since: str | datetime | timedelta | None
     until: str | datetime | timedelta | None
+    cause: str | None
+    step: str | None
+    reason: str | None
+    older_than: str | timedelta | None
 
 
 class RunSummary(Struct, frozen=True, kw_only=True):
@@ -52,6 +60,8 @@ def queries_of(filters: Mapping[str, object]) -> dict[str, dict[str, str]]:
     """The queries for the `open` and the `ended` runs, if these can pass the filters."""
     query = {name: _text(name, one) for name, one in filters.items() if one is not None}
     phase, ended = query.get("phase"), query.get("ended")
+    if ended is None and query.keys() & {"step", "reason", "older_than"}:
+        ended = "false"
     kinds = (("open", "false", OpenPhase), ("ended", "true", EndedPhase))
     found = {
         kind: query | {"ended": is_ended}
@@ -79,15 +89,20 @@ def _text(name: str, value: object) -> str:
     return value
 
 
-async def list_runs(
-    routes: Routes, function: str | None, filters: RunFilter
-) -> AsyncIterator[RunSummary]:
-    """The open runs, and then the ended ones."""
+def checked_queries(function: str | None, filters: RunFilter) -> list[dict[str, str]]:
+    """The queries for a call of a user: first the one for open runs, if these can pass."""
     if current.get() is not None:
         raise RuntimeError("a list differs each time, so a function must read it in a step")
     if unknown := filters.keys() - RunFilter.__optional_keys__:
         known = ", ".join(RunFilter.__annotations__)
         raise TypeError(f"there is no filter {min(unknown)}; use {known}")
-    for query in queries_of({**filters, "function": function, "limit": "500"}).values():
-        async for one in routes.listed("/v1/runs", "runs", query):
+    return [*queries_of({**filters, "function": function}).values()]
+
+
+async def list_runs(
+    routes: Routes, function: str | None, filters: RunFilter
+) -> AsyncIterator[RunSummary]:
+    """The open runs, and then the ended ones."""
+    for query in checked_queries(function, filters):
+        async for one in routes.listed("/v1/runs", "runs", query | {"limit": "500"}):
             yield parsed(one, RunSummary)

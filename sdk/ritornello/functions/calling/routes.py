@@ -79,10 +79,17 @@ class Routes:
         """Read something. The server may need `wait_s` longer than usual."""
         return await self._ask(Ask("GET", path, query, is_json=True), kind, wait_s)
 
-    async def post(self, path: str, kind: type[T], body: bytes = b"{}", key: str = "") -> T:
+    async def post(
+        self,
+        path: str,
+        kind: type[T],
+        body: bytes = b"{}",
+        key: str = "",
+        query: Mapping[str, str] | None = None,
+    ) -> T:
         """Change something once, also if the request is repeated with the same `key`."""
         key = key or secrets.token_hex(16)
-        ask = Ask("POST", path, body=body, idempotency_key=key, is_json=True)
+        ask = Ask("POST", path, query, body=body, idempotency_key=key, is_json=True)
         return await self._ask(ask, kind)
 
     async def delete(self, id: str) -> None:

@@ -19,9 +19,10 @@ def runs() -> None:
 
 
 runs.add_command(lists.list_runs)
+runs.add_command(lists.count)
 for _command in (calls.start, calls.result, calls.send, show.show, show.follow):
     runs.add_command(_command)
 for _command in (repairs.unpark, repairs.bring_forward, repairs.rewind, repairs.forget):
     runs.add_command(_command)
-for _command in (repairs.cancel, repairs.delete):
+for _command in (repairs.cancel, repairs.start_again, repairs.delete):
     runs.add_command(_command)

@@ -1,7 +1,7 @@
-"""The command that lists open and ended runs."""
+"""The commands that list and count runs."""
 
-from collections.abc import Iterator
-from typing import get_args
+from collections.abc import Callable, Iterator
+from typing import Any, get_args
 
 import click
 from msgspec import Raw
@@ -10,36 +10,68 @@ from ritornello.cli import output
 from ritornello.cli.calling import function_name, utf8
 from ritornello.cli.routes import in_one_line, tell, with_routes
 from ritornello.errors import RequestError
+from ritornello.front import run
 from ritornello.functions.calling.lists import queries_of
 from ritornello.functions.calling.routes import (
     Answer,
     Routes,
     parsed,
 )
-from ritornello.runs.answers import RunPhase
+from ritornello.runs.answers import RunCounts, RunPhase
 from ritornello.sync.front import iterated
 
 _COLUMNS = ("id", "function", "key", "phase", "failures", "created", "ended", "end", "status")
 _PAGE_MAX = 1000
+_FILTERS = (
+    click.option("--failed", is_flag=True, help="Only runs that had a failure."),
+    click.option("--phase", type=click.Choice(get_args(RunPhase))),
+    click.option("--key", callback=utf8, help="Only runs with this key."),
+    click.option("--group", callback=utf8, help="Only runs of this group."),
+    click.option(
+        "--parent", metavar="ID", callback=utf8, help="Only runs that this run has started."
+    ),
+    click.option(
+        "--since",
+        metavar="TIME",
+        callback=utf8,
+        help="Only runs that ended since then, or are open and have changed since then: 2h, "
+        "yesterday, or '2030-01-31 14:00'. Days and times are in UTC, unless they have an offset.",
+    ),
+    click.option(
+        "--until", metavar="TIME", callback=utf8, help="Like --since, for the latest time."
+    ),
+    click.option("--cause", callback=utf8, help="Only runs with this cause, or type of error."),
+    click.option("--step", callback=utf8, help="Only open runs that have failed in this step."),
+    click.option("--reason", callback=utf8, help="Only if the last reason contains this text."),
+    click.option("--older-than", metavar="TIME", help="Only if open and unchanged for this time."),
+)
+
+
+def with_filters(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a command the options that select runs."""
+    for add in reversed(_FILTERS):
+        command = add(command)
+    return command
+
+
+def _queries(filters: dict[str, Any], **more: object) -> dict[str, dict[str, str]]:
+    try:
+        unset = {name: None for name in ("failed", "reason") if not filters[name]}
+        return queries_of({**filters, **unset, **more})
+    except ValueError as error:
+        raise click.UsageError(str(error)) from error
+
+
+def query_in(filters: dict[str, Any], *, ended: bool | None) -> dict[str, str]:
+    """The query for the options of `with_filters`. In doubt, it is for open runs."""
+    return next(iter(_queries(filters, ended=ended).values()))
 
 
 @click.command("list")
 @click.argument("function", required=False, callback=function_name)
 @click.option("--open", "is_open", is_flag=True, help="Only open runs.")
 @click.option("--ended", "is_ended", is_flag=True, help="Only ended runs.")
-@click.option("--failed", is_flag=True, help="Only runs that had a failure.")
-@click.option("--phase", type=click.Choice(get_args(RunPhase)))
-@click.option("--key", callback=utf8, help="Only runs with this key.")
-@click.option("--group", callback=utf8, help="Only runs of this group.")
-@click.option("--parent", metavar="ID", callback=utf8, help="Only runs that this run has started.")
-@click.option(
-    "--since",
-    metavar="TIME",
-    callback=utf8,
-    help="Only runs that ended since then, or are open and have changed since then: 2h, "
-    "yesterday, or '2030-01-31 14:00'. Days and times are in UTC, unless they have an offset.",
-)
-@click.option("--until", metavar="TIME", callback=utf8, help="Like --since, for the latest time.")
+@with_filters
 @click.option(
     "--limit",
     type=click.IntRange(min=1),
@@ -53,7 +85,6 @@ def list_runs(
     *,
     is_open: bool,
     is_ended: bool,
-    failed: bool,
     limit: int,
     is_json: bool,
     **filters: str | None,
@@ -67,11 +98,7 @@ def list_runs(
     """
     ended = None if is_open == is_ended else is_ended
     page = str(min(limit + 1, _PAGE_MAX))
-    try:
-        queries = queries_of({**filters, "ended": ended, "failed": failed or None, "limit": page})
-    except ValueError as error:
-        raise click.UsageError(str(error)) from error
-    found = _newest(routes, queries, limit)
+    found = _newest(routes, _queries(filters, ended=ended, limit=page), limit)
     if is_json:
         for one in found:
             output.say_json(in_one_line(one))
@@ -79,11 +106,39 @@ def list_runs(
         output.table(_COLUMNS, (_row(parsed(one, Answer)) for one in found))
 
 
+@click.command()
+@click.argument("function", required=False, callback=function_name)
+@click.option("--by", type=click.Choice(["cause", "group"]), default="cause", show_default=True)
+@click.option("--ended", is_flag=True, help="Count the ended runs, not the open ones.")
+@with_filters
+@with_routes
+def count(routes: Routes, *, by: str, ended: bool, is_json: bool, **filters: str | None) -> None:
+    """Count runs by the cause of their last failure, with the largest first.
+
+    \b
+    Example:
+      ritornello runs count ship --phase parked
+    """
+    query = query_in(filters, ended=ended or None) | {"by": by}
+    found = run(routes.get("/v1/run_counts", RunCounts, query))
+    if is_json:
+        output.say_json(found)
+        return
+    rows = (
+        (one.count, one.parked, one.failing, one.function, one.example, one.value or None)
+        for one in found.counts
+    )
+    output.table(("runs", "parked", "failing", "function", "example", by), rows)
+    output.note(
+        f"in all: {'' if found.is_complete and not found.gaps else 'at least '}{found.total}"
+    )
+
+
 def _newest(routes: Routes, queries: dict[str, dict[str, str]], limit: int) -> Iterator[Raw]:
     try:
         for kind, query in queries.items():
-            for count, one in enumerate(iterated(routes.listed("/v1/runs", "runs", query))):
-                if count == limit:
+            for number, one in enumerate(iterated(routes.listed("/v1/runs", "runs", query))):
+                if number == limit:
                     tell(f"there are more than {limit} {kind} runs; raise --limit")
                     break
                 yield one

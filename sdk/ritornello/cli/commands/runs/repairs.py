@@ -1,7 +1,6 @@
 """Commands that change runs."""
 
 import sys
-from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -9,18 +8,19 @@ from typing import Any
 
 import click
 import msgspec
-from msgspec import UNSET, Raw
-from msgspec.structs import replace
+from msgspec import Raw
 
 from ritornello import errors, sync
 from ritornello.cli import output
 from ritornello.cli.calling import confirm, say_done, utf8
-from ritornello.cli.parked import Parked, Wanted, chosen, of_theme
+from ritornello.cli.commands.runs.many import DONE, change_many, is_many, of_many, say_effects
+from ritornello.cli.parked import Parked, Wanted
 from ritornello.cli.routes import about, with_routes
 from ritornello.client import Client
 from ritornello.errors import SessionNotFound
+from ritornello.fields import theme_of
 from ritornello.front import run
-from ritornello.functions.calling.repairs import repair, repair_all
+from ritornello.functions.calling.repairs import Plan, repair
 from ritornello.functions.calling.routes import (
     Answer,
     Routes,
@@ -28,18 +28,17 @@ from ritornello.functions.calling.routes import (
 )
 from ritornello.models import SessionView
 from ritornello.runs import repairs
-from ritornello.runs.answers import Step
 from ritornello.runs.status import OpenRun
+from ritornello.times import duration_of
 
-_NAMED_MAX = 5  # maximum of names in a list; the others are only counted
-_PAGE = 100  # runs that are repaired at a time
+_EARLIER = {"parked", "reason", "older_than", "is_sure"}
 
 
 @click.command()
 @click.argument("name", metavar="[RUN]", required=False, callback=utf8)
 @click.option("--to", type=click.IntRange(min=0), help="The last step to keep; 0 for none.")
 @click.option("--before", callback=utf8, metavar="STEP", help="The first step to forget, by name.")
-@of_theme
+@of_many
 @with_routes
 def rewind(
     routes: Routes,
@@ -47,13 +46,10 @@ def rewind(
     name: str | None,
     to: int | None,
     before: str | None,
-    theme: int | None,
-    reason: str | None,
-    older_s: float | None,
-    is_sure: bool,
     is_json: bool,
+    **options: Any,  # noqa: ANN401 - click's
 ) -> None:
-    """Rewind a run, or all parked runs of a function, to an earlier step.
+    """Rewind a run, or many runs, to an earlier step.
 
     A run forgets the later steps, and continues at once. The command first shows the effects. On a
     terminal, the command asks for confirmation.
@@ -68,21 +64,18 @@ def rewind(
 
     step = before or "" if to is None else to
     client = routes.client
-    wanted = Wanted(reason, older_s)
-    match chosen(name, theme, wanted):
-        case str(one):
-            with about(routes, one) as id:
-                view = run(client.get(id))
-                if view.phase != "done":  # for a run that is done, `repair` raises an error
-                    _preview(_planned(view, step)[1])
-                    confirm("Continue?", is_sure=is_sure)
-                run(repair(client, id, partial(repairs.rewind, to=step)))
-            say_done(one, "rewound", is_json=is_json)
-        case of:
-            many = _Many(client, step)
-            names, lister = ("run", "function"), sync.Client.beside(client)
-            found = Parked(lister, of, wanted, is_sure=is_sure, preview=many.preview, names=names)
-            found.change(many.repair, "rewound", is_json=is_json)
+    plan = partial(repairs.rewind, to=step)
+    if is_many(name, options):
+        _change(routes, {"action": "rewind", "to": to, "step": before}, options, is_json, plan)
+        return
+    with about(routes, name or "") as id:
+        view = run(client.get(id))
+        if view.phase != "done":  # for a run that is done, `repair` raises an error
+            plan(found := OpenRun.of(view))
+            say_effects(repairs.effects_of(found, step))
+            confirm("Continue?", is_sure=options["is_sure"])
+        run(repair(client, id, plan))
+    say_done(name or "", "rewound", is_json=is_json)
 
 
 @click.command()
@@ -104,76 +97,93 @@ def forget(routes: Routes, *, name: str, message: int, unpark: bool, is_json: bo
 
 @click.command()
 @click.argument("name", metavar="[RUN]", required=False, callback=utf8)
-@of_theme
+@of_many
 @with_routes
-def unpark(
-    routes: Routes,
-    *,
-    name: str | None,
-    theme: int | None,
-    reason: str | None,
-    older_s: float | None,
-    is_sure: bool,
-    is_json: bool,
-) -> None:
-    """Let a parked run continue, or all parked runs of a function.
+def unpark(routes: Routes, *, name: str | None, is_json: bool, **options: object) -> None:
+    """Let a parked run continue, or many of them.
 
     \b
     Examples:
       ritornello runs unpark ship/order-1
-      ritornello runs unpark --parked ship --reason 'no answer'
+      ritornello runs unpark --parked ship --cause KeyError --per-second 20
     """
-    client = sync.Client.beside(routes.client)
-    wanted = Wanted(reason, older_s)
-    match chosen(name, theme, wanted):
-        case str(one):
-            with about(routes, one) as id:
-                run(routes.post(f"{path_of(id)}/unpark", Raw))
-            say_done(one, "unparked", is_json=is_json)
-        case of:
-            found = Parked(client, of, wanted, is_sure=is_sure, names=("run", "function"))
-            found.change(client.unpark_all, "unparked", is_json=is_json)
+    if is_many(name, options):
+        _change(routes, {"action": "unpark"}, options, is_json, repairs.unpark)
+        return
+    with about(routes, name or "") as id:
+        run(routes.post(f"{path_of(id)}/unpark", Raw))
+    say_done(name or "", "unparked", is_json=is_json)
 
 
 @click.command()
-@click.argument("name", metavar="RUN", callback=utf8)
+@click.argument("name", metavar="[RUN]", required=False, callback=utf8)
+@of_many
 @with_routes
-def bring_forward(routes: Routes, *, name: str, is_json: bool) -> None:
+def bring_forward(routes: Routes, *, name: str | None, is_json: bool, **options: object) -> None:
     """Let a run continue now, if it is planned, failing or asleep.
+
+    Of many runs, only the failing ones are brought forward, unless you name another --phase.
 
     \b
     Examples:
-      ritornello runs bring-forward ship/order-1
       ritornello runs bring-forward report/schedule
+      ritornello runs bring-forward --function ship --step charge
     """
-    with about(routes, name) as id:
+    if is_many(name, options):
+        _change(routes, {"action": "bring_forward"}, options, is_json)
+        return
+    with about(routes, name or "") as id:
         run(routes.post(f"{path_of(id)}/bring_forward", Raw))
-    say_done(name, "brought forward", is_json=is_json)
+    say_done(name or "", "brought forward", is_json=is_json)
 
 
 @click.command()
-@click.argument("name", metavar="RUN", callback=utf8)
+@click.argument("name", metavar="[RUN]", required=False, callback=utf8)
+@of_many
+@with_routes
+def start_again(routes: Routes, *, name: str | None, is_json: bool, **options: object) -> None:
+    """Start a new run with the arguments of an ended one, or do so for many. Never twice.
+
+    \b
+    Example:
+      ritornello runs start-again --function ship --phase cancelled --since 2h
+    """
+    if not is_many(name, options):
+        with about(routes, name or "") as id:
+            found = run(routes.get(path_of(id), Answer))
+        if not found.ended_ms:
+            raise click.UsageError(f"the run has not ended: it is {found.phase}")
+        options["id"] = id
+    _change(routes, {"action": "start_again"}, options, is_json)
+
+
+@click.command()
+@click.argument("name", metavar="[RUN]", required=False, callback=utf8)
 @click.option("--undo", is_flag=True, help="Ask the run to undo its steps.")
 @click.option("--force", is_flag=True, help="Remove the run at once, without its undo steps.")
-@click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
+@of_many
 @with_routes
 def cancel(
-    routes: Routes, *, name: str, undo: bool, force: bool, is_sure: bool, is_json: bool
+    routes: Routes, *, name: str | None, undo: bool, force: bool, is_json: bool, **options: object
 ) -> None:
-    """Cancel a run. If its function has `undo`, the run first undoes its steps.
+    """Cancel a run, or many. If its function has `undo`, a run first undoes its steps.
 
     If no worker has declared the function, choose --undo or --force. On a terminal, the command
     asks for confirmation.
 
     \b
-    Example:
+    Examples:
       ritornello runs cancel ship/order-1
+      ritornello runs cancel --parked ship --cause KeyError
     """
     if undo and force:
         raise click.UsageError("give --undo or --force, not both")
     fields = {"undo": True} if undo else {"force": True} if force else {}
-    with about(routes, name) as id:
-        _confirm(routes, id, "Cancel", is_sure=is_sure)
+    if is_many(name, options):
+        _change(routes, {"action": "cancel", **fields}, options, is_json)
+        return
+    with about(routes, name or "") as id:
+        _confirm(routes, id, "Cancel", is_sure=bool(options["is_sure"]))
         try:
             body = msgspec.json.encode(fields)
             answer = run(routes.post(f"{path_of(id)}/cancel", dict[str, Any], body))
@@ -184,7 +194,7 @@ def cancel(
                 "no worker has declared the function, so it may have undo steps: add --undo to "
                 "run them, or --force to remove the run at once"
             ) from error
-    say_done(name, "undoing" if answer["undoes"] else "cancelled", is_json=is_json)
+    say_done(name or "", "undoing" if answer["undoes"] else "cancelled", is_json=is_json)
 
 
 @click.command()
@@ -213,66 +223,45 @@ def _confirm(routes: Routes, id: str, verb: str, *, is_sure: bool) -> None:
         confirm(f"{verb} {output.plain(what)}?", is_sure=False)
 
 
-def _planned(view: SessionView, to: int | str) -> tuple[list[repairs.Operation], list[Step]]:
-    """The operations of a rewind, and the entries that it drops."""
-    found = OpenRun.of(view)
-    operations, kept = repairs.rewind(found, to), repairs.entries_kept(found, to)
-    dropped = enumerate(found.timeline.entries[kept:], kept + 1)
-    # The values of many runs together may be large, so they are not kept.
-    return operations, [replace(found.steps.view(*one), value=Raw()) for one in dropped]
+def _change(
+    routes: Routes,
+    fields: dict[str, Any],
+    options: dict[str, Any],
+    is_json: bool,  # noqa: FBT001
+    plan: Plan | None = None,
+) -> None:
+    """Change many runs. With a `plan`, the options of earlier releases work with their servers."""
+    try:
+        change_many(routes, fields, is_json=is_json, **options)
+    except errors.RequestError as error:
+        newer = {name for name, one in options.items() if one} - _EARLIER
+        if error.code != "not_found" or plan is None or newer:
+            raise
+        _change_parked(routes.client, plan, DONE[fields["action"]], options, is_json=is_json)
 
 
-class _Many:
-    """Parked runs that are rewound together."""
+def _change_parked(
+    client: Client, plan: Plan, done: str, options: dict[str, Any], *, is_json: bool
+) -> None:
+    """Repair parked runs one by one, for a server that has no actions."""
+    found: list[SessionView] = []
 
-    def __init__(self, client: Client, to: int | str) -> None:
-        self._client = client
-        self._to = to
-        self._plans: list[tuple[str, list[repairs.Operation]]] = []
-
-    def preview(self, found: list[SessionView]) -> None:
-        """Read the runs, and print the effects of rewinding them."""
-        dropped: list[Step] = []
-        for one in found:
-            with suppress(SessionNotFound, TypeError, ValueError):
-                view = run(self._client.get(one.id))
-                if view.phase == "parked":
-                    operations, steps = _planned(view, self._to)
-                    self._plans.append((view.key or view.id, operations))
-                    dropped += steps
-        others = len(found) - len(self._plans)
-        if others:
-            output.note(f"unchanged, because they have no such step: {others}")
-        _preview(dropped)
-
-    def repair(self, *_: object, progress: Callable[[int], object], **__: Any) -> int:  # noqa: ANN401
-        """Rewind the runs that have not changed since they were read. Returns how many."""
+    def change(*_: object, progress: Callable[[int], object], **__: object) -> int:
         count = 0
-        for first in range(0, len(self._plans), _PAGE):
-            count += run(repair_all(self._client, self._plans[first : first + _PAGE]))
-            progress(count)
+        for one in found:
+            with suppress(SessionNotFound, errors.WrongPhase, TypeError, ValueError):
+                run(repair(client, one.id, if_parked))
+                progress(count := count + 1)
         return count
 
+    def if_parked(one: OpenRun) -> list[repairs.Operation]:
+        repairs.unpark(one)  # raises unless the run is still parked
+        return plan(one)
 
-def _preview(steps: list[Step]) -> None:
-    """Print the effects of dropping these entries."""
-    done = (one for one in steps if one.kind == "step" and not one.children)
-    again = Counter(one.label or one.name or "" for one in done)
-    children = [
-        f"{(one.name or '').rpartition('.')[0]} {id}" for one in steps for id in one.children or ()
-    ]
-    messages = Counter(one.name or "" for one in steps if one.message is not UNSET)
-    sleeps = sum(one.kind in {"sleep", "message"} and one.message is UNSET for one in steps)
-    for what, names in (
-        ("steps that are done again", _counted(again)),
-        ("runs that were started by forgotten steps, and are not stopped", children),
-        ("messages that are received again", _counted(messages)),
-        ("sleeps and waits that start again", [str(sleeps)] if sleeps else []),
-    ):
-        if names:
-            more = f", and {len(names) - _NAMED_MAX} more" if len(names) > _NAMED_MAX else ""
-            output.note(output.plain(f"{what}: {', '.join(names[:_NAMED_MAX])}{more}"))
-
-
-def _counted(names: Counter[str]) -> list[str]:
-    return [f"{count} {name}" for name, count in names.most_common()]
+    age = options["older_than"]
+    wanted = Wanted(options["reason"], age and duration_of(age, "the age"))
+    lister, theme = sync.Client.beside(client), theme_of(options["parked"])
+    asked = {"is_sure": options["is_sure"], "names": ("run", "function")}
+    Parked(lister, theme, wanted, preview=found.extend, **asked).change(
+        change, done, is_json=is_json
+    )

@@ -1,0 +1,128 @@
+"""Changes all runs that pass a filter: first says what would happen, and then does it."""
+
+import sys
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
+import click
+import msgspec
+
+from ritornello.cli import output
+from ritornello.cli.calling import confirm, function_name
+from ritornello.cli.commands.runs.lists import query_in, with_filters
+from ritornello.cli.routes import tell
+from ritornello.fields import theme_of
+from ritornello.front import run
+from ritornello.functions.calling.actions import change_runs
+from ritornello.functions.calling.routes import Routes
+from ritornello.runs.answers import Effects, RunChanges
+from ritornello.runs.repairs import LEFT_RUNNING
+
+_NAMED_MAX = 5  # maximum of names in a list; the others are only counted
+DONE = {
+    "unpark": "unparked",
+    "bring_forward": "brought forward",
+    "cancel": "cancelled",
+    "rewind": "rewound",
+    "start_again": "started again",
+}
+
+
+def of_many(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Give a command the options for changing many runs."""
+    for add in (
+        click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation."),
+        click.option("--resume", metavar="ID", help="Continue an action that was interrupted."),
+        click.option(
+            "--per-second",
+            type=click.FloatRange(0, min_open=True),
+            help="Change at most this many runs in a second.",
+        ),
+        click.option("--dry-run", is_flag=True, help="Only say what would happen."),
+        with_filters,
+        click.option(
+            "--parked", metavar="FUNCTION", callback=function_name, help="All its parked runs."
+        ),
+        click.option("--function", callback=function_name, help="All runs of this function."),
+    ):
+        command = add(command)
+    return command
+
+
+def is_many(name: str | None, options: dict[str, Any]) -> bool:
+    """Whether a command is for many runs, not for one. Raises `UsageError`."""
+    has_options = any(one not in {None, False} for key, one in options.items() if key != "is_sure")
+    if (name is not None) == has_options:
+        raise click.UsageError("pass either a RUN, or options for many runs, such as --parked")
+    return has_options
+
+
+def change_many(
+    routes: Routes,
+    fields: dict[str, Any],
+    *,
+    parked: str | None,
+    dry_run: bool,
+    per_second: float | None,
+    resume: str | None,
+    is_sure: bool,
+    is_json: bool,
+    **filters: Any,  # noqa: ANN401 - click's
+) -> None:
+    """Do an action with these `fields`, after its dry run."""
+    if parked is not None:
+        if filters["function"] or filters["phase"]:
+            raise click.UsageError("--parked already says the --function and the --phase")
+        filters |= {"function": parked, "phase": "parked"}
+    query, done = query_in(filters, ended=fields["action"] == "start_again"), DONE[fields["action"]]
+    plan = run(change_runs(routes, query, {**fields, "id": resume, "dry_run": True}))
+    function, phase = filters["function"], filters["phase"]
+    many = f"{plan.found} {f'{phase} ' if phase else ''}run{'s' * (plan.found != 1)}"
+    many += f" of function {function}" if function else ""
+    output.note(f"found {many}; {plan.count} can be {done}")
+    _say_skipped(plan.skipped)
+    say_effects(plan.effects)
+    if plan.gaps:
+        tell("this node's history lacks some runs: see `ritornello runs list --ended`")
+    total, is_over = RunChanges(plan.id), dry_run or not plan.count
+    if not is_over:
+        confirm("Continue?", is_sure=is_sure)
+    bar = click.progressbar(
+        length=plan.count, hidden=is_over or not sys.stderr.isatty(), file=sys.stderr
+    )
+
+    def progress(so_far: RunChanges) -> None:
+        bar.update(so_far.count - total.count)
+        total.count, total.skipped = so_far.count, so_far.skipped
+
+    try:
+        if not is_over:
+            fields = {**fields, "id": plan.id, "dry_run": False}
+            with bar:
+                run(change_runs(routes, query, fields, per_second, progress))
+            is_over = True
+    finally:
+        _say_skipped(Counter(total.skipped) - Counter(plan.skipped))
+        if not is_over:
+            tell(f"a few more may be {done}; to continue, add --resume {plan.id}")
+        if is_json:
+            found = msgspec.to_builtins(plan if dry_run or not plan.count else total)
+            found |= {"found": plan.found, "effects": plan.effects, "dry_run": dry_run}
+            output.say_json({**found, "theme": function and theme_of(function), "done": done})
+        elif not dry_run:
+            output.say(f"{total.count} of {many} {done}")
+
+
+def _say_skipped(skipped: dict[str, int]) -> None:
+    for why, count in skipped.items():
+        output.note(output.plain(f"unchanged, because {why}: {count}"))
+
+
+def say_effects(effects: Effects) -> None:
+    """Print what follows from a change."""
+    for what, counts in effects.items():
+        form = "{0}" if what == LEFT_RUNNING else "{1} {0}"  # these names are single runs
+        names = [form.format(*one) for one in Counter(counts).most_common(_NAMED_MAX)]
+        more = f", and {len(counts) - _NAMED_MAX} more" if len(counts) > _NAMED_MAX else ""
+        output.note(output.plain(f"{what}: {', '.join(names)}{more}"))

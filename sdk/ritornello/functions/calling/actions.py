@@ -1,0 +1,46 @@
+"""Changes the runs that pass a filter. The server does one page for each request."""
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from ritornello.functions.calling.routes import Routes
+from ritornello.runs.answers import RunChanges
+
+_PAGE = 200
+
+
+async def change_runs(
+    routes: Routes,
+    query: Mapping[str, str],
+    fields: Mapping[str, Any],
+    per_second: float | None = None,
+    progress: Callable[[RunChanges], object] | None = None,
+) -> RunChanges:
+    """Do all pages of an action, with the `fields` of its request. Returns the sums."""
+    if per_second is not None and not per_second > 0:
+        raise ValueError(f"per_second is {per_second}, but must be above 0")
+    client, per_second = routes.client, None if fields["dry_run"] else per_second
+    query = {**query, "limit": str(max(int(min(per_second or _PAGE, _PAGE)), 1))}
+
+    async def ask(**more: object) -> RunChanges:
+        body = msgspec.json.encode({**fields, **more})
+        return await routes.post("/v1/run_actions", RunChanges, body, query=query)
+
+    total = RunChanges(fields["id"] or (await ask(dry_run=True)).id)
+    while True:
+        begin_s, page = time.monotonic(), await ask(id=total.id)
+        total.found, total.gaps, total.cursor = total.found + page.found, page.gaps, page.cursor
+        total.add(page.count, page.skipped, page.effects)
+        if progress is not None:
+            progress(total)
+        if page.cursor is None:
+            return total
+        query["cursor"] = page.cursor
+        if per_second:
+            pause_s = begin_s + page.count / per_second - time.monotonic()
+            await client.front.wait(client.core.run(partial(asyncio.sleep, pause_s)))
