@@ -190,6 +190,12 @@ class AppBase:
 
         return define if call is None else define(call)
 
+    def join(
+        self, urls: tuple[str, ...], token: Token, tls: ssl.SSLContext | None
+    ) -> tuple[str, ...]:
+        """Set the cluster, unless the app names one. Returns the app's URLs. Not for users."""
+        return self.parts.join(urls, token, tls)
+
     @property
     def definitions(self) -> list[Definition]:
         """The functions of this app. Not for users."""

@@ -79,7 +79,7 @@ class Shop:
         names = {"__name__": "__main__"}
         exec(compile(self.source(body), "<earlier>", "exec"), names)  # noqa: S102 - our own code
         app = names["app"]
-        app.parts.join((self._shell.url,), None, None)
+        app.join((self._shell.url,), None, None)
         for number in range(1, count + 1):
             self.start(number)
         worker = app.worker()

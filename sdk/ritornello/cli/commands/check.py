@@ -111,7 +111,7 @@ def check(given: Given, *, name: str, functions: tuple[str, ...], most: int) -> 
 def _client(app: AppBase, given: Given) -> Client:
     """A client for the cluster that the app uses."""
     cluster = given.cluster()
-    urls = app.parts.join(cluster.urls, given.token(cluster), cluster.tls())
+    urls = app.join(cluster.urls, given.token(cluster), cluster.tls())
     warn_if_unreachable(urls, given.timeout_s)
     options = replace(app.parts.options, timeout_s=given.timeout_s)
     return Client(urls, token=app.parts.token, tls=app.parts.tls, options=options)

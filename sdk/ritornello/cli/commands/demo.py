@@ -60,7 +60,7 @@ def demo() -> None:
 def _show(urls: list[str], workers: subprocess.Popen[str]) -> None:
     source = inspect.getsource(demo_shop.ship.__wrapped__)
     output.say(f"They run this function:\n\n{_indented(source)}\n")
-    demo_shop.app.parts.join(tuple(urls), None, None)
+    demo_shop.app.join(tuple(urls), None, None)
     run = demo_shop.ship.start("1 Main Street", key="order-1")
     output.say("$ python -c 'from shop import ship; ship.start(\"1 Main Street\")'")
     Thread(target=_follow, args=(workers,), daemon=True).start()

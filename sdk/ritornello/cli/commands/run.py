@@ -124,7 +124,7 @@ def run(
         reloader.wait_after(error)
     watch.stage = "waiting for the cluster, to send the limits and schedules of the functions"
     cluster = given.cluster()
-    urls = app.parts.join(cluster.urls, given.token(cluster), cluster.tls())
+    urls = app.join(cluster.urls, given.token(cluster), cluster.tls())
     label = f"worker {place.number}: " if place else ""
     if place is None or place.number == 1:
         functions = ", ".join(one.name for one in app.definitions)
