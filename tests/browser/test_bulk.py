@@ -29,6 +29,7 @@ async def test_remove_all_removes_the_matching_sessions_and_skips_missing_ones(
         for number in (1, 60, 119):
             await caller.delete(f"/v1/themes/7/keys/order-{number}")
         await page.get_by_role("button", name="Remove 120").click()
-        await expect(page.get_by_text("117 removed. Skipped 3 others")).to_be_visible()
+        await expect(page.get_by_text("117 of 120 removed")).to_be_visible()
+        await expect(page.get_by_text("3 skipped")).to_be_visible()
         left = (await caller.get("/v1/themes/7/sessions")).json["sessions"]
         assert [one["id"] for one in left] == [other]

@@ -35,11 +35,11 @@ async def test_a_parked_order_can_be_unparked_while_a_node_restarts(
     await ship.start("<b>1</b> Main Street", key="order-1")
 
     await page.goto(cluster.urls[0])
-    parked = page.get_by_role("heading", name="1 session of ship is parked")
+    parked = page.get_by_role("heading", name="1 run of ship is parked")
     await expect(parked).to_be_visible(timeout=20_000)
     await page.get_by_role("link", name="See why").click()
-    await expect(page.get_by_role("heading", name="Sessions")).to_be_visible()
-    await page.get_by_role("link", name="order-1").click()
+    await expect(page.get_by_role("heading", name="Open runs 1")).to_be_visible()
+    await page.get_by_role("link", name="order-1", exact=True).click()
     await expect(page.get_by_text("the carrier is closed").first).to_be_visible()
     await expect(
         page.get_by_text("<b>1</b> Main Street").first

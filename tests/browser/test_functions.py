@@ -54,6 +54,7 @@ async def test_three_clicks_lead_to_the_traceback_of_last_night(
             await schedule.get_by_role("button", name="Run now").click()
             await expect(schedule.get_by_role("link", name="failed")).to_be_visible()
             await expect(page.get_by_text("schedule fails")).to_be_visible()
+            await expect(schedule.locator(".mono")).to_have_text("ValueError: <b>no</b> rows")
 
         await page.goto(running.url)
         await expect(page.get_by_label("Recent failures")).to_contain_text("<b>no</b> rows")

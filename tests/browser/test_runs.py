@@ -116,12 +116,13 @@ async def test_a_parent_shows_what_it_waits_for(tmp_path: Path, page: "Page") ->
         app = ritornello.App(running.url)
 
         @app.function
-        async def pack() -> None:
+        async def pack(item: str, code: int) -> str:
             await app.receive("packed")
+            return f"{item} {code}"
 
         @app.function
         async def order() -> None:
-            child = await pack.start(key="box-1")
+            child = await pack.start("<i>tea</i>", 12345678901234567890, key="box-1")
             async with asyncio.timeout(3600):  # so the journal gets the marker of format 6
                 await child.result()
             await app.receive(["paid", "withdrawn"])
@@ -132,6 +133,8 @@ async def test_a_parent_shows_what_it_waits_for(tmp_path: Path, page: "Page") ->
             await page.goto(f"{running.url}/#/themes/order/keys/order-1")
             why = page.locator(".why")
             await expect(why).to_contain_text("Waits for <run box-1 of pack>, and continues in 1 h")
+            call = 'pack("<i>tea</i>", 12345678901234567890) box-1'
+            await expect(page.locator(".child .what")).to_have_text(f"{call}waiting")
 
             await pack.send("box-1", "packed")
             await expect(why).to_have_text("Waits for the message paid or withdrawn.")
@@ -145,7 +148,7 @@ async def test_a_parent_shows_what_it_waits_for(tmp_path: Path, page: "Page") ->
             await expect(page.locator(".waterfall .what")).to_contain_text(
                 [
                     "pack.start",
-                    "box-1",
+                    f"{call}returned",
                     "pack.result",
                     "Received the message withdrawn",
                     "Waits for the message called",

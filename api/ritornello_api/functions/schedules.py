@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from ritornello_api.functions.declarations import decoded
 from ritornello_api.gateway import Gateway
-from ritornello_runs.records import Call, call_of
+from ritornello_runs.records import Call, call_of, error_in
 from ritornello_state import Cause, Phase
 from ritornello_state.limits import REMOVED_CALL_BYTES_MAX, TIME_MAX_MS
 from ritornello_state.operations import Abandon, New, OnConflict
@@ -59,7 +59,7 @@ def plan_of(gateway: Gateway, theme: int) -> Plan:
             error = one.reason or "it has failed"
     if session.phase is Phase.PARKED and call.at is not None:
         error = session.last_reason or "it is parked"
-    line = error.strip().partition("\n")[0][:_ERROR_CHARS]
+    line = error_in(error).strip().partition("\n")[0][:_ERROR_CHARS]
     return Plan(session.session_id, call.at, len(session.chunks) > 1, line)
 
 

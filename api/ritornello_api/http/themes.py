@@ -12,7 +12,6 @@ from ritornello_api.http.calls import Call, flag_in, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.http.settings import changes_in, settings_in, settings_type
 from ritornello_api.security.audit import DONE
-from ritornello_api.telemetry.activity import Activity
 from ritornello_api.words.problems import bad_request
 from ritornello_state import encode
 from ritornello_state.limits import THEME_MAX
@@ -78,6 +77,7 @@ class ThemeAnswer(Struct, kw_only=True):
 
     theme: int
     theme_name: str | UnsetType = UNSET
+    is_function: bool  # a worker has declared it
     paused: bool
     stored: int
     ready: int
@@ -100,12 +100,13 @@ class ThemesAnswer(Struct, kw_only=True):
     cursor: str | None = None
 
 
-def _answer(activity: Activity, view: ThemeView) -> ThemeAnswer:
-    ended, failed = activity.last_minute(view.theme) or (None, None)
+def _answer(call: Call, view: ThemeView) -> ThemeAnswer:
+    ended, failed = call.front.activity.last_minute(view.theme) or (None, None)
     policy = _shown((name, getattr(view.policy, name)) for name in POLICY_RANGES)
     return ThemeAnswer(
         theme=view.theme,
         theme_name=view.name or UNSET,
+        is_function=call.front.gateway.is_declared(view.theme),
         paused=view.paused,
         stored=view.stored,
         ready=view.ready,
@@ -161,7 +162,7 @@ async def show_all(call: Call) -> web.Response:
     seen: list[ThemeAnswer] = []
     for start in range(0, min(limit, len(found)), _AT_ONCE):
         page = found[start : min(start + _AT_ONCE, limit)]
-        seen.extend(_answer(call.front.activity, one) for one in gateway.themes(page))
+        seen.extend(_answer(call, one) for one in gateway.themes(page))
         await asyncio.sleep(0)  # reading a theme with sessions of many priorities takes long
     return call.answer(ThemesAnswer(themes=seen, cursor=cursor))
 
@@ -175,7 +176,7 @@ async def show(call: Call) -> web.Response:
         await call.catch_up()
     has_name = not call.parameters["theme"].isdigit()
     found = call.front.gateway.theme(theme, has_name=has_name)
-    return call.answer(_answer(call.front.activity, found))
+    return call.answer(_answer(call, found))
 
 
 async def set_policy(call: Call) -> web.Response:
@@ -208,7 +209,7 @@ async def set_defaults(call: Call) -> web.Response:
     await call.catch_up()
     found = call.front.gateway.theme(theme)
     if dict(found.defaults) == dict(settings):  # the usual case, because each worker sends them
-        return call.answer(_answer(call.front.activity, found))
+        return call.answer(_answer(call, found))
     response = await _change(call, theme, SetDefaults(theme, settings))
     details = {"theme": call.front.gateway.theme_label(theme), **_shown(settings)}
     call.front.audit.write(call.actor, "themes_set_defaults", DONE, details)
@@ -233,4 +234,4 @@ async def resume(call: Call) -> web.Response:
 
 async def _change(call: Call, theme: int, operation: Operation) -> web.Response:
     await call.submit(encode(operation))
-    return call.answer(_answer(call.front.activity, call.front.gateway.theme(theme)))
+    return call.answer(_answer(call, call.front.gateway.theme(theme)))

@@ -1,6 +1,6 @@
 """Lists runs, newest first."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import get_args
@@ -26,7 +26,7 @@ from ritornello_api.words.requests import session_of as id_of
 from ritornello_api.words.times import duration_ms
 from ritornello_api.words.views import phases_of
 from ritornello_cluster.history import rows
-from ritornello_runs.answers import EndedPhase, OpenPhase
+from ritornello_runs.answers import EndedPhase, OpenPhase, Run
 from ritornello_runs.causes import cause_in, cause_of, is_cause
 from ritornello_runs.failures import FAILURES
 from ritornello_runs.records import call_of
@@ -40,6 +40,7 @@ FILTERS = ("ended", *_TEXTS, "phase", "failed", "since", "until", "older_than")
 _TEXT_CHARS_MAX = 4096
 _CANDIDATES = 2000  # sessions whose journals a page reads at most
 _READ_BYTES = 8 * MIB  # and their size
+_CALL_BYTES_MAX = 4096  # lists leave out the arguments of a longer call
 _SESSION_PHASES = {"running": "active", "ready": "ready", "parked": "parked"}
 _STORED = phases_of("stored")
 
@@ -74,7 +75,8 @@ class Filters:
 async def show_all(call: Call) -> web.Response:
     """List the open runs, or the ended ones.
 
-    Open runs are sorted by id, and ended ones by their end, both newest first.
+    Open runs are sorted by id, and ended ones by their end, both newest first. With `parent`,
+    runs have their arguments, unless these are long.
     """
     given = call.options(*FILTERS, "limit", "cursor")
     is_ended = bool(flag_in(given, "ended"))
@@ -83,12 +85,35 @@ async def show_all(call: Call) -> web.Response:
     before, *_ = cursor_in(given, 0, 0) if is_ended else cursor_in(given, 0)
     await call.catch_up()
     if is_ended:
-        return call.answer((await ended_page(call, filters, before))[0])
+        page, _ = await ended_page(call, filters, before)
+        if filters.parent:
+            await _add_ended_arguments(call, page.runs)
+        return call.answer(page)
     found, before = await open_page(call, filters, before)
     runs = [one.view(with_details=False) for one in found]
+    if filters.parent:
+        for run, one in zip(runs, found, strict=True):
+            _add_arguments(run, one.session.chunks or ())
     return call.answer(
         RunsAnswer(runs=runs, cursor=cursor_text(before) if before else None, gaps=[])
     )
+
+
+def _add_arguments(run: Run, chunks: Sequence[bytes]) -> None:
+    first = call_of(chunks[0]) if chunks and len(chunks[0]) <= _CALL_BYTES_MAX else None
+    if first is not None and not isinstance(first.args, str):
+        run.args, run.kwargs = first.args, first.kwargs
+
+
+async def _add_ended_arguments(call: Call, runs: list[Run]) -> None:
+    room_bytes = _READ_BYTES
+    for run in runs:
+        row = (await history.row_of(call, id_of(run.id), int(run.end or 0))).value
+        if row and row.details:
+            _add_arguments(run, row.details.chunks)
+            room_bytes -= sum(map(len, row.details.chunks)) + len(row.details.result or b"")
+            if room_bytes < 0:
+                return
 
 
 def filters_in(call: Call, given: dict[str, str], *, is_ended: bool) -> Filters:

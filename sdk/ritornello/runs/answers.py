@@ -76,8 +76,9 @@ class Run(Struct, kw_only=True):
 
     It has ended if it has `ended_ms`. Only a run that has returned has a `result`, or a
     `result_reference` for a large one. `failures` counts those in a row while the run is open, and
-    then all. `step` has run since `step_ms`. Lists leave out the fields from `has_details` on. With
-    `gaps`, the details or a newer run may be missing at this node.
+    then all. `step` has run since `step_ms`. Lists leave out the fields from `has_details` on,
+    except short arguments of children. With `gaps`, the details or a newer run may be missing at
+    this node.
     """
 
     id: str

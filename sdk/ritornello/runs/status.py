@@ -9,7 +9,7 @@ from .answers import NO_VALUE, OpenPhase, Run, RunMessage, Step
 from .failures import FAILURES, failures_in_a_row, last_failure, last_round
 from .lines import one_line, utc
 from .questions import belongs_to_question
-from .records import ENDED, NO_RUN, Record, call_of
+from .records import ENDED, NO_RUN, Record, call_of, error_in
 from .sessions import Cause, Message, Session
 from .steps import Steps
 from .timeline import Timeline
@@ -113,6 +113,8 @@ class OpenRun:
             times_ms = (one.last.sleep or one.first.until for _, one in waits)
             due_ms = min(filter(None, times_ms), default=None)
         error, note = last_failure(self._causes, timeline.trouble)
+        if phase == "parked" and not error:  # `Park` leaves no note
+            error = error_in(session.history[-1].reason)
         at_ms = timeline.call.at
         run = Run(
             id=session.id,

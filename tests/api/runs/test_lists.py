@@ -74,6 +74,33 @@ async def test_open_runs_are_filtered(ritornello_server: LocalServer, http: Clie
         assert (await http.get(f"/v1/runs?{wrong}")).status == 400, wrong
 
 
+@pytest.mark.slow
+async def test_children_have_their_short_arguments(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+
+    @app.function
+    async def pack(item: str) -> None:
+        if item == "glass":
+            raise ritornello.Park("it is broken")
+
+    @app.function
+    async def order() -> None:
+        for item in ("tea", "x" * 5000, "glass"):
+            await pack.start(item, key=item[:5])
+
+    async with ritornello_server.run(app) as running:
+        parent = await order.start()
+        await running.advance(1)
+        assert (await (await pack.get("glass")).status()).phase == "parked"
+    (parked,) = (await http.get(f"/v1/runs?parent={parent.id}")).json["runs"]
+    assert (parked["args"], parked["error"]) == (["glass"], "it is broken")
+    ended = (await http.get(f"/v1/runs?parent={parent.id}&ended=true")).json["runs"]
+    assert sorted(one.get("args", []) for one in ended) == [[], ["tea"]]
+    assert "args" not in (await http.get("/v1/runs")).json["runs"][0]
+
+
 def test_times_are_read_as_people_type_them() -> None:
     def ms(date: str) -> int:
         return round(datetime.fromisoformat(f"{date}Z").timestamp() * 1000)

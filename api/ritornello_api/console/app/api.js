@@ -1,6 +1,6 @@
 // The public HTTP interface of the server, as docs/http.md and /openapi.json describe it.
 
-import { store } from "./store.js";
+import { remember, remembered, store } from "./store.js";
 import { learnTime } from "./time.js";
 import { sentence } from "./words.js";
 
@@ -17,6 +17,11 @@ export const lostSince = store(0);
 // The answer of /v1/me: name and scope of the token. Undefined until it arrives.
 export const me = store(/** @type {Partial<Api.MeAnswer> | undefined} */ (undefined));
 
+// Whether all work is that of functions. Then the console does not speak of sessions and themes.
+export const hasOnlyFunctions = store(remembered("work") === "functions");
+hasOnlyFunctions.subscribe(() => remember("work", hasOnlyFunctions.value ? "functions" : "sessions"));
+
+const THEMES = 100;
 const SCOPES = ["read", "call", "operate", "admin"];
 
 // A failed request, with the fields of the server's problem document.
@@ -155,6 +160,14 @@ export async function learnWho() {
   const found = await get("v1/me");
   me.set(found);
   if (found.wants_token && found.scope) await keepCookie();
+}
+
+// The first themes, without those in which functions keep the values of their steps.
+export async function readThemes() {
+  const page = await get("v1/themes", { limit: THEMES });
+  const themes = page.themes.filter((one) => !one.theme_name?.startsWith("steps."));
+  hasOnlyFunctions.set(themes.length > 0 && themes.every((one) => one.is_function));
+  return { themes, isAll: !page.cursor };
 }
 
 // Get a new cookie for the token in `headers`, or for the current cookie.

@@ -1,152 +1,112 @@
-// A dialog that changes many sessions: it counts them, asks for confirmation, and can be stopped.
+// A dialog that changes many runs or sessions: it counts them, asks for confirmation, keeps a pace,
+// and can be stopped.
 
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
-import { change } from "./api.js";
+import { pause } from "./api.js";
 import { Dialog, Failure } from "./parts.js";
-import { count, number } from "./words.js";
+import { count, number, some } from "./words.js";
 
-const AT_ONCE = 4; // requests in flight
-const TOGETHER = 50; // sessions in each request
-const PAGE = 1000;
+const COUNTED = 1000; // in each page
+const CHANGED = 200;
+const PACES = [1000, 100, 10, 1]; // each second
 
-// Changes that the view Sessions offers for all sessions of a phase.
-export const ACTS = {
-  unpark: {
-    verb: "Unpark",
-    phases: ["parked"],
-    text: "They become due now, and continue where they stopped.",
-    done: "due now",
-    operation: { op: "unpark" },
-  },
-  now: {
-    verb: "Bring forward",
-    phases: ["stored"],
-    text: "They become due now instead of later.",
-    done: "due now",
-    operation: { op: "store", repeat_after: 0 },
-  },
-  remove: {
-    verb: "Remove",
-    phases: ["parked", "stored", "ready", "done"],
-    text: "Their data is deleted. This cannot be undone.",
-    done: "removed",
-    isDangerous: true,
-    operation: { op: "remove" },
-  },
-};
+/** @typedef {Partial<Api.RunChanges> & { count: number }} Page */
 
-// Statuses of a session that has changed or ended since it was counted.
-const OVERTAKEN = new Set([404, 409, 412]);
-
-// Do the operations in one transaction. Leaves out operations whose session has changed meanwhile.
-// Returns how many were done.
-async function changeTogether(operations) {
-  while (operations.length) {
-    try {
-      await change("POST", "v1/txn", { json: { operations } });
-      break;
-    } catch (error) {
-      if (error.code !== "txn_aborted" || !OVERTAKEN.has(error.status)) throw error;
-      operations = operations.filter((_, position) => position !== error.position);
-    }
-  }
-  return operations.length;
+/** @type {(sum: Page, page: Page) => Page} */
+function added(sum, page) {
+  const both = (a = {}, b = {}) => {
+    const names = Object.keys({ ...a, ...b });
+    const add = (x, y) => (typeof (x ?? y) === "object" ? both(x, y) : (x ?? 0) + (y ?? 0));
+    return Object.fromEntries(names.map((name) => [name, add(ownOf(a, name), ownOf(b, name))]));
+  };
+  const [skipped, effects] = [both(sum.skipped, page.skipped), both(sum.effects, page.effects)];
+  return { ...page, count: sum.count + page.count, skipped, effects };
 }
 
-// `list(cursor, limit)` reads a page of the sessions to change.
-export function Bulk({ act, list, close }) {
-  const { verb, text, done, isDangerous, operation } = ACTS[act];
-  const [state, setState] = useState(/** @type {any} */ ({ step: "counting", found: 0 }));
-  const found = useRef(/** @type {object[]} */ ([]));
-  const isOver = useRef(false); // the dialog is closed
+// A step can have the name `constructor`.
+const ownOf = (all, name) => (Object.hasOwn(all, name) ? all[name] : undefined);
+
+// `page({ cursor, id }, limit, isDry)` changes a page, or only says what it would do. It gets the
+// sum of the pages before, and answers as /v1/run_actions does. All pages are counted first.
+export function Bulk({ act: { verb, text, done, isDangerous }, noun, page, close, children }) {
+  const [state, setState] = useState(/** @type {any} */ ({ step: "counting", sum: { count: 0 } }));
+  const [pace, setPace] = useState(0);
   const isStopped = useRef(false);
+  const { step, sum, error, all = 0 } = state;
 
   useEffect(() => {
-    countAll().catch((error) => setState({ step: "failed", error }));
-    return () => (isOver.current = true);
+    readAll(sum, true);
+    return () => (isStopped.current = true);
   }, []);
 
-  async function countAll() {
-    let cursor;
-    do {
-      const page = await list(cursor, PAGE);
-      if (isOver.current) return;
-      for (const one of page.sessions) {
-        if (one.phase === "active") continue;
-        found.current.push({ ...operation, id: one.id, if_revision: one.revision });
-      }
-      cursor = page.cursor;
-      setState({ step: cursor ? "counting" : "asking", found: found.current.length });
-    } while (cursor);
+  async function readAll(sum, isDry) {
+    const tell = (step, error) => setState({ step, sum, error, all: isDry ? sum.count : all });
+    isStopped.current = false;
+    try {
+      do {
+        tell(isDry ? "counting" : "changing");
+        const beginMs = Date.now();
+        const found = await page(sum, isDry ? COUNTED : Math.min(pace || CHANGED, CHANGED), isDry);
+        sum = added(sum, found);
+        if (pace && sum.cursor) await pause(beginMs + (1000 * found.count) / pace - Date.now());
+      } while (sum.cursor && !isStopped.current);
+      tell(isDry ? "asking" : sum.cursor ? "stopped" : "done");
+    } catch (error) {
+      tell(isDry ? "failed" : "stopped", error);
+    }
   }
 
-  async function changeAll() {
-    const all = found.current;
-    let next = 0;
-    let changed = 0;
-    let failed;
-    const tell = (step) => !isOver.current && setState({ step, next, changed, error: failed });
-    tell("changing");
-    const work = async () => {
-      while (next < all.length && !failed && !isOver.current && !isStopped.current) {
-        const some = all.slice(next, next + TOGETHER);
-        next += some.length;
-        try {
-          const added = await changeTogether(some); // meanwhile, others change `changed`
-          changed += added;
-        } catch (error) {
-          failed = error;
-        }
-        tell("changing");
-      }
-    };
-    await Promise.all(Array.from({ length: AT_ONCE }, work));
-    tell("done");
-  }
-
-  const all = found.current.length;
-  return html`<${Dialog} title=${TITLES[state.step](verb, state, all)} close=${close}>
+  const titles = {
+    counting: "Counting",
+    failed: "Counting failed",
+    asking: all ? `${verb} ${count(all, noun)}?` : `No ${noun} to change`,
+    changing: `${verb}: ${count(all, noun)}`,
+    stopped: error ? "Stopped by an error" : "Stopped",
+    done: "Done",
+  };
+  const isAsking = step === "asking" && all > 0;
+  const mayBegin = isAsking || step === "stopped";
+  const begin = () => readAll(isAsking ? { count: 0, id: sum.id } : sum, false);
+  return html`<${Dialog} title=${titles[step]} close=${close}>
     <div role="status" aria-live="polite">
-      ${state.step === "counting" && html`<p>${number(state.found)} so far…</p>`}
-      ${state.step === "asking" && html`<p>${all ? text : "No session matches any more."}</p>`}
+      ${step === "counting" && html`<p>${number(sum.count)} so far…</p>`}
+      ${isAsking && html`<p>${text}</p>`}
       ${
-        state.step === "changing" &&
-        html`<progress max=${all} value=${state.next} aria-label="Progress"></progress>
-        <p>${number(state.changed)} of ${number(all)}</p>`
+        ["changing", "stopped", "done"].includes(step) &&
+        html`<progress max=${all} value=${sum.count} aria-label="Progress"></progress>
+        <p>${number(sum.count)} of ${number(all)} ${done}.</p>`
       }
-      ${
-        state.step === "done" &&
-        html`<p>${number(state.changed)} ${done}.${
-          state.next > state.changed && !state.error
-            ? ` Skipped ${count(state.next - state.changed, "other")}, which had changed meanwhile.`
-            : ""
-        }</p>`
-      }
+      <ul class="follows">
+        ${Object.entries(isAsking ? sum.effects : {}).map(([what, names]) => {
+          const counted = Object.entries(names).map(([name, times]) => `${name} (${number(times)})`);
+          return html`<li>${what}: ${some(counted)}</li>`;
+        })}
+        ${Object.entries(sum.skipped ?? {}).map(([why, times]) => html`<li><b>${number(times)} skipped:</b> ${why}</li>`)}
+      </ul>
     </div>
-    ${state.error && html`<${Failure} error=${state.error} />`}
+    ${isAsking && children}
+    ${error && html`<${Failure} error=${error} />`}
+    ${
+      mayBegin &&
+      html`<label><span>Pace</span>
+        <select value=${pace} onChange=${(event) => setPace(Number(event.target.value))}>
+          <option value="0">as fast as possible</option>
+          ${PACES.map((one) => html`<option value=${one}>${number(one)} per second</option>`)}
+        </select>
+      </label>`
+    }
+    ${step === "changing" && html`<p class="note">If you close this page, it stops.</p>`}
     <div class="buttons">
       ${
-        state.step === "changing"
+        step === "changing"
           ? html`<button type="button" onClick=${() => (isStopped.current = true)}>Stop</button>`
-          : html`<button type="button"
-            onClick=${close}>${state.step === "asking" && all ? "Cancel" : "Close"}</button>`
+          : html`<button type="button" onClick=${close}>Close</button>`
       }
       ${
-        state.step === "asking" &&
-        all > 0 &&
-        html`<button type="button" class="primary ${isDangerous ? "danger" : ""}" onClick=${changeAll}>
-        ${verb} ${number(all)}
-      </button>`
+        mayBegin &&
+        html`<button type="button" class="primary ${isDangerous ? "danger" : ""}"
+          onClick=${begin}>${isAsking ? `${verb} ${number(all)}` : "Continue"}</button>`
       }
     </div>
   <//>`;
 }
-
-const TITLES = {
-  counting: () => "Counting",
-  asking: (verb, _, all) => (all ? `${verb} ${count(all, "session")}?` : "No sessions"),
-  changing: (verb, _, all) => `${verb}: ${count(all, "session")}`,
-  done: (_, { next, error }, all) =>
-    error ? "Stopped by an error" : next < all ? "Stopped" : "Done",
-  failed: () => "Counting failed",
-};

@@ -3,7 +3,7 @@
 import { html, render, useEffect, useErrorBoundary, useRef, useState } from "../vendor/preact.js";
 import { Now } from "../views/now.js";
 import { SignIn } from "../views/signing.js";
-import { learnWho, lostSince, me, signOut } from "./api.js";
+import { hasOnlyFunctions, learnWho, lostSince, me, readThemes, signOut } from "./api.js";
 import { Act, Announcements, Failure, NoPage } from "./parts.js";
 import { go, href, route } from "./routing.js";
 import { useStore } from "./store.js";
@@ -20,19 +20,22 @@ const VIEWS = new Map([
   ["events", ["Events", () => import("../views/events.js")]],
 ]);
 
+// For somebody who has only functions, the links to these views are in the footer.
+const SECONDARY = ["themes", "sessions", "events"];
+
+const link = (name, place) => html`<a href=${href(name ? [name] : [])}
+  aria-current=${place === name ? "page" : undefined}>${VIEWS.get(name)?.[0] ?? "Now"}</a>`;
+
 function Head({ place, isIn }) {
-  const link = (to, title) =>
-    html`<a href=${href(to ? [to] : [])}
-      aria-current=${place === to ? "page" : undefined}>${title}</a>`;
+  const isShort = useStore(hasOnlyFunctions);
+  const names = ["", ...VIEWS.keys()].filter((one) => !isShort || !SECONDARY.includes(one));
   return html`<header>
     <a class="skip" href="#main" onClick=${skip}>Skip to content</a>
     <a class="brand" href=${href([])}><img src="console/app/icon.svg" alt="" width="24"
       height="24" />Ritornello</a>
     ${
       isIn &&
-      html`<nav aria-label="Views">
-        ${link("", "Now")}${Array.from(VIEWS, ([name, [title]]) => link(name, title))}
-      </nav>
+      html`<nav aria-label="Views">${names.map((one) => link(one, place))}</nav>
       <${Search} />`
     }
   </header>`;
@@ -110,6 +113,7 @@ function Foot() {
   return html`<footer>
     <label><input type="checkbox" checked=${isExact}
       onChange=${() => showsExact.set(!isExact)} /> Exact times</label>
+    ${useStore(hasOnlyFunctions) && who?.scope && SECONDARY.map((one) => link(one))}
     <a href="openapi.json">API</a>
     ${
       who?.wants_token &&
@@ -139,6 +143,8 @@ function Page() {
     ask();
     return () => clearTimeout(timer);
   }, []);
+  // The first view reads the themes itself.
+  useEffect(() => void (who?.scope && parts.length && readThemes().catch(() => {})), [who]);
   const place = parts.join("/");
   useEffect(() => {
     // So that a screen reader announces the new view.

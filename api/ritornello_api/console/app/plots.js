@@ -15,7 +15,8 @@ const SYNC = "now"; // all plots of a page show values for the same time under t
 const isDark = matchMedia("(prefers-color-scheme: dark)");
 
 // `times` are in seconds. Each line has a name, values (null for a gap) and the name of a colour.
-// With `barS`, values are bars for that many seconds, and a line has an `overall` value too.
+// With `barS`, values are bars for that many seconds. A line's caption has its `overall` value, or
+// else its last one.
 export function Plot({ title, times, lines, show, isWhole, barS }) {
   const place = useRef();
   const plot = useRef();
@@ -46,7 +47,7 @@ export function Plot({ title, times, lines, show, isWhole, barS }) {
 
   const last = times.length - 1;
   const told = (line) =>
-    barS
+    "overall" in line
       ? show(at === null ? line.overall : (line.values[at] ?? 0))
       : show(line.values[at ?? last] ?? line.values.findLast((one) => one !== null) ?? 0);
   return html`<figure class="plot">
@@ -94,7 +95,7 @@ function options(element, { lines, show, isWhole, barS = 0 }, setAt) {
         fill: line.isFilled ? `${colour(line.colour)}22` : undefined,
         width: 1.5,
         spanGaps: line.spansGaps,
-        points: { show: false },
+        points: { show: Boolean(line.hasPoints), size: 4, fill: colour(line.colour) },
         ...(barS && { paths: uPlot.paths.bars?.({ size: [0.7] }), fill: colour(line.colour), width: 0 }),
       })),
     ],

@@ -1,10 +1,9 @@
 // What a rewind does to the steps that it drops.
 
 import { now } from "./time.js";
-import { listed, number } from "./words.js";
+import { number, some } from "./words.js";
 
 const HOUR_MS = 3_600_000; // how long the cluster remembers the keys of sent messages
-const SHOWN = 5; // maximum number of names in a sentence
 const STARTS = /\.start(_many)?$/;
 // Steps that only read, so repeating them is harmless.
 const ASKS = /\.(get|result|value)$|^(as_completed|app\.results)$/;
@@ -35,8 +34,4 @@ const isOnce = ({ name = "", begun_ms }) =>
   begun_ms && (STARTS.test(name) || (name.endsWith(".send") && begun_ms > now() - HOUR_MS));
 
 /** @param {Api.Step[]} steps */
-function namesOf(steps) {
-  const names = [...new Set(steps.map((one) => one.label ?? one.name))];
-  const more = names.length - SHOWN;
-  return listed(more > 1 ? [...names.slice(0, SHOWN), `${number(more)} others`] : names);
-}
+const namesOf = (steps) => some([...new Set(steps.map((one) => one.label ?? one.name))]);

@@ -1,6 +1,6 @@
 // Reading runs and their steps, and links to them.
 
-import { get, getText, path } from "./api.js";
+import { getText, path } from "./api.js";
 import { parse } from "./data.js";
 import { href } from "./routing.js";
 import { duration } from "./time.js";
@@ -32,7 +32,7 @@ function withValues(found, exact) {
   for (const name of VALUES) {
     if (name in found) found[name] = exact ? exact[name] : "(nested too deeply to be shown)";
   }
-  for (const name of ["steps", "messages"]) {
+  for (const name of ["steps", "messages", "runs"]) {
     if (!Array.isArray(found[name])) continue;
     found[name] = found[name].map((one, at) => withValues(one, exact?.[name][at]));
   }
@@ -69,7 +69,7 @@ export async function readSteps({ id, end }, after = 0, goal = Infinity) {
 export async function readRuns(query, goal, cursor) {
   const runs = [];
   for (let left = REQUESTS; ; left--) {
-    const page = await get("v1/runs", { ...query, cursor, limit: goal - runs.length });
+    const page = await getExactly("v1/runs", { ...query, cursor, limit: goal - runs.length });
     runs.push(...page.runs);
     cursor = page.cursor;
     if (!cursor || runs.length >= goal || left === 1) return { ...page, runs };

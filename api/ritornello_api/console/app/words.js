@@ -41,6 +41,8 @@ export const CAUSES = {
 // Causes that count as failures.
 export const TROUBLE = new Set(["failed", "disconnected", "stale", "parked"]);
 
+const SHOWN = 5; // maximum number of names in a sentence
+
 const numbers = new Intl.NumberFormat();
 const compact = new Intl.NumberFormat(undefined, { notation: "compact", maximumFractionDigits: 1 });
 
@@ -71,16 +73,16 @@ export function listed(those) {
   return those.length < 2 ? those.join("") : `${those.slice(0, -1).join(", ")} and ${those.at(-1)}`;
 }
 
+// Join the first few names: a, b and 7 others
+export function some(names) {
+  const more = names.length - SHOWN;
+  return listed(more > 1 ? [...names.slice(0, SHOWN), `${number(more)} others`] : names);
+}
+
 /** @param {{ theme: number, theme_name?: string }} one */
 export const themeOf = (one) => one.theme_name ?? String(one.theme);
 /** @param {{ key?: string | null, id: string }} one */
 export const titleOf = (one) => one.key ?? one.id;
-
-// How a reason begins if the client has parked a run after several failures.
-const COUNTED = /^\d+ failures? in a row, the last with /;
-
-// An error without the number of failures, which is shown separately.
-export const errorOf = (text = "") => text.replace(COUNTED, "");
 
 // The newest entry of a session's history, if it has one.
 /** @param {Api.SessionView} session */
@@ -90,5 +92,5 @@ export const lastCause = (session) => session.history.at(-1);
 /** @param {Api.CauseView | undefined} cause */
 export function reasonOf(cause) {
   if (!cause) return "";
-  return errorOf(cause.reason) || CAUSES[cause.cause] || cause.cause;
+  return cause.reason || CAUSES[cause.cause] || cause.cause;
 }

@@ -8,8 +8,10 @@ import { Plot } from "../app/plots.js";
 import { href } from "../app/routing.js";
 import { linkTo, readRuns } from "../app/runs.js";
 import { duration, exact } from "../app/time.js";
-import { count, errorOf, number, short } from "../app/words.js";
-import { Gaps, RunList } from "./lists.js";
+import { count, number, short } from "../app/words.js";
+import { Gaps } from "./lists.js";
+import { Activity } from "./now.js";
+import { Selection } from "./selection.js";
 import { Start } from "./start.js";
 
 const RUNS = 5;
@@ -41,13 +43,10 @@ export function FunctionPage({ name }) {
 /** @param {{ name: string, found: Api.FunctionAnswer | null, reload: () => void }} props */
 function Found({ name, found, reload }) {
   const [isStarting, setStarting] = useState(false);
-  const runs = (title, query, empty) => html`<section aria-label=${title}>
-    <div class="bar">
-      <h2>${title}</h2>
-      <a href=${href(["runs"], { function: name })}>Show all</a>
-    </div>
-    <${RunList} query=${{ function: name, ...query }} goal=${RUNS} empty=${empty} />
-  </section>`;
+  const runs = (title, query, empty) => html`<${Selection} title=${title} query=${{ function: name, ...query }}
+    goal=${RUNS} empty=${empty} isCounted=${!query.ended}>
+    <a href=${href(["runs"], { function: name, ...query })}>Show all</a>
+  <//>`;
   return html`<section>
       <p class="where"><a href=${href(["functions"])}>Functions</a></p>
       <div class="title">
@@ -68,8 +67,9 @@ function Found({ name, found, reload }) {
       ${isStarting && html`<${Start} name=${name} declaration=${found?.declaration} close=${() => setStarting(false)} />`}
     </section>
     ${found?.schedule && html`<${Schedule} name=${name} of=${found.schedule} reload=${reload} />`}
-    ${found && found.history !== "off" && html`<${Stats} name=${name} />`}
     ${runs("Open runs", {}, "No run is open.")}
+    ${found && html`<${Activity} theme=${name} isFunction />`}
+    ${found && found.history !== "off" && html`<${Stats} name=${name} />`}
     ${runs("Ended runs", { ended: true }, "The history has no run of this function.")}
     ${
       found &&
@@ -108,7 +108,7 @@ function Schedule({ name, of: { schedule, id, at_ms, removed_by, failing, error 
       }
     </div>
     <p>${times} ${next}</p>
-    ${failing && html`<div class="error-text"><p>It has not succeeded since this error:</p><p class="mono">${errorOf(error)}</p></div>`}
+    ${failing && html`<div class="error-text"><p>It has not succeeded since this error:</p><p class="mono">${error}</p></div>`}
     <${Rounds} name=${name} />
   </section>`;
 }
@@ -137,7 +137,7 @@ function Stats({ name }) {
   );
   return html`<section aria-label="Over time">
     <div class="bar">
-      <h2>Over time</h2>
+      <h2>Ended runs over time</h2>
       <${Choice} label="Period" chosen=${since} choose=${setSince} choices=${[
         ["1h", "Hour"],
         ["1d", "Day"],
@@ -165,9 +165,9 @@ function Plots({ value: { buckets, bucket_ms } }) {
   return html`<${Plot} title="Ended runs" times=${times} show=${(one) => short(Math.round(one))} isWhole
       barS=${bucket_ms / 1000} lines=${[
         line("all", "runs", "line-1", runs),
-        line("had a failure", "failed", "line-4", sum((one) => one.failed)),
+        line("ended after a failure", "failed", "line-4", sum((one) => one.failed)),
       ]} />
-    <${Plot} title="Duration" times=${times} show=${duration} barS=${bucket_ms / 1000} lines=${[
+    <${Plot} title="From start to end, with waits" times=${times} show=${duration} barS=${bucket_ms / 1000} lines=${[
       line("longest", "max_ms", "line-3", Math.max(0, ...buckets.map((one) => one.max_ms ?? 0))),
       line("mean", "mean_ms", "line-1", sum((one) => (one.mean_ms ?? 0) * one.runs) / (runs || 1)),
     ]} />`;

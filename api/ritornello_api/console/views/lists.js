@@ -1,11 +1,11 @@
-// Lists of runs, and the words for what a run does.
+// Lists of runs, and the words for what a run does and why it has failed.
 
-import { html, useRef, useState } from "../vendor/preact.js";
+import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 import { useLive } from "../app/live.js";
 import { Act, Key, Loaded, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
 import { hasEnded, isStuck, linkTo, readRuns, tookOf } from "../app/runs.js";
-import { exactShort } from "../app/time.js";
+import { duration, exactShort, now } from "../app/time.js";
 import { RUN_PHASES, count, titleOf } from "../app/words.js";
 
 const EVERY_MS = 5000;
@@ -23,10 +23,11 @@ export function Doing({ run }) {
   const due = run.due_ms && html` <${Time} ms=${run.due_ms} />`;
   const failures = count(run.failures, "failure");
   const after = run.failures ? ` after ${failures}` : "";
+  const since = run.step_ms && ` for ${duration(Math.max(now() - run.step_ms, 0))}`;
   const says = {
     planned: () => html`Starts${due}`,
     ready: () => "Waits for a worker",
-    running: () => (run.step ? html`Busy with the step <b>${run.step}</b>` : "A worker is busy with it"),
+    running: () => (run.step ? html`Busy with the step <b>${run.step}</b>${since}` : "A worker is busy with it"),
     sleeping: () => html`Sleeps, and continues${due}`,
     waiting: () => html`<${Waits} run=${run} />`,
     failing: () => html`Retries${due},${after}`,
@@ -123,6 +124,30 @@ export function RunList({ query, goal, empty }) {
       ${!runs.length && html`<p class="none">${cursor ? "Nothing found so far." : empty}</p>`}
       ${cursor && html`<p><${Act} act=${more}>${runs.length ? "Show more" : "Search further"}<//></p>`}`;
   }}<//>`;
+}
+
+// The last error, with its step and its traceback.
+/** @param {{ run: Api.Run, isExample?: boolean }} props */
+export function Trouble({ run, isExample }) {
+  const box = useRef();
+  // A traceback ends with the line that has failed.
+  const showEnd = () => box.current?.scrollTo(0, box.current.scrollHeight);
+  useEffect(showEnd, [run.trace]);
+  const isPast = !isStuck(run) && run.phase !== "skipped";
+  const title = run.phase === "skipped" ? "Why it was skipped" : isPast ? "Failed earlier" : "Failed";
+  return html`<section class="error-text ${isPast ? "past" : ""}" aria-label="Last failure">
+    <h2>${title}${run.failed_step && html` in the step <code>${run.failed_step}</code>`}
+      ${run.failed_ms && html` <span class="note"><${Time} ms=${run.failed_ms} /></span>`}
+      ${isExample && html` <span class="note">(for example <a href=${linkTo(run)}>${titleOf(run)}</a>)</span>`}</h2>
+    <p class="mono">${run.error}</p>
+    ${
+      run.trace &&
+      html`<details open=${!isPast || hasEnded(run)} onToggle=${showEnd}>
+        <summary>Traceback</summary>
+        <pre ref=${box} tabindex="0" aria-label="Traceback">${run.trace}</pre>
+      </details>`
+    }
+  </section>`;
 }
 
 // The times for which this node has no history.

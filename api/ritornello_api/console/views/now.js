@@ -1,7 +1,7 @@
 // The first view: current problems, recent failures, plots of the last hour, and the nodes.
 
 import { html, useEffect } from "../vendor/preact.js";
-import { ROOT, change, gather, get, may, path } from "../app/api.js";
+import { ROOT, change, gather, get, hasOnlyFunctions, may, path, readThemes } from "../app/api.js";
 import { useLive } from "../app/live.js";
 import { Act, Command, Empty, Loaded, Mark, Time } from "../app/parts.js";
 import { Plot } from "../app/plots.js";
@@ -10,31 +10,31 @@ import { readRuns } from "../app/runs.js";
 import { duration } from "../app/time.js";
 import { bytes, count, lastCause, number, reasonOf, short, titleOf } from "../app/words.js";
 import { RunTable } from "./lists.js";
+import { Causes, useCounts } from "./selection.js";
 
-const THEMES = 100; // with more themes, the sessions are not counted by phase
 const SHOWN = 8; // maximum number of warnings
-const FAILURES = 3; // maximum number of open runs, and of ended ones
+const FAILURES = 3; // maximum number of ended runs
 
 async function load() {
   const [cluster, { members }, page] = await Promise.all([
     get("v1/cluster"),
     get("v1/members"),
-    get("v1/themes", { limit: THEMES }).catch((error) => ({ error })),
+    readThemes().catch((error) => ({ error })),
   ]);
   if ("error" in page) {
     // Without a leader, themes cannot be read, but `cluster.problem` says why.
     if (cluster.problem) return { cluster, members, themes: [], isAll: false };
     throw page.error;
   }
-  return { cluster, members, themes: page.themes, isAll: !page.cursor };
+  return { cluster, members, ...page };
 }
 
 export function Now() {
   const live = useLive(load, []);
   return html`<${Loaded} live=${live}>${(value) => html`<${Overview} ...${value}
     reload=${live.reload} />`}<//>
-    ${live.value && html`<${Failures} />`}
-    ${live.value?.themes[0] && html`<${Activity} />`}
+    ${live.value && html`<${Troubles} query=${{}} /><${Failures} />`}
+    ${live.value?.themes[0] && html`<${Activity} isFunction=${hasOnlyFunctions.value} />`}
     ${live.value && html`<${Members} ...${live.value} />`}`;
 }
 
@@ -48,6 +48,8 @@ function Overview({ cluster, members, themes, isAll, reload }) {
   const found = cluster.warnings ?? [olderRelease(cluster)];
   /** @param {"ready" | "active" | "stored" | "parked"} phase */
   const sum = (phase) => themes.reduce((total, one) => total + one[phase], 0);
+  const open = sum("ready") + sum("active") + sum("stored") + sum("parked");
+  const isFunction = (name) => themes.find((one) => one.theme_name === name)?.is_function ?? hasOnlyFunctions.value;
   const worst = found[0]?.level ?? "ok";
   const isWell = worst === "ok" || worst === "info";
   const urgent = found.filter((one) => one.level !== "info").length;
@@ -64,11 +66,13 @@ function Overview({ cluster, members, themes, isAll, reload }) {
       <div>
         <h1>${title}</h1>
         <p>
-          ${members.length === 1 ? "One node" : `${members.length} nodes`},
-          ${" "}${count(cluster.sessions, "session")}${
-            isAll && cluster.sessions > 0
-              ? `: ${number(sum("ready"))} due, ${number(sum("active"))} with workers, ${number(sum("stored"))} for later, ${number(sum("parked"))} parked`
-              : ""
+          ${members.length === 1 ? "One node" : `${members.length} nodes`}${
+            hasOnlyFunctions.value
+              ? isAll && `, ${count(open, "open run")}`
+              : `, ${count(cluster.sessions, "session")}`
+          }${
+            isAll && open > 0 &&
+            `: ${number(sum("ready"))} due, ${number(sum("active"))} with workers, ${number(sum("stored"))} for later, ${number(sum("parked"))} parked`
           }.
         </p>
       </div>
@@ -82,30 +86,32 @@ function Overview({ cluster, members, themes, isAll, reload }) {
           .map(
             (one) =>
               html`<${Warning} key=${`${one.code} ${one.node ?? one.theme}`} one=${one}
-                reload=${reload} />`,
+                isFunction=${isFunction(one.theme)} reload=${reload} />`,
           )}
       </ul>
       ${
         found.length > SHOWN &&
-        html`<p class="more"><a href=${href(["themes"])}>${found.length - SHOWN} more, by theme</a></p>`
+        html`<p class="more"><a href=${href([hasOnlyFunctions.value ? "functions" : "themes"])}>${found.length - SHOWN} more</a></p>`
       }
     </section>`
     }
     ${isAll && !themes.length && html`<${First} />`}`;
 }
 
-// Open runs that have failed, and the runs of the last day that had a failure.
+// The open runs that have failed, by cause.
+export function Troubles({ query }) {
+  const { counts = [], is_complete = true } = useCounts(query).value ?? {};
+  if (is_complete && !counts.some((one) => one.value)) return null;
+  return html`<section>
+    <h2>Why runs fail</h2>
+    <${Causes} counts=${counts} query=${query} />
+    ${!is_complete && html`<p class="note">There are too many runs to count them all. Filter them under Runs.</p>`}
+  </section>`;
+}
+
+// The runs of the last day that ended after a failure.
 function Failures() {
-  const { value } = useLive(
-    async () => {
-      const queries = [{ failed: true }, { failed: true, ended: true, since: "1d" }];
-      // During an upgrade, a node may have only one of these lists, or none.
-      const pages = await Promise.allSettled(queries.map((one) => readRuns(one, FAILURES)));
-      return pages.flatMap((one) => (one.status === "fulfilled" ? one.value.runs : []));
-    },
-    [],
-    15_000,
-  );
+  const value = useLive(() => readRuns({ failed: true, ended: true, since: "1d" }, FAILURES), [], 15_000).value?.runs;
   if (!value?.length) return null;
   return html`<section aria-label="Recent failures">
     <div class="bar">
@@ -127,12 +133,17 @@ const olderRelease = ({ node }) => ({
   since_ms: Date.now(),
 });
 
-/** @param {{ one: Api.ClusterWarning, reload: () => void }} props */
-function Warning({ one, reload }) {
+/** @param {{ one: Api.ClusterWarning, isFunction: boolean, reload: () => void }} props */
+function Warning({ one, isFunction, reload }) {
   const { code, theme } = one;
   const isParked = code === "sessions_parked";
   const isPaused = code === "theme_paused";
-  const isFailing = code === "schedule_failing";
+  const runs = (query) => href(["runs"], { function: theme, ...query });
+  const [title, to] = {
+    sessions_parked: ["See why", isFunction ? runs({ phase: "parked" }) : href(["sessions"], { theme, phase: "parked" })],
+    schedule_failing: ["See why", runs({ failed: "true" })],
+    workers_full: ["Show them", runs({ phase: "running" })],
+  }[code] ?? ["Open", theme && !isPaused && href([isFunction ? "functions" : "themes", theme])];
   // Commands are between backticks.
   const help = one.help
     .split("`")
@@ -141,25 +152,10 @@ function Warning({ one, reload }) {
     <${Mark} level=${one.level === "info" ? "wait" : one.level} />
     <div class="what">
       <h2>${one.text} <span class="note"><${Time} ms=${one.since_ms} /></span></h2>
-      <p>${isParked ? html`<${Example} theme=${theme} otherwise=${help} />` : help}</p>
+      <p>${isParked && !isFunction ? html`<${Example} theme=${theme} otherwise=${help} />` : help}</p>
     </div>
     <div class="buttons">
-      ${
-        isParked &&
-        html`<a class="button"
-          href=${href(["sessions"], { theme, phase: "parked" })}>See why</a>`
-      }
-      ${
-        isFailing &&
-        html`<a class="button" href=${href(["runs"], { function: theme, failed: "true" })}>See why</a>`
-      }
-      ${
-        theme &&
-        !isFailing &&
-        !isParked &&
-        !isPaused &&
-        html`<a class="button" href=${href(["themes", theme])}>Open</a>`
-      }
+      ${to && html`<a class="button" href=${to}>${title}</a>`}
       ${
         isPaused &&
         may("admin") &&
@@ -190,22 +186,24 @@ function Example({ theme, otherwise }) {
 
 function First() {
   return html`<${Empty} title="There is no work yet">
-    <p>Create a session, and it appears here:</p>
+    <p>Start a worker, and its functions appear here:</p>
+    <${Command} text="ritornello run shop:app" />
+    <p>Or create work over HTTP:</p>
     <${Command} text=${`curl -d 'ship it' '${ROOT}v1/themes/ship/sessions?repeat_after=0'`} />
   <//>`;
 }
 
 // Plots of the last hour, for one theme or for all.
-/** @param {{ theme?: string }} props */
-export function Activity({ theme }) {
+/** @param {{ theme?: string, isFunction?: boolean }} props */
+export function Activity({ theme, isFunction }) {
   const { value } = useLive(() => get("v1/activity", { theme }), [theme], 10_000);
   if (!value?.end_ms) return null;
   return html`<section class=${`plots ${theme ? "three" : ""}`} aria-label="The last hour"><${Plots}
-    value=${value} theme=${theme} /></section>`;
+    key=${isFunction} value=${value} theme=${theme} isFunction=${isFunction && value.series.ended_attempts} /></section>`;
 }
 
-/** @param {{ value: Api.ActivityAnswer, theme?: string }} props */
-function Plots({ value, theme }) {
+/** @param {{ value: Api.ActivityAnswer, theme?: string, isFunction?: boolean }} props */
+function Plots({ value, theme, isFunction }) {
   const { series, step_s, end_ms } = value;
   const size = series.done.length;
   const times = series.done.map((_, at) => end_ms / 1000 - (size - 1 - at) * step_s);
@@ -214,7 +212,27 @@ function Plots({ value, theme }) {
   const perSecond = (one) => `${one < 10 ? Math.round(one * 10) / 10 : short(Math.round(one))}/s`;
   const whole = (one) => short(Math.round(one));
   const sum = (a, b) => a.map((one, at) => (one === null ? null : one + b[at]));
-  return html`
+  const total = (values) => values.reduce((found, one) => found + one, 0);
+  const mean = (ms, attempts) => ({
+    values: ms.map((one, at) => (attempts[at] ? one / attempts[at] : null)),
+    overall: total(ms) / (total(attempts) || 1),
+    hasPoints: true,
+  });
+  const ofFunctions = () => html`
+    <${Plot} title="Attempts in the last hour" times=${times} show=${whole} isWhole lines=${[
+      { name: "all", values: series.ended_attempts, overall: total(series.ended_attempts), colour: "line-1" },
+      { name: "failed", values: series.failed_attempts, overall: total(series.failed_attempts), colour: "line-4", isFilled: true },
+    ]} />
+    <${Plot} title="Open runs" times=${times} show=${whole} isWhole lines=${[
+      { name: "due", values: series.ready, colour: "line-1" },
+      { name: "running", values: series.active, colour: "line-2" },
+      { name: "parked", values: series.parked_now, colour: "line-3", isFilled: true },
+    ]} />
+    <${Plot} title="Mean attempt" times=${times} show=${duration} lines=${[
+      { name: "in the queue", ...mean(series.waited_ms, series.begun_attempts), colour: "line-1" },
+      { name: "working", ...mean(series.worked_ms, series.ended_attempts), colour: "line-2" },
+    ]} />`;
+  const ofSessions = () => html`
     <${Plot} title="Work" times=${times} show=${perSecond} lines=${[
       { name: "new", values: rate("created"), colour: "line-1" },
       {
@@ -231,7 +249,8 @@ function Plots({ value, theme }) {
     <${Plot} title="Waiting" times=${times} show=${whole} isWhole lines=${[
       { name: "due", values: series.ready, colour: "line-1", isFilled: true },
       { name: "with workers", values: series.active, colour: "line-2" },
-    ]} />
+    ]} />`;
+  return html`${isFunction ? ofFunctions() : ofSessions()}
     ${
       !theme &&
       html`<${Plot} title="Response time" times=${times} show=${duration} lines=${[

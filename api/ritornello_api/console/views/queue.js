@@ -1,7 +1,7 @@
 // Why work that is due still waits.
 
 import { html } from "../vendor/preact.js";
-import { get, path } from "../app/api.js";
+import { find, get, path } from "../app/api.js";
 import { useLive } from "../app/live.js";
 import { href } from "../app/routing.js";
 import { count, number } from "../app/words.js";
@@ -20,6 +20,7 @@ export function Queue({ theme, group, dueMs }) {
     /** @returns {Promise<Api.ThemeAnswer>} */ () => get(path`v1/themes/${theme}`),
     [theme],
   );
+  const workers = useLive(() => find(path`v1/functions/${theme}`), [theme]).value?.worker_count;
   if (!value) return null;
   const link = html`<a href=${href(["themes", theme])}>${theme}</a>`;
   const limit = limitOf(value);
@@ -38,7 +39,9 @@ export function Queue({ theme, group, dueMs }) {
     return html`It waits for others of its group <b>${group}</b>: the policy of ${link}
       ${" "}allows ${most} active at a time in each group.`;
   }
-  if (value.active)
-    return html`The workers of ${link} are busy. Their queue has a length of ${number(value.ready)}.`;
+  if (value.active || workers) {
+    return html`Its queue has a length of ${number(value.ready)}.
+      ${" "}<a href=${href(["runs"], { phase: "running" })}>Show what keeps the workers busy</a>`;
+  }
   return html`No worker takes work from ${link}. Are its workers running?`;
 }

@@ -5,10 +5,10 @@ import { Data, Json, decoded, written } from "../app/data.js";
 import { useLive } from "../app/live.js";
 import { Empty, Facts, Loaded, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
-import { callText, findRun, hasEnded, isStuck, readRuns, tookOf } from "../app/runs.js";
+import { callText, findRun, hasEnded, readRuns, tookOf } from "../app/runs.js";
 import { number, titleOf } from "../app/words.js";
 import { Actions, Forget } from "./actions.js";
-import { Doing, Gaps, RunPhase, RunTable } from "./lists.js";
+import { Doing, Gaps, RunPhase, RunTable, Trouble } from "./lists.js";
 import { Output } from "./output.js";
 import { Asked } from "./questions.js";
 import { Queue } from "./queue.js";
@@ -61,29 +61,6 @@ export function Run({ run, reload }) {
     ${run.steps !== undefined && html`<${Waterfall} key=${run.id} run=${run} reload=${reload} />`}
     ${Boolean(run.messages?.length) && html`<${Unread} run=${run} reload=${reload} />`}
     <${Rounds} run=${run} />`;
-}
-
-// The last error, with its step and its traceback.
-/** @param {{ run: Api.Run }} props */
-function Trouble({ run }) {
-  const box = useRef();
-  // A traceback ends with the line that has failed.
-  const showEnd = () => box.current?.scrollTo(0, box.current.scrollHeight);
-  useEffect(showEnd, [run.trace]);
-  const isPast = !isStuck(run) && run.phase !== "skipped";
-  const title = run.phase === "skipped" ? "Why it was skipped" : isPast ? "Failed earlier" : "Failed";
-  return html`<section class="error-text ${isPast ? "past" : ""}" aria-label="Last failure">
-    <h2>${title}${run.failed_step && html` in the step <code>${run.failed_step}</code>`}
-      ${run.failed_ms && html` <span class="note"><${Time} ms=${run.failed_ms} /></span>`}</h2>
-    <p class="mono">${run.error}</p>
-    ${
-      run.trace &&
-      html`<details open=${!isPast || hasEnded(run)} onToggle=${showEnd}>
-        <summary>Traceback</summary>
-        <pre ref=${box} tabindex="0" aria-label="Traceback">${run.trace}</pre>
-      </details>`
-    }
-  </section>`;
 }
 
 /** @param {{ run: Api.Run }} props */

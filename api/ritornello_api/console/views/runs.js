@@ -6,13 +6,14 @@ import { Choice, Field, NoPage } from "../app/parts.js";
 import { href, refine, route } from "../app/routing.js";
 import { useStore } from "../app/store.js";
 import { ENDED_PHASES, OPEN_PHASES } from "../app/words.js";
-import { RunList } from "./lists.js";
 import { RunPage } from "./run.js";
+import { Selection } from "./selection.js";
 
 const OPEN = 10; // few at first, so that the ended runs are in view
 const ENDED = 50;
 const SINCE = { "": "at any time", "1h": "in the last hour", "1d": "in the last 24 hours", "7d": "in the last 7 days" };
-const FILTERS = ["function", "search", "key", "group", "parent", "phase", "failed", "since", "until"];
+const ONLY_OPEN = ["step", "reason", "older_than"];
+const FILTERS = ["function", "search", "key", "group", "parent", "cause", "phase", "failed", "since", "until", "ended", ...ONLY_OPEN];
 
 export default function Runs() {
   const { parts, query } = useStore(route);
@@ -25,9 +26,12 @@ export default function Runs() {
 }
 
 function All({ query }) {
-  const change = (name, value) => refine(["runs"], { ...query, [name]: value.trim() });
+  const change = (name, value) =>
+    refine(["runs"], { ...query, ...(["phase", "cause"].includes(name) && { ended: "" }), [name]: value.trim() });
   const isFiltered = Object.values(query).some(Boolean);
-  const ended = { ...query, ended: true };
+  const [open, ended] = [{ ...query, ended: undefined }, { ...query, ended: true }];
+  const hasEnded = query.ended !== "false" && !(query.phase in OPEN_PHASES) && !ONLY_OPEN.some((one) => query[one]);
+  const hasOpen = !hasEnded || (query.ended !== "true" && !(query.phase in ENDED_PHASES));
   return html`<section>
       <div class="bar">
         <h1>Runs</h1>
@@ -41,20 +45,14 @@ function All({ query }) {
       <${Filters} query=${query} change=${change} />
     </section>
     ${
-      !(query.phase in ENDED_PHASES) &&
-      html`<section aria-label="Open runs">
-        <h2>Open</h2>
-        <${RunList} key=${JSON.stringify(query)} query=${query} goal=${query.phase ? ENDED : OPEN}
-          empty=${isFiltered ? "No open run matches." : "No run is open."} />
-      </section>`
+      hasOpen &&
+      html`<${Selection} key=${JSON.stringify(open)} title="Open runs" query=${open} goal=${hasEnded ? OPEN : ENDED}
+        empty=${isFiltered ? "No open run matches." : "No run is open."} />`
     }
     ${
-      !(query.phase in OPEN_PHASES) &&
-      html`<section aria-label="Ended runs">
-        <h2>Ended</h2>
-        <${RunList} key=${JSON.stringify(ended)} query=${ended} goal=${ENDED}
-          empty=${isFiltered ? "No ended run matches." : "The history has no runs. It keeps those of declared functions."} />
-      </section>`
+      hasEnded &&
+      html`<${Selection} key=${JSON.stringify(ended)} title="Ended runs" query=${ended} goal=${ENDED} isCounted=${isFiltered}
+        empty=${isFiltered ? "No ended run matches." : "The history has no runs. It keeps those of declared functions."} />`
     }
     ${
       query.search &&
@@ -76,8 +74,11 @@ function Filters({ query, change }) {
   return html`<form class="filters" onSubmit=${(event) => event.preventDefault()}>
     ${field("function", "Function", "all")}
     ${field("search", "Key, group or id", "order-1")}
+    ${field("step", "Failed in the step", "any")}
     ${query.key && field("key", "Key")}
     ${query.group && field("group", "Group")}
+    ${query.reason && field("reason", "Error contains")}
+    ${query.older_than && field("older_than", "Unchanged for")}
     ${query.parent && field("parent", "Started by the run")}
     <label>
       <span>Phase</span>
@@ -93,5 +94,6 @@ function Filters({ query, change }) {
       </select>
     </label>
     ${query.until && field("until", "Until")}
+    ${query.cause && field("cause", "Cause")}
   </form>`;
 }

@@ -186,7 +186,9 @@ function Actions({ session, isRun, reload }) {
     ${
       phase !== "active" &&
       html`<${Confirm}
-      kind="danger" question=${`Remove ${name}?`} text="Its data is deleted. This cannot be undone."
+      kind="danger" question=${`Remove ${name}?`} text=${`Its data is deleted. This cannot be undone.${
+        isRun && phase !== "done" ? " The run skips its undo steps. To let it undo, choose Show the run, and cancel it." : ""
+      }`}
         verb="Remove"
       act=${() => change("DELETE", path`v1/sessions/${id}`)} done=${`${name} was removed`}
         after=${reload}>Remove…<//>`

@@ -1,8 +1,8 @@
 // A list of sessions with filters, and buttons to change all sessions that match.
 
-import { html, useEffect, useRef, useState } from "../vendor/preact.js";
-import { gather, get, may, path } from "../app/api.js";
-import { ACTS, Bulk } from "../app/bulk.js";
+import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
+import { change, gather, get, hasOnlyFunctions, may, path } from "../app/api.js";
+import { Bulk } from "../app/bulk.js";
 import { LOST_MS, useLive } from "../app/live.js";
 import { Command, Empty, Failure, Field, Key, Loaded, NoPage, Phase, Time } from "../app/parts.js";
 import { href, refine, route } from "../app/routing.js";
@@ -13,6 +13,34 @@ import { RunTable } from "./lists.js";
 import { Session } from "./session.js";
 
 const PAGE = 50;
+const TOGETHER = 50; // sessions in one transaction
+const OVERTAKEN = new Set([404, 409, 412]); // a session has changed or ended since it was counted
+
+// Changes for all sessions of a phase.
+const ACTS = {
+  unpark: {
+    verb: "Unpark",
+    phases: ["parked"],
+    text: "They become due now, and continue where they stopped.",
+    done: "due now",
+    operation: { op: "unpark" },
+  },
+  now: {
+    verb: "Bring forward",
+    phases: ["stored"],
+    text: "They become due now instead of later.",
+    done: "due now",
+    operation: { op: "store", repeat_after: 0 },
+  },
+  remove: {
+    verb: "Remove",
+    phases: ["parked", "stored", "ready", "done"],
+    text: "Their data is deleted. This cannot be undone.",
+    done: "removed",
+    isDangerous: true,
+    operation: { op: "remove" },
+  },
+};
 
 export default function Sessions() {
   const { parts, query } = useStore(route);
@@ -54,7 +82,7 @@ function Found({ query }) {
     }
     ${
       bulk &&
-      html`<${Bulk} act=${bulk} list=${(cursor, limit) => list(query, cursor, limit)} close=${() => {
+      html`<${ChangeAll} act=${ACTS[bulk]} query=${query} close=${() => {
         setBulk();
         pages.reload();
       }} />`
@@ -83,6 +111,50 @@ function Found({ query }) {
               <//>`)
     }
   </section>`;
+}
+
+function ChangeAll({ act, query, close }) {
+  const counted = useMemo(() => [], []);
+  async function page({ cursor }, limit, isDry) {
+    if (isDry) {
+      const found = await list(query, cursor, limit);
+      counted.push(...found.sessions.map((one) => ({ ...act.operation, id: one.id, if_revision: one.revision })));
+      return { count: found.sessions.length, cursor: found.cursor };
+    }
+    const from = cursor ?? 0;
+    const rest = counted.slice(from, from + limit);
+    const size = rest.length;
+    const changing = [];
+    while (rest.length) changing.push(changeTogether(rest.splice(0, TOGETHER)));
+    const count = (await Promise.all(changing)).reduce((sum, one) => sum + one, 0);
+    const skipped = count < size ? { "they have changed meanwhile": size - count } : {};
+    return { count, skipped, cursor: from + size < counted.length && from + size };
+  }
+  return html`<${Bulk} act=${act} noun="session" page=${page} close=${close}>
+    ${act === ACTS.remove && query.phase !== "done" && html`<${NoUndo} query=${query} />`}
+  <//>`;
+}
+
+// Do the operations in one transaction. Leaves out operations whose session has changed meanwhile.
+// Returns how many were done.
+async function changeTogether(operations) {
+  while (operations.length) {
+    try {
+      await change("POST", "v1/txn", { json: { operations } });
+      break;
+    } catch (error) {
+      if (error.code !== "txn_aborted" || !OVERTAKEN.has(error.status)) throw error;
+      operations = operations.filter((_, position) => position !== error.position);
+    }
+  }
+  return operations.length;
+}
+
+function NoUndo({ query: { theme, phase, key_part, key_prefix, group, reason, older_than } }) {
+  const search = key_part ?? key_prefix;
+  const runs = { function: theme, phase: phase !== "stored" && phase, search, group, reason, older_than, ended: "false" };
+  return html`<p class="warning">Runs of functions among them skip their undo steps. To let them undo,
+    ${" "}<a href=${href(["runs"], runs)}>cancel them under Runs</a>.</p>`;
 }
 
 // The pages loaded so far, as one list.
@@ -205,11 +277,11 @@ function Find({ text }) {
     if (!live.value) return;
     const { sessions, runs } = live.value;
     const [session, run] = [sessions[0], runs[0]];
-    if (session) {
-      if (sessions.length === 1 && !run) refine(["sessions", session.id]);
-    } else if (!run) refine(["sessions"], { key_part: text });
-    else if (runs.length === 1 && [run.key, run.id].includes(text)) refine(["runs", run.id], { end: run.end });
-    else refine(["runs"], { search: text });
+    const isPlain = !hasOnlyFunctions.value;
+    if (session && sessions.length === 1 && !run) refine([isPlain ? "sessions" : "runs", session.id]);
+    else if (!session && run && runs.length === 1 && [run.key, run.id].includes(text)) refine(["runs", run.id], { end: run.end });
+    else if (!isPlain || (run && !session)) refine(["runs"], { search: text });
+    else if (!session) refine(["sessions"], { key_part: text });
   }, [live.value]);
   return html`<section>
     <h1>Matches for ${text}</h1>

@@ -7,7 +7,7 @@ import { Act, Loaded, Phase, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
 import { now } from "../app/time.js";
 import { PHASES, lastCause, number, reasonOf } from "../app/words.js";
-import { Activity } from "./now.js";
+import { Activity, Troubles } from "./now.js";
 import { Policy } from "./policy.js";
 
 const WAITS_MS = 10_000; // shorter waits are normal and not mentioned
@@ -66,8 +66,9 @@ function Found({ name, theme, reload }) {
         )}
       </ul>
     </section>
-    ${theme.parked > 0 && html`<${Reasons} name=${name} parked=${theme.parked} />`}
-    <${Activity} theme=${name} />
+    ${theme.parked > 0 && !theme.is_function && html`<${Reasons} name=${name} parked=${theme.parked} />`}
+    ${theme.is_function && html`<${Troubles} query=${{ function: name }} />`}
+    <${Activity} theme=${name} isFunction=${theme.is_function} />
     <${Policy} name=${name} policy=${theme.policy} defaults=${theme.defaults}
       manual=${theme.manual} attempts=${declared?.declaration.attempts} reload=${reload} />`;
 }

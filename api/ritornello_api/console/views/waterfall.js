@@ -6,11 +6,11 @@ import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js"
 import { axisOf } from "../app/axis.js";
 import { Data, Json, decoded, written } from "../app/data.js";
 import { useLive } from "../app/live.js";
-import { Choice, Field, Key, Loaded, Time } from "../app/parts.js";
+import { Choice, Field, Loaded, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
-import { hasEnded, isStuck, linkTo, readRuns, readSteps } from "../app/runs.js";
+import { callText, hasEnded, isStuck, linkTo, readRuns, readSteps } from "../app/runs.js";
 import { duration, exactShort, now } from "../app/time.js";
-import { count, number, titleOf } from "../app/words.js";
+import { count, number } from "../app/words.js";
 import { Forget, Rewind } from "./actions.js";
 import { RunPhase } from "./lists.js";
 
@@ -138,7 +138,10 @@ function Lines({ run, reload, steps, isLast, empty }) {
     if (isLast && (later < 0 || isStuck(run))) lines.push(failure);
     else if (later > 0 || (later === 0 && steps[0]?.number === 1)) lines.splice(later, 0, failure);
   }
-  if (isLast && run.step) lines.push({ key: "busy", kind: "open", title: html`<b>${run.step}</b>`, took: "running" });
+  if (isLast && run.step) {
+    const title = html`<b>${run.step}</b> <span class="phase running">running</span>`;
+    lines.push({ key: "busy", kind: "open", title, fromMs: run.step_ms, toMs: Math.max(endMs, run.step_ms ?? 0), isWork: true });
+  }
   if (!lines.length) return html`<p class="none">${empty}</p>`;
   const axis = axisOf(lines.filter((one) => one.fromMs));
   return html`<div class="cards waterfall">
@@ -258,10 +261,12 @@ function childLines({ number: at, children = [], child_count = children.length }
     const child = known.get(id);
     const line = { key: `${at} ${id}`, kind: "child" };
     if (!child) return { ...line, title: html`<a href=${href(["runs", id])}>run ${id}</a>` };
+    const key = !child.key?.startsWith(`${run.id}-`) && child.key; // a generated one says nothing
+    const call = child.args ? callText(child.function, child, (one) => written(one)) : `${child.function}(…)`;
     return {
       ...line,
       kind: `child ${isStuck(child) ? "bad" : ""}`,
-      title: html`<a href=${linkTo(child)}><${Key} text=${titleOf(child)} /></a><${RunPhase} run=${child} />`,
+      title: html`<a href=${linkTo(child)} title=${call}>${call}${key && html` <span class="note">${key}</span>`}</a><${RunPhase} run=${child} />`,
       fromMs: child.created_ms,
       toMs: Math.max(child.ended_ms ?? endMs, child.created_ms),
       isWork: false,

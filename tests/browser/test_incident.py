@@ -1,0 +1,175 @@
+"""Somebody on call finds out why many runs have stopped, and repairs them together."""
+
+import asyncio
+import re
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+import ritornello
+from tests.api.servers import server, until
+from tests.browser.test_functions import TOO_WIDE, declared
+from tests.sdk.functions.working import parked, working
+
+if TYPE_CHECKING:
+    from playwright.async_api import Page
+
+pytestmark = pytest.mark.browser
+
+EXPERT_WORDS = re.compile("session|theme", re.IGNORECASE)
+
+
+@dataclass
+class Shop:
+    url: str
+    is_fixed: bool = False
+    reserved: list[int] = field(default_factory=list)
+    released: list[int] = field(default_factory=list)
+    charged: list[int] = field(default_factory=list)
+
+    async def reserve(self, order: int) -> None:
+        self.reserved.append(order)
+
+    async def release(self, order: int) -> None:
+        self.released.append(order)
+
+    async def charge(self, order: int) -> None:
+        if self.is_fixed:
+            self.charged.append(order)
+        elif order < 12:
+            raise KeyError(f"order-{order}")
+        elif order < 17:
+            raise ConnectionError(f"the bank refused <b>payment</b> {order}")
+        else:
+            raise ritornello.Park(f"order {order} is blocked")
+
+
+@pytest.fixture
+async def shop(tmp_path: Path) -> AsyncIterator[Shop]:
+    """A function whose 20 runs are parked, with three causes."""
+    async with server(tmp_path) as running:
+        app, found = ritornello.App(running.url), Shop(running.url)
+
+        @app.function(attempts=1, undo=True, keep_steps=True)
+        async def pay(order: int) -> None:
+            await app.step(found.reserve, order)
+            try:
+                await app.step(found.charge, order)
+            except ritornello.Cancelled:
+                await app.step(found.release, order)
+                raise
+
+        async with working(app):
+            await declared(running, "pay")
+            for run in [await pay.start(one, key=f"order-{one}") for one in range(20)]:
+                await parked(app, run)
+            yield found
+
+
+async def test_three_clicks_unpark_the_runs_of_the_largest_cause(shop: Shop, page: "Page") -> None:
+    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+
+    await page.goto(shop.url)
+    causes = page.get_by_label("Causes").get_by_role("link")
+    await expect(causes.locator("b")).to_have_text(["12", "5", "3"])
+    await expect(causes.nth(1)).to_contain_text("<b>payment</b>")
+    await expect(page.get_by_text("20 runs of pay are parked")).to_be_visible()
+    await expect(page.locator(".plot").first).to_contain_text("failed 20", timeout=30_000)
+    for part in ("banner", "main"):
+        await expect(page.get_by_role(part)).not_to_contain_text(EXPERT_WORDS)
+    await expect(page.get_by_role("contentinfo")).to_contain_text("Sessions")
+    shop.is_fixed = True
+
+    await causes.first.click()
+    await expect(page.get_by_label("Traceback")).to_contain_text("raise KeyError")
+    await expect(page.get_by_label("Traceback")).to_be_in_viewport()
+    await page.get_by_role("button", name="Unpark these 12").click()
+    await page.get_by_role("dialog").get_by_role("button", name="Unpark 12").click()
+
+    await expect(page.get_by_role("dialog")).to_contain_text("12 of 12 unparked")
+    await until(lambda: sorted(shop.charged) == [*range(12)])
+    await page.get_by_role("button", name="Close").click()
+    await page.set_viewport_size({"width": 360, "height": 700})
+    await page.goto(f"{shop.url}/#/functions/pay")
+    await expect(page.get_by_role("heading", name="Open runs 8")).to_be_visible()
+    await expect(page.get_by_role("row", name="order-19")).to_contain_text("order 19 is blocked")
+    assert not await page.evaluate(TOO_WIDE)
+    await page.get_by_role("searchbox").fill("nothing")
+    await page.get_by_role("searchbox").press("Enter")
+    await expect(page.get_by_text("No open run matches")).to_be_visible()
+    await expect(page.get_by_role("main")).not_to_contain_text(EXPERT_WORDS)
+
+
+async def test_a_paced_rewind_can_be_stopped_and_continued(shop: Shop, page: "Page") -> None:
+    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+
+    await page.goto(f"{shop.url}/#/runs?function=pay&phase=parked")
+    dialog = page.get_by_role("dialog")
+    for step, text in (("typo", "20 skipped: the run has no step typo"), ("reserve", "(20)")):
+        await page.keyboard.press("Escape")
+        await page.get_by_role("button", name="Rewind these 20").click()
+        await dialog.get_by_label("Name of the step").fill(step)
+        await page.keyboard.press("Enter")
+        await expect(dialog).to_contain_text(text)
+    await dialog.get_by_label("Pace").select_option("1")
+    await dialog.get_by_role("button", name="Rewind 20").click()
+    await dialog.get_by_role("button", name="Stop").click()
+    await expect(dialog.get_by_role("heading")).to_have_text("Stopped")
+    assert len(shop.reserved) < 40
+    await dialog.get_by_label("Pace").select_option("0")
+    await dialog.get_by_role("button", name="Continue").click()
+    await expect(dialog).to_contain_text("20 of 20 rewound")
+    # The first ones were parked again meanwhile, and are not rewound twice.
+    await until(lambda: sorted(shop.reserved) == sorted([*range(20)] * 2))
+
+
+async def test_removing_runs_leads_to_cancelling_them_with_undo(shop: Shop, page: "Page") -> None:
+    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+
+    dialog = page.get_by_role("dialog")
+    await page.goto(f"{shop.url}/#/sessions?theme=pay&phase=parked&reason=blocked")
+    await page.get_by_role("button", name="Remove all").click()
+    await expect(dialog).to_contain_text("skip their undo steps")
+    await dialog.get_by_role("link", name="cancel them under Runs").click()
+    await page.get_by_role("button", name="Cancel these 3").click()
+    await expect(dialog).to_contain_text("runs that undo their steps: pay (3)")
+    await dialog.get_by_role("button", name="Cancel 3").click()
+    await until(lambda: sorted(shop.released) == [17, 18, 19])
+
+
+async def test_a_run_that_waits_for_a_full_worker_leads_to_the_step_that_hangs(
+    tmp_path: Path, page: "Page", monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+
+    monkeypatch.setattr("ritornello.functions.world.slow.SLOW_S", 0)
+    hangs, is_back = asyncio.Event(), asyncio.Event()
+
+    async def charge() -> None:
+        hangs.set()
+        await is_back.wait()
+
+    async with server(tmp_path) as running:
+        app = ritornello.App(running.url)
+
+        @app.function
+        async def pay() -> None:
+            await app.step(charge)
+
+        @app.function
+        async def mail() -> None: ...
+
+        worker = app.worker(1)
+        task = asyncio.ensure_future(worker.run())
+        await pay.start(key="order-1")
+        await hangs.wait()
+        await page.goto(f"{running.url}/#/runs/{(await mail.start()).id}")
+        await page.get_by_role("link", name="Show what keeps the workers busy").click()
+        await page.get_by_role("link", name="order-1").click()
+        await expect(page.locator(".why")).to_have_text(re.compile(r"step charge for [\d.]+ s"))
+        is_back.set()
+        worker.stop()
+        await task
