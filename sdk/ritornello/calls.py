@@ -199,6 +199,7 @@ class Operations(LazyBase):
     """Collects the operations of a transaction."""
 
     _name = "txn"
+    waits_for_room = True  # as in `Request`. Not for users
 
     def __init__(
         self, front: Callable[[], Front], calls: Calls, key: str | None, timeout: Seconds | None

@@ -783,6 +783,7 @@ class Txn(Operations):
         await self._check_cluster()
         self._commit_once()
         request = self._calls.txn(self._fields, self._sessions, self._key, self._timeout)
+        request.waits_for_room = self.waits_for_room
         try:
             await self._front().ask(request, self.home)
         except RitornelloError as error:

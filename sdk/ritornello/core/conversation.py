@@ -608,7 +608,7 @@ class Conversation:
             return error.retryable or error.outcome is Outcome.UNKNOWN
         if not error.retryable:
             return False
-        if request.way is Way.TRY and error.code in ("txn_aborted", "limit_exceeded"):
+        if not request.waits_for_room and error.code in ("txn_aborted", "limit_exceeded"):
             return False
         return error.outcome is Outcome.NOT_APPLIED or request.way is Way.AGAIN
 

@@ -59,7 +59,6 @@ class Way(Enum):
 
     AGAIN = auto()  # repeat: a second execution is harmless, or is detected
     ONCE = auto()  # do not repeat: the request may have been done
-    TRY = auto()  # like `ONCE`, and do not wait for a limit either
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -74,6 +73,7 @@ class Request:
     way: Way = Way.AGAIN
     held: "tuple[Held, ...]" = ()  # the request's sessions; several only for a transaction
     is_verdict: bool = False
+    waits_for_room: bool = True  # whether to repeat it while a temporary limit refuses it
     # Set for the verdict of a session without a user. This verdict is sent even if earlier
     # requests failed. Otherwise, heartbeats would renew the session's lease for ever.
     is_unconditional: bool = False

@@ -10,7 +10,7 @@ from ritornello.functions.execution.current import CurrentRun, current_run, step
 from ritornello.functions.hooks import Hooks
 from ritornello.functions.messages import Message
 from ritornello.functions.steps import Step
-from ritornello.functions.views import RunView, StepView
+from ritornello.functions.views import GivenUp, RunView, StepView
 from ritornello.functions.world.large import Cleaned
 from ritornello.runs.answers import RunChanges, RunCount, RunCounts
 
@@ -21,6 +21,7 @@ __all__ = [
     "CurrentRun",
     "Function",
     "FunctionWorker",
+    "GivenUp",
     "Hooks",
     "Later",
     "Message",

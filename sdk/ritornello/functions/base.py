@@ -172,6 +172,9 @@ class AppBase:
         is parked at once. With `undo`, the function gets `Cancelled` if its run is cancelled.
         `cancel_children` does the same, and first cancels the runs that the run has started.
 
+        `on_give_up` is a function of the app. It is started once with a `GivenUp` each time that a
+        worker parks a run, or gives up a scheduled one.
+
         A run that has not ended by its `deadline` gets `Cancelled`, and is then parked. With
         `in_order`, the runs of each `group` go one at a time, in the order of their starts. Such a
         run is removed after its deadline, because it would block its group if it were parked.

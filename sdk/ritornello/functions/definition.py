@@ -12,6 +12,7 @@ from ritornello.functions.options import defaults_of
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.values.encoding import decode, encode, types_of
 from ritornello.functions.values.final import Final, checked
+from ritornello.functions.views import GivenUp
 from ritornello.functions.world.access import Access
 from ritornello.functions.world.kept_steps import theme_of_steps
 from ritornello.functions.world.large import LargeValues
@@ -51,6 +52,7 @@ class Definition:
         max_starts_per_minute: int | None = None,
         undo: bool = False,
         cancel_children: bool = False,
+        on_give_up: Callable[[GivenUp], object] | None = None,
         deadline: Seconds | None = None,
         in_order: bool = False,
         give_way: bool = False,
@@ -110,6 +112,7 @@ class Definition:
             theme_of_steps(found)
         self.access = access
         self.hooks = hooks
+        self.on_give_up = None if on_give_up is None else self._handler(on_give_up)
         self.has_warned = False  # whether the log already says that no worker takes its runs
         self.origin = Origin(call)
         self.successor: Definition | None = None  # a newer definition of the function
@@ -123,6 +126,19 @@ class Definition:
                 raise ValueError(
                     f"{found} has a schedule, so its argument {one.name} needs a default"
                 )
+
+    def _handler(self, function: object) -> "Definition":
+        """Check the function in `on_give_up`."""
+        found = getattr(function, "_definition", None)
+        if not isinstance(found, Definition) or found.access.backend is not self.access.backend:
+            raise TypeError("on_give_up must be a durable function of the same app")
+        if found.name == self.name or found.newest.on_give_up is not None:
+            raise ValueError(f"{found.name} is used as on_give_up, so it cannot have that option")
+        try:
+            found.signature.bind(None)
+        except TypeError:
+            raise TypeError(f"{found.name} must take one argument, a ritornello.GivenUp") from None
+        return found
 
     def replace(self, before: "Definition", *, has_worker: bool) -> None:
         """Replace an earlier definition of the same function.

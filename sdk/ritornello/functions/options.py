@@ -1,9 +1,11 @@
 """The options of `App.function`."""
 
+from collections.abc import Callable
 from typing import Literal, TypedDict
 
 from ritornello.fields import Seconds
 from ritornello.functions.values.final import Final
+from ritornello.functions.views import GivenUp
 from ritornello.times import duration_of
 
 _PAUSE_MAX_MS = 3_600_000  # the cluster's default
@@ -29,6 +31,7 @@ class FunctionOptions(TypedDict, total=False):
     max_starts_per_minute: int | None
     undo: bool
     cancel_children: bool
+    on_give_up: Callable[[GivenUp], object] | None
     deadline: Seconds | None
     in_order: bool
     give_way: bool

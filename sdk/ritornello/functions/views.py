@@ -15,6 +15,19 @@ from ritornello.runs.status import OpenRun
 _REASON_CHARS = 100
 
 
+class GivenUp(Struct, frozen=True):
+    """A run that has given up. The function in `on_give_up` gets this as its argument."""
+
+    function: str
+    id: str
+    key: str | None = None
+    group: str = ""
+    error_type: str = ""  # the name of the error's class; empty if no error was the cause
+    error_text: str = ""  # the first line of the error, or else the reason; up to 256 characters
+    step: str = ""  # the failed step, unless its error is final or a `Park`
+    failures: int = 0  # in a row
+
+
 class StepView(Struct, frozen=True, kw_only=True):
     """An entry in the timeline of a run: a step, a sleep, a message or a patch.
 

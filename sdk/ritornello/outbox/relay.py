@@ -152,7 +152,8 @@ class Relay:
         note = say.change("replace", receipt.id, msgspec.json.encode(uids), receipt.revision)
         fields = {"op": "txn", "operations": [note, *(one for _, one in page)]}
         try:
-            run(client.front.ask(Request(fields, now_s() + _TIMEOUT_S, way=Way.TRY)))
+            request = Request(fields, now_s() + _TIMEOUT_S, way=Way.ONCE, waits_for_room=False)
+            run(client.front.ask(request))
         except TxnAborted as error:
             cause, position = error.cause or error, error.position
             if position:

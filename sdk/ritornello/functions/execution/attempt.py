@@ -34,6 +34,7 @@ from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution import asking
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.current import CurrentRun
+from ritornello.functions.execution.giving_up import give_up
 from ritornello.functions.execution.rounds import Rounds
 from ritornello.functions.hooks import Around
 from ritornello.functions.values.encoding import encode
@@ -96,6 +97,7 @@ class Attempt:
     def __init__(self, definition: Definition, world: World, activate: Activate) -> None:
         self._definition = definition.newest
         self._rounds = Rounds(self._definition, world)
+        self._give_up = partial(give_up, self._definition, world)
         self._world = world
         self._activate = activate
         self.activation: Activation | None = None  # None if the journal cannot be read
@@ -258,7 +260,7 @@ class Attempt:
             return bool(theme.policy.in_order)
         return bool(definition.defaults.get("in_order"))
 
-    async def _leave_group(self, activation: Activation, reason: str) -> Verdict:
+    async def _leave_group(self, activation: Activation, reason: str) -> Verdict | None:
         """Remove a late run. If it were parked, the later runs would miss their deadlines too."""
         error = TimeoutError(reason)
         await self._record_failure(activation, error)
@@ -266,7 +268,7 @@ class Attempt:
             return Store(0, reason)
         self._error = error
         _log.error("%s is removed, so that its group goes on: %s", self._run, reason)
-        return Remove()
+        return None if await self._give_up(activation, Remove(), reason) else Remove()
 
     async def _has_cancel(self) -> bool:
         """Whether a message asks the function to undo its steps."""
@@ -329,6 +331,9 @@ class Attempt:
             if await self._misses_cancel():
                 return await self._remove_cancelled(verdict.reason)
             _log.error("%s is parked: %s", self._run, one_line(verdict.reason))
+        if isinstance(verdict, Park):
+            why = ending.failure or verdict.reason
+            return None if await self._give_up(activation, verdict, why) else verdict
         return verdict
 
     async def _fail(self, ending: Ending, error: Exception) -> None:
@@ -441,7 +446,9 @@ class Attempt:
             return Park(f"the run cannot restart: {error}")
         return Store(0, RESTARTS)
 
-    async def _begin_anew(self, activation: Activation, call: bytes) -> Collection[int]:
+    async def _begin_anew(
+        self, activation: Activation, call: bytes, failure: Exception | str = ""
+    ) -> Collection[int]:
         """Replace the journal with a new call. Drops and returns the received messages."""
         await asking.close_all(activation)
         messages = (*self._world.view.messages, *activation.messages)
@@ -450,11 +457,16 @@ class Attempt:
             for one in messages
             if one.name == ENDED or questions.belongs_to_question(one.name)
         }
+        # A transaction and an older cluster cannot drop messages, so list those received.
+        known = msgspec.json.encode(
+            replace(msgspec.json.decode(call, type=Call), received=sorted(taken))
+        )
+        if failure:
+            await self._give_up(activation, known, failure)
         try:
             await self._world.replace(call, taken)
-        except BadRequest:  # an older cluster cannot drop messages, so list those received
-            known = replace(msgspec.json.decode(call, type=Call), received=sorted(taken))
-            await self._world.replace(msgspec.json.encode(known), ())
+        except BadRequest:
+            await self._world.replace(known, ())
         return taken
 
     async def _pause_group(self, verdict: Store) -> Store | None:
@@ -472,7 +484,8 @@ class Attempt:
             return Remove()
         call, verdict = self._rounds.end(activation.journal, ending, activation.answer)
         if call:
-            await self._begin_anew(activation, call)
+            failure = "" if ending.is_skipped else ending.failure or ending.reason
+            await self._begin_anew(activation, call, failure)
         return verdict
 
 

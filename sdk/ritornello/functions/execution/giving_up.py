@@ -1,0 +1,57 @@
+"""Starts the function in `on_give_up`, in one transaction with the change that gives a run up."""
+
+import logging
+
+import msgspec
+from msgspec.structs import replace
+
+from ritornello.errors import BadRequest, Forbidden, LimitExceeded, TxnAborted
+from ritornello.fields import reason_of
+from ritornello.functions.definition import Definition
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.values.final import summary_of
+from ritornello.functions.views import GivenUp
+from ritornello.functions.world.cluster import ClusterWorld
+from ritornello.functions.world.interface import World
+from ritornello.runs.records import error_in
+from ritornello.verdicts import Park, Remove
+
+_log = logging.getLogger("ritornello.functions")
+
+
+async def give_up(
+    definition: Definition,
+    world: World,
+    run: Activation | None,
+    change: Park | Remove | bytes,
+    why: Exception | str,
+) -> bool:
+    """Give a verdict, or begin the next round with a call. False if the caller must still do it."""
+    if definition.on_give_up is None or not isinstance(world, ClusterWorld):
+        return False
+    handler, view, failures = definition.on_give_up.newest, world.view, world.failures
+    if isinstance(why, Exception):
+        kind, _, text = summary_of(why).partition(": ")
+    else:  # this attempt has not failed
+        kind, text, failures = "", error_in(why), failures - 1
+    step = (run and run.order.failure and run.order.failure.record.step) or ""
+    names = definition.name, view.id, view.key, view.group
+    cause = GivenUp(*names, kind, reason_of(text), step, failures)
+    try:
+        call = handler.call_with((cause,), {})
+        call = replace(call, parent=view.id, context=run.journal.call.context if run else {})
+        async with definition.access.client.txn() as txn:
+            txn.waits_for_room = False
+            if isinstance(change, Park):
+                txn.park(world.session, change.reason)
+            elif isinstance(change, Remove):
+                txn.remove(world.session)
+            else:
+                txn.replace(world.session, change)
+            # With the key, an attempt that repeats this after an error starts no second run.
+            key, chunk = f"{view.id}-{view.epoch}", msgspec.json.encode(call)
+            txn.new(handler.theme, chunk, key=key, on_conflict="return_existing")
+    except (BadRequest, Forbidden, LimitExceeded, TxnAborted, TypeError) as error:
+        _log.error("%s is not started for run %s: %s", handler.name, view.id, error)
+        return False
+    return True
