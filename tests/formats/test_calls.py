@@ -1,4 +1,4 @@
-"""Calls as formats 7 and 8 have written them, which later commits must continue."""
+"""Calls as formats 7, 8 and 10 have written them, which later commits must continue."""
 
 import json
 
@@ -11,6 +11,7 @@ FAILING = (
     '"failures":2},"failing":"no rows","by_hand":true}'
 )
 WITH_CONTEXT = '{"function":"count","args":[1],"context":{"tenant":"acme"}}'
+OUTLIVING = '{"function":"count","args":[1],"parent":"%s","outlives":"%s"}'
 
 
 def test_calls_of_format_7_continue(ritornello_server: LocalServer) -> None:
@@ -53,3 +54,21 @@ def test_a_call_of_format_8_keeps_its_context(ritornello_server: LocalServer) ->
     with ritornello_server.sync_client() as client, ritornello_server.run(app):
         client.new("count", WITH_CONTEXT, key="a", after=0)
         assert count.get("a").result() == {"tenant": "acme"}
+
+
+def test_a_call_of_format_10_outlives_its_parent(ritornello_server: LocalServer) -> None:
+    app = ritornello.sync.App()
+
+    @app.function(cancel_descendants=True)
+    def count(number: int) -> int:
+        app.sleep("1h")
+        if number:
+            app.restart(number - 1)
+        return number
+
+    with ritornello_server.sync_client() as client, ritornello_server.run(app) as running:
+        parent = count.start(9)
+        client.new("count", OUTLIVING % (parent.id, parent.id), key="a", after=0)
+        running.advance("90m")
+        parent.cancel()
+        assert count.get("a").result() == 0

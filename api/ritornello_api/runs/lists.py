@@ -241,7 +241,7 @@ def may_pass(filters: Filters, session: Session) -> bool:
         return False
     if filters.id not in {None, session.session_id}:
         return False
-    if filters.parent and b'"parent"' not in first:
+    if filters.parent and b'"%x"' % filters.parent not in first:
         return False
     if filters.group is not None and session.group != filters.group:
         return False

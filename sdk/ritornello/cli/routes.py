@@ -15,7 +15,7 @@ from ritornello.cli.calling import with_client
 from ritornello.errors import RequestError, RitornelloError, RunNotFound, SessionNotFound
 from ritornello.fields import theme_of
 from ritornello.front import run
-from ritornello.functions.calling.routes import Routes
+from ritornello.functions.world.routes import Routes
 
 _TOO_OLD = "the server is too old for this command: upgrade it to a release after 0.6.0"
 _NO_RUN = "no such run (a run's result is kept for the `keep` of its function, a day by default)"

@@ -17,7 +17,6 @@ from ritornello.functions.calling.actions import change_runs
 from ritornello.functions.calling.function import Function
 from ritornello.functions.calling.lists import RunFilter, RunSummary, checked_queries, list_runs
 from ritornello.functions.calling.results import Ends, results_of
-from ritornello.functions.calling.routes import Routes
 from ritornello.functions.calling.run import Run, as_step, check_name, step_for
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.definition import Definition
@@ -37,6 +36,7 @@ from ritornello.functions.values.readers import write
 from ritornello.functions.working.shell import WorkerShell
 from ritornello.functions.world.large import Cleaned
 from ritornello.functions.world.rehearsal import world_of
+from ritornello.functions.world.routes import Routes
 from ritornello.handlers import WorkerOptions
 from ritornello.runs import questions
 from ritornello.runs.answers import RunAction, RunChanges, RunCounts

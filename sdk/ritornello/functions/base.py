@@ -171,6 +171,7 @@ class AppBase:
         the function can catch it and continue. If the function itself raises such an error, the run
         is parked at once. With `undo`, the function gets `Cancelled` if its run is cancelled.
         `cancel_children` does the same, and first cancels the runs that the run has started.
+        `cancel_descendants` also cancels their children, and so on.
 
         `on_give_up` is a function of the app. It is started once with a `GivenUp` each time that a
         worker parks a run, or gives up a scheduled one.

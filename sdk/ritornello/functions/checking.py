@@ -199,6 +199,8 @@ class _Replay(World):
     async def cancel_runs(self, *_: object, **__: object) -> NoReturn:
         raise Interrupted(_GOES_ON)
 
+    cancel_descendants = cancel_runs
+
     async def give(self, verdict: Verdict) -> NoReturn:  # noqa: ARG002
         raise Interrupted(_GOES_ON)
 

@@ -52,6 +52,7 @@ class Definition:
         max_starts_per_minute: int | None = None,
         undo: bool = False,
         cancel_children: bool = False,
+        cancel_descendants: bool = False,
         on_give_up: Callable[[GivenUp], object] | None = None,
         deadline: Seconds | None = None,
         in_order: bool = False,
@@ -92,8 +93,9 @@ class Definition:
         self.timeout_s = None if timeout is None else duration_of(timeout, "timeout")
         if self.timeout_s == 0:
             raise ValueError("timeout is 0, so no attempt could succeed")
-        self.can_undo = undo or cancel_children  # whether a cancellation is a message
-        self.cancels_children = cancel_children
+        self.cancels_children = cancel_children or cancel_descendants
+        self.cancels_descendants = cancel_descendants
+        self.can_undo = undo or self.cancels_children  # whether a cancellation is a message
         if self.can_undo and schedule is not None and schedule.declared.give_way:
             raise ValueError(
                 "give_way cannot be used with undo or cancel_children: a run that gives way "

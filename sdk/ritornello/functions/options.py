@@ -31,6 +31,7 @@ class FunctionOptions(TypedDict, total=False):
     max_starts_per_minute: int | None
     undo: bool
     cancel_children: bool
+    cancel_descendants: bool
     on_give_up: Callable[[GivenUp], object] | None
     deadline: Seconds | None
     in_order: bool

@@ -99,6 +99,7 @@ from .choices import Choices
 T = TypeVar("T")
 
 CANCEL = "ritornello.cancel"  # name of the message that asks a run to undo its steps
+DESCENDANTS = b"descendants"  # its data, if the run must cancel its descendants too
 ENDED = "ritornello.ended"  # name of the message in which the cluster reports another run's end
 SCHEDULE = "schedule"  # the key of a function's scheduled run
 KEPT_STEPS = "steps."  # begins the names of the themes for `keep_steps`
@@ -144,6 +145,7 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     amounts: dict[int, int] = {}  # of steps that a rewind to 0 has deleted: see `Journal.amounts`
     variants: dict[int, tuple[int, int]] = {}  # of the same steps: see `Journal.variants`
     parent: str = ""  # id of the run that has started this one, in the same cluster
+    outlives: str = ""  # id of a run whose cancellation must not reach this one
     last: Round | None = None
     failing: str = ""  # the last error of a schedule, from a failed round until one returns
     by_hand: bool = False  # whether somebody has asked a schedule to run now

@@ -8,7 +8,7 @@ from ritornello.cli import output
 from ritornello.cli.calling import function_name
 from ritornello.cli.routes import with_routes
 from ritornello.front import run
-from ritornello.functions.calling.routes import Routes, parsed
+from ritornello.functions.world.routes import Routes, parsed
 from ritornello.sync.front import iterated
 
 _COUNTS = ("ready", "active", "stored", "parked")

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from ritornello.functions.calling.routes import Routes
+from ritornello.functions.world.routes import Routes
 from ritornello.runs.answers import RunChanges
 
 _PAGE = 200

@@ -127,7 +127,9 @@ class Start:
         step = step_for(task, self._access, f"{self._definition.name}.{name}", start, args, kwargs)
         step.work.starts, step.is_repeatable = keys_of, True
         self._parent = "" if step.record.cluster else task.activation.world.view.id
-        firsts = [one._replace(call=replace(one.call, parent=self._parent)) for one in firsts]
+        outlives = self._parent if task.undoes else task.activation.journal.call.outlives
+        family = {"parent": self._parent, "outlives": self._parent and outlives}
+        firsts = [one._replace(call=replace(one.call, **family)) for one in firsts]
         try:
             value = await do(step)
         finally:
@@ -165,11 +167,13 @@ class Start:
         found: list[tuple[str, bool]] = []
         for page in _pages([(one, await large.chunk_of(one.call)) for one in firsts]):
             if self._parent:
-                # Without the link, the cluster is older, or names the real cause.
-                with suppress(BadRequest, Forbidden, LimitExceeded, TxnAborted):
+                try:
                     found += await self._commit(client, page)
                     continue
-                self._parent = ""
+                except (BadRequest, Forbidden, LimitExceeded, TxnAborted) as error:
+                    if isinstance(getattr(error, "cause", None), SessionNotFound):
+                        raise  # the parent is cancelled
+                self._parent = ""  # without the link, the cluster is older, or names the real cause
             if self._is_one:
                 ((first, chunk),) = page
                 made = await client.new(self._definition.theme, chunk, **self._how(first))

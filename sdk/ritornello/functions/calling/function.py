@@ -13,7 +13,6 @@ from ritornello.errors import IdempotencyMismatch, WrongPhase
 from ritornello.fields import Seconds
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
 from ritornello.functions.calling.lists import RunFilter, RunSummary, list_runs
-from ritornello.functions.calling.routes import Routes
 from ritornello.functions.calling.run import (
     CallerBase,
     Run,
@@ -31,6 +30,7 @@ from ritornello.functions.hooks import carried_by
 from ritornello.functions.values.messages import write_message
 from ritornello.functions.world.access import Access
 from ritornello.functions.world.others import cancel_these
+from ritornello.functions.world.routes import Routes
 from ritornello.models import SessionView
 from ritornello.runs.records import SCHEDULE
 

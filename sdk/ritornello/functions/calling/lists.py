@@ -6,8 +6,8 @@ from typing import TypedDict, get_args
 
 from msgspec import Struct
 
-from ritornello.functions.calling.routes import Routes, parsed
 from ritornello.functions.execution.activation import current
+from ritornello.functions.world.routes import Routes, parsed
 from ritornello.runs.answers import EndedPhase, OpenPhase, RunPhase
 
 

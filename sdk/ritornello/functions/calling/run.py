@@ -21,7 +21,6 @@ from ritornello.core.frames import Linked, Message
 from ritornello.errors import DeadlineExceeded, RunNotFound, SessionNotFound, WrongPhase
 from ritornello.fields import Seconds
 from ritornello.functions.calling.repairs import Plan, repair
-from ritornello.functions.calling.routes import Routes, path_of, status_in
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Task, current, doing
@@ -34,6 +33,7 @@ from ritornello.functions.world.access import Access
 from ritornello.functions.world.kept_steps import forget_steps, theme_of_steps
 from ritornello.functions.world.others import ask_to_cancel, linked_of, remove, remove_open
 from ritornello.functions.world.rehearsal import Rehearsal
+from ritornello.functions.world.routes import Routes, path_of, status_in
 from ritornello.models import SessionView
 from ritornello.runs.lines import one_line
 from ritornello.runs.repairs import forget, rewind

@@ -65,7 +65,7 @@ from ritornello.models import SessionMessage
 from ritornello.runs import questions
 from ritornello.runs.checksums import call_key
 from ritornello.runs.lines import one_line
-from ritornello.runs.records import ENDED, NO_VALUE, SLEEPS, Call, Record
+from ritornello.runs.records import CANCEL, DESCENDANTS, ENDED, NO_VALUE, SLEEPS, Call, Record
 from ritornello.runs.values import reference_in
 from ritornello.signals import may_be_ctrl_c
 from ritornello.verdicts import Park, Store
@@ -547,13 +547,22 @@ class Activation(ABC):
                     await self._idle(max(until_ms - self.clock_ms, 1) / 1000)
                 case Look():
                     await self._look(decision)
-                case PassOn() if self.definition.cancels_children:
-                    await self.children.cancel(decision.waits)
+                case PassOn():
+                    await self.cancel_others(decision.waits)
                 case _:
                     pass
         except Exception as error:  # noqa: BLE001 - also of any store for large values
             # After a failed write, later records would leave a gap.
             self._broken(error, at_once=isinstance(decision, Write | Give))
+
+    async def cancel_others(self, doomed: list[Wait]) -> None:
+        """Pass a cancellation on to other runs, if the function or an ancestor asks for that."""
+        definition, messages = self.definition, (*self.world.view.messages, *self.messages)
+        is_asked = any(one.name == CANCEL and one.data == DESCENDANTS for one in messages)
+        if (is_asked or definition.cancels_descendants) and not self.order.is_told:
+            await self.world.cancel_descendants(definition.access.client)
+        if definition.cancels_children:
+            await self.children.cancel(doomed)
 
     def _broken(self, error: Exception, *, at_once: bool) -> None:
         """End the activation because of an error of its world."""

@@ -101,6 +101,7 @@ class Attempt:
         self._world = world
         self._activate = activate
         self.activation: Activation | None = None  # None if the journal cannot be read
+        self._seen = 0  # messages, when the function has ended. `_has_cancel` may read more
         self._around: Around | None = None
         self._error: Exception | None = None  # for the hooks
 
@@ -198,14 +199,15 @@ class Attempt:
         if was_cancelled and not definition.can_undo:
             raise TypeError(_CANNOT_UNDO)
         outcome = await activation.execute(await self._function(activation))
+        self._seen = activation.order.seen
         # After a timeout that has failed the attempt, the next one waits for the same answer.
         if activation.inbox and outcome.error is None:
             await asking.close_all(activation, but=activation.questions)
         await world.close_output()
         if outcome.error is not None and not was_cancelled and await self._has_cancel():
             outcome = outcome._replace(has_new_cancel=True)
-        if definition.cancels_children and await self._has_cancel():
-            await activation.children.cancel([])  # also if no operation has raised `Cancelled`
+        if await self._has_cancel():
+            await activation.cancel_others([])  # also if no operation has raised `Cancelled`
         if outcome.is_told and all(one.name != CANCEL for one in activation.messages):
             outcome = outcome._replace(overdue=self._overdue(activation))
         ending = ending_of(outcome, self._circumstances())
@@ -300,8 +302,8 @@ class Attempt:
 
     async def _remove_cancelled(self, reason: str) -> Verdict:
         """End a cancelled run that would otherwise be parked after each cancellation."""
-        if self.activation is not None and self._definition.cancels_children:
-            await self.activation.children.cancel([])
+        if self.activation is not None:
+            await self.activation.cancel_others([])
         _log.warning(
             "%s was cancelled without undoing its steps, because it stops before its next one: %s",
             self._run,
@@ -415,7 +417,7 @@ class Attempt:
             )
         # If the last wait for a message has timed out, the run must not end if one has come since.
         needs_all = not activation.is_blank and activation.order.needs_all_messages
-        seen = activation.order.seen if needs_all else None
+        seen = self._seen if needs_all else None
         try:
             data = bytes(result)
             if len(data) > LARGE_BYTES:
@@ -438,7 +440,8 @@ class Attempt:
             was = activation.journal.call
             activation.journal.taken.difference_update(activation.unused)
             call = replace(call, parent=was.parent, failing=was.failing, last=Round("restarted"))
-            call = replace(call, received=activation.journal.left, context=was.context)
+            call = replace(call, received=activation.journal.left)
+            call = replace(call, context=was.context, outlives=was.outlives)
             await self._begin_anew(activation, await self._definition.large.chunk_of(call))
         except (BadRequest, LimitExceeded) as error:
             if error.retryable:

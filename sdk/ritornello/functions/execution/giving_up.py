@@ -3,7 +3,6 @@
 import logging
 
 import msgspec
-from msgspec.structs import replace
 
 from ritornello.errors import BadRequest, Forbidden, LimitExceeded, TxnAborted
 from ritornello.fields import reason_of
@@ -37,9 +36,10 @@ async def give_up(
     step = (run and run.order.failure and run.order.failure.record.step) or ""
     names = definition.name, view.id, view.key, view.group
     cause = GivenUp(*names, kind, reason_of(text), step, failures)
+    context = run.journal.call.context if run else {}
     try:
         call = handler.call_with((cause,), {})
-        call = replace(call, parent=view.id, context=run.journal.call.context if run else {})
+        call = msgspec.structs.replace(call, parent=view.id, outlives=view.id, context=context)
         async with definition.access.client.txn() as txn:
             txn.waits_for_room = False
             if isinstance(change, Park):

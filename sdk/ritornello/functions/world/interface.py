@@ -10,7 +10,7 @@ from ritornello.core.levels import NEWEST_LEVEL
 from ritornello.errors import BadRequest, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
 from ritornello.functions.core.waits import Pace, Wait
-from ritornello.functions.world.others import cancel_open
+from ritornello.functions.world.others import cancel_descendants, cancel_open
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.failures import failures_in_a_row
 from ritornello.runs.records import Record
@@ -111,6 +111,10 @@ class World(ABC):
     async def cancel_runs(self, client: Client, ids: Sequence[str], *, asks: bool) -> None:
         """Cancel those of the runs that have not returned, or ask them to undo."""
         await cancel_open(client, ids, asks=asks)
+
+    async def cancel_descendants(self, client: Client) -> None:
+        """Cancel the children of the run, their children, and so on."""
+        await cancel_descendants(client, self.view)
 
     async def publish(self, name: str, data: bytes) -> None:  # noqa: ARG002
         """Set a named value of the run."""

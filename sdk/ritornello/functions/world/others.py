@@ -8,13 +8,16 @@ from ritornello.client import Client
 from ritornello.core.frames import Linked, Message
 from ritornello.errors import (
     LeaseLost,
+    RequestError,
     RevisionMismatch,
     RitornelloError,
     SessionNotFound,
     WrongPhase,
 )
+from ritornello.functions.world.routes import Answer, Routes, parsed, path_of
 from ritornello.models import SessionView
-from ritornello.runs.records import CANCEL
+from ritornello.runs.lines import utc
+from ritornello.runs.records import CANCEL, DESCENDANTS, call_of
 from ritornello.runs.repairs import removal, waking
 
 _PAGE = 500
@@ -92,6 +95,34 @@ async def cancel_open(client: Client, ids: Sequence[str], *, asks: bool) -> None
         views = await read_all([(client, one) for one in ids[start : start + _PAGE]])
         found = [one for one in views if one is not None and one.phase != "done"]
         await cancel_these(client, found, asks=asks)
+
+
+async def cancel_descendants(client: Client, root: SessionView) -> None:
+    """Cancel all runs below one. A run's children are listed only after it is cancelled."""
+    routes, ids = Routes(client), [root.id]
+    for parent in ids:
+        children: dict[str, None] = {}
+        for ended in ("false", "true"):  # in this order, so that none is missed while it ends
+            query = {"parent": parent, "ended": ended, "since": utc(root.created_ms)}
+            async for one in routes.listed("/v1/runs", "runs", query):
+                children[parsed(one, Answer).id] = None
+        for id in children:
+            with suppress(SessionNotFound, WrongPhase):
+                await _cancel_below(routes, id, root.id)
+        ids += children
+
+
+async def _cancel_below(routes: Routes, id: str, root: str) -> None:
+    call = call_of(b"".join((await routes.client.get(id)).chunks[:1]))
+    if call is None or int(call.outlives or "0", 16) >= int(root, 16):  # ids rise
+        return
+    try:
+        if not (await routes.post(f"{path_of(id)}/cancel", dict))["undoes"]:
+            return
+    except RequestError as error:
+        if error.code != "undo_unknown":
+            raise
+    await routes.client.send(id, CANCEL, DESCENDANTS)  # its step in progress may start a child
 
 
 async def cancel_these(client: Client, found: Sequence[SessionView], *, asks: bool) -> int:

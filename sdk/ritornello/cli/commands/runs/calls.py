@@ -17,7 +17,7 @@ from ritornello.cli.calling import Seconds, function_name, say_done, utf8
 from ritornello.cli.commands.runs.values import arguments_of, value_of
 from ritornello.cli.routes import about, in_one_line, tell, with_routes
 from ritornello.front import run
-from ritornello.functions.calling.routes import (
+from ritornello.functions.world.routes import (
     Answer,
     Routes,
     parsed,

@@ -12,7 +12,7 @@ from ritornello.cli.routes import in_one_line, tell, with_routes
 from ritornello.errors import RequestError
 from ritornello.front import run
 from ritornello.functions.calling.lists import queries_of
-from ritornello.functions.calling.routes import (
+from ritornello.functions.world.routes import (
     Answer,
     Routes,
     parsed,

@@ -15,7 +15,7 @@ from ritornello.cli.routes import tell
 from ritornello.fields import theme_of
 from ritornello.front import run
 from ritornello.functions.calling.actions import change_runs
-from ritornello.functions.calling.routes import Routes
+from ritornello.functions.world.routes import Routes
 from ritornello.runs.answers import Effects, RunChanges
 from ritornello.runs.repairs import LEFT_RUNNING
 

@@ -21,7 +21,7 @@ from ritornello.errors import SessionNotFound
 from ritornello.fields import theme_of
 from ritornello.front import run
 from ritornello.functions.calling.repairs import Plan, repair
-from ritornello.functions.calling.routes import (
+from ritornello.functions.world.routes import (
     Answer,
     Routes,
     path_of,

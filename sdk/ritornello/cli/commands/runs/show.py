@@ -9,8 +9,8 @@ from ritornello.cli.calling import utf8
 from ritornello.cli.commands.runs.calls import end_option
 from ritornello.cli.routes import about, in_one_line, tell, with_routes
 from ritornello.front import run
-from ritornello.functions.calling.routes import Answer, Routes, path_of, status_in
 from ritornello.functions.views import StepView
+from ritornello.functions.world.routes import Answer, Routes, path_of, status_in
 from ritornello.models import Ended, Missed
 from ritornello.sync.front import iterated
 
