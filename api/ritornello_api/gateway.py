@@ -378,14 +378,25 @@ class Gateway:
         """The live workers, by id."""
         return self._machine.workers
 
+    def workers_of(self, theme_id: int) -> dict[bytes, bytes]:
+        """The live workers of a function: the bodies of their declarations, by id."""
+        function = self.function(theme_id)
+        live = [((theme_id, one.body_hash), one.body) for one in function.live] if function else []
+        workers = self.workers.items()
+        return {id: body for id, one in workers for pair, body in live if pair in one.declared}
+
     def pulse(self, worker_id: bytes) -> Pulse:
         """The last renewal of a live worker."""
         return self._machine.pulse(worker_id)
 
-    def schedule(self, theme_id: int) -> Session | None:
-        """The open session with the key of a schedule. Use it before the next `await`."""
-        session = self._machine.session((theme_id, SCHEDULE_KEY))
+    def open_session(self, target: Target) -> Session | None:
+        """A session that is not done. Use it before the next `await`."""
+        session = self._machine.session(target)
         return None if session is None or session.phase is Phase.DONE else session
+
+    def schedule(self, theme_id: int) -> Session | None:
+        """The open session with the key of a schedule."""
+        return self.open_session((theme_id, SCHEDULE_KEY))
 
     def is_schedule(self, session_id: int) -> bool:
         """Whether a session is the schedule of a declared function."""

@@ -104,6 +104,7 @@ class WorkerBase(Generic[Handle, Around]):
     _is_async: ClassVar[bool]  # whether handlers are coroutine functions
 
     hears_messages = False  # whether the server pushes messages: see `Held.has_mail`. Not for users
+    worker_id = ""  # with which it declares functions. Not for users
 
     def __init__(self, concurrency: int | None, options: WorkerOptions | None) -> None:
         options = options or WorkerOptions()

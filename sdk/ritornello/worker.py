@@ -144,7 +144,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         given: Callable[[Held, SessionView], None],
         refused: Callable[[RitornelloError], None],
     ) -> Intake:
-        return self._client.core.intake(given, refused)
+        return self._client.core.intake(given, refused, self.worker_id)
 
     async def _finish(self) -> None:
         """Let handlers finish, and cancel them after `grace_s`."""

@@ -91,6 +91,7 @@ class FakeGateway(Gateway):
         self.sent: list[tuple[bytes, Callback | None]] = []
         self.refusal: Failure | None = None  # if set, every operation fails with it
         self.watchers = []
+        self.relay_watchers = []
         self.work_watchers = []
         self.submitted = 0
         self.submit = self._submit

@@ -24,13 +24,15 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from ritornello_api.functions.hand_backs import HandBacks
 from ritornello_api.gateway import Gateway
+from ritornello_api.holding.consumers import is_unknown
 from ritornello_api.words.answers import SessionView
 from ritornello_cluster.failures import NoLeader, Overloaded
 from ritornello_state import Applied, Failure, Phase, encode, targets_of_send, themes_of_new
 from ritornello_state.errors import LimitExceeded
 from ritornello_state.limits import HOUR_MS
-from ritornello_state.operations import Acquire, Target
+from ritornello_state.operations import Acquire, AcquireSession, Target
 
 _CHECK_S: Final = 1.0  # interval of the check for due sessions that no batch has reported
 _IN_VAIN_S: Final = 1.0  # after an empty answer, a theme has no early Acquires for this time
@@ -104,6 +106,7 @@ class Waiters:
         self._lines: dict[int, _Line] = {}  # by theme; removed when the last waiter leaves
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopped = False
+        self.hand_backs = HandBacks(gateway)
         self._expected: dict[int, int] = {}  # new sessions in this turn of the loop, by theme
         self._waiters: dict[Waiter, None] = {}
         self._places = 0  # in use
@@ -248,10 +251,12 @@ class Waiters:
             if not line.idle and not line.asked:
                 del self._lines[theme]
 
-    def _acquire(self, waiter: Waiter, cause: int, early: _Line | None) -> None:
+    def _acquire(
+        self, waiter: Waiter, cause: int, early: _Line | None, offer: tuple[int, int] | None = None
+    ) -> None:
         """Send an Acquire for a waiter, because the theme `cause` has sessions or expects one.
 
-        `early` is the line of the expected session, if any.
+        `early` is the line of the expected session, if any. `offer` is a run to take instead.
         """
         waiter.asks = True
         self.acquires += 1
@@ -263,8 +268,12 @@ class Waiters:
         if len(named) > bound:
             named = (*self._gateway.ready_by_turn(named), cause)[:bound]
         encoded = encode(Acquire(named, waiter.count, waiter.consumer))
+        if offer is not None:
+            encoded = encode(AcquireSession(offer[0], waiter.consumer, offer[1]))
 
         def answered(result: list[SessionView] | Failure) -> None:
+            if offer is not None and isinstance(result, Failure) and not is_unknown(result):
+                result = []  # another node was quicker
             waiter.asks = False
             self.empty_answers += not result
             for theme in waiter.themes:
@@ -286,8 +295,17 @@ class Waiters:
                     # waiters with them.
                     for theme in waiter.themes:
                         self._serve(theme)
+            elif cause in self.hand_backs.offers:
+                self._loop.call_soon(self._take_offers, cause)
 
         self._gateway.acquire(encoded, answered, timeout_ms=HOUR_MS)
+
+    def _take_offers(self, theme: int) -> None:
+        line = self._lines.get(theme)
+        for waiter in [*line.idle] if line and theme in self.hand_backs.offers else ():
+            is_idle = not waiter.asks and not waiter.is_over
+            if is_idle and (offer := self.hand_backs.take(theme, waiter.consumer or b"")):
+                self._acquire(waiter, theme, None, offer)
 
     def _serve(self, theme: int, expected: int = 0) -> None:
         """Send Acquires for the theme's ready sessions that no Acquire in flight asks for.
@@ -297,6 +315,7 @@ class Waiters:
         line = self._lines.get(theme)
         if line is None or not line.idle:
             return
+        self._take_offers(theme)
         count = self._gateway.ready_count(theme) - line.asked
         early = None
         if count <= 0 and expected and self._loop.time() >= line.early_from_s:
@@ -331,6 +350,8 @@ class Waiters:
     # Events of the node
 
     def on_applied(self, applied: Applied) -> None:
+        if self.hand_backs.workers:
+            self._check([*self.hand_backs.note(applied)])
         if self._lines:
             for theme in applied.awake:
                 self._serve(theme)

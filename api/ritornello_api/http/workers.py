@@ -1,14 +1,9 @@
-"""Workers: they declare their functions, renew their records, and leave.
-
-A worker's id in the state begins with a hash of its token's name. So no token can change the
-workers of another one.
-"""
+"""Workers: they declare their functions, renew their records, and leave."""
 
 import asyncio
 import re
 from collections.abc import Iterator
 from functools import partial
-from hashlib import sha256
 from typing import Annotated
 
 from aiohttp import web
@@ -69,6 +64,7 @@ class PlanView(Struct, kw_only=True):
     begun: bool
     removed_by: RemovedBy | None
     removed_ms: int | None
+    pushed: bool = True  # a handed-back run goes to a worker with the schedule
 
 
 class RenewedAnswer(Struct, kw_only=True):
@@ -123,7 +119,7 @@ def _worker_id(call: Call) -> bytes:
             f"{text[:80]!a} is not the id of a worker: write 1 to 64 ASCII letters, digits, '.', "
             "'-' and '_'"
         )
-    return f"{sha256(call.principal.name.encode()).hexdigest()[:16]}/{text}".encode()
+    return call.principal.worker_id(text)
 
 
 async def _require_level(call: Call) -> None:

@@ -4,6 +4,7 @@ from bisect import bisect_right
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import IntEnum
+from hashlib import sha256
 
 from ritornello_api.security.errors import Forbidden
 from ritornello_api.words.identifiers import theme_number
@@ -87,6 +88,10 @@ class Principal:
                 f"this requires a token with the scope {scope.name.lower()!r}, "
                 f"but your token has {self.scope.name.lower()!r}"
             )
+
+    def worker_id(self, worker: str) -> bytes:
+        """A worker's id in the state. With the hash, no token can act for workers of another."""
+        return f"{sha256(self.name.encode()).hexdigest()[:16]}/{worker}".encode(errors="replace")
 
     def require_themes(self, *themes: int) -> None:
         """Raise `Forbidden` unless the client may use these themes."""

@@ -97,6 +97,7 @@ class Connection:
             Actor.of(principal, request.remote),
             self._room.set,
         )
+        self._service.worker = request.headers.get("Ritornello-Worker", "")
 
     @property
     def name(self) -> str:

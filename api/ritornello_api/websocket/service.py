@@ -47,6 +47,7 @@ from ritornello_api.websocket.outbox import Outbox
 from ritornello_api.websocket.pushing import Pusher
 from ritornello_api.words import requests as ask
 from ritornello_api.words.answers import (
+    DeclinedAnswer,
     DoneAnswer,
     HeldAnswer,
     MessageView,
@@ -100,6 +101,8 @@ class Service:
         self._out = outbox
         self._principal = principal
         self.actor = actor  # for the audit log
+        self.worker = ""  # the id with which the client declares its functions
+        self._hand_backs = front.waiters.hand_backs
         self._is_free = _is_free(principal)  # may operate on sessions of all themes
         self._on_checked = on_checked
         self._counts = front.websockets.requests
@@ -203,6 +206,7 @@ class Service:
             self._front.waiters.leave(waiter)
 
     def _stop_pushing(self) -> None:
+        self._hand_backs.workers.pop(self._consumer.name, None)
         if self._pusher is not None:
             self._pusher.stop()
             self._pusher = None  # it refers to this object
@@ -740,8 +744,26 @@ class Service:
                 failed=self._note,
                 has_room=lambda: not self._out.is_blocked,
             )
+            if self.worker:
+                worker_id = self._principal.worker_id(self.worker)
+                self._hand_backs.workers[self._consumer.name] = worker_id
         if self._pusher is not None:
             self._pusher.add_credit(themes, request.count)
+
+    def _decline(self, request: ask.Decline) -> None:
+        target, worker_id = request.target, self._principal.worker_id(request.worker)
+        if not self._gateway.knows_declarations:
+            raise bad_request("`decline` needs level 7")
+
+        def read(result: Result) -> None:
+            session = self._gateway.open_session(target)
+            if session is None or isinstance(result, Failure):
+                self._answered(request.seq, result if isinstance(result, Failure) else _NOT_FOUND)
+            else:
+                workers = self._hand_backs.decline(session, worker_id)
+                self._out.answer(DeclinedAnswer(seq=request.seq, workers=workers))
+
+        self._gateway.read(read)  # this node may not know the run or its workers yet
 
     def _named(self, request: ask.Name) -> None:
         self._out.answer(DoneAnswer(seq=request.seq))  # `handle` has already sent the names
@@ -780,6 +802,7 @@ class Service:
             ask.Credit: Service._give_credit,
             ask.Name: Service._named,
             ask.Heartbeat: Service._beat,
+            ask.Decline: Service._decline,
             ask.Emit: Service._emit,
             ask.Follow: Service._follow,
             InvalidRequest: Service._refuse_invalid,

@@ -96,6 +96,13 @@ class HeldAnswer(Struct, kw_only=True):
     now_ms: int
 
 
+class DeclinedAnswer(Struct, kw_only=True):
+    """Answer to Decline."""
+
+    seq: Seq = UNSET
+    workers: int
+
+
 class AcquiredAnswer(Struct, kw_only=True):
     """Answer to Take in a transaction, without the session's data."""
 

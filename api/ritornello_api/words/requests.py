@@ -597,6 +597,12 @@ class Heartbeat(Request, tag="heartbeat", kw_only=True):
     """Renew the leases of all sessions of this connection."""
 
 
+class Decline(Targeted, tag="decline", kw_only=True):
+    """Say that your code does not fit a run, and ask how many live workers may fit."""
+
+    worker: Annotated[str, Meta(min_length=1, max_length=64)]  # as in the path of its declaration
+
+
 class Emit(Targeted, tag="emit", kw_only=True):
     """Send live output of a session that you hold to its readers."""
 
@@ -614,7 +620,7 @@ class Follow(Targeted, tag="follow", kw_only=True):
 
 
 WebSocketRequest = (
-    TxnRequest | Acquire | Txn | Get | Resume | Credit | Name | Heartbeat | Emit | Follow
+    TxnRequest | Acquire | Txn | Get | Resume | Credit | Name | Heartbeat | Decline | Emit | Follow
 )
 
 

@@ -79,6 +79,7 @@ class Conversation:
 
     held: dict[str, Held] = field(default_factory=dict)
     on_session: OnSession | None = None
+    worker_id: str = ""  # if the connection is that of a worker that declares functions
     # Called with the name of each new connection, and with "" when this object is closed
     on_connected: Callable[[str], object] | None = None
     is_connected: bool = False

@@ -424,11 +424,13 @@ class Core:
         self,
         on_session: Callable[[Held, SessionView], None],
         on_refused: Callable[[RitornelloError], None],
+        worker_id: str = "",
     ) -> Intake:
         """Open a separate connection for a worker. The core's thread calls both callbacks."""
 
         async def begin() -> Intake:
             link = self._new_link()
+            link.conversation.worker_id = worker_id
             link.conversation.on_session = on_session
             link.conversation.credit.on_refused = on_refused
             link.start()

@@ -54,6 +54,7 @@ class Message(Result, kw_only=True):
     sessions: Raw = Raw()  # a list, whose element type depends on the request
     results: Raw = Raw()
     now_ms: int | None = None
+    workers: int = 0
     output: Raw = Raw()  # chunks of live output; the next three fields belong to them
     missed: int | None = 0
     place: str = ""

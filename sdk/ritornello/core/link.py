@@ -218,6 +218,8 @@ class Link:
     async def _connect(self, url: str) -> Socket:
         """Open a WebSocket to one node. Raises `RitornelloError`."""
         headers = await self._rest.credentials()
+        if self.conversation.worker_id:
+            headers = {**headers, "Ritornello-Worker": self.conversation.worker_id}
         silence_s = self._options.silence_s
         try:
             async with asyncio.timeout(self._options.connect_s):

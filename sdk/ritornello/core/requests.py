@@ -37,6 +37,7 @@ class Home(Protocol):
     """The connection that holds a session. All calls are made in the core's thread."""
 
     level: int  # the cluster has reached at least this level; any thread can read it
+    worker_id: str
 
     def ask(self, request: "Request") -> None:
         """Send a request."""

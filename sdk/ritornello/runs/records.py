@@ -111,6 +111,8 @@ SLOW_MS = 5000  # a step that has run this long gets a note
 RESTARTS = "it restarts"
 SLEEPS = "it sleeps"  # a run that a message can wake has no reason
 HANDED_BACK = "it waits for a worker that has its schedule"
+NEEDS_OTHER_CODE = "it waits for a worker whose code fits"
+HAND_BACKS = frozenset((HANDED_BACK, NEEDS_OTHER_CODE))
 _IN_A_ROW = re.compile("[0-9]+ failures? in a row, the last with ")
 
 Place = tuple[str, int]  # an operation's task and number
@@ -383,5 +385,5 @@ def error_in(reason: str) -> str:
 
 def own_reason(reason: str) -> str:
     """Quote the reason of a user if readers would take it for the worker's."""
-    is_taken = reason in {RESTARTS, SLEEPS, HANDED_BACK} or _IN_A_ROW.match(reason)
+    is_taken = reason in {RESTARTS, SLEEPS, *HAND_BACKS} or _IN_A_ROW.match(reason)
     return f'"{reason}"' if is_taken else reason

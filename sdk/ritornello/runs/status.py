@@ -9,7 +9,7 @@ from .answers import NO_VALUE, OpenPhase, Run, RunMessage, Step
 from .failures import FAILURES, failures_in_a_row, last_failure, last_round
 from .lines import one_line, utc
 from .questions import belongs_to_question
-from .records import ENDED, NO_RUN, Record, call_of, error_in
+from .records import ENDED, HAND_BACKS, NO_RUN, Record, call_of, error_in
 from .sessions import Cause, Message, Session
 from .steps import Steps
 from .timeline import Timeline
@@ -50,6 +50,8 @@ class OpenRun:
             return "running"
         if session.phase in {"parked", "ready"}:
             return "parked" if session.phase == "parked" else "ready"
+        if self._causes and self._causes[-1].reason in HAND_BACKS:
+            return "ready"
         if session.history and session.history[-1].cause in FAILURES:
             return "failing"
         if timeline.awaits or any(
@@ -154,6 +156,8 @@ class OpenRun:
             case "running":
                 what = f"the step {one_line(run.step)}" if run.step else "it"
                 return f"a worker is busy with {what}"
+            case "ready" if self._causes and self._causes[-1].reason in HAND_BACKS:
+                return self._causes[-1].reason
             case "ready":
                 return "no worker has taken it yet" + ", or its group is not free" * bool(run.group)
             case "planned":

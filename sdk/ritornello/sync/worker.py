@@ -127,7 +127,7 @@ class Worker(WorkerBase[Handle, Middleware]):
 
     def _work(self) -> None:
         core = self._client.core
-        intake = self._intake = core.intake(self._queue_session, self._refused)
+        intake = self._intake = core.intake(self._queue_session, self._refused, self.worker_id)
         try:
             self.add_slots(self._options.concurrency)
             while not self._has_to_end():

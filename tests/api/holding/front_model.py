@@ -63,6 +63,7 @@ class Node(Gateway):
         self.name = name
         self.watchers = []
         self.work_watchers = []
+        self.relay_watchers: list[object] = []
         self.copy = StateMachine()
         self.queue = DoubleQueue(name, 1, loop, self, QUEUE)
         self.queue.may_order = True

@@ -273,10 +273,11 @@ async def test_arguments_that_no_worker_takes_park_their_run_at_once(
         await declare(http, "new", declaration("order"))
         await start(http, "newer", {"cents": "many"})
         await running.advance(0)
-        assert await state_of(http, "newer") == ("failing", 1)
+        assert await state_of(http, "newer") == ("ready", 0)
         await http.delete("/v1/workers/new")
         await running.advance("1m")
-        assert await state_of(http, "newer") == ("parked", 2)
+        assert await state_of(http, "newer") == ("parked", 1)
+        assert (await (await function.aio.get("newer")).status()).phase == "parked"
         with pytest.raises(RunParked, match="ship: argument order"):
             await (await function.aio.get("early")).result()
 

@@ -67,6 +67,7 @@ FOLLOWED = (
     ROOT / "docs" / "runs.md",
     ROOT / "docs" / "history.md",
     ROOT / "docs" / "incidents.md",
+    ROOT / "docs" / "deployments.md",
 )
 
 

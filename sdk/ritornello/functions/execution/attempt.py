@@ -11,7 +11,6 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from ritornello.core.rest import Ask
 from ritornello.errors import (
     BadRequest,
     LimitExceeded,
@@ -28,7 +27,7 @@ from ritornello.functions.core.ending import (
     given_up,
 )
 from ritornello.functions.core.interruptions import is_cancel_in
-from ritornello.functions.core.journal import Journal
+from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.core.order import ROOM
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution import asking
@@ -48,6 +47,7 @@ from ritornello.runs.lines import one_line
 from ritornello.runs.records import (
     CANCEL,
     ENDED,
+    NEEDS_OTHER_CODE,
     RESTARTS,
     Call,
     Record,
@@ -59,7 +59,6 @@ from ritornello.tracebacks import hide_ours
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 
 _log = logging.getLogger("ritornello.functions")
-_ASK_S = 3.0  # for the declarations of a function
 _UPGRADE_S = 10.0  # retry delay for storing a result while the cluster is being upgraded
 _RESULT_BYTES = 1 << 20  # default, if the cluster does not report its limit
 _TRACE_CHARS = 8_000
@@ -72,6 +71,8 @@ _NO_VERDICT = (
     "it returned {}(), which only handlers may do: return the result or nothing, and raise Park() "
     "to park the run"
 )
+# The cause counts neither as an attempt nor as progress, and repeated entries of the history merge.
+_HANDED_BACK = Ending(Next.VERDICT, Store(5, NEEDS_OTHER_CODE, "shutdown"))
 
 Activate = Callable[[World, Definition, Journal], Activation]
 
@@ -166,7 +167,10 @@ class Attempt:
 
     async def _execute(self) -> Ending:
         definition, world = self._definition, self._world
-        journal = Journal(world.view.chunks)
+        try:
+            journal = Journal(world.view.chunks)
+        except TypeError as error:
+            return await self._unfit(error)
         world.failing = journal.failing
         if journal.failures is not None:
             view = world.view
@@ -197,9 +201,15 @@ class Attempt:
         messages = world.view.messages
         was_cancelled = bool(messages) and is_cancel_in(messages, journal.taken)
         if was_cancelled and not definition.can_undo:
-            raise TypeError(_CANNOT_UNDO)
-        outcome = await activation.execute(await self._function(activation))
+            return await self._unfit(TypeError(_CANNOT_UNDO))
+        try:
+            function = await function_of(activation)
+        except TypeError as error:
+            return await self._unfit(error)
+        outcome = await activation.execute(function)
         self._seen = activation.order.seen
+        if isinstance(outcome.error, Diverged) and await self._decline(outcome.error):
+            return _HANDED_BACK
         # After a timeout that has failed the attempt, the next one waits for the same answer.
         if activation.inbox and outcome.error is None:
             await asking.close_all(activation, but=activation.questions)
@@ -224,24 +234,28 @@ class Attempt:
             await world.append([Record(0)])  # so that the scheduled run does not count as missed
         return ending
 
-    async def _function(self, activation: Activation) -> Callable[[], Any]:
-        """Bind the arguments. A wrong type is final if no live worker has other code to try.
+    async def _decline(self, error: Exception) -> int | None:
+        """Count the live workers that may fit the run. If there are none, the error says so."""
+        others = await self._world.decline()
+        if others == 0:
+            error.args = (f"{error} (no live worker has code that fits)",)
+        return others
 
-        Other names or another number are not: their caller may be deployed before its workers.
+    async def _unfit(self, error: TypeError) -> Ending:
+        """Hand back a run that this code cannot begin, or raise the error.
+
+        A wrong type of an argument is final if no live worker fits. Other names or another number
+        are not: their caller may be deployed before its workers.
         """
-        try:
-            return await function_of(activation)
-        except TypeError as error:
-            is_unfit = isinstance(error.__cause__, msgspec.ValidationError)
-            # A worker that stops may have withdrawn its declaration.
-            if is_unfit and not activation.journal.has_operations and not self._world.is_stopping:
-                with suppress(RitornelloError):
-                    client = self._definition.access.client
-                    ask = Ask("GET", f"/v1/functions/{self._definition.name}", is_json=True)
-                    found = await client.front.wait(client.core.rest(ask, dict, _ASK_S))
-                    if sum(one["worker_count"] > 0 for one in found["declarations"]) == 1:
-                        mark_final(error)
-            raise
+        others = await self._decline(error)
+        if others:
+            return _HANDED_BACK
+        is_new = self.activation is not None and not self.activation.journal.has_operations
+        is_wrong_type = isinstance(error.__cause__, msgspec.ValidationError)
+        # The successor of a worker that stops may not have started yet.
+        if others == 0 and is_new and is_wrong_type and not self._world.is_stopping:
+            mark_final(error)
+        raise error
 
     def _is_late(self, activation: Activation) -> bool:
         return activation.deadline_ms is not None and activation.deadline_ms <= activation.clock_ms
@@ -282,8 +296,8 @@ class Attempt:
 
     @property
     def _was_parked(self) -> bool:
-        history = self._world.view.history
-        return bool(history) and history[-1].cause == "parked"
+        causes = [one.cause for one in self._world.view.history if one.cause != "shutdown"]
+        return causes[-1:] == ["parked"]
 
     async def _misses_cancel(self) -> bool:
         """Whether the run is cancelled, but its function has stopped before it could be told.

@@ -1,14 +1,26 @@
-"""What only earlier workers need: up to 0.6.0, a worker removes a schedule that it lacks."""
+"""What only earlier workers and servers need.
 
+Up to 0.6.0, a worker removes a schedule that it lacks. Earlier servers do not give a
+handed-back run to a worker with its schedule.
+"""
+
+import asyncio
 import logging
+from contextlib import suppress
 
+from ritornello import rest
+from ritornello.calls import Calls
 from ritornello.core.core import Intake
+from ritornello.errors import RequestError
 from ritornello.functions.schedules.planning import Planned, Planner
 from ritornello.functions.schedules.times import HAND_BACK_S, Schedule
+from ritornello.models import ThemeView
+from ritornello.runs.records import HANDED_BACK
 
 _log = logging.getLogger("ritornello.functions")
 
 _TAKE_MS = 1_000  # a restored run waits this long for the worker that has restored it
+_TIMEOUT_S = 3.0
 
 
 async def restore(
@@ -22,4 +34,16 @@ async def restore(
     if made.created:
         _log.warning("restored the schedule of %s, which a worker had removed", planner.name)
         if at_ms <= now_ms and intake is not None:
-            await planner.take(intake, made.id, made.revision)
+            await fetch(planner, intake, is_restored=True)
+
+
+async def fetch(planner: Planner, intake: Intake, *, is_restored: bool = False) -> None:
+    """Take a run that is due, because workers without the schedule may get it again and again."""
+    with suppress(RequestError):  # another worker was quicker
+        view = await planner.read()
+        if view and (view.history[-1].reason == HANDED_BACK if view.history else is_restored):
+            theme = planner.core.rest(rest.theme(view.theme), ThemeView, _TIMEOUT_S)
+            if not (await asyncio.wrap_future(theme)).paused:  # a `take` ignores that
+                take = Calls(planner.core.options).take(view.id, _TIMEOUT_S)
+                take.fields["if_revision"] = view.revision
+                intake.fetch(take)

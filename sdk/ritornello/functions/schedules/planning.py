@@ -1,6 +1,5 @@
 """Makes the session of a schedule agree with what the cluster has decided."""
 
-import asyncio
 import logging
 from contextlib import suppress
 from typing import Any
@@ -10,17 +9,16 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ritornello import fields as say
-from ritornello import rest
 from ritornello.calls import Calls
-from ritornello.core.core import Core, Intake
+from ritornello.core.core import Core
 from ritornello.core.frames import Message
-from ritornello.errors import RequestError, SessionNotFound, TxnAborted
+from ritornello.errors import SessionNotFound, TxnAborted
 from ritornello.front import LoopFront
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.schedules.times import Schedule
-from ritornello.models import SessionView, ThemeView
+from ritornello.models import SessionView
 from ritornello.runs.lines import one_line
-from ritornello.runs.records import HANDED_BACK, SCHEDULE, Call
+from ritornello.runs.records import SCHEDULE, Call
 
 _log = logging.getLogger("ritornello.functions")
 
@@ -36,6 +34,7 @@ class Planned(Struct):
     at_ms: int | None = None  # the time in its call, also after a removal
     removed_by: str | None = None
     begun: bool = False  # whether that run has begun
+    pushed: bool = False  # whether the server gives a handed-back run to a worker that fits
 
 
 class Planner:
@@ -45,27 +44,20 @@ class Planner:
         self.name = name
         self.is_new = True  # not planned since its definition
         self.is_changed = False  # not planned since the cluster has decided on another interval
-        self._core = core
+        self.core = core
         self._ask = LoopFront(core).ask
         self._calls = Calls(core.options)
         self._theme = theme
 
-    async def follow(
-        self, schedule: Schedule, found: Planned, now_ms: int, intake: Intake | None
-    ) -> None:
-        """Plan the next run, or take it. `intake` is set if the worker has room for a run."""
+    async def follow(self, schedule: Schedule, found: Planned, now_ms: int) -> None:
+        """Plan the next run, or move it to its right time."""
+        at_ms = found.at_ms if found.planned and not found.begun else None
         if self.is_new:  # also if somebody has cancelled the schedule
             at_ms = schedule.first_ms(now_ms)
             if not (await self.create(at_ms, at_ms - now_ms)).created:
                 await self._move(schedule, now_ms)
-        elif found.planned and found.at_ms is not None and not found.begun:
-            if not schedule.has(found.at_ms, now_ms, is_changed=self.is_changed):
-                await self._move(schedule, now_ms)
-            elif found.at_ms <= now_ms and intake is not None:
-                # Workers of the leader get most due runs, and they may all lack the schedule.
-                view = await self._read()
-                if view and view.history and view.history[-1].reason == HANDED_BACK:
-                    await self.take(intake, view.id, view.revision)
+        elif at_ms is not None and not schedule.has(at_ms, now_ms, is_changed=self.is_changed):
+            await self._move(schedule, now_ms)
         self.is_new = self.is_changed = False
 
     async def create(self, at_ms: int, after_ms: int) -> Message:
@@ -82,18 +74,9 @@ class Planner:
         )
         return await self._ask(self._calls.once(fields, None, _TIMEOUT_S))
 
-    async def take(self, intake: Intake, id: str, revision: int) -> None:
-        """Take the run, unless another worker is quicker."""
-        with suppress(RequestError):
-            theme = self._core.rest(rest.theme(self._theme), ThemeView, _TIMEOUT_S)
-            if not (await asyncio.wrap_future(theme)).paused:  # a `take` ignores that
-                take = self._calls.take(id, _TIMEOUT_S)
-                take.fields["if_revision"] = revision
-                intake.fetch(take)
-
     async def _move(self, schedule: Schedule, now_ms: int) -> None:
         """Give the planned run a new time, unless it fits the schedule."""
-        view = await self._read()
+        view = await self.read()
         if view is None or view.phase == "done":
             return
         call = Journal(view.chunks).call
@@ -128,7 +111,8 @@ class Planner:
         with suppress(TxnAborted):  # another worker was quicker
             await self._ask(self._calls.once(txn, None, _TIMEOUT_S))
 
-    async def _read(self) -> SessionView | None:
+    async def read(self) -> SessionView | None:
+        """The session of the schedule."""
         get = self._calls.get((self._theme, SCHEDULE), stale=False, timeout=_TIMEOUT_S)
         with suppress(SessionNotFound):
             return (await self._ask(get)).session

@@ -22,7 +22,7 @@ from ritornello.core.levels import DECLARATIONS_LEVEL
 from ritornello.core.rest import Ask
 from ritornello.errors import ClientClosed, DeadlineExceeded, NotConnected, RitornelloError
 from ritornello.functions.definition import Definition
-from ritornello.functions.schedules.earlier import restore
+from ritornello.functions.schedules.earlier import fetch, restore
 from ritornello.functions.schedules.planning import Planned, Planner
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.working.cluster_declaration import declaration_of
@@ -65,7 +65,7 @@ class Presence:
     def __init__(self, core: Core, worker: Working, definitions: list[Definition]) -> None:
         self._core = core
         self._worker = worker
-        self._id = os.urandom(8).hex()
+        self.id = os.urandom(8).hex()
         self._definitions = {one.name: one for one in definitions}
         self._declarations = {one.name: declaration_of(one) for one in definitions}
         self._declared: object = None  # the declarations that the cluster has, if any
@@ -155,7 +155,7 @@ class Presence:
         try:
             if self._declared is declarations:
                 try:
-                    return self._adopt(await self._ask(rest.renew_worker(self._id, active)))
+                    return self._adopt(await self._ask(rest.renew_worker(self.id, active)))
                 except RitornelloError as error:
                     if error.code != "worker_not_found":
                         raise
@@ -168,7 +168,7 @@ class Presence:
                 "active": active,
                 "functions": declarations,
             }
-            answer = await self._ask(rest.declare_worker(self._id, fields))
+            answer = await self._ask(rest.declare_worker(self.id, fields))
         except RitornelloError as error:
             if _is_passing(error) or isinstance(error, ClientClosed):
                 raise
@@ -225,7 +225,10 @@ class Presence:
             try:
                 if found.removed_by == "worker":
                     await restore(planner, schedule, found, now_ms, intake)
-                await planner.follow(schedule, found, now_ms, intake)
+                await planner.follow(schedule, found, now_ms)
+                is_due = found.planned and not found.begun and (found.at_ms or 0) <= now_ms
+                if is_due and intake is not None and not found.pushed:
+                    await fetch(planner, intake)
             except (RitornelloError, ValueError) as error:
                 if isinstance(error, RitornelloError) and _is_passing(error):
                     raise
@@ -240,7 +243,7 @@ class Presence:
             timeout_s = min(self._core.options.close_s, _LEAVE_S)
             with suppress(RitornelloError):
                 await asyncio.wrap_future(
-                    self._core.rest(rest.remove_worker(self._id), dict, timeout_s)
+                    self._core.rest(rest.remove_worker(self.id), dict, timeout_s)
                 )
 
 

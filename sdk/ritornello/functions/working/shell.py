@@ -25,6 +25,7 @@ class Stoppable(Working, Protocol):
     """A worker, with or without an event loop."""
 
     hears_messages: bool
+    worker_id: str
 
     def stop(self) -> None: ...
 
@@ -65,7 +66,7 @@ class WorkerShell(Generic[A]):
         definitions = self._parts.definitions
         presence = self._presence = Presence(client.core, worker, definitions)
         self._parts.workers.add(self)
-        worker.hears_messages = True
+        worker.hears_messages, worker.worker_id = True, presence.id
         log_unserved_runs(client, definitions)
         await send_limits(client, definitions, lambda: self._is_stopped)
         is_done = False

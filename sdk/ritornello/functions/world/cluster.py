@@ -2,6 +2,7 @@
 
 import threading
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import Any
 
 from ritornello.core.clock import now_s
@@ -130,6 +131,12 @@ class ClusterWorld(World):
 
     async def give(self, verdict: Verdict) -> None:
         await self.session.give(verdict)
+
+    async def decline(self) -> int | None:
+        fields = {"op": "decline", "worker": self._held.home.worker_id}
+        with suppress(RitornelloError):
+            return (await self.session.ask_about(fields)).workers
+        return None
 
     async def publish(self, name: str, data: bytes) -> None:
         fields = {"op": "publish", "epoch": self.session.epoch, "name": name, "data": data}

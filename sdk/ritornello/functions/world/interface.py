@@ -108,6 +108,10 @@ class World(ABC):
     async def give(self, verdict: Verdict) -> None:
         """End the worker's hold on the run."""
 
+    async def decline(self) -> int | None:
+        """See `decline` in the protocol. Returns None if the cluster cannot answer that."""
+        return None
+
     async def cancel_runs(self, client: Client, ids: Sequence[str], *, asks: bool) -> None:
         """Cancel those of the runs that have not returned, or ask them to undo."""
         await cancel_open(client, ids, asks=asks)

@@ -1,0 +1,105 @@
+"""Decides which worker gets a run that another worker has handed back.
+
+`Acquire` cannot skip a run, and workers of the leader get most runs. So each node *offers* the run
+to those of its workers that may fit: they declare its schedule, or have not *declined* it. The
+first one with room gets it, before any other run. Nothing here is stored, and anything may get
+lost: the run is due again within seconds, and is then either continued or handed back again.
+"""
+
+from collections import defaultdict
+from contextlib import suppress
+
+from msgspec import DecodeError, Struct, msgpack
+
+from ritornello_api.functions.declarations import without_schema
+from ritornello_api.gateway import Gateway
+from ritornello_runs.records import HANDED_BACK
+from ritornello_state import Applied, EventKind, Session
+from ritornello_state.records import SCHEDULE_KEY
+
+_REMEMBER_MS = 600_000  # then all workers are asked again
+_REST_MS = 1_000  # no offers after a hand-back, or many old workers would crowd out a canary
+
+
+class _Declined(Struct):
+    """What nodes relay of a `Decline`."""
+
+    theme: int
+    run: tuple[int, int]  # its id and length: after a change of the journal, other workers may fit
+    revision: int  # after the hand-back
+    worker_id: bytes
+
+
+class HandBacks:
+    """The offers of a node."""
+
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway = gateway
+        self.workers: dict[bytes, bytes] = {}  # their ids, by consumer
+        # The ids and revisions of runs, by theme and consumer
+        self.offers: dict[int, dict[bytes, dict[int, int]]] = {}
+        self._declined: dict[tuple[int, int], set[bytes]] = defaultdict(set)  # ids of workers
+        self._rests: dict[bytes | None, int] = {}  # their ends, by worker
+        self._period = 0
+        gateway.relay_watchers.append(self._relayed)
+
+    def decline(self, session: Session, worker_id: bytes) -> int:
+        """Tell all nodes. Returns the number of live workers that may still fit."""
+        theme, run = session.theme.theme_id, (session.session_id, len(session.chunks))
+        declined = _Declined(theme, run, session.revision + 1, worker_id)
+        self._gateway.relay(msgpack.encode(declined))
+        return self._note(declined)
+
+    def _relayed(self, data: bytes) -> None:
+        with suppress(DecodeError):  # it is live output
+            self._note(msgpack.decode(data, type=_Declined))
+
+    def _note(self, one: _Declined) -> int:
+        period = self._gateway.now_ms // _REMEMBER_MS  # the same on all nodes
+        if period != self._period:
+            self._period, self._declined = period, defaultdict(set)
+            self.offers, self._rests = {}, {}
+        self._declined[one.run].add(one.worker_id)
+        others = self._gateway.workers_of(one.theme).keys() - self._declined[one.run]
+        self._rests[one.worker_id] = self._gateway.time_ms + _REST_MS * bool(others)
+        self._offer(one.theme, one.run[0], one.revision, others)
+        return len(others)
+
+    def _offer(self, theme: int, session_id: int, revision: int, to: set[bytes]) -> None:
+        for consumer in [one for one, worker_id in self.workers.items() if worker_id in to]:
+            self.offers.setdefault(theme, {}).setdefault(consumer, {})[session_id] = revision
+
+    def note(self, applied: Applied) -> set[int]:
+        """Offer handed-back schedules. Returns the themes in which an offer may have come true."""
+        for kind, session_id, theme, key, revision in applied.raw_events:
+            is_schedule = key == SCHEDULE_KEY and kind == EventKind.STORED
+            session = self._gateway.schedule(theme) if is_schedule else None
+            if session is not None and session.last_reason == HANDED_BACK:
+                bodies = self._gateway.workers_of(theme)
+                fitting = {one for one, body in bodies.items() if without_schema(body).schedule}
+                self._offer(theme, session_id, revision, fitting)
+        return self.offers.keys() & {one[2] for one in applied.raw_events}
+
+    def take(self, theme: int, consumer: bytes) -> tuple[int, int] | None:
+        """Remove an offer that a consumer can take now. Returns the run's id and revision."""
+        if self._rests.get(self.workers.get(consumer), 0) > self._gateway.time_ms:
+            return None
+        offers = self.offers[theme]
+        for session_id, revision in [*offers.get(consumer, {}).items()]:
+            session = self._gateway.open_session(session_id)
+            if session is not None and (session.theme.paused or not session.theme.has_room):
+                break
+            is_over = session is None or session.revision > revision
+            if is_over or (session and session.revision == revision and _is_free(session)):
+                for others in offers.values():
+                    others.pop(session_id, None)
+                if not is_over:
+                    return session_id, revision
+        return None
+
+
+def _is_free(session: Session) -> bool:
+    """Whether its group lets a run begin. `AcquireSession` checks only a part."""
+    group, groups = session.group, session.theme.groups
+    is_full = 0 < session.theme.policy.max_active_per_group <= groups.active(group)
+    return not (is_full or groups.is_paused(group) or groups.is_behind(group, session.session_id))

@@ -1,0 +1,179 @@
+"""Workers with different code: a run goes to a worker that fits, and fails only if none lives."""
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Any
+
+import pytest
+
+import ritornello
+from ritornello.functions.world.cluster import ClusterWorld
+from ritornello.testing import LocalServer
+from tests.api.servers import Running
+from tests.sdk.functions.generator.rollouts import play
+from tests.sdk.functions.working import until, working
+
+WAITS = "it waits for a worker whose code fits"
+NONE_FITS = "(no live worker has code that fits)"
+
+done: list[tuple[str, str]] = []  # steps, and their runs
+
+
+@pytest.fixture(autouse=True)
+def _forget() -> None:
+    done.clear()
+
+
+def note(step: str, order: str) -> None:
+    done.append((step, order))
+
+
+def release(url: str | None, *, is_new: bool, sleep: Any = 1.2, **options: Any) -> Any:
+    """The function of the manual, before and after its patch."""
+    app = ritornello.App(url)
+
+    @app.function(**options)
+    async def refund(order: str) -> None:
+        if is_new and app.patched("fraud-check"):
+            await app.step(note, "check", order)
+        await app.step(note, "reserve", order)
+        await app.sleep(sleep)
+        await app.step(note, "pay", order)
+
+    return app, refund
+
+
+async def eventually(condition: Callable[[], object], timeout_s: float = 30) -> None:
+    async with asyncio.timeout(timeout_s):
+        while not condition():  # noqa: ASYNC110 - no event tells of it
+            await asyncio.sleep(0.01)
+
+
+@asynccontextmanager
+async def absent(server: LocalServer) -> AsyncIterator[None]:
+    """A live worker of `refund` that takes no run, as if it were full."""
+    declaration = {"parameters": [], "attempts": 1, "keep_ms": 0}
+    async with server.client() as client:
+        ask = ritornello.rest.declare_worker("full", {"functions": {"refund": declaration}})
+        await asyncio.wrap_future(client.core.rest(ask, dict, 10))
+        yield
+        await asyncio.wrap_future(client.core.rest(ritornello.rest.remove_worker("full"), dict, 10))
+
+
+@pytest.mark.slow
+async def test_a_canary_on_a_follower_gets_its_runs_and_none_fails(nodes: list[Running]) -> None:
+    leader = next(one for one in nodes if one.front.gateway.leader == one.node_id)
+    follower = next(one for one in nodes if one is not leader)
+    canary, refund = release(follower.url, is_new=True, attempts=1)
+    async with AsyncExitStack() as stack:
+        await stack.enter_async_context(working(canary))
+        runs = [await refund.start(f"{number}") for number in range(50)]
+        for _ in range(3):
+            old, _ = release(leader.url, is_new=False, attempts=1)
+            await stack.enter_async_context(working(old))
+        runs += [await refund.start(f"{number}") for number in range(50, 100)]
+        await asyncio.gather(*(one.result(timeout=40) for one in runs))
+    assert max(Counter(done).values()) == 1
+    assert 0 < sum(step == "check" for step, _ in done) < 100
+
+
+async def test_a_run_fails_only_when_no_live_worker_may_fit(ritornello_server: LocalServer) -> None:
+    new, refund = release(None, is_new=True, sleep="1m")
+    async with ritornello_server.run(new) as running:
+        id = (await refund.start("1")).id
+        await running.advance(0)
+    old, refund = release(None, is_new=False, sleep="1m", pause=10)
+    async with ritornello_server.run(old) as running, ritornello_server.client() as client:
+        run = await refund.get(id=id)
+        await running.advance(60)
+        status = await run.status()
+        assert (status.phase, status.failures) == ("failing", 1)
+        assert NONE_FITS in status.summary
+        before = await client.get(id)
+        async with absent(ritornello_server):
+            await running.advance(60)
+            status, view = await run.status(), await client.get(id)
+            assert (status.phase, status.failures, status.summary) == ("ready", 1, WAITS)
+            assert (view.chunks, len(view.history)) == (before.chunks, len(before.history) + 1)
+        await running.advance(5)
+        assert (await run.status()).failures == 2
+    assert done == [("check", "1"), ("reserve", "1")]
+
+
+@pytest.mark.parametrize(
+    "chunks",
+    [
+        ['{"function":"refund","args":["1","express"]}'],
+        ['{"function":"refund","args":[1]}'],
+        ['{"function":"refund","args":["1"]}', '{"n":"format 99"}'],
+    ],
+    ids=["argument", "type", "format"],
+)
+async def test_a_run_that_the_code_cannot_begin_is_handed_back(
+    ritornello_server: LocalServer, chunks: list[str]
+) -> None:
+    old, refund = release(None, is_new=False)
+    async with ritornello_server.run(old) as running, ritornello_server.client() as client:
+        async with absent(ritornello_server):
+            id = (await client.new("refund", chunks[0], after=1)).id
+            for one in chunks[1:]:
+                await client.ask_all([{"op": "append", "id": id, "data": one.encode()}])
+            await running.advance(1)
+            assert (await (await refund.get(id=id)).status()).summary == WAITS
+        await running.advance(5)
+        assert NONE_FITS in (await (await refund.get(id=id)).status()).summary
+
+
+@pytest.mark.parametrize("limit", ["pause", "max_active", "max_active_per_group"])
+async def test_a_run_is_not_given_to_another_worker_against_a_limit(
+    ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    options = {} if limit == "pause" else {limit: 1}
+    new, refund = release(None, is_new=True, sleep="1m", **options)
+    old, _ = release(None, is_new=False, sleep="1m", **options)
+    has_declined, may_go_on, decline = asyncio.Event(), asyncio.Event(), ClusterWorld.decline
+
+    async def slowly(*arguments: Any) -> int | None:
+        has_declined.set()
+        await may_go_on.wait()
+        return await decline(*arguments)
+
+    monkeypatch.setattr(ClusterWorld, "decline", slowly)
+    async with ritornello_server.run(new) as running:
+        id = (await refund.options(group="anna").start("1")).id
+        await running.advance(0)
+    async with ritornello_server.run(old), ritornello_server.client() as client:
+        await asyncio.to_thread(ritornello_server.clock.advance, 60)
+        await has_declined.wait()
+        async with ritornello_server.run(new):
+            await client.pause_theme("refund")
+            may_go_on.set()
+            run = await refund.get(id=id)
+            await until(new, run, lambda view: bool(view and view.history[-1].reason == WAITS))
+            if options:
+                other = await client.new("refund", group="anna")
+                await client.resume_theme("refund")
+            await asyncio.sleep(0.1)
+            assert (await run.status()).summary == WAITS
+            await (other.remove() if options else client.resume_theme("refund"))
+            await eventually(lambda: ("pay", "1") in done)  # the clock stands still
+
+
+async def test_a_reason_of_a_user_is_no_hand_back(ritornello_server: LocalServer) -> None:
+    app = ritornello.App()
+
+    @app.function
+    async def refund() -> None:
+        raise ritornello.Later("1h", reason=WAITS)
+
+    async with ritornello_server.run(app) as running:
+        run = await refund.start()
+        await running.advance(0)
+        assert (await run.status()).phase == "sleeping"
+
+
+@pytest.mark.slow
+def test_no_deployment_fails_a_run() -> None:
+    play(1)
