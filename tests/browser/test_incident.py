@@ -139,6 +139,12 @@ async def test_removing_runs_leads_to_cancelling_them_with_undo(shop: Shop, page
     await dialog.get_by_role("button", name="Cancel 3").click()
     await until(lambda: sorted(shop.released) == [17, 18, 19])
 
+    shop.is_fixed = True
+    await page.goto(f"{shop.url}/#/runs?function=pay&phase=cancelled")
+    await page.get_by_role("button", name="Start these 3 again").click()
+    await dialog.get_by_role("button", name="Start again 3").click()
+    await until(lambda: sorted(shop.charged) == [17, 18, 19])
+
 
 async def test_a_run_that_waits_for_a_full_worker_leads_to_the_step_that_hangs(
     tmp_path: Path, page: "Page", monkeypatch: pytest.MonkeyPatch

@@ -82,6 +82,7 @@ export function Bulk({ act: { verb, text, done, isDangerous }, noun, page, close
           return html`<li>${what}: ${some(counted)}</li>`;
         })}
         ${Object.entries(sum.skipped ?? {}).map(([why, times]) => html`<li><b>${number(times)} skipped:</b> ${why}</li>`)}
+        ${Boolean(sum.gaps?.length) && html`<li>This node may lack some ended runs. Those are left out.</li>`}
       </ul>
     </div>
     ${isAsking && children}

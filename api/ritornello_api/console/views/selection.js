@@ -19,6 +19,7 @@ const ACTS = {
   bring_forward: { verb: "Bring forward", done: "brought forward", text: "They continue now instead of later." },
   rewind: { verb: "Rewind", done: "rewound", text: "They forget that step and all later ones, and continue at once.", isDangerous: true },
   cancel: { verb: "Cancel", done: "cancelled", text: "A function with undo steps does them first. Cancelled runs cannot be resumed.", isDangerous: true },
+  start_again: { verb: "Start again", done: "started again", text: "Each gets a new run with the same arguments." },
 };
 
 // The total and the counts by cause. Without `query`, nothing is counted.
@@ -58,7 +59,7 @@ export function Selection({ title, query, goal, empty, isCounted = true, childre
     setTurn(turn + 1);
   };
   const example = query.cause && value?.counts[0]?.example;
-  const mayChange = may("operate") && !query.ended && Object.values(query).some(Boolean);
+  const mayChange = may("operate") && Object.entries(query).some(([name, one]) => one && name !== "ended");
   return html`<section aria-label=${title}>
     <div class="bar">
       <h2>${title} ${value && html`<span class="note total">${!value.is_complete && "at least "}${number(value.total)}</span>`}</h2>
@@ -91,12 +92,14 @@ function Actions({ query, counted: { total, counts, is_complete }, after }) {
     </button>`;
   const page = ({ cursor, id }, limit, dry_run) =>
     change("POST", "v1/run_actions", { query: { ...query, cursor, limit }, json: { ...chosen, dry_run, id } });
+  const open = query.ended ? 0 : total;
   return html`<div class="buttons">
     ${button("unpark", "Unpark #", sum("parked"), query.cause && "primary")}
     ${button("bring_forward", "Retry # now", sum("failing"))}
-    ${["planned", "sleeping"].includes(query.phase) && button("bring_forward", "Bring # forward", total)}
-    ${button("rewind", "Rewind #", total)}
-    ${button("cancel", "Cancel #", total, "danger")}
+    ${["planned", "sleeping"].includes(query.phase) && button("bring_forward", "Bring # forward", open)}
+    ${button("rewind", "Rewind #", open)}
+    ${button("cancel", "Cancel #", open, "danger")}
+    ${button("start_again", "Start # again", total - open)}
     ${
       chosen?.action === "rewind" && !chosen.step
         ? html`<${WhichStep} choose=${(step) => choose({ ...chosen, step })} close=${close} />`
