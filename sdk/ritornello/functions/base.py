@@ -147,7 +147,7 @@ class AppBase:
     def function(self, call: Callable[..., Any] | None = None, /, **options: Any) -> Any:  # noqa: ANN401
         """Decorator: make a function durable: an `async def`, or in `sync.App` a `def`.
 
-        `name` is the theme of the function's runs, by default the function's name. A failed run is
+        `name` names the function in the cluster, by default as in your code. A failed run is
         retried after a `pause` of 10 seconds, which doubles each time, up to `pause_max`, an hour.
         After `attempts` failures in a row, the run is parked. An attempt fails if it stays on its
         worker for longer than `timeout`. `keep` is how long the result and the key of a run are

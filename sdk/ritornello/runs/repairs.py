@@ -90,6 +90,8 @@ def entries_kept(run: OpenRun, step: int | str) -> int:
     """The number of entries that a rewind keeps."""
     if isinstance(step, int):
         return step
+    if not step:  # it would match the first entry without a label
+        raise RefusedError(f"rewind to a number or to the name of a step, not to {step!r}")
     timeline = run.timeline
     for number, entry in enumerate(timeline.entries):
         if step in {entry.last.step, entry.label}:
@@ -105,10 +107,11 @@ def effects_of(run: OpenRun, to: int | str) -> Effects:
     effects, kept = Effects(), entries_kept(run, to)
     for number, entry in enumerate(run.timeline.entries[kept:], kept + 1):
         one = run.steps.view(number, entry)
-        name = one.name or ""
+        name, unnamed = one.name or "", 0
+        function = name.rpartition(".")[0]
         if one.children:
-            what = LEFT_RUNNING
-            names = [f"{name.rpartition('.')[0]} {id}" for id in one.children]
+            what, names = LEFT_RUNNING, [f"{function} {id}" for id in one.children]
+            unnamed = (one.child_count or 0) - len(names)
         elif one.kind == "step":
             what, names = "steps that are done again", [one.label or name]
         elif one.message is not UNSET:
@@ -119,6 +122,9 @@ def effects_of(run: OpenRun, to: int | str) -> Effects:
             continue
         counts = effects.setdefault(what, {})
         counts.update({each: counts.get(each, 0) + 1 for each in names})
+        if unnamed > 0:
+            others = f"other runs of {function}"
+            counts[others] = counts.get(others, 0) + unnamed
     return effects
 
 

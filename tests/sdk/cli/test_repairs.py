@@ -85,6 +85,27 @@ def test_a_run_is_shown_and_rewound(shell: Shell, pay: Function[[str], int]) -> 
     assert row[2] == "returned"
 
 
+def test_a_rewind_counts_all_children_that_it_leaves(
+    shell: Shell, node: Running, theme: int
+) -> None:
+    with ritornello.sync.Client(node.url) as client:
+        run = client.new(theme, b'{"function":"fan"}', after="1h")
+        client.append(run.id, b'{"n":1,"step":"mail.start_many","value":["1-3e8"]}')
+    errors = shell.good("runs", "rewind", run.id, "--to", "0").errors
+    assert "900 other runs of mail, mail 1, mail 2, mail 3, mail 4, and 96 more" in errors
+
+
+def test_a_key_of_several_runs_deletes_none(shell: Shell, pay: Function[[str], int]) -> None:
+    name, runs = f"{pay.__name__}/twice", []
+    for _ in range(2):
+        runs.append(parked(pay, "twice"))
+        runs[-1].cancel()
+    refused = shell("runs", "delete", name)
+    assert (refused.status, f"{runs[1].id} and {runs[0].id}" in refused.errors) == (4, True)
+    shell.good("runs", "delete", runs[0].id)
+    assert [shell("runs", "delete", name).status for _ in range(2)] == [0, 3]
+
+
 @pytest.mark.slow
 def test_parked_runs_are_rewound_together(shell: Shell, pay: Function[[str], int]) -> None:
     found = [parked(pay, f"order-{number}") for number in range(3)]

@@ -9,6 +9,7 @@ import pytest
 import ritornello
 from ritornello.errors import RunNotFound, WrongPhase
 from ritornello.testing import LocalServer
+from ritornello_cluster.history.keeper import HistoryUnavailableError, Keeper
 from tests.api.security.files import entry
 from tests.api.servers import server
 from tests.sdk.functions.working import parked, stored, until, working
@@ -81,6 +82,39 @@ async def test_deleting_leaves_nothing_of_a_run(
     assert again.created
     with pytest.raises(WrongPhase, match="cancel it first"):
         await again.delete()
+
+
+async def test_steps_that_the_history_cannot_give_are_not_missed_in_silence(
+    app: ritornello.App, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def broken(*_: object) -> None:
+        raise HistoryUnavailableError("the file hangs")
+
+    @app.function
+    async def ship() -> str:
+        return await app.step(str, 1)
+
+    async with working(app):
+        run = await ship.start()
+        await run.result(timeout=60)
+    assert (len(await run.steps()), "history lacks" in caplog.text) == (1, False)
+    monkeypatch.setattr(Keeper, "read", broken)
+    assert (await run.steps(), "history lacks" in caplog.text) == ([], True)
+
+
+@pytest.mark.parametrize("to", ["", None])
+async def test_a_rewind_needs_a_number_or_a_name(app: ritornello.App, to: str) -> None:
+    @app.function
+    async def pay() -> None:
+        await app.step(str, 1)
+        await app.sleep("1h")
+
+    async with working(app):
+        run = await pay.start()
+        await stored(app, run)
+    with pytest.raises(ValueError, match="to the name of a step"):
+        await run.rewind(to)
+    assert len(await run.steps()) == 2
 
 
 async def test_a_function_unparks_a_run_once_although_its_step_is_repeated(

@@ -106,7 +106,8 @@ class Routes:
         while True:
             answer = await self.get(path, Raw, query)
             page = parsed(answer, _Page)
-            for text in (one_line(page.note), *(_lacking(page, one) for one in page.gaps)):
+            gaps = (_lacking(one, page.kept_since_ms) for one in page.gaps)
+            for text in (one_line(page.note), *gaps):
                 if text not in told:
                     told.add(text)
                     self._tell(text)
@@ -121,14 +122,21 @@ class Routes:
         try:
             return (await self.client.get((function, key))).id
         except SessionNotFound:
-            query = {"ended": "true", "function": function, "key": key, "limit": "1"}
-            try:
-                async for one in self.listed("/v1/runs", "runs", query):
-                    return parsed(one, Answer).id
-            except RequestError as error:
-                if error.code not in NO_HISTORY:
-                    raise
-            raise
+            if (id := await self.find_ended(function, key)) is None:
+                raise
+            return id
+
+    async def find_ended(self, function: str, key: str, but: str = "") -> str | None:
+        """The id of the newest run with a key in the history, except for the id `but`."""
+        query = {"ended": "true", "function": function, "key": key, "limit": "500" if but else "1"}
+        try:
+            async for one in self.listed("/v1/runs", "runs", query):
+                if (id := parsed(one, Answer).id) != but:
+                    return id
+        except RequestError as error:
+            if error.code not in NO_HISTORY:
+                raise
+        return None
 
     async def read(self, id: str) -> tuple[SessionView | None, Answer | None]:
         """The session of a run, and the server's answer if it has ended. Raises `SessionNotFound`.
@@ -145,13 +153,16 @@ class Routes:
 
     async def _ended(self, id: str) -> Answer | None:
         try:
-            return await self.get(path_of(id), Answer)
+            found = await self.get(path_of(id), Answer)
         except RequestError as error:
             if error.code not in _NOT_KNOWN:
                 raise
             if error.fields.get("gaps"):
                 self._tell(one_line(error.detail))
             return None
+        for gap in found.gaps or ():  # the steps or a later round may be missing
+            self._tell(_lacking(gap))
+        return found
 
     async def steps(self, view: SessionView | None, ended: Answer | None) -> list[StepView]:
         """The timeline of a run that `read` has found."""
@@ -173,7 +184,7 @@ def status_in(view: SessionView | None, ended: Answer | None) -> RunView:
     return status_of(view)
 
 
-def _lacking(page: _Page, gap: answers.Gap) -> str:
-    if gap.to_ms == page.kept_since_ms:
+def _lacking(gap: answers.Gap, kept_since_ms: int | None = None) -> str:
+    if gap.to_ms == kept_since_ms:
         return f"this node's history has dropped the runs that ended until {utc(gap.to_ms)}"
     return f"this node's history lacks runs that ended from {utc(gap.from_ms)} to {utc(gap.to_ms)}"

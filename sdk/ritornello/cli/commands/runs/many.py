@@ -122,7 +122,9 @@ def _say_skipped(skipped: dict[str, int]) -> None:
 def say_effects(effects: Effects) -> None:
     """Print what follows from a change."""
     for what, counts in effects.items():
-        form = "{0}" if what == LEFT_RUNNING else "{1} {0}"  # these names are single runs
-        names = [form.format(*one) for one in Counter(counts).most_common(_NAMED_MAX)]
+        names = [
+            name if (what, count) == (LEFT_RUNNING, 1) else f"{count} {name}"
+            for name, count in Counter(counts).most_common(_NAMED_MAX)
+        ]
         more = f", and {len(counts) - _NAMED_MAX} more" if len(counts) > _NAMED_MAX else ""
         output.note(output.plain(f"{what}: {', '.join(names)}{more}"))

@@ -17,6 +17,7 @@ from ritornello.cli.commands.runs.many import DONE, change_many, is_many, of_man
 from ritornello.cli.parked import Parked, Wanted
 from ritornello.cli.routes import about, with_routes
 from ritornello.client import Client
+from ritornello.core.requests import own_error
 from ritornello.errors import SessionNotFound
 from ritornello.fields import theme_of
 from ritornello.front import run
@@ -211,6 +212,11 @@ def delete(routes: Routes, *, name: str, is_sure: bool, is_json: bool) -> None:
       ritornello runs delete ship/order-1
     """
     with about(routes, name) as id:
+        function, _, key = name.partition("/")
+        # Otherwise the older run would stay unnoticed, or a repeated command would delete it.
+        if key and (other := run(routes.find_ended(function, key, but=id))):
+            detail = f"several runs have had this key, such as {id} and {other}: delete each by id"
+            raise own_error("key_conflict", detail)
         _confirm(routes, id, "Delete", is_sure=is_sure)
         run(routes.delete(id))
     say_done(name, "deleted", is_json=is_json)
