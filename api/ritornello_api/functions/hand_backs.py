@@ -13,6 +13,7 @@ from msgspec import DecodeError, Struct, msgpack
 
 from ritornello_api.functions.declarations import without_schema
 from ritornello_api.gateway import Gateway
+from ritornello_api.words.requests import Decline
 from ritornello_runs.records import HANDED_BACK
 from ritornello_state import Applied, EventKind, Session
 from ritornello_state.records import SCHEDULE_KEY
@@ -28,6 +29,7 @@ class _Declined(Struct):
     run: tuple[int, int]  # its id and length: after a change of the journal, other workers may fit
     revision: int  # after the hand-back
     worker_id: bytes
+    unknown: str
 
 
 class HandBacks:
@@ -38,15 +40,15 @@ class HandBacks:
         self.workers: dict[bytes, bytes] = {}  # their ids, by consumer
         # The ids and revisions of runs, by theme and consumer
         self.offers: dict[int, dict[bytes, dict[int, int]]] = {}
-        self._declined: dict[tuple[int, int], set[bytes]] = defaultdict(set)  # ids of workers
+        self._declined: dict[tuple[object, ...], set[bytes]] = defaultdict(set)  # ids of workers
         self._rests: dict[bytes | None, int] = {}  # their ends, by worker
         self._period = 0
         gateway.relay_watchers.append(self._relayed)
 
-    def decline(self, session: Session, worker_id: bytes) -> int:
+    def decline(self, session: Session, worker_id: bytes, request: Decline) -> int:
         """Tell all nodes. Returns the number of live workers that may still fit."""
         theme, run = session.theme.theme_id, (session.session_id, len(session.chunks))
-        declined = _Declined(theme, run, session.revision + 1, worker_id)
+        declined = _Declined(theme, run, session.revision + 1, worker_id, request.unknown)
         self._gateway.relay(msgpack.encode(declined))
         return self._note(declined)
 
@@ -59,8 +61,13 @@ class HandBacks:
         if period != self._period:
             self._period, self._declined = period, defaultdict(set)
             self.offers, self._rests = {}, {}
-        self._declined[one.run].add(one.worker_id)
-        others = self._gateway.workers_of(one.theme).keys() - self._declined[one.run]
+        unfit = self._declined[one.run]
+        # A worker that only lacks a patch can continue if nobody knows more. It lacks that patch
+        # in other runs too, so these need not go to all workers again.
+        for key in [(*one.run, "unknown"), (one.theme, one.unknown)] if one.unknown else [one.run]:
+            self._declined[key].add(one.worker_id)
+            unfit = unfit | self._declined[key]
+        others = self._gateway.workers_of(one.theme).keys() - unfit
         self._rests[one.worker_id] = self._gateway.time_ms + _REST_MS * bool(others)
         self._offer(one.theme, one.run[0], one.revision, others)
         return len(others)

@@ -760,7 +760,7 @@ class Service:
             if session is None or isinstance(result, Failure):
                 self._answered(request.seq, result if isinstance(result, Failure) else _NOT_FOUND)
             else:
-                workers = self._hand_backs.decline(session, worker_id)
+                workers = self._hand_backs.decline(session, worker_id, request)
                 self._out.answer(DeclinedAnswer(seq=request.seq, workers=workers))
 
         self._gateway.read(read)  # this node may not know the run or its workers yet

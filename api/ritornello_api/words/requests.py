@@ -601,6 +601,7 @@ class Decline(Targeted, tag="decline", kw_only=True):
     """Say that your code does not fit a run, and ask how many live workers may fit."""
 
     worker: Annotated[str, Meta(min_length=1, max_length=64)]  # as in the path of its declaration
+    unknown: Annotated[str, Meta(max_length=200)] = ""  # if you only lack this patch or step
 
 
 class Emit(Targeted, tag="emit", kw_only=True):

@@ -177,3 +177,36 @@ async def test_a_reason_of_a_user_is_no_hand_back(ritornello_server: LocalServer
 @pytest.mark.slow
 def test_no_deployment_fails_a_run() -> None:
     play(1)
+
+
+@pytest.mark.parametrize("is_sync", [False, True])
+@pytest.mark.parametrize("unknown", ['{"patch":"new"}', '{"step":"check","name":"a","value":1}'])
+async def test_an_unknown_patch_or_named_step_waits_for_other_workers_before_any_effect(
+    ritornello_server: LocalServer, unknown: str, is_sync: bool
+) -> None:
+    """The code may also be newer than the run. So without other workers, the run goes on."""
+    app = ritornello.App()
+
+    async def refund(order: str) -> None:
+        await app.step(note, "pay", order)
+
+    def blocking(order: str) -> None:
+        app.sync.step(note, "pay", order)
+
+    (app.sync if is_sync else app).function(name="refund")(blocking if is_sync else refund)
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+
+        async def start(order: str) -> str:
+            call = f'{{"function":"refund","args":["{order}"]}}'
+            id: str = (await client.new("refund", call, after=1)).id
+            await client.ask_all([{"op": "append", "id": id, "data": unknown.encode()}])
+            await running.advance(1)
+            return id
+
+        await start("alone")
+        async with absent(ritornello_server):
+            view = await client.get(await start("late"))
+            assert (len(view.chunks), view.history[-1].reason) == (2, WAITS)
+            assert done == [("pay", "alone")]
+            await running.advance(125)
+            assert done[1:] == [("pay", "late")]

@@ -10,6 +10,11 @@ A replay is stuck if the journal has more, but no task waits for it. The first r
     calls an operation before its task's records       goes on: the operation has no record yet
     sleeps                                             ends the sleep when its time has come
     has not called a recorded operation                fails: the code has changed
+
+A worker whose code does not fit hands the run back, if another live worker may fit. It does the
+same before its first effect if the run has a patch or a named step that the code has not asked for.
+The code may be older than the run, or it may be newer and have dropped that. So if no other worker
+knows more, the run goes on.
 """
 
 from enum import auto
@@ -30,7 +35,11 @@ from ritornello.functions.core.waits import (
     Wait,
 )
 from ritornello.runs.choices import Choices
-from ritornello.runs.records import Record
+from ritornello.runs.records import NEEDS_OTHER_CODE, Record
+from ritornello.verdicts import Store
+
+# The cause counts neither as an attempt nor as progress, and repeated entries of the history merge.
+HAND_BACK = Store(5, NEEDS_OTHER_CODE, "shutdown")
 
 _LATE_MS = 10_000  # the function may cancel a step this much later than before
 _GLANCE_MS = 100  # tasks that wait for I/O can go on without any event

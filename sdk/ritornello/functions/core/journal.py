@@ -64,6 +64,8 @@ class Journal:
     claimed: set[Place] = set()  # noqa: RUF012 - recorded without a name, but now have one
     owners: dict[str, Place] = {}  # noqa: RUF012 - claimed in earlier attempts, by name
     outside: list[Entry] = []  # noqa: RUF012 - interrupted waits that are no operations
+    # Patches, and functions of named steps, that the code has not shown to have: see `fitting`
+    unknown: dict[tuple[str, str | None], None] = {}  # noqa: RUF012
     _places: dict[Place, Entry] = {}  # noqa: RUF012
     _named: dict[str, Entry] = {}  # noqa: RUF012
     _ahead: list[Entry] = []  # noqa: RUF012 - named steps in order, without the last asked ones
@@ -102,7 +104,7 @@ class Journal:
             self.large, self.failed, self.claimed = set(), set(), set()
             self.timers, self.owners, self._places, self._named = {}, {}, {}, {}
             self.outside, self._ahead, self._unasked_named = [], [], {}
-            self._mistaken, self._taken_over = set(), set()
+            self._mistaken, self._taken_over, self.unknown = set(), set(), {}
             for _, one in apply_rewinds(self._records):
                 self._read(one)
         self.unasked = len(self._places)  # recorded operations that the function has not called yet
@@ -124,6 +126,7 @@ class Journal:
             self._ahead.append(entry)
             self.has_doubts = True
             self._unasked_named.setdefault(one.step, {})[one.name] = one
+            self.unknown["step", one.step] = None
         elif one.n:
             place = one.task, one.n
             is_over = kind is not Kind.WAIT
@@ -152,6 +155,7 @@ class Journal:
                     self._places[place].is_over = False
             case Kind.PATCH:
                 self.patches[one.patch or ""] = True
+                self.unknown["patch", one.patch] = None
             case Kind.FORGET:
                 self.taken.add(one.forget or 0)
             case _:
@@ -232,6 +236,7 @@ class Journal:
         """Find the record of an operation. Raises `Diverged` if the record does not match."""
         if asked.name is not None:
             entry = self._named.get(asked.name)
+            self.unknown.pop(("step", (asked if entry is None else entry.record).step), None)
             if entry is not None:
                 entry.is_asked = True
                 self._unasked_named[entry.record.step].pop(asked.name, None)

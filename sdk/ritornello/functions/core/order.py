@@ -242,6 +242,7 @@ class Order:
     def patched(self, name: str) -> bool:
         """Whether the run uses the new code of a patch: see `App.patched`."""
         patches = self.journal.patches
+        self.journal.unknown.pop(("patch", name), None)
         if name not in patches:
             if self.is_replaying:
                 patches[name] = False
@@ -450,6 +451,7 @@ class Order:
             self._waits.open
             or journal.unasked
             or journal.has_doubts
+            or journal.unknown
             or self._deferred
             or self._unwritten.items
             or self.can_undo
@@ -856,6 +858,8 @@ class Order:
         """Rule 3: begin the steps that the journal has room for. None if all must wait."""
         if self._unwritten.is_needed:
             return self._write()
+        if self.journal.unknown:  # before each write, the driver looks for a worker that knows more
+            return Write([])
         if self._leaving is not None:  # rule 10
             if self._waits.running or self._waits.cleaning:
                 return None

@@ -27,6 +27,7 @@ from msgspec.structs import replace
 
 from ritornello.errors import LimitExceeded, RitornelloError
 from ritornello.functions.core.ending import RETURNED, Outcome
+from ritornello.functions.core.fitting import HAND_BACK
 from ritornello.functions.core.interruptions import Cancelled, Later, follows_cancel
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.core.order import Order, Phase
@@ -73,6 +74,7 @@ from ritornello.verdicts import Park, Store
 _PACKAGE = str(Path(__file__).parents[2])
 _NOTED_BYTES = 256  # longer published values would fill the journal
 _NOTABLE_S = 0.1
+_OTHERS_MS = 120_000  # so long does a run that could go on wait for a worker that may know more
 _REPORTED_MAX = 5  # slow steps that a run shows at a time
 _LOOK_S = 0.25  # how often a step that pauses looks whether it may still go on
 _OTHER_KEY = (
@@ -239,6 +241,7 @@ class Activation(ABC):
     """One execution of a function, from the top."""
 
     around_step: "Callable[[Activation, str], Around] | None" = None  # set if there are hooks
+    is_handed_back = False
 
     def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
         self.world = world
@@ -764,7 +767,22 @@ class Activation(ABC):
             with suppress(RitornelloError):
                 await self.world.append([Record(0, step.record.task, begun=step.record.step or "")])
 
+    async def hands_back(self) -> bool:
+        """Before an effect: stop if another worker may know a patch or step that this one lacks."""
+        unknown, history = self.journal.unknown, self.world.view.history
+        if unknown:
+            what = " ".join(map(str, next(reversed(unknown))))
+            unknown.clear()
+            has_waited = bool(history) and history[-1].reason == HAND_BACK.reason
+            is_late = has_waited and history[-1].first_ms + _OTHERS_MS <= self.world.now_ms
+            if not is_late and await self.world.decline(what):
+                self.is_handed_back = True
+                self.order.stop(HAND_BACK, at_once=True)
+        return self.is_handed_back
+
     async def _write(self, records: list[Record], before: Wait | None) -> None:
+        if self.journal.unknown and await self.hands_back():
+            return
         if records and (refusal := await self.world.append(records)) is not None:
             await self._write_rest(records, refusal, before)
 

@@ -26,6 +26,7 @@ from ritornello.functions.core.ending import (
     ending_of,
     given_up,
 )
+from ritornello.functions.core.fitting import HAND_BACK
 from ritornello.functions.core.interruptions import is_cancel_in
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.core.order import ROOM
@@ -47,7 +48,6 @@ from ritornello.runs.lines import one_line
 from ritornello.runs.records import (
     CANCEL,
     ENDED,
-    NEEDS_OTHER_CODE,
     RESTARTS,
     Call,
     Record,
@@ -67,12 +67,12 @@ _CANNOT_UNDO = (
     "the run was asked to undo its steps, but this worker's function has no undo=True: deploy "
     "that, or end the run with cancel(force=True)"
 )
+_UNKNOWN_PATCH = "the run has the patch {!r}. Start a worker with the code that has this patch"
 _NO_VERDICT = (
     "it returned {}(), which only handlers may do: return the result or nothing, and raise Park() "
     "to park the run"
 )
-# The cause counts neither as an attempt nor as progress, and repeated entries of the history merge.
-_HANDED_BACK = Ending(Next.VERDICT, Store(5, NEEDS_OTHER_CODE, "shutdown"))
+_HANDED_BACK = Ending(Next.VERDICT, HAND_BACK)
 
 Activate = Callable[[World, Definition, Journal], Activation]
 
@@ -208,7 +208,7 @@ class Attempt:
             return await self._unfit(error)
         outcome = await activation.execute(function)
         self._seen = activation.order.seen
-        if isinstance(outcome.error, Diverged) and await self._decline(outcome.error):
+        if await self._hands_back(activation, outcome):
             return _HANDED_BACK
         # After a timeout that has failed the attempt, the next one waits for the same answer.
         if activation.inbox and outcome.error is None:
@@ -233,6 +233,19 @@ class Attempt:
         if is_put_off and journal.call.at is not None and not activation.order.length:
             await world.append([Record(0)])  # so that the scheduled run does not count as missed
         return ending
+
+    async def _hands_back(self, activation: Activation, outcome: Outcome) -> bool:
+        """Whether another worker gets the run, instead of this outcome: see `fitting`."""
+        error, journal = outcome.error, activation.journal
+        if activation.is_handed_back or (error is None and outcome.leaves is not None):
+            return activation.is_handed_back
+        if isinstance(error, Diverged):
+            if patches := [name for kind, name in journal.unknown if kind == "patch"]:
+                error.args = (f"{error.what}: {_UNKNOWN_PATCH.format(patches[-1])}",)
+            return bool(await self._decline(error))
+        if error is not None and journal.unasked and activation.order.failure is None:
+            return bool(await self._world.decline())  # other code came further
+        return await activation.hands_back()
 
     async def _decline(self, error: Exception) -> int | None:
         """Count the live workers that may fit the run. If there are none, the error says so."""

@@ -16,6 +16,7 @@ from ritornello.functions.world.slow import slow_steps
 from ritornello.handlers import WorkerBase
 from ritornello.held import HeldSession
 from ritornello.models import SessionMessage
+from ritornello.runs.lines import one_line
 from ritornello.runs.records import Record, encoded, format_of, is_progress
 from ritornello.verdicts import Park, Verdict
 
@@ -132,8 +133,9 @@ class ClusterWorld(World):
     async def give(self, verdict: Verdict) -> None:
         await self.session.give(verdict)
 
-    async def decline(self) -> int | None:
-        fields = {"op": "decline", "worker": self._held.home.worker_id}
+    async def decline(self, unknown: str = "") -> int | None:
+        worker, unknown = self._held.home.worker_id, one_line(unknown)[:200]
+        fields = {"op": "decline", "worker": worker, "unknown": unknown}
         with suppress(RitornelloError):
             return (await self.session.ask_about(fields)).workers
         return None

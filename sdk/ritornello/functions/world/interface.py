@@ -108,7 +108,7 @@ class World(ABC):
     async def give(self, verdict: Verdict) -> None:
         """End the worker's hold on the run."""
 
-    async def decline(self) -> int | None:
+    async def decline(self, unknown: str = "") -> int | None:  # noqa: ARG002
         """See `decline` in the protocol. Returns None if the cluster cannot answer that."""
         return None
 
