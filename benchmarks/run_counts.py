@@ -1,8 +1,8 @@
 """Measures counts of parked runs: `python -m benchmarks.run_counts [--runs 100000]`.
 
 One `ritornello-server serve` on loopback has `--runs` parked runs. Each has two steps, a traceback
-and an error with its own id. The runs have five causes. One client asks for the counts several
-times, while another one writes without a pause, one request at a time.
+and an error with its own id. The runs have five causes. One client asks for the counts with
+several filters, while another one writes without a pause, one request at a time.
 
 Exit status: 0 if the goals were met, 3 if one was missed, 1 if the counts were wrong.
 """
@@ -30,7 +30,8 @@ from ritornello.runs.records import Call, Record, Trouble, in_a_row
 from ritornello_api.dev import LocalCluster, LocalNode
 
 GOAL_S, GOAL_DELAY_S = 1.0, 0.05
-CAUSES, PER_PAGE, ROUNDS = 5, 500, 5
+QUERIES = ("function=pay&phase=parked", "function=pay", "", "cause=KeyError", "step=charge")
+CAUSES, PER_PAGE, ROUNDS = 5, 500, len(QUERIES)
 _encode = msgspec.json.encode
 
 
@@ -81,11 +82,12 @@ async def writes_during(client: Client, task: "asyncio.Future[Any]") -> list[flo
     return found
 
 
-async def counting(http: ClientSession, node: LocalNode, count: int) -> float:
+async def counting(http: ClientSession, node: LocalNode, count: int, query: str) -> float:
     begin_s = time.perf_counter()
-    async with http.get(f"{node.url}/v1/run_counts?function=pay&phase=parked") as answer:
+    async with http.get(f"{node.url}/v1/run_counts?{query}") as answer:
         found = await answer.json()
-    if (found.get("total"), len(found.get("counts", ()))) != (count, CAUSES):
+    parked = [one["parked"] for one in found.get("counts", ()) if one["value"]]
+    if (sum(parked), len(parked)) != (count, CAUSES):
         raise RunError(f"wrong counts: {found}")
     return time.perf_counter() - begin_s
 
@@ -96,13 +98,13 @@ async def measure(node: LocalNode, count: int) -> int:
         await fill(client, count)
         quiet = await writes_during(client, asyncio.ensure_future(asyncio.sleep(ROUNDS)))
         before_s = cpu_s(node)
-        first_s = await counting(http, node, count)
+        first_s = await counting(http, node, count, QUERIES[0])
         work_s = cpu_s(node) - before_s
         print(head(f"With {count:,} parked runs", "Measured"))
         print(row("The first count", f"{first_s:.2f} s, with {work_s:.2f} s of CPU time"))
         times, writes = [], []
-        for _ in range(ROUNDS):
-            task = asyncio.ensure_future(counting(http, node, count))
+        for query in QUERIES:
+            task = asyncio.ensure_future(counting(http, node, count, query))
             writes += await writes_during(client, task)
             times.append(task.result())
     print(row(f"The slowest of {ROUNDS} counts during writes", f"{max(times):.2f} s"))

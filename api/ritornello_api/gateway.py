@@ -500,6 +500,10 @@ class Gateway:
             return REMOVED
         return cause_name(session.history[-1].cause) if session.history else "requested"
 
+    def session_in(self, session_id: int, phases: Collection[Phase] | None) -> Session | None:
+        """A session, if it is in one of these phases. Use it before the next `await`."""
+        return self._machine.session_in(session_id, phases)
+
     def has_failed(self, session_id: int) -> bool:
         """Whether the last change of a session was a failed attempt."""
         session = self._machine.session(session_id)

@@ -23,7 +23,7 @@ from ritornello_state import Phase, Session, StateMachine, Theme
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.records import ID_MASK
 
-TURN_IDS = 64  # ids to check in one turn: up to 1 ms. A write waits for several turns
+TURN_IDS = 256  # ids to check in one turn: 2 ms, if all sessions are packed
 PAGE_IDS = 65_536  # ids to check for one page: up to half a second of work
 PAGE_BYTES = 1 << 20  # approximate maximum size of a page
 
@@ -56,7 +56,11 @@ class Query:
     consumer: bytes = b""
     reason: str = ""  # after `str.casefold`
     updated_ms: int | None = None  # only sessions that have not changed since then
-    accepts: Callable[[Session], bool] | None = None  # a further filter
+    accepts: Callable[[Session], bool] | None = None  # a further filter; slow, so turns are shorter
+
+    def may_match(self, theme: Theme) -> bool:
+        """Whether a theme has sessions in the phases of the query."""
+        return self.phases is None or any(theme.counts[one] for one in self.phases)
 
     def matches(self, session: Session) -> bool:
         """Whether a session passes the filters."""
@@ -123,6 +127,18 @@ async def page_of_all(
     return Page(found.views, None, applied_index)
 
 
+def ids_of(gateway: Gateway, theme_id: int, query: Query) -> Iterator[list[int]]:
+    """The ids in a theme that may match, oldest first. The caller may wait between two lists."""
+    if query.key:
+        yield [gateway.session_id((theme_id, query.key))]
+        return
+    ids = [0]
+    while (theme := _machine_of(gateway).theme(theme_id)) is not None and query.may_match(theme):
+        if not (ids := theme.roll.after(ids[-1], TURN_IDS)):
+            return
+        yield ids
+
+
 class _Found:
     """Collects the sessions of a page."""
 
@@ -162,7 +178,7 @@ class _Found:
         following: dict[int, Iterator[int]] = {}  # further ids of the themes that were read
         while heap and not self.is_full:
             if self._turn_ids <= 0:
-                self._turn_ids = TURN_IDS
+                self._turn_ids = TURN_IDS // 4 if self._query.accepts else TURN_IDS
                 await asyncio.sleep(0)
             self._count(1)
             newest = -heap[0]
@@ -193,24 +209,19 @@ class _Found:
         Some may be removed. The list is empty only at the end.
         """
         machine = _machine_of(self._gateway)
-        if not self._may_match(machine.theme(theme_id)):
+        if (theme := machine.theme(theme_id)) is None or not self._query.may_match(theme):
             return []
         if self._query.key:
             found = self._gateway.session_id((theme_id, self._query.key))
             return [found] if 0 < found < before else []
         return machine.newest_ids(theme_id, before, count)
 
-    def _may_match(self, theme: Theme | None) -> bool:
-        """Whether a theme has sessions in the phases of the query."""
-        phases = self._query.phases
-        return theme is not None and (phases is None or any(theme.counts[one] for one in phases))
-
     def _read_turn(self, machine: StateMachine, place: Place) -> Place | None:
         """Check the next ids of a theme, for at most one turn. Returns the next place."""
         query = self._query
         self._count(1)
         theme = machine.theme(place.theme)
-        if theme is None or not self._may_match(theme):
+        if theme is None or not query.may_match(theme):
             return None
         name = machine.theme_name(place.theme)
         if query.key:

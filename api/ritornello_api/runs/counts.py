@@ -1,13 +1,15 @@
 """Counts the runs that pass a filter, by cause or by group."""
 
 import time
+from collections import Counter
 from dataclasses import replace
 from heapq import nlargest
 
 from aiohttp import web
 
+from ritornello_api import listing
 from ritornello_api.http.calls import Call, flag_in
-from ritornello_api.runs import lists
+from ritornello_api.runs import causes, lists
 from ritornello_api.runs.journals import Turns
 from ritornello_api.runs.reading import PAGE_MAX
 from ritornello_api.words.identifiers import session_text
@@ -15,9 +17,12 @@ from ritornello_api.words.problems import bad_request
 from ritornello_runs.answers import Gap, RunCount, RunCounts
 from ritornello_runs.causes import cause_in
 from ritornello_state import Session
+from ritornello_state.limits import THEME_MAX
 from ritornello_state.transitions import PARKED
 
 _COUNT_S = 10.0  # then the answer is incomplete
+_ID_BYTES, _READ_BYTES = 64, 3072  # for `Turns`: the work to check an id, and to read a session
+_NOTED = {"function", "phase", "cause", "step", "ended", "by"}  # options that a note can answer
 
 
 async def count(call: Call) -> web.Response:
@@ -29,7 +34,8 @@ async def count(call: Call) -> web.Response:
     filters = replace(lists.filters_in(call, given, is_ended=is_ended), limit=PAGE_MAX)
     await call.catch_up()
     counts = _Counts(call, filters, is_by_group=by == "group")
-    is_complete = await (counts.add_ended() if is_ended else counts.add_open())
+    uses_notes = given.keys() <= _NOTED and by == "cause" and filters.phase in {None, "parked"}
+    is_complete = await (counts.add_ended() if is_ended else counts.add_open(uses_notes=uses_notes))
     rows = counts.rows.values()
     largest = nlargest(PAGE_MAX, rows, key=lambda one: one.count)
     total = sum(one.count for one in rows)
@@ -59,30 +65,46 @@ class _Counts:
                 return True
         return False
 
-    async def add_open(self) -> bool:
-        filters, unsure = self._filters, list[Session]()
+    async def add_open(self, *, uses_notes: bool) -> bool:
+        call, filters, front = self._call, self._filters, self._call.front
+        gateway, query, turns = front.gateway, lists.query_of(filters), Turns()
+        uses_notes &= front.activity.is_counting
+        themes = gateway.theme_ids(-1, THEME_MAX, call.principal.may_theme)
+        for theme in (
+            filter(gateway.theme_name, themes) if filters.theme is None else [filters.theme]
+        ):
+            function = gateway.theme_name(theme)
+            for ids in listing.ids_of(gateway, theme, query):
+                if time.monotonic() >= self._end_s:
+                    return False
+                for id in self._add_noted(function, ids) if uses_notes else ids:
+                    if (session := gateway.session_in(id, query.phases)) is None:
+                        continue
+                    if uses_notes:
+                        causes.note(front.activity.notes, session)
+                    if query.matches(session) and (
+                        not filters.needs_journal or await lists.passing(call, filters, id, turns)
+                    ):
+                        self._add(function, session)
+                    await turns.spend(_READ_BYTES)
+                await turns.spend(_ID_BYTES * len(ids))
+        return True
 
-        def accepts(session: Session) -> bool:
-            if lists.may_pass(filters, session):
-                (unsure.append if filters.needs_journal else self._add)(session)
-            return len(unsure) >= PAGE_MAX  # this ends the page
+    def _add_noted(self, function: str, ids: list[int]) -> list[int]:
+        """Count parked runs by their notes. Returns the ids whose sessions must be read instead."""
+        notes = [*map(self._call.front.activity.notes.get, ids)]
+        left: set[tuple[str, str] | None] = {None}
+        for (cause, step), number in Counter(filter(None, notes)).items():
+            if self._filters.allows(cause, step):
+                if (row := self.rows.get((function, cause))) is None:
+                    left.add((cause, step))  # a new row needs an example
+                else:
+                    row.count += number
+                    row.parked += number
+        return [id for id, note in zip(ids, notes, strict=True) if note in left]
 
-        query = replace(lists.query_of(filters, accepts), limit=1)
-        while time.monotonic() < self._end_s:
-            page = await lists.sessions_of(self._call, filters, query)
-            turns = Turns()
-            for one in unsure:
-                if await lists.passing(self._call, filters, one.session_id, turns):
-                    self._add(one)
-            unsure.clear()
-            if page.place is None:
-                return True
-            query = replace(query, start=page.place)
-        return False
-
-    def _add(self, session: Session) -> None:
-        cause, error, step = lists.cause_of_session(session)
-        function = self._call.front.gateway.theme_name(session.theme.theme_id)
+    def _add(self, function: str, session: Session) -> None:
+        cause, error, step = causes.cause_of_session(session)
         key = function, session.group if self._is_by_group else cause
         row = self.rows.get(key)
         if row is None:

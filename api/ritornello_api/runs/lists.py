@@ -1,6 +1,6 @@
 """Lists runs, newest first."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import get_args
@@ -14,6 +14,7 @@ from ritornello_api.http.calls import Call, flag_in, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.runs import history
 from ritornello_api.runs.answers import RunsAnswer
+from ritornello_api.runs.causes import cause_of_session, is_run
 from ritornello_api.runs.ended import summary_of
 from ritornello_api.runs.finding import session_of, theme_of
 from ritornello_api.runs.journals import Turns, open_run
@@ -27,7 +28,7 @@ from ritornello_api.words.times import duration_ms
 from ritornello_api.words.views import phases_of
 from ritornello_cluster.history import rows
 from ritornello_runs.answers import EndedPhase, OpenPhase, Run
-from ritornello_runs.causes import cause_in, cause_of, is_cause
+from ritornello_runs.causes import cause_in, is_cause
 from ritornello_runs.failures import FAILURES
 from ritornello_runs.records import call_of
 from ritornello_runs.status import OpenRun
@@ -70,6 +71,10 @@ class Filters:
         """Whether `may_pass` is not enough to know that an open run passes."""
         is_stored = self.phase in {"planned", "sleeping", "waiting"}
         return is_stored or self.failed is not None or self.parent is not None
+
+    def allows(self, cause: str, step: str) -> bool:
+        """Whether a failure with this cause and step passes."""
+        return self.step in {None, step} and (not self.cause or is_cause(self.cause, cause))
 
 
 async def show_all(call: Call) -> web.Response:
@@ -194,8 +199,14 @@ async def ended_page(call: Call, filters: Filters, before: int) -> tuple[RunsAns
 
 async def open_page(call: Call, filters: Filters, before: int) -> tuple[list[OpenRun], int]:
     """A page of open runs, and the `before` of the next page; 0 at the end."""
-    query = query_of(filters, partial(may_pass, filters), before)
-    page = await sessions_of(call, filters, query)
+    gateway, may_theme = call.front.gateway, call.principal.may_theme
+    query = query_of(filters, before)
+    if filters.theme is not None:
+        page = await listing.page(gateway, query)
+    else:
+        page = await listing.page_of_all(  # a function has a name
+            gateway, query, lambda one: may_theme(one) and bool(gateway.theme_name(one))
+        )
     runs: list[OpenRun] = []
     turns = Turns()
     for one in page.sessions:
@@ -206,13 +217,11 @@ async def open_page(call: Call, filters: Filters, before: int) -> tuple[list[Ope
     return runs, page.place.after if page.place else 0
 
 
-def query_of(
-    filters: Filters, accepts: Callable[[Session], bool], before: int | None = None
-) -> listing.Query:
-    """The query for the sessions of open runs. With `before`, the newest are first."""
+def query_of(filters: Filters, before: int = 0) -> listing.Query:
+    """The query for the sessions of open runs, newest first."""
     return listing.Query(
-        start=listing.Place(filters.theme or 0, before or 0),
-        is_newest_first=before is not None,
+        start=listing.Place(filters.theme or 0, before),
+        is_newest_first=True,
         limit=_CANDIDATES if filters.needs_journal else filters.limit,
         phases=(
             frozenset(Phase) - {Phase.DONE}
@@ -220,28 +229,17 @@ def query_of(
             else phases_of(_SESSION_PHASES.get(filters.phase, "stored"))
         ),
         key=filters.key or b"",
-        accepts=accepts,
-    )
-
-
-async def sessions_of(call: Call, filters: Filters, query: listing.Query) -> listing.Page:
-    """A page of sessions, of the functions that the caller may use."""
-    gateway = call.front.gateway
-    if filters.theme is not None:
-        return await listing.page(gateway, query)
-    return await listing.page_of_all(  # a function has a name
-        gateway, query, lambda one: call.principal.may_theme(one) and bool(gateway.theme_name(one))
+        accepts=partial(may_pass, filters),
     )
 
 
 def may_pass(filters: Filters, session: Session) -> bool:
     """The filters that need no timeline."""
-    first = session.chunks[0] if session.chunks else b""
-    if not first.startswith(b'{"function":') and call_of(first) is None:
+    if not is_run(session):
         return False
     if filters.id not in {None, session.session_id}:
         return False
-    if filters.parent and b'"%x"' % filters.parent not in first:
+    if filters.parent and b'"%x"' % filters.parent not in session.chunks[0]:
         return False
     if filters.group is not None and session.group != filters.group:
         return False
@@ -261,7 +259,7 @@ def may_pass(filters: Filters, session: Session) -> bool:
         return False
     if filters.cause or filters.step:
         cause, _, step = cause_of_session(session)
-        if filters.step not in {None, step} or not is_cause(filters.cause or cause, cause):
+        if not filters.allows(cause, step):
             return False
     search = filters.search and filters.search.casefold()
     return (
@@ -276,14 +274,6 @@ def is_failing(session: Session) -> bool:
     """Whether the run in a session waits for a retry."""
     has_failed = bool(session.history) and CAUSE_NAMES[session.history[-1].cause] in FAILURES
     return has_failed and session.phase in _STORED
-
-
-def cause_of_session(session: Session) -> tuple[str, str, str]:
-    """The cause, the error and the step of the run in a session."""
-    for one in reversed(session.history):
-        if (ending := CAUSE_NAMES[one.cause]) != "shutdown":
-            return cause_of(ending, one.reason, session.chunks)
-    return "", "", ""
 
 
 async def passing(call: Call, filters: Filters, id: int, turns: Turns) -> OpenRun | None:

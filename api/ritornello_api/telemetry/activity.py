@@ -16,6 +16,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from ritornello_api.gateway import Gateway, ThemeView
+from ritornello_api.runs import causes
 from ritornello_api.telemetry.metrics import Metrics
 from ritornello_api.websocket.meters import WebSocketMeters
 from ritornello_api.words.requests import Acquire
@@ -37,7 +38,7 @@ _KINDS = (
     EventKind.DONE,
     EventKind.REMOVED,
 )
-_STORED, _PARKED = EventKind.STORED, EventKind.PARKED
+_STORED, _PARKED, _REMOVED = EventKind.STORED, EventKind.PARKED, EventKind.REMOVED
 # Requests to these routes wait for sessions or events, so their durations are not counted.
 _WAITING = frozenset(("/v1/acquire", "/v1/events", "/v1/operate"))
 
@@ -96,6 +97,7 @@ class Activity:
         self._metrics = metrics
         self._websockets = websockets
         self.is_counting = False
+        self.notes = causes.Notes()  # add to them only if `is_counting`: events keep them right
         self._steps: deque[Step] = deque(maxlen=STEPS_MAX)
         self._count_anew()
 
@@ -128,14 +130,19 @@ class Activity:
         if applied.duplicate:
             return
         self._operations += len(applied.results)
-        events = applied.raw_events
+        events, notes = applied.raw_events, self.notes
         self._events.update(map(_kind_and_theme, events))
         for kind, session_id, theme, _, _ in events:
             if (kind is _STORED or kind is _PARKED) and self._gateway.has_failed(session_id):
                 self._failed[theme] += 1
+            if notes.size and (kind is _STORED or kind is _REMOVED):  # the ways out of parking
+                notes.pop(session_id)
+            if kind is _PARKED and self._gateway.theme_name(theme):  # a function has a name
+                causes.note(notes, self._gateway.session_in(session_id, None))
 
     def on_installed(self) -> None:
-        """Nothing to do: a snapshot has the resulting state, but not the events to count."""
+        """Forget the notes: a snapshot has the resulting state, but not the events."""
+        self.notes = causes.Notes()
 
     # Steps
 
