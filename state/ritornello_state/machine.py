@@ -97,7 +97,7 @@ class Applied:
     deleted: tuple[Deleted, ...]
     """What the history must delete, after it has added `ended`."""
     runs: tuple[Move | Ended, ...]
-    """What has happened to the runs of declared functions, in order."""
+    """The moves and ends of the runs of declared functions, in order."""
     proposer: tuple[str, int]
     """The node that has made the batch, and its incarnation; only if there are `runs`."""
 

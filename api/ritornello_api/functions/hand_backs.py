@@ -14,8 +14,10 @@ from msgspec import DecodeError, Struct, msgpack
 from ritornello_api.functions.declarations import without_schema
 from ritornello_api.gateway import Gateway
 from ritornello_api.words.requests import Decline
+from ritornello_runs.failures import PAUSES
 from ritornello_runs.records import HANDED_BACK
 from ritornello_state import Applied, EventKind, Session
+from ritornello_state.operations import CAUSE_NAMES
 from ritornello_state.records import SCHEDULE_KEY
 
 _REMEMBER_MS = 600_000  # then all workers are asked again
@@ -26,7 +28,7 @@ class _Declined(Struct):
     """What nodes relay of a `Decline`."""
 
     theme: int
-    run: tuple[int, int]  # its id and length: after a change of the journal, other workers may fit
+    run: tuple[int, int]  # its id, and its last pause: after a restart, other workers may fit
     revision: int  # after the hand-back
     worker_id: bytes
     unknown: str
@@ -47,7 +49,9 @@ class HandBacks:
 
     def decline(self, session: Session, worker_id: bytes, request: Decline) -> int:
         """Tell all nodes. Returns the number of live workers that may still fit."""
-        theme, run = session.theme.theme_id, (session.session_id, len(session.chunks))
+        # New records do not count: a function that adds one in each replay would never fail.
+        pauses_ms = (one.last_ms for one in session.history if CAUSE_NAMES[one.cause] in PAUSES)
+        theme, run = session.theme.theme_id, (session.session_id, max(pauses_ms, default=0))
         declined = _Declined(theme, run, session.revision + 1, worker_id, request.unknown)
         self._gateway.relay(msgpack.encode(declined))
         return self._note(declined)

@@ -50,11 +50,14 @@ async def act(call: Call) -> web.Response:
         raise bad_request(f"{fields.action} is for {'ended' if is_ended else 'open'} runs")
     if fields.id is None and ("cursor" in given or not fields.dry_run):
         raise bad_request("begin with a `dry_run`, and send the `id` of its answer from then on")
-    filters = lists.filters_in(call, given, is_ended=is_ended)
     (before,) = cursor_in(given, 0)
     await call.catch_up()
-    answer = RunChanges(fields.id or f"{call.front.gateway.now_ms}-{secrets.token_hex(4)}")
-    began_ms = int(answer.id.partition("-")[0])
+    gateway = call.front.gateway
+    answer = RunChanges(fields.id or f"{gateway.now_ms}-{gateway.time_ms}-{secrets.token_hex(4)}")
+    *times_ms, _ = answer.id.split("-")
+    began_ms = int(times_ms[0])
+    # Times such as `2h` count from the dry run. Otherwise more runs would pass than it has shown.
+    filters = lists.filters_in(call, given, is_ended=is_ended, now_ms=int(times_ms[-1]))
     runs: list[Run] | list[OpenRun]
     if is_ended:
         page, before = await lists.ended_page(call, filters, before)
@@ -67,7 +70,7 @@ async def act(call: Call) -> web.Response:
         await asyncio.sleep(0)
         try:
             if isinstance(one, Run):
-                changes.append(await _starting(call, one, began_ms))
+                changes.append(await _starting(call, filters, one, began_ms))
             else:
                 changes.append(_repairing(call, fields, filters, one, began_ms))
         except RefusedError as error:
@@ -122,6 +125,8 @@ def _repairing(
             raise RefusedError(f"the run is {run.phase}, and does not wait for a retry")
         operations = repairs.bring_forward(run, call.front.gateway.time_ms)
     elif fields.action == "rewind":
+        if run.phase == "planned":  # a rewind would start it before its time
+            raise RefusedError("the run has not begun")
         to = fields.step or fields.to or 0
         operations, effects = repairs.rewind(run, to), repairs.effects_of(run, to)
     else:
@@ -141,7 +146,8 @@ def _cancelling(
         raise RefusedError(error.problem.detail) from error
     if not undoes:
         return [repairs.removal(session)], {"runs that end at once, without undo steps": function}
-    is_asked = any(one.name == CANCEL for one in session.messages or ())
+    asked = {one.number for one in session.messages or () if one.name == CANCEL}
+    is_asked = bool(asked - run.timeline.received)  # a cancellation can be forgotten
     if is_asked and session.phase != "parked":
         raise RefusedError("the run is cancelled already")
     waking = [repairs.waking(session)] if session.phase in {"parked", "stored"} else []
@@ -149,7 +155,7 @@ def _cancelling(
     return [*waking, *asking], {"runs that undo their steps": function}
 
 
-async def _starting(call: Call, run: Run, began_ms: int) -> Change:
+async def _starting(call: Call, filters: lists.Filters, run: Run, began_ms: int) -> Change:
     """Plan a new run with the arguments of an ended one. Raises `RefusedError`.
 
     The new run always has a key. So the history shows it when the idempotency key has expired.
@@ -163,6 +169,8 @@ async def _starting(call: Call, run: Run, began_ms: int) -> Change:
         raise RefusedError("the history no longer has the arguments of the run")
     if row.summary.is_round or first.at is not None:
         raise RefusedError("the run is a round of a schedule, or of a run that restarts")
+    if first.parent and not (filters.id or filters.parent or filters.theme is not None):
+        raise RefusedError("its parent may start the run too: select it by function or parent")
     target = row.summary.theme, row.summary.key or f"again-{run.id}".encode()
     holder, newest = gateway.session_id(target), (await history.row_of(call, target)).value
     if holder == row.summary.id:

@@ -121,8 +121,9 @@ async def _add_ended_arguments(call: Call, runs: list[Run]) -> None:
                 return
 
 
-def filters_in(call: Call, given: dict[str, str], *, is_ended: bool) -> Filters:
-    """Parse the filters in a query. Raises `Refusal`."""
+def filters_in(call: Call, given: dict[str, str], *, is_ended: bool, now_ms: int = 0) -> Filters:
+    """Parse the filters in a query, by default at the current time. Raises `Refusal`."""
+    now_ms = now_ms or call.front.gateway.time_ms
     for name in _TEXTS:
         if name in given and not 0 < len(given[name]) <= _TEXT_CHARS_MAX:
             raise bad_request(f"{name} must have 1 to {_TEXT_CHARS_MAX} characters")
@@ -135,7 +136,7 @@ def filters_in(call: Call, given: dict[str, str], *, is_ended: bool) -> Filters:
     age_ms = duration_ms(age := given.get("older_than", "0"))
     if age_ms is None:
         raise bad_request(f"older_than is {age[:40]!a}; write a time such as 90, 5m or 3d")
-    since_ms, until_ms = span_in(given, call.front.gateway.time_ms)
+    since_ms, until_ms = span_in(given, now_ms)
     return Filters(
         id=id_of(given["id"]) if "id" in given else None,
         theme=theme_of(call, given["function"]) if "function" in given else None,
@@ -151,7 +152,7 @@ def filters_in(call: Call, given: dict[str, str], *, is_ended: bool) -> Filters:
         cause=given.get("cause"),
         step=given.get("step"),
         reason=given.get("reason", "").casefold(),
-        updated_ms=call.front.gateway.time_ms - age_ms if age_ms else None,
+        updated_ms=now_ms - age_ms if age_ms else None,
     )
 
 

@@ -78,7 +78,7 @@ class ActionFields(CancelFields, kw_only=True, omit_defaults=True):
 
     action: RunAction
     dry_run: bool = False
-    id: Annotated[str, Meta(pattern="^[0-9]{1,15}-[0-9a-f]{8}$")] | None = None
+    id: Annotated[str, Meta(pattern="^([0-9]{1,15}-){1,2}[0-9a-f]{8}$")] | None = None
     to: ask.Messages | None = None
     step: Annotated[str, Meta(min_length=1)] | None = None
 

@@ -67,7 +67,7 @@ def listed(
                 yield one
 
 
-def _age(ctx: click.Context, param: click.Parameter, value: str | None) -> float | None:
+def age(ctx: click.Context, param: click.Parameter, value: str | None) -> float | None:
     """Convert an age to seconds."""
     if value is None:
         return None
@@ -84,7 +84,7 @@ def filters(command: Callable[..., Any]) -> Callable[..., Any]:
             "--older-than",
             "older_s",
             metavar="TIME",
-            callback=_age,
+            callback=age,
             help="Only if unchanged for this time, such as 2h or 3d.",
         ),
         click.option("--reason", callback=utf8, help="Only if the last reason contains this text."),

@@ -103,7 +103,7 @@ def entries_kept(run: OpenRun, step: int | str) -> int:
 
 
 def effects_of(run: OpenRun, to: int | str) -> Effects:
-    """What follows from a rewind."""
+    """List the effects of a rewind."""
     effects, kept = Effects(), entries_kept(run, to)
     for number, entry in enumerate(run.timeline.entries[kept:], kept + 1):
         one = run.steps.view(number, entry)

@@ -240,3 +240,55 @@ async def test_a_token_counts_and_changes_only_its_own_functions(tmp_path: Path)
         assert (await bill.post("/v1/run_actions?function=ship", json=body)).status == 403
         assert (await act(bill, "phase=parked", "unpark"))["found"] == 1
         assert await counts(every, phase="parked") == {"no ship": 1}
+
+
+@pytest.mark.parametrize("query", ["older_than=1h", "until=1h"])
+async def test_times_count_from_the_dry_run(
+    ritornello_server: LocalServer, http: Client, query: str
+) -> None:
+    for _ in range(2):
+        await parked(http)
+        ritornello_server.clock.advance(2400)
+    plan = await act(http, query, "unpark", dry_run=True)
+    ritornello_server.clock.advance(2400)
+    assert (plan["count"], (await act(http, query, "unpark", id=plan["id"]))["count"]) == (1, 1)
+
+
+async def test_a_rewind_starts_no_run_before_its_time(http: Client) -> None:
+    await http.post("/v1/functions/ship/runs", json={"after": "1d"})
+    done = await act(http, "function=ship", "rewind", to=0)
+    assert done["skipped"] == {"the run has not begun": 1}
+
+
+async def test_a_forgotten_cancellation_does_not_count(http: Client) -> None:
+    id = await parked(http)
+    await http.post(f"/v1/runs/{id}/cancel", json={"undo": True})
+    await park(http, id)
+    (message,) = (await http.get(f"/v1/sessions/{id}")).json["messages"]
+    forgotten = await http.post(f"/v1/runs/{id}/forget", json={"message": message["number"]})
+    assert forgotten.status == 200
+    assert (await act(http, "function=ship", "cancel", undo=True))["count"] == 1
+    assert len((await http.get(f"/v1/sessions/{id}")).json["messages"]) == 2
+
+
+async def test_a_child_is_not_started_again_beside_its_parent(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+
+    @app.function
+    async def pack() -> None:
+        await app.sleep("1d")
+
+    @app.function(cancel_children=True)
+    async def ship() -> None:
+        await (await pack.start()).result()
+
+    async with ritornello_server.run(app) as running:
+        run = await ship.start()
+        await running.advance(1)
+        await run.cancel()
+        await running.advance(1)
+        for query, function in (("phase=cancelled", "ship"), ("function=pack", "pack")):
+            plan = await act(http, query, "start_again", dry_run=True)
+            assert plan["effects"] == {"new runs that do all steps again": {function: 1}}

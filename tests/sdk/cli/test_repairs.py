@@ -139,6 +139,7 @@ def test_many_runs_are_counted_cancelled_and_started_again(
     )
     assert shell("runs", "cancel", found[0].id, "--cause", row[5]).status == 2
     assert shell("runs", "cancel", "--dry-run").status == 2
+    assert shell.good("runs", "unpark", "--parked", name, "--older-than", "2h").out[:6] == "0 of 0"
     assert "has not ended" in shell("runs", "start-again", found[0].id).errors
     plan = shell.good("runs", "cancel", "--function", name, "--cause", row[5], "--dry-run")
     assert f"runs that end at once, without undo steps: 3 {name}" in plan.errors
@@ -165,6 +166,8 @@ def test_parked_runs_are_changed_on_a_server_without_actions(
             assert shell("sessions", "park", "ship/a", url=node.url).status == 0
             found = shell("runs", *words.split(), "--parked", "ship", url=node.url)
             assert found.out == f"1 of 1 parked run of function ship {done}\n"
+        old_ones = ("runs", "unpark", "--parked", "ship", "--older-than")
+        assert [shell(*old_ones, one, url=node.url).status for one in ("2h", "soon")] == [0, 2]
         newer = shell("runs", "unpark", "--parked", "ship", "--dry-run", url=node.url)
         assert "the server is too old" in newer.errors
 

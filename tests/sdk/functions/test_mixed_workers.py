@@ -210,3 +210,20 @@ async def test_an_unknown_patch_or_named_step_waits_for_other_workers_before_any
             assert done == [("pay", "alone")]
             await running.advance(125)
             assert done[1:] == [("pay", "late")]
+
+
+async def test_a_run_that_does_a_new_step_in_each_replay_still_fails(
+    ritornello_server: LocalServer,
+) -> None:
+    async def refund(order: str) -> None:
+        is_replay = bool(done)
+        await first.step.options(name=f"{len(done)}")(note, "check", order)
+        await first.step(len if is_replay else str, order)
+        await first.sleep(2)
+
+    first, second = ritornello.App(), ritornello.App()
+    function, _ = (one.function(pause="1h")(refund) for one in (first, second))
+    async with ritornello_server.run(first) as running, ritornello_server.run(second):
+        run = await function.start("1")
+        await running.advance(30)
+        assert NONE_FITS in (await run.status()).summary

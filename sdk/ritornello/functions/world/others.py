@@ -102,7 +102,7 @@ async def cancel_descendants(client: Client, root: SessionView) -> None:
     routes, ids = Routes(client), [root.id]
     for parent in ids:
         children: dict[str, None] = {}
-        for ended in ("false", "true"):  # in this order, so that none is missed while it ends
+        for ended in ("false", "true"):  # in this order, to find a run that ends meanwhile
             query = {"parent": parent, "ended": ended, "since": utc(root.created_ms)}
             async for one in routes.listed("/v1/runs", "runs", query):
                 children[parsed(one, Answer).id] = None

@@ -8,6 +8,7 @@ from msgspec import Raw
 
 from ritornello.cli import output
 from ritornello.cli.calling import function_name, utf8
+from ritornello.cli.parked import age
 from ritornello.cli.routes import in_one_line, tell, with_routes
 from ritornello.errors import RequestError
 from ritornello.front import run
@@ -43,7 +44,12 @@ _FILTERS = (
     click.option("--cause", callback=utf8, help="Only runs with this cause, or type of error."),
     click.option("--step", callback=utf8, help="Only open runs that have failed in this step."),
     click.option("--reason", callback=utf8, help="Only if the last reason contains this text."),
-    click.option("--older-than", metavar="TIME", help="Only if open and unchanged for this time."),
+    click.option(
+        "--older-than",
+        metavar="TIME",
+        callback=age,
+        help="Only if open and unchanged for this time.",
+    ),
 )
 
 
@@ -57,6 +63,8 @@ def with_filters(command: Callable[..., Any]) -> Callable[..., Any]:
 def _queries(filters: dict[str, Any], **more: object) -> dict[str, dict[str, str]]:
     try:
         unset = {name: None for name in ("failed", "reason") if not filters[name]}
+        if filters["older_than"] is not None:
+            more["older_than"] = f"{filters['older_than']:.3f}s"
         return queries_of({**filters, **unset, **more})
     except ValueError as error:
         raise click.UsageError(str(error)) from error

@@ -30,7 +30,6 @@ from ritornello.functions.world.routes import (
 from ritornello.models import SessionView
 from ritornello.runs import repairs
 from ritornello.runs.status import OpenRun
-from ritornello.times import duration_of
 
 _EARLIER = {"parked", "reason", "older_than", "is_sure"}
 
@@ -123,7 +122,7 @@ def unpark(routes: Routes, *, name: str | None, is_json: bool, **options: object
 def bring_forward(routes: Routes, *, name: str | None, is_json: bool, **options: object) -> None:
     """Let a run continue now, if it is planned, failing or asleep.
 
-    Of many runs, only the failing ones are brought forward, unless you name another --phase.
+    With a filter, it changes only failing runs, unless you name another --phase.
 
     \b
     Examples:
@@ -264,8 +263,7 @@ def _change_parked(
         repairs.unpark(one)  # raises unless the run is still parked
         return plan(one)
 
-    age = options["older_than"]
-    wanted = Wanted(options["reason"], age and duration_of(age, "the age"))
+    wanted = Wanted(options["reason"], options["older_than"])
     lister, theme = sync.Client.beside(client), theme_of(options["parked"])
     asked = {"is_sure": options["is_sure"], "names": ("run", "function")}
     Parked(lister, theme, wanted, preview=found.extend, **asked).change(
