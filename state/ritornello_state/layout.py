@@ -63,7 +63,7 @@ DEFAULTS_VERSION: Final = 6  # from level 5 on; adds defaults of policies, and a
 LINKS_VERSION: Final = 7  # from level 6 on; adds links, values, times of messages, and `in_order`
 DECLARATIONS_VERSION: Final = 8  # from level 7 on; adds functions, workers, deletions and `history`
 TURNS_VERSION: Final = 9  # from level 9 on; adds turns, `take_turns` and `keep_parked_ms`
-# Settings that a stored policy has after its defaults, up to the last one that is set.
+# The settings that follow the defaults in a stored policy, up to the last set value.
 LATER_SETTINGS: Final = ("in_order", "history", "take_turns", "keep_parked_ms")
 POLICY_LENGTHS: Final = (
     len(OLDER_RANGES),

@@ -161,11 +161,14 @@ def test_parked_runs_are_changed_on_a_server_without_actions(
     old = [one for one in ROUTES if not one.path.startswith("/v1/run_")]
     monkeypatch.setitem(http.Http.__init__.__kwdefaults__, "routes", old)
     with in_a_thread(server(tmp_path)) as node:
-        shell("new", "ship", "--key", "a", "--data", '{"function": "ship"}', url=node.url)
+        with ritornello.sync.Client(node.url) as client:
+            run = client.new("ship", '{"function": "ship"}', key="a", after="1h")
+            client.append(run.id, b'{"n":1,"step":"pack","value":1}')
         for words, done in (("unpark", "unparked"), ("rewind --to 0", "rewound")):
             assert shell("sessions", "park", "ship/a", url=node.url).status == 0
             found = shell("runs", *words.split(), "--parked", "ship", url=node.url)
             assert found.out == f"1 of 1 parked run of function ship {done}\n"
+        assert "steps that are done again: 1 pack" in found.errors
         old_ones = ("runs", "unpark", "--parked", "ship", "--older-than")
         assert [shell(*old_ones, one, url=node.url).status for one in ("2h", "soon")] == [0, 2]
         newer = shell("runs", "unpark", "--parked", "ship", "--dry-run", url=node.url)

@@ -29,6 +29,7 @@ from ritornello.functions.world.routes import (
 )
 from ritornello.models import SessionView
 from ritornello.runs import repairs
+from ritornello.runs.answers import RunChanges
 from ritornello.runs.status import OpenRun
 
 _EARLIER = {"parked", "reason", "older_than", "is_sure"}
@@ -242,14 +243,22 @@ def _change(
         newer = {name for name, one in options.items() if one} - _EARLIER
         if error.code != "not_found" or plan is None or newer:
             raise
-        _change_parked(routes.client, plan, DONE[fields["action"]], options, is_json=is_json)
+        _change_parked(routes.client, plan, fields, options, is_json=is_json)
 
 
 def _change_parked(
-    client: Client, plan: Plan, done: str, options: dict[str, Any], *, is_json: bool
+    client: Client, plan: Plan, fields: dict[str, Any], options: dict[str, Any], *, is_json: bool
 ) -> None:
     """Repair parked runs one by one, for a server that has no actions."""
     found: list[SessionView] = []
+
+    def preview(parked: list[SessionView]) -> None:
+        found.extend(parked)
+        total, to = RunChanges(""), fields.get("step") or fields.get("to") or 0
+        for one in parked if fields["action"] == "rewind" else ():
+            with suppress(SessionNotFound, TypeError, ValueError):
+                total.add(effects=repairs.effects_of(OpenRun.of(run(client.get(one.id))), to))
+        say_effects(total.effects)
 
     def change(*_: object, progress: Callable[[int], object], **__: object) -> int:
         count = 0
@@ -266,6 +275,6 @@ def _change_parked(
     wanted = Wanted(options["reason"], options["older_than"])
     lister, theme = sync.Client.beside(client), theme_of(options["parked"])
     asked = {"is_sure": options["is_sure"], "names": ("run", "function")}
-    Parked(lister, theme, wanted, preview=found.extend, **asked).change(
-        change, done, is_json=is_json
+    Parked(lister, theme, wanted, preview=preview, **asked).change(
+        change, DONE[fields["action"]], is_json=is_json
     )
