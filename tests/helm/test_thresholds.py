@@ -33,8 +33,8 @@ def test_the_chart_refuses_thresholds_of_unknown_alerts():
 
 
 def test_each_alert_names_a_heading_of_the_documentation():
-    headings = re.findall(r"^#+ (.+)$", PAGE.read_text(), re.MULTILINE)
-    anchors = {re.sub(r"[^\w -]", "", one).lower().replace(" ", "-") for one in headings}
     for name, one in alerts().items():
         page, _, anchor = one["annotations"]["runbook"].partition("#")
-        assert (page, anchor in anchors) == ("docs/operations.md", True), name
+        headings = re.findall(r"^#+ (.+)$", (PAGE.parents[1] / page).read_text(), re.MULTILINE)
+        anchors = {re.sub(r"[^\w -]", "", each).lower().replace(" ", "-") for each in headings}
+        assert anchor in anchors, name

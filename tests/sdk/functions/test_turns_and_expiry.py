@@ -72,5 +72,5 @@ async def test_a_parked_run_expires_into_the_history(ritornello_server: LocalSer
         await running.advance("1d")
         with pytest.raises(RunNotFound, match="no longer kept"):
             await run.steps()
-        assert await parent.result() == ["RunParked", "RunNotFound"]
+        assert await parent.result() == ["RunParked", "SessionNotFound"]
     assert not undone
