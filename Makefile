@@ -45,7 +45,7 @@ run: $(STAMP) ## Start three nodes, deliver webhooks with them, serve until Ctrl
 
 # Tests with these marks have targets of their own. pyproject.toml explains the marks.
 USUAL := not long and not faults and not browser and not clients and not kubernetes and not install \
-	and not s3 and not postgres
+	and not s3 and not postgres and not mariadb and not pgpool
 QUICK := $(USUAL) and not slow and not alone
 
 .PHONY: test
@@ -128,7 +128,7 @@ $(VENV)-compiled/.installed: pyproject.toml sdk/pyproject.toml \
 ALONE := tests/crash tests/simulation
 LONG = HYPOTHESIS_PROFILE=long $(BIN)/python -m pytest --timeout=$(LONG_TIMEOUT_S) \
 	-m "not compiled and not browser and not clients and not kubernetes and not install and not s3 \
-	and not postgres"
+	and not postgres and not mariadb and not pgpool"
 
 .PHONY: test-long
 test-long: $(STAMP) ## Run all tests, including long ones, with many more random examples
@@ -161,6 +161,14 @@ test-s3: $(STAMP) ## Test large values in a real S3 server (needs `weed` of Seaw
 .PHONY: test-postgres
 test-postgres: $(STAMP) ## Test Django and SQLAlchemy with a real PostgreSQL (needs its server)
 	$(BIN)/python -m pytest -m postgres tests/sdk
+
+.PHONY: test-mariadb
+test-mariadb: $(STAMP) ## Test the outbox with a real MariaDB (needs its server)
+	$(BIN)/python -m pytest -m mariadb tests/sdk/outbox
+
+.PHONY: test-pgpool
+test-pgpool: $(STAMP) ## Test the outbox behind Pgpool-II, with a standby that lags (needs PostgreSQL too)
+	$(BIN)/python -m pytest -m pgpool tests/sdk/outbox
 
 .PHONY: test-django
 test-django: $(STAMP) ## Run the slow tests of Django with Django 6 (needs Python 3.12 or later)

@@ -33,6 +33,7 @@ find_seaweedfs() {
 
 # Debian keeps the server off the PATH.
 has_postgres() { command -v initdb >/dev/null || compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null; }
+has_server() { PATH="$PATH:/usr/sbin" command -v "$1" >/dev/null; }
 
 # Installs the Debian packages of the programs that are missing, if it can.
 install_programs() {
@@ -41,6 +42,8 @@ install_programs() {
         command -v "${pair%:*}" >/dev/null || packages+=("${pair#*:}")
     done
     has_postgres || packages+=(postgresql)
+    has_server mariadbd || packages+=(mariadb-server-core)
+    has_server pgpool || packages+=(pgpool2)
     [ ${#packages[@]} = 0 ] || { apt-get update -q && apt-get install -qy --no-install-recommends "${packages[@]}"; } ||
         echo "Cannot install ${packages[*]}" >&2
 }

@@ -6,7 +6,7 @@ import signal
 import subprocess
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from benchmarks.programs import START_TIMEOUT_S, SystemFailed, last_words
 from ritornello.testing.ports import free_ports
@@ -26,7 +26,7 @@ class Postgres:
     host = "127.0.0.1"
     user = "postgres"
 
-    def __init__(self, directory: Path, *settings: str) -> None:
+    def __init__(self, directory: Path, *settings: str, standby_of: Self | None = None) -> None:
         """All users must be able to enter `directory`. `settings` are like `fsync=off`."""
         (self.port,) = free_ports(1)
         self.process: subprocess.Popen[bytes] | None = None
@@ -38,9 +38,12 @@ class Postgres:
         if os.geteuid() == 0:  # PostgreSQL refuses to run as root
             self._how |= {"user": "nobody", "group": "nogroup", "extra_groups": []}
             shutil.chown(self._data, "nobody", "nogroup")
-        how = ["-U", self.user, "--auth", "trust", "-E", "UTF8", "--no-sync"]
-        if self._run("initdb", "-D", str(self._data), *how).wait() != 0:
-            raise SystemFailed(f"initdb failed:\n{last_words(self._log)}")
+        maker, how = "initdb", ["--auth", "trust", "-E", "UTF8"]
+        if standby_of is not None:
+            maker = "pg_basebackup"
+            how = ["-h", self.host, "-p", str(standby_of.port), "-R", "--checkpoint=fast"]
+        if self._run(maker, "-D", str(self._data), "-U", self.user, "--no-sync", *how).wait() != 0:
+            raise SystemFailed(f"{maker} failed:\n{last_words(self._log)}")
 
     def url(self, database: str, scheme: str = "postgresql") -> str:
         return f"{scheme}://{self.user}@{self.host}:{self.port}/{database}"

@@ -1,5 +1,6 @@
 """A real PostgreSQL for the tests with the mark `postgres`: `make test-postgres`."""
 
+import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -7,14 +8,23 @@ from pathlib import Path
 from uuid import uuid4
 
 from benchmarks.postgres import Postgres
+from benchmarks.programs import SystemFailed
+
+
+def server_program(name: str) -> str:
+    """The path of a server. Debian has them in a folder that is only on the PATH of root."""
+    found = shutil.which(name) or shutil.which(name, path="/usr/sbin")
+    if found is None:
+        raise SystemFailed(f"{name} is missing: install it, and put it on the PATH")
+    return found
 
 
 @contextmanager
-def serving() -> Iterator[Postgres]:
+def serving(standby_of: Postgres | None = None) -> Iterator[Postgres]:
     # Not in pytest's folder, which other users cannot enter.
     with tempfile.TemporaryDirectory(prefix="postgres-") as directory:
         Path(directory).chmod(0o711)
-        server = Postgres(Path(directory), "fsync=off")
+        server = Postgres(Path(directory), "fsync=off", standby_of=standby_of)
         try:
             server.start()
             yield server

@@ -108,7 +108,7 @@ class Outbox:
         insert = self._table.insert()
         bind = session.get_bind(clause=insert) if isinstance(session, Session) else session
         used = session.connection({"bind": bind}) if isinstance(session, Session) else session
-        here, there = self._place_of(used), self._place_of(self._engine)
+        here, there = _place_of(self._table, used), _place_of(self._table, self._engine)
         is_test = self._courier.is_test  # a test may have a database of its own
         if here != there and not is_test:
             raise ValueError(
@@ -126,15 +126,6 @@ class Outbox:
             else:
                 event.listen(watched, "commit", self._commits)
         self._has_rows[watched] = True
-
-    def _place_of(self, bind: Engine | Connection) -> str:
-        """Where the table is, whatever the driver and the user are."""
-        url, schema = bind.engine.url, self._table.schema
-        schema = (bind.get_execution_options().get("schema_translate_map") or {}).get(
-            schema, schema
-        )
-        place = sql.URL.create(bind.dialect.name, None, None, url.host, url.port, url.database)
-        return f"{place} (schema {schema})" if schema else str(place)
 
     def _ended(self, session: Session, transaction: SessionTransaction) -> None:
         """Also called after a rollback. The relay then finds nothing."""
@@ -159,6 +150,14 @@ class Outbox:
             self._courier.wake(is_early=True)
 
 
+def _place_of(table: sql.Table, bind: Engine | Connection) -> str:
+    """Where the table is, whatever the driver and the user are."""
+    url, schema = bind.engine.url, table.schema
+    schema = (bind.get_execution_options().get("schema_translate_map") or {}).get(schema, schema)
+    place = sql.URL.create(bind.dialect.name, None, None, url.host, url.port, url.database)
+    return f"{place} (schema {schema})" if schema else str(place)
+
+
 def _table_in(metadata: sql.MetaData) -> sql.Table:
     return sql.Table(
         TABLE,
@@ -181,6 +180,8 @@ class _Table:
     def __init__(self, table: sql.Table, bind: Engine | Connection) -> None:
         self._table = table
         self._bind = bind
+        self._is_mysql = bind.dialect.name in {"mysql", "mariadb"}
+        self.place = _place_of(table, bind)
 
     def serve(self, work: Callable[[], None]) -> None:
         # A pool of its own: the program's connections belong to its event loop, or to its parent.
@@ -225,14 +226,22 @@ class _Table:
         return str(found[0][0])
 
     def delete(self, uids: Sequence[str]) -> None:
-        self._execute(self._table.delete().where(self._table.c.uid.in_(uids)))
+        with self._transaction() as connection:
+            for some in [[one] for one in uids] if self._is_mysql else [uids]:
+                connection.execute(self._table.delete().where(self._table.c.uid.in_(some)))
 
     def refuse(self, uid: str, error: str, retry_ms: int | None) -> None:
         update = self._table.update().where(self._table.c.uid == uid)
         self._execute(update.values(error=error, retry_ms=retry_ms))
 
     def _execute(self, statement: sql.Executable) -> Sequence[Any]:
+        if isinstance(statement, sql.Select) and self._bind.dialect.name == "postgresql":
+            nothing = self._table.delete().where(sql.false()).returning(self._table.c.id)
+            statement = statement.add_cte(nothing.cte("on_the_primary"))
         with self._transaction() as connection:
+            if self._is_mysql and statement.is_select and connection is not self._bind:
+                # The program's own level may read uncommitted rows, or wait for them.
+                connection.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
             result = connection.execute(statement)
             return result.all() if statement.is_select else ()
 

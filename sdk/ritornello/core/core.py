@@ -49,6 +49,7 @@ class Process:
         # process.
         self.on_connected: Callable[[int, str, str], object] | None = None
         self.links = itertools.count()  # numbers for new links
+        self.after_end: list[Callable[[], object]] = []  # called when no request waits any more
         self._has_finalizer = False
         if sys.platform != "win32":
             os.register_at_fork(after_in_child=self._forked)
@@ -84,6 +85,8 @@ class Process:
         wait(closing)
         for core in cores:
             core.stop()
+        for call in self.after_end:
+            call()
 
 
 process = Process()

@@ -7,15 +7,18 @@ from typing import Any, ParamSpec
 import msgspec
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from ritornello.django.conf import project_app, setting
 from ritornello.django.sharing import is_testing
 from ritornello.functions.calling.starter import Startable
 from ritornello.outbox.courier import Courier
-from ritornello.outbox.rows import NAME, Row, check_place, row_of, start_in
+from ritornello.outbox.rows import NAME, TABLE, Row, check_place, row_of, start_in
 
 P = ParamSpec("P")
+
+_ON_THE_PRIMARY = f"WITH on_the_primary AS (DELETE FROM {TABLE} WHERE false RETURNING id)"  # noqa: S608
+_NOT_BALANCED = "/*NO LOAD BALANCE*/"  # only for Pgpool-II, but it needs no right to write
 
 
 def start_on_commit(function: Startable[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
@@ -89,23 +92,23 @@ def waiting(function: str, key: str) -> tuple[bytes, str | None] | None:
     part = msgspec.json.encode(key).decode()
     for alias in aliases():
         rows = _rows(alias).filter(function=function, start__contains=part)
-        for text, error in rows.values_list("start", "error"):
-            if (start := start_in(text)).key == key:
-                return bytes(start.call), error
+        connections[alias].ensure_connection()  # or Django may remove a wrapper that this adds
+        with connections[alias].execute_wrapper(partial(_prefix_reads, _NOT_BALANCED)):
+            for text, error in rows.values_list("start", "error"):
+                if (start := start_in(text)).key == key:
+                    return bytes(start.call), error
     return None
 
 
 def _alias_in_use() -> str:
     """The database whose transaction the caller means."""
-    own = aliases()
     found = [one.alias for one in connections.all(initialized_only=True) if is_open(one)]
-    found = [one for one in found if one in own] or found
     if len(found) > 1:
         raise RuntimeError(
             f"the databases {' and '.join(found)} have open transactions: choose one, as in "
             f"Outbox({found[0]!r}).start_on_commit(...)"
         )
-    return next(iter([*found, *own]), DEFAULT_DB_ALIAS)
+    return next(iter([*found, *aliases()]), DEFAULT_DB_ALIAS)
 
 
 def is_open(connection: Any) -> bool:  # noqa: ANN401 - Django has no types
@@ -119,17 +122,28 @@ def _rows(alias: str) -> Any:  # noqa: ANN401 - Django has no types
     return apps.get_model("ritornello", "OutboxRow").objects.using(alias)
 
 
+def _prefix_reads(prefix: str, execute: Callable[..., object], query: str, *more: Any) -> object:  # noqa: ANN401 - Django's
+    if more[-1]["connection"].vendor == "postgresql" and TABLE in str(query):
+        query = f"{prefix} {query}" if query.startswith("SELECT") else query
+    return execute(query, *more)
+
+
 class _Table:
     """The outbox, through the connection of the calling thread."""
 
     def __init__(self, alias: str) -> None:
         self._alias = alias
+        self.place = str([connections.settings[alias][one] for one in ("HOST", "PORT", "NAME")])
 
     def serve(self, work: Callable[[], None]) -> None:
         connection = connections[self._alias]
         connection.settings_dict = {**connection.settings_dict, "AUTOCOMMIT": True}
+        options = connection.settings_dict["OPTIONS"]
+        if str(options.get("isolation_level")).lower() == "read uncommitted":  # MySQL obeys it
+            connection.settings_dict["OPTIONS"] = options | {"isolation_level": "read committed"}
         try:
-            work()
+            with connection.execute_wrapper(partial(_prefix_reads, _ON_THE_PRIMARY)):
+                work()
         finally:
             connection.close()
 
@@ -153,7 +167,10 @@ class _Table:
         return str(row.start)
 
     def delete(self, uids: Sequence[str]) -> None:
-        _rows(self._alias).filter(uid__in=uids).delete()
+        is_mysql = connections[self._alias].vendor == "mysql"
+        with transaction.atomic(self._alias):
+            for some in [[one] for one in uids] if is_mysql else [uids]:
+                _rows(self._alias).filter(uid__in=some).delete()
 
     def refuse(self, uid: str, error: str, retry_ms: int | None) -> None:
         _rows(self._alias).filter(uid=uid).update(error=error, retry_ms=retry_ms)

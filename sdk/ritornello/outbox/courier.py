@@ -8,6 +8,7 @@ from contextvars import Context
 from weakref import WeakSet
 
 from ritornello.core.clock import now_s
+from ritornello.core.core import process
 from ritornello.errors import ClientClosed, Forbidden
 from ritornello.functions.base import AppBase
 from ritornello.functions.hooks import Hooks
@@ -152,6 +153,13 @@ def _after_fork() -> None:
         one.forget_thread()
 
 
+def _at_exit() -> None:
+    """Python 3.13.0 crashes if it ends while a thread is in a greenlet of SQLAlchemy."""
+    for one in [*_couriers]:
+        one.stop()
+
+
 _couriers: WeakSet[Courier] = WeakSet()
+process.after_end.append(_at_exit)
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)

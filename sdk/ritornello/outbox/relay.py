@@ -11,9 +11,14 @@ last. A relay repeats this:
 
 So each row that was ever started is deleted, or is in the receipt. Relays need no locks and no
 leases, and can die or hang anywhere. Idempotency keys would expire in a long outage.
+
+A copy of the database has the same receipt. So the receipt lists rows by *place*, and steps 2 and 4
+concern only the relay's own. A table can have many places, so step 3 deletes any listed row.
 """
 
 import logging
+from hashlib import sha256
+from socket import gethostname
 
 import msgspec
 
@@ -42,6 +47,7 @@ from ritornello.sync import Client
 
 _PAGE_ROWS = 100
 _PAGE_BYTES = 1 << 20
+_OTHER_PLACES = 32  # in a receipt: those that have started rows last
 _TIMEOUT_S = 10.0
 _ROW_PAUSE_MS = 30_000  # after a refusal that concerns one row
 _FUNCTION_PAUSE_S = 1.0  # after a refusal that concerns all rows of a function
@@ -57,6 +63,7 @@ class Relay:
     def __init__(self, app: AppBase, table: Table) -> None:
         self._app = app
         self._table = table
+        self._place = "@" + sha256(f"{gethostname()} {table.place}".encode()).hexdigest()[:16]
         self._paused: dict[str, float] = {}  # until when, by function
         self._logged: dict[str, float] = {}  # when, by subject
 
@@ -70,9 +77,14 @@ class Relay:
                 raise RitornelloError(
                     f"its receipt is parked. Run `ritornello sessions unpark {receipt.id}`"
                 )
-            self._table.delete(msgspec.json.decode(receipt.chunks[0]))
-            if page := self._page(self._due(count)):
-                count = self._send(client, receipt, page)
+            listed = msgspec.json.decode(receipt.chunks[0])
+            kept = _of_others(listed, self._place)
+            self._table.delete(sorted({*listed} - {*kept}))
+            rows = self._due(count)
+            if started := {row.uid for row in rows}.intersection(kept):
+                self._table.delete(sorted(started))
+            elif page := self._page(rows):
+                count = self._send(client, receipt, kept, page)
 
     def look_for_strangers(self) -> None:
         """Warn about old rows that this app cannot start, such as those of a renamed function."""
@@ -146,10 +158,13 @@ class Relay:
             group=start.group,
         )
 
-    def _send(self, client: Client, receipt: SessionView, page: list[tuple[Row, Fields]]) -> int:
+    def _send(
+        self, client: Client, receipt: SessionView, kept: list[str], page: list[tuple[Row, Fields]]
+    ) -> int:
         """Start the runs, all or none. Returns how many rows to try next."""
         uids = [row.uid for row, _ in page]
-        note = say.change("replace", receipt.id, msgspec.json.encode(uids), receipt.revision)
+        listed = msgspec.json.encode([*kept, self._place, *uids])
+        note = say.change("replace", receipt.id, listed, receipt.revision)
         fields = {"op": "txn", "operations": [note, *(one for _, one in page)]}
         try:
             request = Request(fields, now_s() + _TIMEOUT_S, way=Way.ONCE, waits_for_room=False)
@@ -167,7 +182,7 @@ class Relay:
                 return len(page) // 2
             self._refuse(page[0][0], error)
         else:
-            self._table.delete(uids)
+            self._table.delete(sorted(uids))  # all relays lock rows in the same order
         return _PAGE_ROWS
 
     def _refuse(self, row: Row, error: Exception) -> None:
@@ -184,6 +199,15 @@ class Relay:
             f"a run of {row.function} cannot start: {why}. It stays in {TABLE} with the uid "
             f"{row.uid}, and is tried again",
         )
+
+
+def _of_others(listed: list[str], own: str) -> list[str]:
+    """The entries to keep. Each place precedes its uids, and is one more uid to earlier relays."""
+    places: list[str] = []  # of each entry. Those of format 1 begin without one
+    for entry in listed:
+        places.append(places[-1] if places and not entry.startswith("@") else entry)
+    others = [one for one in dict.fromkeys(places) if one != own][-_OTHER_PLACES:]
+    return [entry for entry, place in zip(listed, places, strict=True) if place in others]
 
 
 def text_of(error: Exception) -> str:

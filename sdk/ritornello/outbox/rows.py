@@ -44,7 +44,13 @@ class Start(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Table(Protocol):
-    """The outbox in a database. Each call sees all earlier commits, and commits its own change."""
+    """The outbox in a database. Each call sees all earlier commits, and commits its own change.
+
+    So in PostgreSQL, each read has a `DELETE` that matches no row. A pool sends that to the
+    primary, and a standby refuses it. Unlike `FOR UPDATE`, it locks no row.
+    """
+
+    place: str  # its address, as this machine knows it
 
     def serve(self, work: Callable[[], None]) -> None:
         """Call `work` in the relay's own thread, and close that thread's connections afterwards."""
@@ -62,7 +68,7 @@ class Table(Protocol):
         """The `start` of the row `NAME`. If the table has no such row, it gets the proposal."""
 
     def delete(self, uids: Sequence[str]) -> None:
-        """Delete rows, if they exist."""
+        """Delete rows, if they exist. In MySQL one by one: `IN` may wait for uncommitted rows."""
 
     def refuse(self, uid: str, error: str, retry_ms: int | None) -> None:
         """Record why a row has not started."""

@@ -1,6 +1,6 @@
-"""Random transactions in processes that die and hang, while cluster and PostgreSQL are killed.
+"""Random transactions in processes that die and hang, while cluster and database are killed.
 
-    python -m tests.sdk.outbox.generator --seeds 100
+    python -m tests.sdk.outbox.generator --seeds 100 --database mariadb
 
 Each transaction writes an order for each run that it starts. In the end, each order must have had
 exactly one run, in the order of its group. A seed fixes the plan, but not the timing.
@@ -24,9 +24,11 @@ from sqlalchemy.orm import Session
 import ritornello.sync
 from ritornello.sqlalchemy import Outbox
 from ritornello.testing import Cluster
-from tests.postgres import new_database, serving
+from tests import mariadb, pgpool, postgres
 from tests.sdk.outbox.shops import RolledBack, until
 
+_SERVERS = {"postgres": postgres, "mariadb": mariadb, "pgpool": pgpool}
+_PSYCOPG = "postgresql+psycopg"
 _ROUNDS = 3
 _WRITERS = 3
 _TRANSACTIONS = 6
@@ -100,10 +102,9 @@ def _working(app):
         thread.join()
 
 
-def check(seed, cluster, postgres):
-    """Run one seed. Returns the number of orders."""
+def check(seed, cluster, url, disturb):
+    """Run one seed in an empty database. Returns the number of orders."""
     chance, seen = random.Random(seed), {}
-    url = postgres.url(new_database(postgres), "postgresql+psycopg")
     engine, metadata = create_engine(url, pool_pre_ping=True), MetaData()
     relaying, _ = _app(cluster.urls, seen)
     Outbox(relaying, engine, metadata)
@@ -115,9 +116,9 @@ def check(seed, cluster, postgres):
 
     def column(query):
         with engine.begin() as connection:
-            return connection.scalars(text(query)).all()
+            return connection.scalars(text(f"/*NO LOAD BALANCE*/ {query}")).all()
 
-    metadata.create_all(engine)
+    metadata.create_all(engine, checkfirst=False)
     with engine.begin() as connection:
         connection.execute(text("CREATE TABLE orders (number integer)"))
     try:
@@ -141,7 +142,7 @@ def check(seed, cluster, postgres):
                 time.sleep(0.1 + chance.random() / 2)
                 match (seed + turn) % 4:
                     case 0:
-                        postgres.restart()
+                        disturb()
                     case 1:
                         cluster.restart(0)
                 for one in writers:
@@ -163,11 +164,21 @@ def check(seed, cluster, postgres):
     return len(orders)
 
 
+def plan(server):
+    """The URL of an empty database in a server, and what to do to that server."""
+    if isinstance(server, mariadb.MariaDB):
+        return server.url(server.new_database()), server.restart
+    if isinstance(server, pgpool.Pgpool):
+        return server.url(server.new_database(), _PSYCOPG), server.lag
+    return server.url(postgres.new_database(server), _PSYCOPG), server.restart
+
+
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=20)
     parser.add_argument("--first", type=int, default=0)
+    parser.add_argument("--database", choices=_SERVERS, default="postgres")
     given = parser.parse_args()
-    with serving() as database, Cluster(nodes=1) as node:
+    with _SERVERS[given.database].serving() as database, Cluster(nodes=1) as node:
         for number in range(given.first, given.first + given.seeds):
-            print(f"seed {number}: {check(number, node, database)} orders", flush=True)  # noqa: T201
+            print(f"seed {number}: {check(number, node, *plan(database))} orders", flush=True)  # noqa: T201

@@ -5,12 +5,25 @@ import time
 from contextlib import contextmanager
 from unittest.mock import patch
 
+import pytest
+
 import ritornello.sync
 from ritornello.names import OUTBOX_THEME
 
 
 class RolledBack(Exception):
     pass
+
+
+def each(*kinds):
+    """Parameters for each library with these kinds of databases."""
+    found = []
+    for kind in kinds:
+        for library in ("sqlalchemy", "django"):
+            marks = [pytest.mark.slow] if library == "django" else []
+            marks = marks if kind == "sqlite" else [getattr(pytest.mark, kind)]
+            found.append(pytest.param((library, kind), marks=marks, id=f"{library}-{kind}"))
+    return found
 
 
 def until(condition):
@@ -50,19 +63,23 @@ class Shop:
         until(lambda: not self.rows())
         return self.runs(function)
 
+    def table(self):
+        """The table as a relay sees it."""
+        return self.app.hooks[0]._table()  # noqa: SLF001
+
     def receipts(self):
         return [*self.client.list(OUTBOX_THEME)]
 
 
 class AlchemyShop(Shop):
-    def __init__(self, app, url):
+    def __init__(self, app, url, **how):
         import sqlalchemy
         from sqlalchemy.orm import Session
 
         from ritornello.sqlalchemy import Outbox
 
         super().__init__(app)
-        self.engine, self.metadata = sqlalchemy.create_engine(url), sqlalchemy.MetaData()
+        self.engine, self.metadata = sqlalchemy.create_engine(url, **how), sqlalchemy.MetaData()
         self.outbox = Outbox(app, self.engine, self.metadata)
         self.metadata.create_all(self.engine)
         self.session = Session(self.engine)
@@ -116,9 +133,9 @@ class _Closing(ritornello.Hooks):
 
 
 @contextmanager
-def with_sqlalchemy(cluster, url, **how):
+def with_sqlalchemy(cluster, url, engine=None, **how):
     app = ritornello.sync.App(cluster, **how)
-    shop = AlchemyShop(app, url)
+    shop = AlchemyShop(app, url, **engine or {})
     try:
         yield shop
     finally:

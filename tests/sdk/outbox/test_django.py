@@ -44,6 +44,27 @@ def test_a_run_depends_on_the_database_with_the_open_transaction(shop):
     assert len(shop.receipts()) == 2
 
 
+def test_a_run_does_not_outlive_an_inner_transaction_without_an_outbox(shop):
+    from django.core.handlers.base import BaseHandler
+    from django.db import connections
+    from django.db.transaction import atomic
+    from django.test import override_settings
+
+    from ritornello.django import Outbox
+
+    def view():
+        with atomic("other"), pytest.raises(RuntimeError, match=r"choose one, as in Outbox\("):
+            shop.start(shop.pay, "unclear")
+        Outbox().start_on_commit(shop.pay, "with the request")
+
+    for one in ("default", "other"):
+        connections.settings[one]["ATOMIC_REQUESTS"] = True
+    with override_settings(RITORNELLO={"OUTBOXES": ["default"]}):
+        BaseHandler().make_view_atomic(view)()
+
+    assert shop.settled() == ["with the request"]
+
+
 @pytest.mark.usefixtures("shop")
 def test_the_migration_fits_the_model():
     from django.core.management import call_command

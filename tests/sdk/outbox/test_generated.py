@@ -3,9 +3,17 @@ import pytest
 from ritornello.testing import Cluster
 
 
-@pytest.mark.postgres
-def test_each_committed_order_has_one_run_whatever_dies(postgres):
-    from tests.sdk.outbox.generator import check
+@pytest.mark.parametrize(
+    ("kind", "seeds"),
+    [
+        pytest.param("postgres", (0, 3), marks=pytest.mark.postgres),
+        pytest.param("mariadb", (0,), marks=pytest.mark.mariadb),
+        pytest.param("pgpool", (0,), marks=pytest.mark.pgpool),
+    ],
+)
+def test_each_committed_order_has_one_run_whatever_dies(kind, seeds, request):
+    from tests.sdk.outbox.generator import check, plan
 
+    server = request.getfixturevalue(kind)
     with Cluster(nodes=1) as cluster:
-        assert sum(check(seed, cluster, postgres) for seed in (0, 3)) > 0
+        assert sum(check(seed, cluster, *plan(server)) for seed in seeds) > 0

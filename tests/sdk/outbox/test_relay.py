@@ -9,34 +9,11 @@ import pytest
 
 from ritornello import Options
 from ritornello.models import Trace
-from ritornello.outbox import courier, relay
-from tests.sdk.django.projects import ROOT, sqlite
-from tests.sdk.outbox.shops import RolledBack, until, with_django, with_sqlalchemy
+from ritornello.outbox import relay
+from tests.sdk.django.projects import ROOT
+from tests.sdk.outbox.shops import RolledBack, until
 
 TRACE = Trace(f"00-{'a' * 32}-{'b' * 16}-01")
-
-
-@pytest.fixture(
-    params=[
-        "sqlalchemy",
-        pytest.param("django", marks=pytest.mark.slow),
-        pytest.param("sqlalchemy-postgres", marks=pytest.mark.postgres),
-        pytest.param("django-postgres", marks=pytest.mark.postgres),
-    ]
-)
-def opened(request, ritornello_server, tmp_path, monkeypatch):
-    """Opens the shop."""
-    monkeypatch.setattr(courier, "_LOOK_S", 0.02)
-    monkeypatch.setattr(relay, "_FUNCTION_PAUSE_S", 0.02)
-    url, entry = f"sqlite:///{tmp_path}/shop.db", sqlite(tmp_path / "shop.db")
-    if "postgres" in request.param:
-        server, name = map(request.getfixturevalue, ("postgres", "postgres_database"))
-        url = server.url(name, "postgresql+psycopg")
-        entry = {"ENGINE": "django.db.backends.postgresql", "NAME": name, "USER": server.user}
-        entry |= {"HOST": server.host, "PORT": server.port}
-    if "django" in request.param:
-        return lambda **how: with_django(ritornello_server.url, {"default": entry}, **how)
-    return lambda **how: with_sqlalchemy(ritornello_server.url, url, **how)
 
 
 @pytest.fixture
@@ -63,10 +40,10 @@ def test_a_run_starts_if_and_only_if_its_transaction_commits(shop):
         with suppress(RolledBack), shop.transaction():
             shop.start(shop.pay, "in a savepoint")
             raise RolledBack
-        shop.start(shop.pay, "\0 ü")
+        shop.start(shop.pay, "\0 ü 🎻")
         assert shop.runs() == []
 
-    assert shop.settled() == ["first", "\0 ü"]
+    assert shop.settled() == ["first", "\0 ü 🎻"]
 
 
 @pytest.mark.slow
@@ -82,7 +59,7 @@ def test_a_commit_does_not_wait_for_the_cluster(shop, ritornello_server):
 def test_a_row_that_outlives_its_run_and_all_keys_does_not_start_again(
     shop, ritornello_server, monkeypatch, caplog
 ):
-    table = type(shop.app.hooks[0]._table())  # noqa: SLF001
+    table = type(shop.table())
     delete = table.delete
 
     def fail(self, uids):

@@ -1,5 +1,7 @@
 import asyncio
 import multiprocessing
+import subprocess
+import sys
 from contextlib import suppress
 
 import pytest
@@ -35,6 +37,23 @@ def test_connections_and_scoped_sessions_start_runs(shop):
     shop.outbox.start_on_commit(scoped, shop.pay, 3)
     scoped.commit()
     assert shop.settled() == [1, 2, 3]
+
+
+def test_a_session_with_two_databases_rolls_back_its_start(shop):
+    from sqlalchemy import create_engine, text
+    from sqlalchemy.orm import Session
+
+    orders = create_engine("sqlite://")
+    binds = {shop.metadata.tables["ritornello_outbox"]: shop.engine}
+    with Session(orders, binds=binds) as session, session.begin():
+        with suppress(RolledBack), session.begin_nested():
+            session.execute(text("SELECT 1"))
+            shop.outbox.start_on_commit(session, shop.pay, "rolled back")
+            raise RolledBack
+        shop.outbox.start_on_commit(session, shop.pay, "committed")
+    orders.dispose()
+
+    assert shop.settled() == ["committed"]
 
 
 def test_a_wrong_session_is_refused(shop):
@@ -155,6 +174,47 @@ def test_asyncio(driver, request, ritornello_server, tmp_path):
     asyncio.run(main())
 
     assert paid == [1, 2, 3]
+
+
+ENDS = """
+import asyncio, atexit, sys, threading
+
+atexit.register(lambda: print("ritornello-outbox" in [one.name for one in threading.enumerate()]))
+
+from sqlalchemy import MetaData
+from sqlalchemy.ext.asyncio import create_async_engine
+import ritornello
+from ritornello.sqlalchemy import Outbox
+
+app, engine, metadata = ritornello.App(sys.argv[1]), create_async_engine(sys.argv[2]), MetaData()
+outbox = Outbox(app, engine, metadata)
+
+@app.function
+async def pay():
+    pass
+
+async def main():
+    async with engine.begin() as connection:
+        await connection.run_sync(metadata.create_all)
+        await outbox.astart_on_commit(connection, pay)
+    async with ritornello.Client(sys.argv[1]) as client:
+        while not [one async for one in client.list("pay")]:
+            await asyncio.sleep(0.01)
+    await engine.dispose()
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+def test_a_program_can_end_without_close(ritornello_server, tmp_path):
+    """Python 3.13.0 crashes if the relay's thread outlives the program."""
+    url = f"sqlite+aiosqlite:///{tmp_path}/shop.db"
+    command = [sys.executable, "-c", ENDS, ritornello_server.url, url]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603
+
+    assert (ended.returncode, ended.stdout) == (0, "False\n"), ended.stderr
+    assert "Traceback" not in ended.stderr
 
 
 @pytest.mark.postgres

@@ -1,0 +1,158 @@
+"""The outbox with standbys, locks and copies."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+
+import pytest
+
+from ritornello.names import OUTBOX_THEME
+from ritornello.outbox import relay
+from tests.sdk.django.projects import ROOT
+from tests.sdk.outbox.shops import RolledBack, each, until, with_django, with_sqlalchemy
+
+
+def write(shop, what, **columns):
+    """Commit a row that no relay is told about."""
+    start = json.dumps({"format": 1, "call": {"function": "pay", "args": [what]}})
+    row = {"uid": what, "function": "pay", "lane": what, "created_ms": 0, "start": start} | columns
+    values = ", ".join(f"'{one}'" for one in row.values())
+    shop.sql(f"INSERT INTO ritornello_outbox ({', '.join(row)}) VALUES ({values})")  # noqa: S608
+
+
+def drain(shop, *, dies=False):
+    """Do the work of a relay. It can die between its start of runs and its deletion of rows."""
+    table, before = shop.table(), shop.runs()
+    delete = table.delete
+
+    def watched(uids):
+        runs = shop.runs()
+        assert len(runs) == len({*runs})  # or the relay might never end
+        if dies and runs != before:
+            raise RolledBack
+        delete(uids)
+
+    table.delete = watched
+    with suppress(RolledBack), ThreadPoolExecutor() as threads:
+        threads.submit(table.serve, relay.Relay(shop.app, table).drain).result()
+
+
+@pytest.mark.parametrize("opened", each("pgpool"), indirect=True)
+def test_a_standby_that_lags_neither_repeats_nor_hides_a_row(opened, pgpool):
+    from django.db.models.signals import pre_delete
+
+    def listener(**_):
+        """With one, Django reads rows before it deletes them."""
+
+    with opened() as shop, ExitStack() as stack:
+        pre_delete.connect(listener)
+        stack.callback(pre_delete.disconnect, listener)
+        write(shop, "old")
+        pgpool.lag()
+        write(shop, "new")
+        drain(shop)
+        drain(shop)
+
+        assert (shop.runs(), shop.rows("uid")) == (["old", "new"], ["old"])  # from the standby
+        pgpool.catch_up()
+        assert shop.rows() == []
+
+
+@pytest.mark.pgpool
+def test_a_task_is_found_in_the_outbox_while_the_standby_lags(database, pgpool, ritornello_server):
+    with with_django(ritornello_server.url, {"default": database("pgpool")[1]}) as shop:
+        from ritornello.django.outbox import waiting
+
+        pgpool.lag()
+        write(shop, "a", start='{"format":1,"call":{},"key":"a"}')
+
+        assert waiting("pay", "a") == (b"{}", None)
+
+
+@pytest.mark.mariadb
+@pytest.mark.parametrize("library", ["sqlalchemy", "django"])
+@pytest.mark.parametrize("level", ["read uncommitted", "repeatable read", "serializable"])
+def test_an_open_transaction_delays_no_other_start(library, level, database, ritornello_server):
+    url, entry = database("mariadb")
+    cluster, isolation = ritornello_server.url, {"isolation_level": level}
+    with (
+        with_django(cluster, {"default": entry | {"OPTIONS": isolation}})
+        if library == "django"
+        else with_sqlalchemy(cluster, url, engine=isolation) as shop,
+        with_sqlalchemy(cluster, url) as slow,
+        suppress(RolledBack),
+        slow.transaction(),
+    ):
+        slow.start(slow.pay, "open")
+        for done in (10, 20):
+            with shop.transaction():
+                for number in range(done - 10, done):
+                    shop.start(shop.pay, number)
+            until(lambda: not slow.rows())
+            assert shop.runs() == [*range(done)]
+        raise RolledBack
+
+
+@contextmanager
+def with_a_copy(library, kind, database, cluster):
+    """Two shops whose tables have the same name."""
+    (url, entry), (other, _) = database(kind), database(kind)
+    with (
+        with_django(cluster, {"default": entry})
+        if library == "django"
+        else with_sqlalchemy(cluster, url) as shop,
+        with_sqlalchemy(cluster, other) as copy,
+    ):
+        for one in (shop, copy):
+            write(one, "name", function="", start="shared")
+        yield shop, copy
+
+
+@pytest.mark.parametrize("where", each("sqlite", "postgres", "mariadb"))
+def test_a_copy_of_the_database_starts_no_row_again(where, database, ritornello_server):
+    with with_a_copy(*where, database, ritornello_server.url) as (shop, copy):
+        write(shop, "a")
+        drain(shop, dies=True)
+        for what in "bc":
+            write(copy, what)
+            drain(copy, dies=True)
+        assert shop.rows() == copy.rows() == ["pay"]
+        drain(shop)
+        drain(copy)
+
+        assert (shop.runs(), shop.rows(), copy.rows()) == (["a", "b", "c"], [], [])
+
+
+@pytest.mark.parametrize("opened", each("sqlite"), indirect=True)
+def test_a_database_that_moves_starts_no_row_again(opened, monkeypatch):
+    monkeypatch.setattr(relay, "_OTHER_PLACES", 1)
+    with opened() as shop:
+        for what in "abcd":
+            monkeypatch.setattr(relay, "gethostname", what.upper)
+            write(shop, what)
+            drain(shop, dies=True)
+            shop.sql("UPDATE ritornello_outbox SET retry_ms = 9999999999999")  # hides the row
+        shop.sql("UPDATE ritornello_outbox SET retry_ms = 0")
+        drain(shop)
+
+        assert (shop.runs(), shop.rows()) == ([*"abcd"], [])
+        (receipt,) = shop.receipts()
+        assert len(json.loads(shop.client.get(receipt.id).chunks[0])) == 4
+
+
+@pytest.mark.parametrize("opened", each("sqlite"), indirect=True)
+@pytest.mark.parametrize("number", [1, 2])
+def test_the_rows_of_a_stored_receipt_do_not_start_again(opened, number):
+    stored = (ROOT / f"tests/formats/outbox-receipt-{number}.json").read_bytes()
+    with opened() as shop:
+        shop.client.new(OUTBOX_THEME, stored, key="stored", after="3650d")
+        write(shop, "name", function="", start="stored")
+        for what in ("new", "7c2e5a1b3d4f4e6a8b9c0d1e2f3a4b5c"):
+            write(shop, what)
+        drain(shop)
+
+        assert (shop.runs(), shop.rows()) == (["new"], [])
+        # Relays of format 1 delete each entry of this list from their table.
+        entries = json.loads(shop.client.get((OUTBOX_THEME, "stored")).chunks[0])
+        assert "new" in entries
+        assert {*map(type, entries)} == {str}
