@@ -111,6 +111,8 @@ class Value:
 
 
 _REQUIRED = {"minLength": 1}
+_COUNT = {"minimum": 1}
+_NAMES = {"items": {"type": "string", "minLength": 1}}
 _KEDA = {
     "additionalProperties": False,
     "properties": {
@@ -135,8 +137,21 @@ WORKER_VALUES: tuple[Value, ...] = (
     Value("app", "", "Your app, as in `ritornello run`: `shop:app`.", _REQUIRED),
     Value("tokenSecret", "", "A Secret whose key `token` has the workers' token.", _REQUIRED),
     Value("replicas", 2, "Number of pods. With `keda`, the least number.", {"minimum": 0}),
-    Value("concurrency", 10, "Runs at a time, in each process.", {"minimum": 1}),
-    Value("processes", 1, "Worker processes in each pod.", {"minimum": 1}),
+    Value("functions", [], "Take only these functions, and those of `queues`.", _NAMES),
+    Value("queues", [], "Take only these queues of tasks, and the `functions`.", _NAMES),
+    Value("concurrency", 10, "Runs at a time, in each process. With `isolate`, it is 1.", _COUNT),
+    Value("processes", 1, "Worker processes in each pod.", _COUNT),
+    Value(
+        "isolate",
+        default=False,
+        help="One run in each process, which is killed if it is over its time limit or cancelled.",
+    ),
+    Value(
+        "maxRuns",
+        0,
+        "With `isolate`: replace a process after this number of runs. 0: never.",
+        {"minimum": 0},
+    ),
     Value(
         "graceSeconds",
         30,

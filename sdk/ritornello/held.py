@@ -3,7 +3,7 @@
 import contextlib
 import logging
 import warnings
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from concurrent.futures import Future
 from functools import partial
 from json import JSONDecodeError
@@ -67,6 +67,9 @@ class HeldSession:
     _is_user = False  # whether this object counts in `Held.users`
     is_reported = False  # whether the session's failure was already logged. Not for users
     trouble = ""  # reason recorded for a failure; by default, the error's type. Not for users
+    # If the process can be killed for this session: sets a time limit, by a key, with its seconds
+    # and its reason. None for the seconds removes it.
+    limiter: Callable[[Hashable, float | None, str], None] | None = None  # Not for users
 
     def __init__(self, front: Front, held: Held, view: SessionView) -> None:
         """Not for users: a `Client` or a `Worker` makes it."""

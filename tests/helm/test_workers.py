@@ -67,6 +67,17 @@ def test_zero_and_false_are_not_replaced_by_defaults():
     assert checks(manifests) == []
 
 
+def test_workers_choose_their_work_and_isolate_it():
+    chosen = {"functions": ["ship", "pay.v2"], "queues": ["a: b"], "isolate": True}
+    manifests = with_shop(**chosen, maxRuns=1_000_000, processes=4, keda=KEDA)
+    [container] = only(manifests, "Deployment")["spec"]["template"]["spec"]["containers"]
+    assert container["command"][3:-2] == [
+        *("--concurrency=1", "--processes=4", "--function=ship", "--function=pay.v2"),
+        *("--queue=a: b", "--isolate", "--max-runs=1000000"),
+    ]
+    assert only(manifests, "ScaledObject")["spec"]["advanced"]["scalingModifiers"]["target"] == "4"
+
+
 def test_maps_are_merged_with_their_defaults_and_null_is_the_default():
     manifests = with_shop(podSecurityContext={"runAsUser": 1000}, keda=None, replicas=None)
     spec = only(manifests, "Deployment")["spec"]
@@ -101,6 +112,8 @@ def test_keda_adds_ready_and_active_runs_and_owns_the_number_of_pods():
         ({"shop": SHOP | {"grace": 5}}, "'grace' not allowed"),
         ({"shop": SHOP | {"keda": {"maxReplicas": 3}}}, "'functions' required"),
         ({"shop": SHOP | {"keda": KEDA, "replicas": 10}}, "cannot be more than keda.maxReplicas"),
+        ({"shop": SHOP | {"isolate": True, "concurrency": 5}}, "processes instead of concurrency"),
+        ({"shop": SHOP | {"maxRuns": 5}}, "maxRuns needs isolate"),
     ],
 )
 def test_mistakes_are_refused(workers, message):

@@ -317,7 +317,8 @@ def of_theme(one: ThemeView, now_ms: int, *, is_stuck: bool, is_function: bool =
                 "no_workers",
                 "bad",
                 f"No worker takes {noun}s of {name}: {waiting}",
-                "Start a worker for it, or find out why its workers do not run.",
+                "Start a worker for it, or find out why its workers do not run. `--function` and "
+                "`--queue` of `ritornello run` may leave it out.",
                 theme=name,
                 since_ms=one.oldest_due_ms,
             )

@@ -3,8 +3,12 @@ image: ""
 app: ""
 tokenSecret: ""
 replicas: 2
+functions: []
+queues: []
 concurrency: 10
 processes: 1
+isolate: false
+maxRuns: 0
 graceSeconds: 30
 check: true
 keda: {}

@@ -10,6 +10,14 @@
 {{- if gt (len $fullname) 54 -}}
 {{- fail (printf "workers.%s: %s has more than 54 characters; choose a shorter name, or set fullnameOverride" $name $fullname) -}}
 {{- end -}}
+{{- if $worker.isolate -}}
+{{- if gt (int $given.concurrency) 1 -}}
+{{- fail (printf "workers.%s: with isolate, each process has one run at a time; set processes instead of concurrency" $name) -}}
+{{- end -}}
+{{- $_ := set $worker "concurrency" 1 -}}
+{{- else if $worker.maxRuns -}}
+{{- fail (printf "workers.%s: maxRuns needs isolate" $name) -}}
+{{- end -}}
 {{- $_ := set $worker "name" $name -}}
 {{- $_ := set $worker "fullname" $fullname -}}
 {{- $found = append $found $worker -}}

@@ -46,6 +46,18 @@ spec:
             - {{ $worker.app | quote }}
             - --concurrency={{ int $worker.concurrency }}
             - --processes={{ int $worker.processes }}
+            {{- range $worker.functions }}
+            - {{ printf "--function=%s" . | quote }}
+            {{- end }}
+            {{- range $worker.queues }}
+            - {{ printf "--queue=%s" . | quote }}
+            {{- end }}
+            {{- if $worker.isolate }}
+            - --isolate
+            {{- end }}
+            {{- with $worker.maxRuns }}
+            - --max-runs={{ int . }}
+            {{- end }}
             - --grace={{ int $worker.graceSeconds }}
             - --health-bind=[::]:7602
           ports:

@@ -348,7 +348,7 @@ class FunctionWorker(WorkerShell[App]):
         With `handle_signals`, SIGTERM, SIGINT and SIGBREAK (on Windows) stop the worker. This works
         only in the main thread.
         """
-        definitions = self._parts.definitions
+        definitions = self._parts.served
         if all(one.is_async for one in definitions):
             client = self._parts.aio.client
             worker = Worker(client, concurrency=self._concurrency, options=self._options)
@@ -368,7 +368,8 @@ def add_handlers(worker: Worker, definitions: list[Definition]) -> None:
 def _handle(definition: Definition, worker: Worker) -> Handle:
     async def handle(session: Session) -> Verdict | None:
         # The next run can begin while the cluster stores the result of this one.
-        session.core_held.slot = Slot.AT_VERDICT
+        if session.limiter is None:
+            session.core_held.slot = Slot.AT_VERDICT
         world = world_of(session, worker, definition.access.backend.rehearsal)
         return await Attempt(definition, world, TaskActivation).work()
 

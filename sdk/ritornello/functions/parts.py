@@ -23,11 +23,18 @@ class AppParts(Backend):
         self.by_theme: dict[int, Definition] = {}
         self.hooks: list[Hooks] = []
         self.workers: WeakSet[_Worker] = WeakSet()  # running ones
+        self.queues: dict[str, set[str]] = {}  # the names of the functions of each queue of tasks
+        self.chosen: set[str] = set()  # the functions that workers take; if empty, all
 
     @property
     def definitions(self) -> list[Definition]:
         """The functions of the app."""
         return list(self.by_theme.values())
+
+    @property
+    def served(self) -> list[Definition]:
+        """The functions that workers take and declare."""
+        return [one for one in self.definitions if not self.chosen or one.name in self.chosen]
 
     def add(self, made: Definition) -> None:
         """Add a function. If it replaces an earlier definition, tell the workers."""

@@ -112,7 +112,8 @@ RESTARTS = "it restarts"
 SLEEPS = "it sleeps"  # a run that a message can wake has no reason
 HANDED_BACK = "it waits for a worker that has its schedule"
 NEEDS_OTHER_CODE = "it waits for a worker whose code fits"
-HAND_BACKS = frozenset((HANDED_BACK, NEEDS_OTHER_CODE))
+KEPT_APART = "it waits for a process without another run whose worker has died"
+HAND_BACKS = frozenset((HANDED_BACK, NEEDS_OTHER_CODE, KEPT_APART))
 _IN_A_ROW = re.compile("[0-9]+ failures? in a row, the last with ")
 
 Place = tuple[str, int]  # an operation's task and number

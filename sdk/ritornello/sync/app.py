@@ -137,13 +137,13 @@ class FunctionWorker(WorkerShell[App]):
         With `handle_signals`, SIGTERM, SIGINT and SIGBREAK (on Windows) stop the worker. This works
         only in the main thread.
         """
-        if any(one.is_async for one in self._app.definitions):
+        if any(one.is_async for one in self._parts.served):
             if asyncio._get_running_loop() is not None:  # noqa: SLF001 - None, not an error
                 raise RuntimeError("in an event loop, write `await app.aio.worker().run()`")
             asyncio.run(self._run_both(handle_signals=handle_signals))
             return
         worker = Worker(self._app.client(), concurrency=self._concurrency, options=self._options)
-        for definition in self._app.definitions:
+        for definition in self._parts.served:
             worker.handler(definition.name)(_handle(definition, worker))
         try:
             run(self._begin(worker, self._parts.sync))
@@ -156,7 +156,7 @@ class FunctionWorker(WorkerShell[App]):
 
     def mixed(self) -> MixedWorker:
         """Create a worker for both kinds of functions, on the current event loop. Not for users."""
-        client, definitions = self._parts.aio.client, self._parts.definitions
+        client, definitions = self._parts.aio.client, self._parts.served
         worker = MixedWorker(client, concurrency=self._concurrency, options=self._options)
         add_handlers(worker, [one for one in definitions if one.is_async])
         for definition in definitions:

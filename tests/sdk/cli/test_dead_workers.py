@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 
 import ritornello.sync
-from ritornello.cli.worker.dead_workers import take_over
-from ritornello.cli.worker.processes import Loss
+from ritornello.cli.worker.dead_workers import Loss, take_over
 from ritornello.sync import Client
 from ritornello_api.http import listing
 from tests.api.servers import Running

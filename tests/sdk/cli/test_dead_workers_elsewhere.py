@@ -3,8 +3,8 @@
 import socket
 
 import ritornello.sync
-from ritornello.cli.worker.dead_workers import take_over
-from ritornello.cli.worker.processes import Loss, Place
+from ritornello.cli.worker.dead_workers import Loss, take_over
+from ritornello.cli.worker.processes import Place
 from ritornello.core.core import process
 from ritornello.testing import LocalServer
 

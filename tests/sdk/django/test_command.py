@@ -2,6 +2,7 @@
 
 import subprocess
 from contextlib import contextmanager
+from importlib.metadata import version
 
 import pytest
 
@@ -83,3 +84,26 @@ def test_a_project_without_functions_is_told_where_they_belong():
     done = manage("ritornello", "run", INSTALLED_APPS=["ritornello.django"])
     assert done.returncode == 1
     assert "with @app.function in durable.py" in done.stderr
+
+
+@pytest.mark.skipif(version("django").startswith("5."), reason="needs Django 6")
+def test_a_worker_takes_only_its_queue(tmp_path, ritornello_cluster):
+    backend = {"BACKEND": "ritornello.django.tasks.Backend", "QUEUES": ["default", "mail"]}
+    settings = {
+        "TASKS": {"default": backend},
+        "RITORNELLO": {"URL": ritornello_cluster(1).urls[0]},
+        "DATABASES": {"default": sqlite(tmp_path / "shop.db")},
+    }
+    code = (
+        "import time; from tests.sdk.django.project.shop.tasks import echo\n"
+        "report, mail = echo.enqueue(), echo.using(queue_name='mail').enqueue()\n"
+        "while not echo.get_result(mail.id).is_finished: time.sleep(0.1)\n"
+        "print(echo.get_result(report.id).status, echo.get_result(mail.id).status)"
+    )
+    assert manage("migrate", **settings).returncode == 0
+    with worker(tmp_path, "--queue", "mail", "--isolate", **settings) as process:
+        assert "runs tasks.mail, async_tasks.mail;" in wait_for(process, "cluster:")
+        assert manage("shell", "-v0", "-c", code, **settings).stdout == "READY SUCCESSFUL\n"
+        assert "--queue default" in wait_for(process, "no live worker")
+    refused = manage("ritornello", "run", "--queue", "mails", **settings)
+    assert "no queue 'mails'; its queues are default, mail" in refused.stderr

@@ -12,18 +12,20 @@ import click
 from ritornello import WorkerOptions
 from ritornello.cli.calling import Given
 from ritornello.cli.finding import BrokenModuleError, NoAppError, find
+from ritornello.cli.worker.choice import choose, warn_of_untaken
 from ritornello.cli.worker.collector import fit_collector
 from ritornello.cli.worker.cores import cores
 from ritornello.cli.worker.dead_workers import take_over
 from ritornello.cli.worker.first_process import work_in_a_child
 from ritornello.cli.worker.health import Team, Watch
+from ritornello.cli.worker.isolation import Isolation
 from ritornello.cli.worker.logs import show_log
 from ritornello.cli.worker.probes import Address, health_bind, serve
 from ritornello.cli.worker.processes import Workers, take_place
 from ritornello.cli.worker.reloading import Reloader
 from ritornello.cli.worker.serving import Runs
 from ritornello.cli.worker.stopping import announce, grace, tell, when_told_to_end
-from ritornello.cli.worker.witness import Witness
+from ritornello.cli.worker.witness import Witness, tell_cluster
 from ritornello.functions.base import AppBase
 from ritornello.limits import COUNT_MAX
 from ritornello.signals import on_signal
@@ -46,6 +48,20 @@ class Processes(click.IntRange):
 @click.command()
 @click.argument("name", metavar="MODULE[:APP]")
 @click.option(
+    "--function",
+    "functions",
+    metavar="NAME",
+    multiple=True,
+    help="Take only the runs of this function. Can be repeated.",
+)
+@click.option(
+    "--queue",
+    "queues",
+    metavar="NAME",
+    multiple=True,
+    help="Take only the tasks of this queue. Can be repeated, and adds to --function.",
+)
+@click.option(
     "--concurrency",
     type=click.IntRange(min=1, max=COUNT_MAX),
     default=10,
@@ -60,6 +76,18 @@ class Processes(click.IntRange):
     help="Number of worker processes. auto: one per core.",
 )
 @click.option(
+    "--isolate",
+    "isolates",
+    is_flag=True,
+    help="One run in each process. Kill a run that is over its time limit, or cancelled.",
+)
+@click.option(
+    "--max-runs",
+    "runs_max",
+    type=click.IntRange(min=1),
+    help="With --isolate: replace a process after this number of runs.",
+)
+@click.option(
     "--reload",
     "reloads",
     is_flag=True,
@@ -72,8 +100,12 @@ def run(
     given: Given,
     *,
     name: str,
+    functions: tuple[str, ...],
+    queues: tuple[str, ...],
     concurrency: int,
     processes: int,
+    isolates: bool,
+    runs_max: int | None,
     reloads: bool,
     grace_s: float,
     health_bind: Address | None,
@@ -92,6 +124,7 @@ def run(
     Examples:
       ritornello run shop:app
       ritornello run shop:app --concurrency 20 --processes 4
+      ritornello run shop:app --function report --isolate --processes 4
       ritornello run shop:app --reload
       ritornello run shop:app --health-bind 7602
     """
@@ -100,13 +133,16 @@ def run(
             "--processes and --reload do not work on Windows; to use several cores, start the "
             "command several times"
         )
+    _check_isolation(concurrency, runs_max, isolates=isolates)
+    concurrency = 1 if isolates else concurrency
     work_in_a_child()
     place = take_place()
-    if processes > 1 and place is None:
+    if (processes > 1 or isolates) and place is None:
         team = Team(processes)
         if health_bind:
             serve(health_bind, team.health)
-        return asyncio.run(Workers(team, grace_s).keep(processes))
+        return asyncio.run(Workers(team, grace_s, isolates=isolates).keep(processes))
+    isolation = Isolation(grace_s, runs_max) if isolates else None
     watch = Watch("importing the app")
     if health_bind and place is None:
         serve(health_bind, lambda: watch.health)
@@ -122,19 +158,23 @@ def run(
         tell(f"ritornello: {error}; waiting for a change")
         watch.stage = "the app cannot be imported; waiting for a change"
         reloader.wait_after(error)
+    choose(app.parts, functions, queues)
     watch.stage = "waiting for the cluster, to send the limits and schedules of the functions"
     cluster = given.cluster()
     urls = app.join(cluster.urls, given.token(cluster), cluster.tls())
     label = f"worker {place.number}: " if place else ""
     if place is None or place.number == 1:
-        functions = ", ".join(one.name for one in app.definitions)
-        tell(f"{name} runs {functions}; cluster: {', '.join(urls)}")
+        served = ", ".join(one.name for one in app.parts.served)
+        tell(f"{name} runs {served}; cluster: {', '.join(urls)}")
+        warn_of_untaken(app.parts)
     show_log(label)
     fit_collector(concurrency)
     options = WorkerOptions(concurrency=concurrency, grace_s=grace_s, failures_max=None)
-    runs = Runs(app, options, label, watch)
+    runs = Runs(app, options, label, watch, isolation)
     if sys.platform != "win32":
         on_signal(signal.SIGQUIT, lambda: runs.end(2))
+    if isolation:
+        tell_cluster(app, isolation.tell)
     if place:
         for one in (signal.SIGTERM, signal.SIGINT):
             on_signal(one, lambda: runs.end(1))
@@ -147,6 +187,19 @@ def run(
         runs.before_exit = reloader.at_end
         reloader.watch()
     return runs.work()
+
+
+def _check_isolation(concurrency: int, runs_max: int | None, *, isolates: bool) -> None:
+    source = click.get_current_context().get_parameter_source("concurrency")
+    if isolates and sys.platform == "win32":
+        raise click.UsageError("--isolate does not work on Windows")
+    if isolates and concurrency > 1 and source is not click.core.ParameterSource.DEFAULT:
+        raise click.UsageError(
+            "with --isolate, each process has one run at a time: use --processes instead of "
+            "--concurrency"
+        )
+    if runs_max and not isolates:
+        raise click.UsageError("--max-runs needs --isolate")
 
 
 def _end(runs: Runs, times: int) -> None:

@@ -8,14 +8,17 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator
 
+import msgspec
+
 from ritornello import rest
 from ritornello.calls import resumed
-from ritornello.cli.worker.processes import Loss
 from ritornello.client import Client
 from ritornello.core.requests import Request
 from ritornello.errors import RitornelloError
+from ritornello.fields import StoreCause
 from ritornello.functions.base import AppBase
 from ritornello.functions.core.journal import is_same_cluster
+from ritornello.held import TOLD_TO_STOP
 from ritornello.limits import TIMEOUT_S
 from ritornello.models import SessionPage, SessionView
 from ritornello.runs.failures import failures_in_a_row
@@ -28,21 +31,28 @@ _log = logging.getLogger("ritornello")
 _NO_EPOCH = 2**53 - 1
 
 
+class Loss(msgspec.Struct):
+    """A dead worker: the names of its connections, and why it died.
+
+    After a name and a space, there are the addresses of the cluster, because names repeat between
+    clusters. Workers of earlier releases do not send them.
+    """
+
+    consumers: list[str]
+    reason: str
+    run: str = ""  # the run for which it was killed, if any. Then no other session has failed
+    cause: StoreCause = "failed"
+
+
 def take_over(app: AppBase, loss: Loss, timeout_s: float = TIMEOUT_S) -> None:
     """Store the sessions of a dead worker. If that fails, they wait until their leases expire.
 
     Sessions in other clusters than the app's always wait.
     """
-    consumers: list[str] = []
-    for one in loss.consumers:
-        name, _, addresses = one.partition(" ")
-        if not addresses or is_same_cluster(addresses, app.parts.addresses):
-            consumers.append(name)
 
     async def store() -> int:
         async with app.parts.new_client() as client:
-            each = (store_sessions(client, one, loss.reason, timeout_s) for one in consumers)
-            return sum(await asyncio.gather(*each))
+            return await store_loss(client, loss, app.parts.addresses, timeout_s)
 
     try:
         count = asyncio.run(store())
@@ -53,18 +63,22 @@ def take_over(app: AppBase, loss: Loss, timeout_s: float = TIMEOUT_S) -> None:
         _log.info("stored the sessions of a dead worker, so that they continue now: %d", count)
 
 
-async def store_sessions(
-    client: Client, consumer: str, reason: str, timeout_s: float = TIMEOUT_S
-) -> int:
-    """Store the sessions that a connection of a dead process holds. Returns their number.
+async def store_loss(client: Client, loss: Loss, cluster: str, timeout_s: float = TIMEOUT_S) -> int:
+    """Store the sessions that a dead process holds at these addresses. Returns their number.
 
     This counts as a failure of each session. After a single failure, a session is due at once.
     After several in a row, its theme's policy decides when it is due, because the session itself
     may kill its workers.
     Raises `RitornelloError`.
     """
-    held = [one async for one in _held_by(client, consumer, timeout_s)]
-    return sum(await asyncio.gather(*(_store(client, one, consumer, reason) for one in held)))
+
+    async def store(consumer: str) -> int:
+        held = [one async for one in _held_by(client, consumer, timeout_s)]
+        return sum(await asyncio.gather(*(_store(client, one, consumer, loss) for one in held)))
+
+    named = [one.partition(" ") for one in loss.consumers]
+    own = [name for name, _, theirs in named if not theirs or is_same_cluster(theirs, cluster)]
+    return sum(await asyncio.gather(*map(store, own)))
 
 
 async def _held_by(client: Client, consumer: str, timeout_s: float) -> AsyncIterator[SessionView]:
@@ -79,7 +93,7 @@ async def _held_by(client: Client, consumer: str, timeout_s: float) -> AsyncIter
             return
 
 
-async def _store(client: Client, view: SessionView, consumer: str, reason: str) -> bool:
+async def _store(client: Client, view: SessionView, consumer: str, loss: Loss) -> bool:
     """Store a session, if this connection still holds it. Returns whether it was stored."""
     fields = {"op": "resume", "sessions": [{"id": view.id, "epoch": _NO_EPOCH}], "was": [consumer]}
     request = Request(fields, client.core.now_s() + TIMEOUT_S, gives=True)
@@ -88,7 +102,11 @@ async def _store(client: Client, view: SessionView, consumer: str, reason: str) 
         session = Session(client.front, resumed(request), view)
         client.core.give_back_all(request)
         is_first = failures_in_a_row(view.history, view.attempts) == 1
-        await session.store(0 if is_first else None, cause="failed", reason=reason)
+        if loss.cause == "shutdown" or loss.run not in {"", view.id}:
+            await session.store(0, cause="shutdown", reason=TOLD_TO_STOP)
+        else:
+            after = 0 if is_first and not loss.run else None
+            await session.store(after, cause="failed", reason=loss.reason)
     except RitornelloError:  # another worker holds it, or it comes back when its lease expires
         return False
     return True

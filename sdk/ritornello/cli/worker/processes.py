@@ -12,6 +12,8 @@ answers the probes. The parent stops workers with signals:
 
 A worker ignores further SIGTERMs, because systemd sends SIGTERM to each worker too. A worker that
 cannot handle its signal, for example because C code holds the GIL, is killed after its time.
+
+With `--isolate`, a worker tells its connections to a `Killer` instead, over a second socket.
 """
 
 import asyncio
@@ -29,10 +31,16 @@ from typing import NoReturn
 
 import msgspec
 
+from ritornello.cli import INTERRUPTED
+from ritornello.cli.worker import isolation
+from ritornello.cli.worker.dead_workers import Loss
 from ritornello.cli.worker.health import STARTING, Health, Team
+from ritornello.cli.worker.killing import Killer
 from ritornello.cli.worker.stopping import announce, soon, tell, when_told_to_end
+from ritornello.core.clock import now_s
 from ritornello.core.core import process as this_process
 from ritornello.limits import Options, pause_s
+from ritornello.runs.lines import one_line
 
 _VARIABLE = "RITORNELLO_WORKER"
 _LOADED = b"loaded\n"  # from a worker to its parent: the program is imported
@@ -56,17 +64,6 @@ def begin_again() -> NoReturn:
     with suppress(OSError, ValueError):  # the stream is closed
         sys.stdout.flush()
     os.execve(_COMMAND[0], _COMMAND, _ENVIRONMENT)  # noqa: S606 - the same command
-
-
-class Loss(msgspec.Struct):
-    """A dead worker: the names of its connections, and why it died.
-
-    After a name and a space, there are the addresses of the cluster, because names repeat between
-    clusters. Workers of earlier releases do not send them.
-    """
-
-    consumers: list[str]
-    reason: str
 
 
 class Place:
@@ -121,8 +118,11 @@ def take_place() -> Place | None:
 class Workers:
     """The parent's side: starts, replaces and stops the worker processes."""
 
-    def __init__(self, team: Team, grace_s: float) -> None:
+    def __init__(self, team: Team, grace_s: float, *, isolates: bool = False) -> None:
         self._team = team
+        self._isolates = isolates
+        self._killers: dict[int, Killer] = {}  # of the last process of each worker, by its number
+        self._replaced: set[int] = set()  # workers that stay ready while their next process starts
         self._grace_s = grace_s
         self._exit_s = 2 * Options().close_s  # until a worker has told its own
         self._running: dict[Process, asyncio.StreamWriter] = {}
@@ -155,6 +155,9 @@ class Workers:
                 if status < 0 and not self._times:  # otherwise, the reason is known
                     tell(f"worker {number} {_ended(status)}")
                 return status if status >= 0 else _SIGNALLED - status
+            if number in self._replaced:
+                failures = 0
+                continue
             failures = 0 if time.monotonic() - begun_s > _STEADY_S else failures
             wait_s = pause_s(_PAUSES, failures, chance)
             failures += 1
@@ -168,17 +171,23 @@ class Workers:
         """Run a worker. Returns its exit status, or the negative number of a signal."""
         ours, theirs = socket.socketpair()
         reader, writer = await asyncio.open_connection(sock=ours)
-        with theirs:
+        killers, isolated = socket.socketpair()
+        with theirs, isolated:
+            more = {isolation.VARIABLE: str(isolated.fileno())} if self._isolates else {}
             process = await asyncio.create_subprocess_exec(
                 *_COMMAND,
-                env={**_ENVIRONMENT, _VARIABLE: f"{number}:{theirs.fileno()}"},
-                pass_fds=(theirs.fileno(),),
+                env={**_ENVIRONMENT, _VARIABLE: f"{number}:{theirs.fileno()}", **more},
+                pass_fds=(theirs.fileno(), *map(int, more.values())),
                 # Without a terminal: Ctrl-C only reaches the parent, and a step that uses the
                 # terminal does not get the worker stopped as a background job.
                 stdin=DEVNULL if os.isatty(0) else None,
                 start_new_session=True,
             )
         self._running[process] = writer
+        if self._isolates:
+            self._killers[number] = Killer(process.pid, killers)
+        else:
+            killers.close()
         if self._times:  # the parent was told to end before this worker started
             self._signal(process)
         writer.write(self._losses.pop(number, b""))
@@ -188,16 +197,33 @@ class Workers:
         status = await process.wait()
         watching.cancel()
         del self._running[process]
+        if self._isolates:
+            status = await self._clean_up(number, status)
         with suppress(TimeoutError):
             async with asyncio.timeout(_LAST_S):
                 await listening
         writer.close()
-        self._team.note(number, STARTING)
+        if number not in self._replaced:
+            self._team.note(number, STARTING)
         if self._times and -status in {signal.SIGTERM, signal.SIGQUIT}:
             return 0  # the worker had no signal handlers yet
         if consumers:  # whatever its status is, it has not closed its connections
             self._report(number, Loss(list(consumers.values()), f"the worker {_ended(status)}"))
         return status
+
+    async def _clean_up(self, number: int, status: int) -> int:
+        """After an isolated worker has ended. Returns its status, in which a kill is no error."""
+        killer = self._killers[number]
+        if (loss := await killer.clean_up(f"the worker {_ended(status)}")) is not None:
+            self._report(number, loss)
+        (self._replaced.add if killer.is_planned else self._replaced.discard)(number)
+        if (busy := killer.busy) is None:
+            return status
+        if not killer.is_killed:
+            tell(f"worker {number} {_ended(status)}, in {busy.label}")
+            return status
+        tell(f"worker {number}: killed {busy.label}: {one_line(busy.kill.reason)}")
+        return INTERRUPTED if busy.kill.cause == "shutdown" else 0
 
     async def _listen(
         self, number: int, reader: asyncio.StreamReader, consumers: dict[bytes, str]
@@ -212,7 +238,11 @@ class Workers:
                 elif line.startswith(_EXIT):
                     self._exit_s = float(line[len(_EXIT) :])
                 elif line.startswith(_HEALTH):
-                    self._team.note(number, msgspec.json.decode(line[len(_HEALTH) :], type=Health))
+                    health = msgspec.json.decode(line[len(_HEALTH) :], type=Health)
+                    if not health.not_ready:
+                        self._replaced.discard(number)
+                    if number not in self._replaced:
+                        self._team.note(number, health)
                 else:
                     link, _, name = line[:-1].partition(b" ")
                     if name:
@@ -236,6 +266,8 @@ class Workers:
         self._is_ending.set()
         self._team.is_stopping = True
         announce(times)
+        for killer in self._killers.values():
+            killer.stop_s = now_s() + self._grace_s * (times == 1)
         for process in self._running:
             self._signal(process)
         wait_s = self._grace_s * (times == 1) + self._exit_s + _LOOK_S

@@ -7,14 +7,16 @@ import sys
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from ritornello import FunctionWorker, Handle, Session, Verdict, Worker, WorkerOptions, sync
+from ritornello import FunctionWorker, Handle, Session, Store, Verdict, Worker, WorkerOptions, sync
 from ritornello.cli import INTERRUPTED, output
 from ritornello.cli.loops import new_loop
 from ritornello.cli.main import STATUSES
 from ritornello.cli.worker.health import Watch
+from ritornello.cli.worker.isolation import SPARE_S, Isolation
 from ritornello.cli.worker.memory import Memory
 from ritornello.cli.worker.overtime import Overtime
 from ritornello.cli.worker.stopping import soon, tell
@@ -27,13 +29,22 @@ from ritornello.sync.mixed import MixedWorker
 _log = logging.getLogger("ritornello")
 
 _NAMED_MAX = 10  # maximum of runs in a list; the others are only counted
+_NOT_NOW = Store(0, cause="shutdown")
 
 
 class Runs:
     """Runs functions, and knows which ones are running."""
 
-    def __init__(self, app: AppBase, options: WorkerOptions, name: str, watch: Watch) -> None:
+    def __init__(
+        self,
+        app: AppBase,
+        options: WorkerOptions,
+        name: str,
+        watch: Watch,
+        isolation: Isolation | None = None,
+    ) -> None:
         """`name` is a prefix for all messages."""
+        self._isolation = isolation
         self._functions = {one.theme: one.name for one in app.definitions}
         self._grace_s = options.grace_s
         self._name = name
@@ -44,7 +55,9 @@ class Runs:
         self._given_back = 0
         self._times = 0  # number of times that `end` was called
         self._skip_grace: Callable[[], object] = _nothing  # ends the wait for runs to finish
-        has_loop = any(one.is_async for one in app.definitions)
+        if isolation is not None:  # a run that is left is killed before it is returned
+            options = replace(options, grace_s=options.grace_s + 2 * SPARE_S)
+        has_loop = any(one.is_async for one in app.parts.served)
         self._worker = (app.aio if has_loop else app.sync).worker(options=options)
         self._finish: Callable[[], object] = self._worker.stop
         self._cancel: Callable[[], object] = _interrupt
@@ -123,6 +136,8 @@ class Runs:
             worker.threads.middleware(self._sync)
         self._skip_grace = worker.skip_grace
         self._watch.worker = self._overtime.worker = worker
+        if self._isolation is not None:
+            self._isolation.begin(worker)
 
     def end(self, times: int) -> None:
         """Stop: first let runs finish, then return them, then exit at once. For signal handlers."""
@@ -131,6 +146,10 @@ class Runs:
         self._times = times
         self._watch.is_stopping = True
         match times:
+            case 2 if self._isolation is not None and self._isolation.is_busy:
+                self._isolation.stop_s = 0
+                self._overtime.stop_within(0)
+                self._finish()
             case 1:
                 self._overtime.stop_within(self._grace_s)
                 self._finish()  # before `tell`, which a second signal may interrupt
@@ -172,13 +191,27 @@ class Runs:
         finally:
             del self._busy[session]
 
+    @contextmanager
+    def _alone(self, session: HeldSession) -> Iterator[bool]:
+        """Yields False if the process is isolated, and has another run."""
+        if self._isolation is None:
+            yield True
+            return
+        try:
+            with self._isolation.holding(session, self._functions[session.theme]) as is_alone:
+                yield is_alone
+        finally:
+            if self._isolation.is_spent:
+                self._overtime.stop_within(self._grace_s)
+                self._finish()
+
     async def _async(self, session: Session, handle: Handle) -> Verdict | None:
-        with self._going(session):
-            return await handle(session)
+        with self._alone(session) as is_alone, self._going(session):
+            return await handle(session) if is_alone else _NOT_NOW
 
     def _sync(self, session: sync.Session, handle: sync.Handle) -> Verdict | None:
-        with self._going(session):
-            return handle(session)
+        with self._alone(session) as is_alone, self._going(session):
+            return handle(session) if is_alone else _NOT_NOW
 
 
 def _run_to_end(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None]) -> None:

@@ -37,9 +37,7 @@ class Witness:
 
     def __init__(self, app: "AppBase") -> None:
         """Start the process. Raises OSError."""
-        import subprocess  # noqa: PLC0415 - the script does not need these
-
-        from ritornello.core.core import process  # noqa: PLC0415
+        import subprocess  # noqa: PLC0415 - the script does not need it
 
         self._socket, theirs = socket.socketpair()
         with theirs:
@@ -49,32 +47,55 @@ class Witness:
                 stdout=subprocess.DEVNULL,
                 start_new_session=True,  # signals to the worker's group must not reach it
             )
-        token, tls = app.parts.token, app.parts.tls
-        self._tell({"urls": app.parts.addresses.split(","), "trust": _trust_of(tls)})
-        if callable(token):
-            threading.Thread(target=self._renew, args=(token,), daemon=True).start()
-        else:
-            self._tell({"token": token})
-        process.on_connected = self._connected
+        tell_cluster(app, self._tell)
 
     def dismiss(self) -> None:
         """End the process, before the worker starts again in its own."""
         self._process.kill()
         self._process.wait()
 
-    def _connected(self, link: int, addresses: str, name: str) -> None:
-        if sys.platform != "win32":
-            self._tell({str(link): name and f"{name} {addresses}"}, socket.MSG_DONTWAIT)
-
-    def _renew(self, token: "Callable[[], str | None]") -> None:
-        while True:
-            with suppress(Exception):  # the client reports it
-                self._tell({"token": token()})
-            time.sleep(_TOKEN_S)
-
-    def _tell(self, fields: _Known, flags: int = 0) -> None:
+    def _tell(self, fields: _Known) -> None:
+        is_of_link = next(iter(fields)).isdigit()  # the client's thread must not wait
+        flags = socket.MSG_DONTWAIT if is_of_link and sys.platform != "win32" else 0
         with suppress(OSError):  # the witness has gone, or does not read
             self._socket.sendall(json.dumps(fields).encode() + b"\n", flags)
+
+
+def tell_cluster(app: "AppBase", tell: "Callable[[_Known], None]") -> None:
+    """Keep another process informed of how to reach the cluster, and of this one's connections."""
+    from ritornello.core.core import process  # noqa: PLC0415 - the script does not need it
+
+    def connected(link: int, addresses: str, name: str) -> None:
+        tell({str(link): name and f"{name} {addresses}"})
+
+    def renew(token: "Callable[[], str | None]") -> None:
+        while True:
+            with suppress(Exception):  # the client reports it
+                tell({"token": token()})
+            time.sleep(_TOKEN_S)
+
+    token, tls = app.parts.token, app.parts.tls
+    tell({"urls": app.parts.addresses.split(","), "trust": _trust_of(tls)})
+    if callable(token):
+        threading.Thread(target=renew, args=(token,), daemon=True).start()
+    else:
+        tell({"token": token})
+    process.on_connected = connected
+
+
+def app_of(known: _Known) -> "AppBase":
+    """An app without functions, for the cluster that `tell_cluster` has described."""
+    import ssl  # noqa: PLC0415 - only after a death
+
+    from ritornello import App  # noqa: PLC0415
+
+    tls = None
+    if known["trust"] is not None:  # trust nobody whom the worker did not trust
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        authorities, tls.verify_flags = known["trust"]
+        if authorities:
+            tls.load_verify_locations(cadata=bytes.fromhex(authorities))
+    return App(known["urls"], token=known.get("token"), tls=tls)
 
 
 def _trust_of(tls: "ssl.SSLContext | None") -> tuple[str, int] | None:
@@ -125,21 +146,11 @@ def _main() -> None:
     if sys.platform != "win32":
         signal.alarm(2 * STORE_S)  # if even the import or the log hangs
     import logging  # noqa: PLC0415 - only after a death
-    import ssl  # noqa: PLC0415
 
-    from ritornello import App  # noqa: PLC0415
-    from ritornello.cli.worker.dead_workers import take_over  # noqa: PLC0415
-    from ritornello.cli.worker.processes import Loss  # noqa: PLC0415
+    from ritornello.cli.worker.dead_workers import Loss, take_over  # noqa: PLC0415
 
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
-    tls = None
-    if known["trust"] is not None:  # trust nobody whom the worker did not trust
-        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        authorities, tls.verify_flags = known["trust"]
-        if authorities:
-            tls.load_verify_locations(cadata=bytes.fromhex(authorities))
-    app = App(known["urls"], token=known.get("token"), tls=tls)
-    take_over(app, Loss(consumers, _REASON), STORE_S)
+    take_over(app_of(known), Loss(consumers, _REASON), STORE_S)
 
 
 if __name__ == "__main__":

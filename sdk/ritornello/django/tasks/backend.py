@@ -93,12 +93,13 @@ class Backend(BaseTaskBackend):
 
     def define(self) -> dict[int, Definition]:
         """Add the functions of all queues to the app, and return them by theme. Not for users."""
-        found = [
-            self._definition(queue, is_async=is_async)
-            for queue in sorted(self.queues or ["default"])
-            for is_async in (False, True)
-        ]
-        return {one.theme: one for one in found}
+        found = {}
+        for queue in sorted(self.queues or ["default"]):
+            for is_async in (False, True):
+                one = self._definition(queue, is_async=is_async)
+                found[one.theme] = one
+                project_app().parts.queues.setdefault(queue, set()).add(one.name)
+        return found
 
     def _definition(self, queue: str, *, is_async: bool) -> Definition:
         alias = "" if self.alias == "default" else f"{_plain(self.alias)}."

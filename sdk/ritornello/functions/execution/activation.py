@@ -666,9 +666,13 @@ class Activation(ABC):
         """Try a step once. Its hooks are outside of its timeout, so that they get the error."""
         timeout_s = step.work.tries.timeout_s
         with self._hooks_of(step):
-            async with nullcontext() if timeout_s is None else asyncio.timeout(timeout_s):
-                found = self._call_step(step, time.monotonic())
-                return await found if isawaitable(found) else found
+            self.world.limit_step(step, timeout_s)
+            try:
+                async with nullcontext() if timeout_s is None else asyncio.timeout(timeout_s):
+                    found = self._call_step(step, time.monotonic())
+                    return await found if isawaitable(found) else found
+            finally:
+                self.world.limit_step(step, None)
 
     def _hooks_of(self, step: Wait) -> Around | nullcontext[None]:
         if self.around_step is None:

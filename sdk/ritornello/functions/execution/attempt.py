@@ -48,6 +48,7 @@ from ritornello.runs.lines import one_line
 from ritornello.runs.records import (
     CANCEL,
     ENDED,
+    KEPT_APART,
     RESTARTS,
     Call,
     Record,
@@ -136,6 +137,7 @@ class Attempt:
             self._log_interruption(error)
             raise
         finally:
+            world.leave()
             if self._around is not None:
                 self._around.leave(self._error)
             self._error = None  # its traceback refers to this object
@@ -176,6 +178,8 @@ class Attempt:
             view = world.view
             world.failures = failures_in_a_row(view.history, view.attempts, journal.failures)
             attempting.set((definition.name, view.id, view.key, world.failures))
+        if world.failures <= definition.attempts and not await world.admit(definition.attempts):
+            return Ending(Next.VERDICT, Store(1, KEPT_APART, "shutdown"))
         activation = self.activation = self._activate(world, definition, journal)
         if definition.timeout_s is not None:
             world.limit(definition.timeout_s)

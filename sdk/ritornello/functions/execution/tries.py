@@ -48,7 +48,8 @@ class Tries(NamedTuple):
         if self.timeout_s is not None and not inspect.iscoroutinefunction(work.func):
             raise Park(
                 f"the step {name} cannot have a timeout, because it is not an `async def`: use a "
-                "timeout of the library that it calls"
+                "timeout of the library that it calls, or the function's `timeout` with "
+                "`ritornello run --isolate`"
             )
 
     async def call(

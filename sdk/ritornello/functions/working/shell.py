@@ -63,11 +63,11 @@ class WorkerShell(Generic[A]):
         self._around = Around(self._parts.hooks, lambda one: one.worker())
         self._around.enter()
         client = self._client = access.client
-        definitions = self._parts.definitions
+        definitions = self._parts.served
         presence = self._presence = Presence(client.core, worker, definitions)
         self._parts.workers.add(self)
         worker.hears_messages, worker.worker_id = True, presence.id
-        log_unserved_runs(client, definitions)
+        log_unserved_runs(client, self._parts.definitions)
         await send_limits(client, definitions, lambda: self._is_stopped)
         is_done = False
         while not is_done and not self._is_stopped:

@@ -1,5 +1,7 @@
 """The world of a run that a worker holds in a cluster."""
 
+import asyncio
+import logging
 import threading
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
@@ -10,6 +12,7 @@ from ritornello.core.frames import Linked
 from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
 from ritornello.functions.core.waits import Wait
+from ritornello.functions.world import suspects
 from ritornello.functions.world.interface import Refusal, World
 from ritornello.functions.world.output import Emitter
 from ritornello.functions.world.slow import slow_steps
@@ -23,7 +26,13 @@ from ritornello.verdicts import Park, Verdict
 # Timeout for writing a record. It is long, because a step whose record is not written is repeated.
 # In practice, the worker retries until the record is written or the lease is lost.
 _RECORD_S = 86_400.0
+_CANCEL_S = 1.0  # time for code to end after it was cancelled
+_UNSTOPPED = (
+    "run %s of %s is over its time limit, but blocks and cannot be stopped. It may still have its "
+    "effects, even beside its next attempt. To stop such runs, use `ritornello run --isolate`"
+)
 
+_log = logging.getLogger("ritornello.functions")
 _making = threading.Lock()
 
 
@@ -166,7 +175,46 @@ class ClusterWorld(World):
         slow_steps.end(step)
 
     def limit(self, seconds: float) -> None:
-        self.session.bound(total=seconds)
+        if self.session.limiter is not None:
+            self.session.limiter(None, seconds, f"not done within {seconds:g} s")
+        else:
+            self.session.bound(total=seconds)
+            self._held.watchers[self._watch_overdue] = None  # `watch` might call it in this thread
+
+    def limit_step(self, step: Wait, seconds: float | None) -> None:
+        if self.session.limiter is not None:
+            name = step.record.name or step.record.step
+            reason = f"the step {name} was not done within {seconds or 0:g} s"
+            self.session.limiter(step, seconds and seconds + _CANCEL_S, reason)
+
+    def _watch_overdue(self, loss: LeaseLost) -> None:
+        """Say so if the run goes on after its time limit. Called in the core's thread."""
+
+        def look() -> None:
+            if self._watch_overdue in self._held.watchers:
+                view = self.view
+                _log.warning(_UNSTOPPED, one_line(view.key or view.id), self.session.theme_name)
+
+        if loss.cause == "overdue":
+            if (left_s := self._held.bound_s + _CANCEL_S - now_s()) > 0:
+                asyncio.get_running_loop().call_later(left_s, look)
+            else:  # C code has held the GIL
+                look()
+
+    async def admit(self, attempts: int) -> bool:
+        if self.is_test or not suspects.has_lost_worker(self.view):
+            return True
+        is_suspect = suspects.is_suspect(self.failures, attempts)
+        if not suspects.enter(self, is_suspect=is_suspect):
+            return False
+        if is_suspect:
+            front = self.session.front
+            await front.wait(front.core.run(lambda: asyncio.sleep(suspects.PAUSE_S)))
+        return True
+
+    def leave(self) -> None:
+        self._held.unwatch(self._watch_overdue)
+        suspects.leave(self)
 
     def note_failure(self, summary: str) -> None:
         self.session.is_reported = True

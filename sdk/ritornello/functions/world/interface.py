@@ -141,6 +141,16 @@ class World(ABC):
     def limit(self, seconds: float) -> None:  # noqa: B027 - optional
         """Take the run away from this worker after this time."""
 
+    def limit_step(self, step: Wait, seconds: float | None) -> None:  # noqa: B027 - optional
+        """Note the timeout of a step, which may block instead of being cancelled. None ends it."""
+
+    async def admit(self, attempts: int) -> bool:  # noqa: ARG002
+        """Whether the run may begin in this process now: see `suspects`."""
+        return True
+
+    def leave(self) -> None:  # noqa: B027 - optional
+        """Called when no code of the run is left on this worker."""
+
     def note_failure(self, summary: str) -> None:  # noqa: B027 - optional
         """Note that the attempt has failed, and that the log says so already."""
 

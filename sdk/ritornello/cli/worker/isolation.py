@@ -1,0 +1,143 @@
+"""The worker's side of `--isolate`: one run at a time, and a parent that knows when to kill it.
+
+The worker cannot do that itself, because C code may hold the GIL. It sends lines of JSON, as to a
+witness, and each changes some fields of what the parent knows: see `killing`. After a run, the
+worker waits until the parent has read that. So no kill meets the next run.
+"""
+
+import os
+import signal
+import socket
+import threading
+import time
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from math import inf
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ritornello.core.clock import now_s
+from ritornello.core.requests import Stage
+from ritornello.fields import StoreCause
+from ritornello.handlers import WorkerBase
+from ritornello.held import TOLD_TO_STOP, HeldSession
+from ritornello.runs.lines import one_line
+
+VARIABLE = "RITORNELLO_ISOLATION"  # the descriptor of the socket to the parent
+LOOK_S = 0.1
+SPARE_S = 1.0  # if the parent has not killed the worker this long after its time, it is gone
+_LEASE_ENDS = "its lease has ended, because its process was blocked or cut off from the cluster"
+
+
+class Kill(NamedTuple):
+    """When to kill a worker, and how to store its run then."""
+
+    at_s: float
+    reason: str
+    cause: StoreCause = "failed"
+
+
+CANCELLED = Kill(0, "it was cancelled")
+
+
+class Busy(NamedTuple):
+    """The run of a worker."""
+
+    id: str
+    label: str
+    kill: Kill
+
+
+class Isolation:
+    """Tells the parent about the run of this process."""
+
+    def __init__(self, grace_s: float, runs_max: int | None) -> None:
+        """Create this before the program is imported: its child processes must not inherit it."""
+        self._parent = socket.socket(fileno=int(os.environ.pop(VARIABLE)))
+        self._grace_s = grace_s
+        self._runs_left = runs_max or inf
+        self.stop_s = inf  # when the run must be returned. Signal handlers can set this
+        self._run: tuple[HeldSession, str, dict[Hashable, Kill]] | None = None
+        self._lock = threading.RLock()  # so that no line about a run follows its end
+
+    def begin(self, worker: WorkerBase[Any, Any]) -> None:
+        """Keep the parent informed from now on."""
+        self.tell({"worker": worker.worker_id})
+        threading.Thread(target=self._watch, args=(worker,), daemon=True).start()
+
+    @property
+    def is_busy(self) -> bool:
+        return self._run is not None
+
+    @property
+    def is_spent(self) -> bool:
+        """Whether the process has had its number of runs."""
+        return self._runs_left <= 0
+
+    @contextmanager
+    def holding(self, session: HeldSession, function: str) -> Iterator[bool]:
+        """Work on a run. Yields False if the process has another, as a fetched scheduled one."""
+        limits: dict[Hashable, Kill] = {}
+        with self._lock:
+            is_alone = self._run is None
+            if is_alone:
+                label = f"run {one_line(session.key or session.id)} of {function}"
+                self._run, session.limiter = (session, label, limits), partial(self._limit, limits)
+                self._report()
+        try:
+            yield is_alone
+        finally:
+            if is_alone:
+                self._end()
+
+    def _limit(
+        self, limits: dict[Hashable, Kill], key: Hashable, seconds: float | None, reason: str
+    ) -> None:
+        with self._lock:
+            if seconds is None:
+                limits.pop(key, None)
+            else:
+                limits[key] = Kill(now_s() + seconds, reason)
+            self._report()
+
+    def _end(self) -> None:
+        with self._lock:
+            self._report()  # a lost run may have left subprocesses
+            self._runs_left -= 1
+            self.tell({"busy": None, "is_spent": self.is_spent})
+            with suppress(OSError):  # the parent has gone
+                self._parent.recv(1)
+            self._run = None
+
+    def _watch(self, worker: WorkerBase[Any, Any]) -> None:
+        while True:
+            time.sleep(LOOK_S)
+            if worker.is_stopping:
+                self.stop_s = min(self.stop_s, now_s() + self._grace_s)
+            with self._lock:
+                self._report()
+
+    def _report(self) -> None:
+        """Say when the run must be killed. If that time has come, do not return."""
+        if self._run is None:
+            return
+        session, label, limits = self._run
+        held = session.core_held
+        if held.loss is not None:
+            kill = CANCELLED if held.loss.cause == "removed" else Kill(0, _LEASE_ENDS)
+        elif held.stage is Stage.HELD:
+            stop = Kill(self.stop_s, TOLD_TO_STOP, "shutdown")
+            kill = min(Kill(held.expires_s, _LEASE_ENDS), stop, *limits.values())
+        else:  # the function has ended, and only its verdict is left
+            kill = Kill(now_s() + held.lease_s, _LEASE_ENDS)
+        self.tell({"busy": Busy(session.id, label, kill)})
+        if kill.at_s <= now_s():
+            time.sleep(SPARE_S)
+            os.killpg(0, signal.SIGKILL)
+
+    def tell(self, fields: dict[str, Any]) -> None:
+        """Change what the parent knows."""
+        with self._lock, suppress(OSError):  # the parent has gone
+            self._parent.sendall(msgspec.json.encode(fields) + b"\n")

@@ -1,0 +1,119 @@
+"""The parent's side of `--isolate`: kills a worker when its run must stop, then stores the run.
+
+In that order, so that two attempts never overlap. The worker's side is in `isolation`.
+"""
+
+import asyncio
+import os
+import signal
+import socket
+from contextlib import suppress
+from math import inf
+from typing import Any
+
+import msgspec
+
+from ritornello import rest
+from ritornello.cli.worker.dead_workers import Loss, store_loss
+from ritornello.cli.worker.isolation import CANCELLED, LOOK_S, Busy, Kill
+from ritornello.cli.worker.witness import app_of
+from ritornello.core.clock import now_s
+from ritornello.errors import RitornelloError, SessionNotFound
+from ritornello.held import TOLD_TO_STOP
+
+_LINE_BYTES = 16 << 20  # a line may have all certificate authorities of the system
+_SILENT_S = 1.0  # a worker that is silent for so long cannot hear of a cancellation either
+_CLUSTER_S = 5.0
+
+
+class Killer:
+    """Watches one worker process."""
+
+    def __init__(self, pid: int, worker: socket.socket) -> None:
+        self._pid = pid
+        self._known: dict[str, Any] = {}
+        self._heard_s = 0.0
+        self.busy: Busy | None = None
+        self.stop_s = inf  # when a run must be returned, because the command stops
+        self.is_killed = False  # because of `busy.kill`
+        works = self._listen(worker), self._watch(), self._look_for_cancel()
+        self._tasks = [asyncio.ensure_future(one) for one in works]
+
+    @property
+    def is_planned(self) -> bool:
+        """Whether the end of the process is no sign of a broken program."""
+        return self.busy is not None or bool(self._known.get("is_spent"))
+
+    async def _listen(self, worker: socket.socket) -> None:
+        reader, writer = await asyncio.open_connection(sock=worker, limit=_LINE_BYTES)
+        try:
+            with suppress(ConnectionError):
+                while (line := await reader.readline()).endswith(b"\n") and not self.is_killed:
+                    fields = msgspec.json.decode(line)
+                    self._known |= fields
+                    self._heard_s = now_s()
+                    if "busy" in fields:
+                        self.busy = msgspec.convert(fields["busy"], Busy | None)
+                        if self.busy is None:
+                            writer.write(b"\n")  # the next run may begin
+                        elif self.busy.kill.at_s == 0:  # other times may be of an outdated line
+                            self._kill(self.busy.kill)
+        finally:
+            writer.close()
+
+    async def _watch(self) -> None:
+        while True:
+            await asyncio.sleep(LOOK_S / 2)
+            if self.busy is not None:
+                kill = min(self.busy.kill, Kill(self.stop_s, TOLD_TO_STOP, "shutdown"))
+                if kill.at_s <= now_s():
+                    self._kill(kill)
+
+    async def _look_for_cancel(self) -> None:
+        """A run with `undo` is only asked to stop, so it is still there."""
+        while True:
+            await asyncio.sleep(_SILENT_S)
+            busy = self.busy
+            if busy is not None and now_s() - self._heard_s >= _SILENT_S:
+                try:
+                    async with app_of(self._known).parts.new_client() as client:
+                        await client.get(busy.id, timeout=_CLUSTER_S)
+                except RitornelloError as error:
+                    if isinstance(error, SessionNotFound) and self.busy is busy:
+                        self._kill(CANCELLED)
+
+    def _kill(self, kill: Kill) -> None:
+        if self.busy is not None and not self.is_killed:
+            self.busy, self.is_killed = self.busy._replace(kill=kill), True
+            self._kill_group()
+
+    def _kill_group(self) -> None:
+        with suppress(ProcessLookupError, PermissionError):  # only zombies are left
+            os.killpg(self._pid, signal.SIGKILL)
+
+    async def clean_up(self, reason: str) -> Loss | None:
+        """After the process has ended: end its subprocesses, and store its run.
+
+        `reason` counts unless it was killed here. Returns what is left for other workers to store.
+        """
+        self._kill_group()
+        await asyncio.wait(self._tasks[:1], timeout=LOOK_S)  # its last lines
+        for task in self._tasks:
+            task.cancel()
+        if self.busy is not None and self.busy.kill.at_s <= now_s():
+            self.is_killed = True  # perhaps by itself, because this process was too slow
+        loss = Loss([name for link, name in self._known.items() if link.isdigit() and name], reason)
+        if not loss.consumers:
+            return None
+        if self.busy is not None and self.is_killed:
+            loss = Loss(loss.consumers, self.busy.kill.reason, self.busy.id, self.busy.kill.cause)
+        app = app_of(self._known)
+        try:
+            async with asyncio.timeout(_CLUSTER_S), app.parts.new_client() as client:
+                await store_loss(client, loss, app.parts.addresses)
+                with suppress(RitornelloError, KeyError):  # then its record expires
+                    ask = rest.remove_worker(self._known["worker"])
+                    await client.front.wait(client.core.rest(ask, dict, _CLUSTER_S))
+        except (RitornelloError, TimeoutError):  # for example, the app has a client certificate
+            return loss
+        return None

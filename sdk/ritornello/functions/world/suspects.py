@@ -1,0 +1,51 @@
+"""Keeps runs apart that may kill their process, so that such a run parks only itself.
+
+When a worker dies, all its runs fail, and come back together. One death says little, and after the
+loss of a machine, its runs should not have to go one by one. So a run becomes a *suspect* at the
+second failure in a row, or if it has only one attempt left. A suspect shares its process with no
+other run whose worker has died.
+"""
+
+import threading
+from collections.abc import Hashable
+
+from ritornello.models import SessionView
+from ritornello.runs.failures import LOST
+
+# A suspect waits before it begins. If it kills the process, the others are handed back by then.
+PAUSE_S = 0.25
+
+# The reasons with which `ritornello run` stores the runs of a dead worker
+_DEATHS = ("the worker was killed by ", "the worker exited with ", "the worker's process died")
+_SUSPECT_ATTEMPT = 3
+
+_here: dict[Hashable, bool] = {}  # the runs whose last worker died, and whether each is a suspect
+_lock = threading.Lock()
+
+
+def has_lost_worker(view: SessionView) -> bool:
+    """Whether the last attempt of a run has ended with the death of its worker."""
+    for one in reversed(view.history):
+        if one.cause != "shutdown":
+            return one.cause in LOST or (one.cause == "failed" and one.reason.startswith(_DEATHS))
+    return False
+
+
+def is_suspect(attempt: int, attempts: int) -> bool:
+    """For a run that has lost its worker."""
+    return attempt >= min(_SUSPECT_ATTEMPT, attempts)
+
+
+def enter(run: Hashable, *, is_suspect: bool) -> bool:
+    """Add a run that has lost its worker to this process. Returns False if it must stay out."""
+    with _lock:
+        if _here and (is_suspect or any(_here.values())):
+            return False
+        _here[run] = is_suspect
+        return True
+
+
+def leave(run: Hashable) -> None:
+    if run in _here:
+        with _lock:
+            del _here[run]
