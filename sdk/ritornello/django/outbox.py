@@ -102,13 +102,24 @@ def waiting(function: str, key: str) -> tuple[bytes, str | None] | None:
 
 def _alias_in_use() -> str:
     """The database whose transaction the caller means."""
-    found = [one.alias for one in connections.all(initialized_only=True) if is_open(one)]
+    own = aliases()
+    opened = [one for one in connections.all(initialized_only=True) if is_open(one)]
+    meant = [one for one in opened if one.alias in own]
+    if meant and all(map(_is_of_request, meant)):  # the caller may mean its own block elsewhere
+        meant += [one for one in opened if one.alias not in own and not _is_of_request(one)]
+    found = [one.alias for one in meant or opened]
     if len(found) > 1:
         raise RuntimeError(
             f"the databases {' and '.join(found)} have open transactions: choose one, as in "
             f"Outbox({found[0]!r}).start_on_commit(...)"
         )
-    return next(iter([*found, *aliases()]), DEFAULT_DB_ALIAS)
+    return next(iter([*found, *own]), DEFAULT_DB_ALIAS)
+
+
+def _is_of_request(connection: Any) -> bool:  # noqa: ANN401 - Django has no types
+    """Whether the only open block is that of `ATOMIC_REQUESTS`."""
+    blocks = [one for one in connection.atomic_blocks if not getattr(one, "_from_testcase", False)]
+    return connection.settings_dict["ATOMIC_REQUESTS"] and len(blocks) == 1
 
 
 def is_open(connection: Any) -> bool:  # noqa: ANN401 - Django has no types

@@ -50,12 +50,10 @@ def test_a_run_does_not_outlive_an_inner_transaction_without_an_outbox(shop):
     from django.db.transaction import atomic
     from django.test import override_settings
 
-    from ritornello.django import Outbox
-
     def view():
         with atomic("other"), pytest.raises(RuntimeError, match=r"choose one, as in Outbox\("):
             shop.start(shop.pay, "unclear")
-        Outbox().start_on_commit(shop.pay, "with the request")
+        shop.start(shop.pay, "with the request")
 
     for one in ("default", "other"):
         connections.settings[one]["ATOMIC_REQUESTS"] = True
