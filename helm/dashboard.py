@@ -80,6 +80,22 @@ PANELS: tuple[Panel, ...] = (
         {"{{function}}": _quantile("ritornello_function_run_seconds", "function")},
         "From start to end, with all waits and retries.",
     ),
+    Panel(
+        "Failed attempts of tasks",
+        "ops",
+        {
+            "{{task}}": "sum by (task) (rate("
+            'ritornello_task_attempts_total{SELECTOR,outcome=~"failed|lost|parked"}'
+            "[$__rate_interval])) > 0"
+        },
+        "For Django's tasks.",
+    ),
+    Panel(
+        "Tasks on a worker, 99 %",
+        "s",
+        {"{{task}}": _quantile("ritornello_task_attempt_seconds", "task")},
+        "For each attempt of Django's tasks.",
+    ),
     Panel("Warnings", "short", {"{{code}}": "max by (code) (ritornello_warnings{SELECTOR}) > 0"}),
     Panel(
         "Sessions taken back from lost consumers",

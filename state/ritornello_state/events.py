@@ -37,5 +37,5 @@ class Event(NamedTuple):
 # The fields of an Event, except `log_index`, which is the same for all events of a batch.
 RawEvent = tuple[EventKind, int, int, bytes | None, int]
 # A run was taken by a worker, or has left it without ending: the session's id, its theme, its new
-# phase, the `Cause` for leaving, how long it was due, and the current time.
-Move = tuple[int, int, Phase, int, int, int]
+# phase, the `Cause` for leaving, how long it was due, the current time, and its group.
+Move = tuple[int, int, Phase, int, int, int, str]

@@ -1088,7 +1088,8 @@ class Executor:
     def _report_move(self, session: Session, phase: Phase, cause: int) -> None:
         theme_id, now_ms = session.theme.theme_id, self._tables.now_ms
         waited_ms = max(now_ms - session.due_ms, 0)
-        self.runs.append((session.session_id, theme_id, phase, cause, waited_ms, now_ms))
+        move = session.session_id, theme_id, phase, cause, waited_ms, now_ms, session.group
+        self.runs.append(move)
 
     def _emit_stored(self, session: Session) -> None:
         self._emit(_STORED, session)

@@ -179,3 +179,47 @@ async def test_a_run_that_waits_for_a_full_worker_leads_to_the_step_that_hangs(
         is_back.set()
         worker.stop()
         await task
+
+
+async def test_tasks_go_by_their_names(tmp_path: Path, page: "Page") -> None:
+    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+
+    async with server(tmp_path) as running:
+        app = ritornello.App(running.url)
+
+        @app.function(name="tasks.default", attempts=1)
+        async def queue(enqueued: dict[str, object]) -> dict[str, object]:
+            """Has the records of Django's tasks, which this Python may lack."""
+            if enqueued["args"]:
+                raise KeyError(enqueued["task"])
+            return {"value": "sent", "enqueued": enqueued, "progress": {}}
+
+        async def enqueue(task: str, *args: int) -> ritornello.Run[dict[str, object]]:
+            call = {"task": task, "args": args, "kwargs": {"to": "Ada"}, "backend": "default"}
+            key = f"{task.rpartition('.')[2]}-{args and args[0]}{'0' * 31}"
+            return await queue.start(call, key=key, group=task)
+
+        async with working(app):
+            await declared(running, "tasks.default")
+            for number, task in enumerate(["shop.sync_stock_levels"] * 3 + ["shop.mail"]):
+                await parked(app, await enqueue(task, number))
+            sent = await enqueue("shop.mail")
+            await sent.result()
+            await running.front.activity.end_step(10_000)
+
+            await page.goto(f"{running.url}/#/functions/tasks.default")
+            causes = page.get_by_role("list", name="Causes").get_by_role("link")
+            await expect(causes).to_contain_text(
+                ["shop.sync_stock_levels: KeyError", "shop.mail: KeyError"]
+            )
+            async with page.expect_request(re.compile("activity.*task=shop.sync_stock_levels")):
+                await page.get_by_role("list", name="Tasks").get_by_role("link").first.click()
+            await expect(page.get_by_role("heading", level=1)).to_have_text(
+                "shop.sync_stock_levels"
+            )
+            await expect(page.get_by_role("button", name="Unpark these 3")).to_be_visible()
+            await expect(page.get_by_text("Attempts in the last hour")).to_be_visible()
+
+            await page.goto(f"{running.url}/#/runs/{sent.id}")
+            await expect(page.get_by_label("Call")).to_have_text('shop.mail(to="Ada")')
+            await expect(page.get_by_label("Result")).to_have_text('"sent"')

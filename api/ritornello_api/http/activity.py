@@ -9,8 +9,11 @@ from msgspec import UNSET, Struct, UnsetType
 
 from ritornello_api.http.calls import Call
 from ritornello_api.telemetry.activity import STEP_MS, Tally
+from ritornello_api.words.problems import bad_request
 
 Counts = list[int | None]
+
+_OF_TASKS = ("begun_attempts", "ended_attempts", "failed_attempts", "waited_ms", "worked_ms")
 
 
 class Series(Struct, kw_only=True):
@@ -22,6 +25,7 @@ class Series(Struct, kw_only=True):
 
     Fields with `attempts` in their names count only runs of functions. `waited_ms` is the time that
     all begun attempts had waited for a worker, and `worked_ms` the time of all ended attempts.
+    For a `task`, all other fields have only nulls.
 
     If a single theme was requested, `requests`, `p50_ms`, `p99_ms` and `operations` are missing.
     `operations` is also missing if the token is limited to some themes.
@@ -62,19 +66,28 @@ class ActivityAnswer(Struct, kw_only=True):
 async def show_activity(call: Call) -> web.Response:
     """Read the activity of the last hour, in steps of 10 seconds."""
     front, principal = call.front, call.principal
-    text = call.options("theme").get("theme")
+    given = call.options("theme", "task")
+    text, task = given.get("theme"), given.get("task")
     theme = None if text is None else front.names.number(text)
     includes = None if principal.may_all_themes else principal.may_theme
     if theme is not None:
         principal.require_themes(theme)
         includes = partial(eq, theme)
     steps = front.activity.steps()
-    tallies = [None if one is None else one.tally(includes) for one in steps]
+    if task is None:
+        tallies = [None if one is None else one.tally(includes) for one in steps]
+    elif theme is None:
+        raise bad_request("task needs a theme, such as tasks.default")
+    else:
+        unseen = Tally() if front.metrics.functions.counts_task(theme, task) else None
+        tallies = [None if one is None else one.tasks.get((theme, task), unseen) for one in steps]
     series = {
         name: [None if one is None else getattr(one, name) for one in tallies]
         for name in Tally._fields
     }
     series["removed"] = list(_removed(tallies))
+    if task is not None:
+        series |= {name: [None] * len(steps) for name in series if name not in _OF_TASKS}
     of_node = () if theme is not None else ("requests", "p50_ms", "p99_ms")
     for name in of_node if includes is not None else ("operations", *of_node):
         series[name] = [None if one is None else getattr(one, name) for one in steps]

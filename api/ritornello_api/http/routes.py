@@ -443,7 +443,10 @@ ROUTES: tuple[Route, ...] = (
         activity.show_activity,
         Scope.READ,
         "cluster",
-        options=(Option("theme", ask.Theme, "Only the activity of this theme."),),
+        options=(
+            Option("theme", ask.Theme, "Only the activity of this theme."),
+            Option("task", ask.Group, "Only the attempts of this Django task in the theme."),
+        ),
         replies=(Reply(200, activity.ActivityAnswer, "The activity."),),
     ),
     Route(

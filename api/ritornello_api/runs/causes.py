@@ -3,15 +3,17 @@
 The journal and the history of a parked session cannot change, so its note stays right.
 """
 
+from collections.abc import Callable
 from functools import lru_cache
 
 from ritornello_runs.causes import cause_of
 from ritornello_runs.records import call_of
+from ritornello_runs.tasks import task_of
 from ritornello_state import Phase, Session
 from ritornello_state.operations import CAUSE_NAMES
 from ritornello_state.shards import Shards
 
-Notes = Shards[int, tuple[str, str]]  # the cause and the step of parked runs, by id
+Notes = Shards[int, tuple[str, str, str]]  # the cause, the step and the task of parked runs, by id
 _shared = lru_cache(256)(tuple)  # returns one object for equal notes, to save memory
 
 
@@ -29,8 +31,9 @@ def cause_of_session(session: Session) -> tuple[str, str, str]:
     return "", "", ""
 
 
-def note(notes: Notes, session: Session | None) -> None:
+def note(notes: Notes, session: Session | None, name_of: Callable[[int], str]) -> None:
     """Add a note if the session is a parked run."""
     if session is not None and session.phase is Phase.PARKED and is_run(session):
         cause, _, step = cause_of_session(session)
-        notes.put(session.session_id, _shared((cause, step)))
+        task = task_of(name_of(session.theme.theme_id), session.group)
+        notes.put(session.session_id, _shared((cause, step, task)))

@@ -16,6 +16,7 @@ from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import bad_request
 from ritornello_runs.answers import Gap, RunCount, RunCounts
 from ritornello_runs.causes import cause_in
+from ritornello_runs.tasks import task_of
 from ritornello_state import Session
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.transitions import PARKED
@@ -46,7 +47,7 @@ class _Counts:
     """Collects the rows of an answer. Both ways to add runs return whether they have seen all."""
 
     def __init__(self, call: Call, filters: lists.Filters, *, is_by_group: bool) -> None:
-        self.rows: dict[tuple[str, str], RunCount] = {}
+        self.rows: dict[tuple[str, str, str], RunCount] = {}
         self.gaps: list[Gap] = []
         self._call, self._filters, self._is_by_group = call, filters, is_by_group
         self._end_s = time.monotonic() + _COUNT_S
@@ -59,8 +60,9 @@ class _Counts:
             for one in page.runs:
                 error = one.error or ""
                 value = (one.group or "") if self._is_by_group else cause_in(error)
-                key = one.function, value
-                self.rows.setdefault(key, RunCount(*key, one.id, error, "")).count += 1
+                task = task_of(one.function, one.group or "")
+                first = RunCount(one.function, value, one.id, error, "", task=task)
+                self.rows.setdefault((one.function, task, value), first).count += 1
             if not before:
                 return True
         return False
@@ -81,7 +83,7 @@ class _Counts:
                     if (session := gateway.session_in(id, query.phases)) is None:
                         continue
                     if uses_notes:
-                        causes.note(front.activity.notes, session)
+                        causes.note(front.activity.notes, session, gateway.theme_name)
                     if query.matches(session) and (
                         not filters.needs_journal or await lists.passing(call, filters, id, turns)
                     ):
@@ -93,11 +95,11 @@ class _Counts:
     def _add_noted(self, function: str, ids: list[int]) -> list[int]:
         """Count parked runs by their notes. Returns the ids whose sessions must be read instead."""
         notes = [*map(self._call.front.activity.notes.get, ids)]
-        left: set[tuple[str, str] | None] = {None}
-        for (cause, step), number in Counter(filter(None, notes)).items():
+        left: set[tuple[str, str, str] | None] = {None}
+        for (cause, step, task), number in Counter(filter(None, notes)).items():
             if self._filters.allows(cause, step):
-                if (row := self.rows.get((function, cause))) is None:
-                    left.add((cause, step))  # a new row needs an example
+                if (row := self.rows.get((function, task, cause))) is None:
+                    left.add((cause, step, task))  # a new row needs an example
                 else:
                     row.count += number
                     row.parked += number
@@ -105,10 +107,13 @@ class _Counts:
 
     def _add(self, function: str, session: Session) -> None:
         cause, error, step = causes.cause_of_session(session)
-        key = function, session.group if self._is_by_group else cause
-        row = self.rows.get(key)
+        task = task_of(function, session.group)
+        value = session.group if self._is_by_group else cause
+        row = self.rows.get((function, task, value))
         if row is None:
-            row = self.rows[key] = RunCount(*key, session_text(session.session_id), error, step)
+            example = session_text(session.session_id)
+            row = RunCount(function, value, example, error, step, task=task)
+            self.rows[function, task, value] = row
         row.count += 1
         if session.phase is PARKED:
             row.parked += 1

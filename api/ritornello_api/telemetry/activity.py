@@ -73,6 +73,7 @@ class Step(NamedTuple):
     end_ms: int
     total: Tally
     themes: dict[int, Tally]
+    tasks: dict[tuple[int, str], Tally]  # by theme and task; only their attempts
     has_all_themes: bool
     operations: int
     requests: int
@@ -106,6 +107,7 @@ class Activity:
         self._events: Counter[tuple[EventKind, int]] = Counter()  # by kind and theme
         self._failed: Counter[int] = Counter()  # by theme
         self._metrics.functions.recent = defaultdict(int)
+        self._metrics.functions.recent_tasks = defaultdict(Counter)
         self._answered, self._durations = self._requests()
 
     async def run(self) -> None:
@@ -138,7 +140,8 @@ class Activity:
             if notes.size and (kind is _STORED or kind is _REMOVED):  # the ways out of parking
                 notes.pop(session_id)
             if kind is _PARKED and self._gateway.theme_name(theme):  # a function has a name
-                causes.note(notes, self._gateway.session_in(session_id, None))
+                session = self._gateway.session_in(session_id, None)
+                causes.note(notes, session, self._gateway.theme_name)
 
     def on_installed(self) -> None:
         """Forget the notes: a snapshot has the resulting state, but not the events."""
@@ -151,6 +154,7 @@ class Activity:
         events, failed, operations = self._events, self._failed, self._operations
         answered, durations = self._answered, self._durations
         recent, of_all = self._metrics.functions.recent, Counter[str]()
+        tasks = {key: Tally(**one) for key, one in self._metrics.functions.recent_tasks.items()}
         self._count_anew()
         kinds: Counter[EventKind] = Counter()
         busy: Counter[int] = Counter()
@@ -183,6 +187,7 @@ class Activity:
             end_ms,
             _tally([kinds[kind] for kind in _KINDS], failed.total(), together)._replace(**of_all),
             tallies,
+            tasks,
             has_all,
             operations,
             self._answered - answered,

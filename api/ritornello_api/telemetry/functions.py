@@ -1,22 +1,26 @@
-"""Counts the attempts and the ended runs of declared functions.
+"""Counts the attempts and the ended runs of declared functions, and of Django's tasks.
 
 `recent` covers the whole log, but a node's metrics cover only its own batches since its start. So
 each event is in the metrics of one node, whoever leads, and a replay does not count it again.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
+from typing import NamedTuple
 
 from ritornello_api.gateway import Gateway
 from ritornello_cluster.histogram import Histogram
 from ritornello_cluster.history.ends import row_of
 from ritornello_cluster.history.rows import Outcome
 from ritornello_runs.records import RESTARTS
+from ritornello_runs.tasks import task_of
 from ritornello_state import Applied, Cause
 from ritornello_state.ended import End, Ended
 from ritornello_state.records import SCHEDULE_KEY
 from ritornello_state.transitions import ACTIVE, PARKED
 
 FUNCTIONS_MAX = 200  # functions with a label of their own; each adds 55 lines to a scrape
+TASKS_MAX = 200  # likewise for tasks; each adds 34 lines
+_OTHERS = "(others)"
 _BUCKETS_S = (0.01, 0.05, 0.25, 1, 5, 15, 60, 300, 1800, 7200, 86_400)
 _FAILURES = ("failed", "lost", "parked")
 _CAUSES: dict[int, str] = {Cause.FAILED: "failed", Cause.DISCONNECTED: "lost", Cause.STALE: "lost"}
@@ -31,14 +35,24 @@ class FunctionMeter:
         self.queue_s, self.attempt_s, self.run_s = (Histogram(_BUCKETS_S) for _ in range(3))
 
 
+class _Counters(NamedTuple):
+    """Where the events of a run are counted."""
+
+    theme: int
+    task: str  # empty for a run that is no task
+    meters: tuple[FunctionMeter, ...]
+
+
 class FunctionMeters:
     """The counts of all functions."""
 
     def __init__(self, gateway: Gateway) -> None:
         self.recent: dict[tuple[str, int], int] = defaultdict(int)  # by field of `Tally` and theme
+        self.recent_tasks: dict[tuple[int, str], Counter[str]] = defaultdict(Counter)
+        self.tasks: dict[tuple[str, str], FunctionMeter] = {}  # by function and task
         self._gateway = gateway
         self._meters: dict[int, FunctionMeter] = {}  # by theme
-        self._others, self._foreign = FunctionMeter(), FunctionMeter()  # nobody reads the second
+        self._others = FunctionMeter()
         self._declared = 0  # the number of functions when `_meters` were chosen
         self._begun_ms: dict[int, int] = {}  # of the attempts in progress, by session
         self._rounds: dict[int, str] = {}  # the outcome, if such an attempt has ended a round
@@ -49,46 +63,69 @@ class FunctionMeters:
         name_of, declared = self._gateway.theme_name, self._gateway.declared_themes()
         chosen, self._declared = sorted(declared, key=name_of)[:FUNCTIONS_MAX], len(declared)
         self._meters = {theme: self._meters.get(theme) or FunctionMeter() for theme in chosen}
-        others = {"(others)": self._others} if self._declared > FUNCTIONS_MAX else {}
+        others = {_OTHERS: self._others} if self._declared > FUNCTIONS_MAX else {}
         return {name_of(theme): one for theme, one in self._meters.items()} | others
 
+    def counts_task(self, theme: int, task: str) -> bool:
+        """Whether a task has its own counts, or would get them."""
+        return len(self.tasks) < TASKS_MAX or (self._gateway.theme_name(theme), task) in self.tasks
+
     def on_applied(self, applied: Applied) -> None:
-        is_own = applied.runs and self._gateway.has_proposed(applied)
+        is_own = bool(applied.runs) and self._gateway.has_proposed(applied)
         if is_own and len(self._gateway.declared_themes()) != self._declared:
             self.by_label()
         for one in applied.runs:
-            theme = one.theme if isinstance(one, Ended) else one[1]
-            meter = self._meters.get(theme, self._others) if is_own else self._foreign
             if isinstance(one, Ended):
-                self._end_run(one, meter)
+                self._end_run(one, self._counters(one.theme, one.group, is_own=is_own))
                 continue
-            session_id, _, phase, cause, waited_ms, now_ms = one
+            session_id, theme, phase, cause, waited_ms, now_ms, group = one
+            counters = self._counters(theme, group, is_own=is_own)
             if phase is ACTIVE:
                 self._begun_ms[session_id] = now_ms
-                self.recent["begun_attempts", theme] += 1
-                self.recent["waited_ms", theme] += waited_ms
-                meter.queue_s.observe(waited_ms / 1000)
+                self._add(counters, "begun_attempts", 1)
+                self._add(counters, "waited_ms", waited_ms)
+                for meter in counters.meters:
+                    meter.queue_s.observe(waited_ms / 1000)
             else:
                 how = "parked" if phase is PARKED else _CAUSES.get(cause, "suspended")
-                self._end_attempt(session_id, theme, how, now_ms, meter)
+                self._end_attempt(session_id, how, now_ms, counters)
+
+    def _counters(self, theme: int, group: str, *, is_own: bool) -> _Counters:
+        """A task gets its label on all nodes, with its first event."""
+        meters = (self._meters.get(theme, self._others),) if is_own else ()
+        function = group and self._gateway.theme_name(theme)
+        task = group and task_of(function, group)
+        if not task:
+            return _Counters(theme, "", meters)
+        labels = function, task
+        if labels not in self.tasks and len(self.tasks) >= TASKS_MAX:
+            labels, task = (_OTHERS, _OTHERS), ""
+        if labels not in self.tasks:
+            self.tasks[labels] = FunctionMeter()
+        return _Counters(theme, task, (*meters, self.tasks[labels]) if is_own else ())
+
+    def _add(self, counters: _Counters, field: str, amount: int) -> None:
+        self.recent[field, counters.theme] += amount
+        if counters.task:
+            self.recent_tasks[counters.theme, counters.task][field] += amount
 
     def on_installed(self) -> None:
         """Forget the attempts in progress: they may have ended before the snapshot."""
         self._begun_ms, self._rounds = {}, {}
 
-    def _end_attempt(
-        self, run: int, theme: int, how: str, at_ms: int, meter: FunctionMeter
-    ) -> None:
-        how = self._rounds.pop(run, how)
-        meter.attempts[how] += 1
-        self.recent["ended_attempts", theme] += 1
+    def _end_attempt(self, run: int, how: str, at_ms: int, counters: _Counters) -> None:
+        how, begun_ms = self._rounds.pop(run, how), self._begun_ms.pop(run, None)
+        self._add(counters, "ended_attempts", 1)
         if how in _FAILURES:
-            self.recent["failed_attempts", theme] += 1
-        if (begun_ms := self._begun_ms.pop(run, None)) is not None:
-            self.recent["worked_ms", theme] += at_ms - begun_ms
-            meter.attempt_s.observe((at_ms - begun_ms) / 1000)
+            self._add(counters, "failed_attempts", 1)
+        if begun_ms is not None:
+            self._add(counters, "worked_ms", at_ms - begun_ms)
+        for meter in counters.meters:
+            meter.attempts[how] += 1
+            if begun_ms is not None:
+                meter.attempt_s.observe((at_ms - begun_ms) / 1000)
 
-    def _end_run(self, ended: Ended, meter: FunctionMeter) -> None:
+    def _end_run(self, ended: Ended, counters: _Counters) -> None:
         how, started_ms = "returned" if ended.how is End.FINISHED else "cancelled", ended.created_ms
         goes_on = ended.how is End.REPLACED
         # Only a session with rounds needs its call decoded, which takes long.
@@ -97,9 +134,10 @@ class FunctionMeters:
             if (row := row_of(ended._replace(details=0), 0)) is None:
                 return
             how, started_ms = row.summary.outcome.name.lower(), row.summary.started_ms
-        meter.runs[how] += 1
-        meter.run_s.observe((ended.ended_ms - started_ms) / 1000)
+        for meter in counters.meters:
+            meter.runs[how] += 1
+            meter.run_s.observe((ended.ended_ms - started_ms) / 1000)
         if ended.phase is ACTIVE and not goes_on:
-            self._end_attempt(ended.session_id, ended.theme, how, ended.ended_ms, meter)
+            self._end_attempt(ended.session_id, how, ended.ended_ms, counters)
         elif how in {"returned", "failed"}:  # the worker will store the run as for a sleep
             self._rounds[ended.session_id] = how

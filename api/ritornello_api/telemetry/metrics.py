@@ -5,8 +5,8 @@ lists all metrics: each row has a name with its labels, a help text, and a funct
 value. A row without a function gets the value from the node's counter with the same name.
 `docs/metrics.md` is generated from the list.
 
-Labels have few values: routes, codes, members, some functions, and the busiest themes. Labels never
-contain a key, a session, a token, or anything else from a client, except names of themes.
+Labels have few values: routes, codes, members, some functions and tasks, and the busiest themes.
+Labels never contain a key, a session, a token, or anything else from a client, except these names.
 
 The counters of prometheus-client are not used: an increment takes a microsecond, because of a lock
 and a lookup of labels. This module uses only the library's custom collectors and its text format.
@@ -463,6 +463,29 @@ METRICS: tuple[Declared, ...] = (
         "function_run_seconds{function}",
         "Time from the start of a run to its end, with all waits and retries.",
         lambda r: {name: one.run_s.values() for name, one in r.functions.items()},
+    ),
+    _counter(
+        "task_attempts_total{function,task,outcome}",
+        "Like function_attempts_total, for each of Django's tasks.",
+        lambda r: {
+            (*labels, to): n
+            for labels, one in r.metrics.functions.tasks.items()
+            for to, n in one.attempts.items()
+        },
+    ),
+    _histogram(
+        "task_queue_seconds{function,task}",
+        "Like function_queue_seconds, for each of Django's tasks.",
+        lambda r: {
+            labels: one.queue_s.values() for labels, one in r.metrics.functions.tasks.items()
+        },
+    ),
+    _histogram(
+        "task_attempt_seconds{function,task}",
+        "Like function_attempt_seconds, for each of Django's tasks.",
+        lambda r: {
+            labels: one.attempt_s.values() for labels, one in r.metrics.functions.tasks.items()
+        },
     ),
     # The front end
     _gauge(

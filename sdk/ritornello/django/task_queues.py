@@ -1,18 +1,31 @@
-"""Adds the functions for `django.tasks` to the project's app, if `TASKS` has our backend."""
+"""Adds the functions for tasks to the project's app, if `TASKS` has our backend."""
 
+from contextlib import suppress
 from importlib import import_module
+from importlib.util import find_spec
 
 import django
 from django.conf import settings
 from django.core.signals import setting_changed
+from django.utils.module_loading import import_string
+from django.utils.version import get_version_tuple
 
 _PACKAGE = "ritornello.django.tasks"
 
 
+def libraries() -> list[str]:
+    """The packages for tasks that are installed, with Django's own first."""
+    own = ["django.tasks"] if django.VERSION >= (6,) else []
+    if find_spec("django_tasks") is None:
+        return own
+    is_old = get_version_tuple(import_module("django_tasks").__version__) < (0, 12)
+    return own if is_old else [*own, "django_tasks"]
+
+
 def keep_queues_defined() -> None:
     """Define the functions now, and whenever a test changes `TASKS`."""
-    if django.VERSION >= (6,):
-        import_module("django.tasks")  # its receiver drops the old backends, so it must come first
+    for one in libraries()[:1]:
+        import_module(f"{one}.signals")  # its receiver drops the old backends, so it must be first
     setting_changed.connect(_define)
     _define("TASKS")
 
@@ -21,10 +34,18 @@ def _define(setting: str, **_: object) -> None:
     if setting != "TASKS":
         return
     for alias, params in getattr(settings, "TASKS", {}).items():
-        path = params.get("BACKEND", "")
-        may_be_subclass = django.VERSION >= (6,) and not path.startswith("django.")
-        if path.startswith(_PACKAGE) or may_be_subclass:
-            ours = import_module(_PACKAGE).Backend  # says so if Django is too old
-            backend = import_module("django.tasks").task_backends[alias]
-            if isinstance(backend, ours):
-                backend.define()
+        if _is_ours(params.get("BACKEND", "")):
+            backend = import_module(f"{_PACKAGE}.library").task_backends[alias]
+            backend.define()
+            backend.define_schedules()
+
+
+def _is_ours(path: str) -> bool:
+    """Whether a backend is ours, or a subclass of it."""
+    if path.startswith(_PACKAGE):
+        return True
+    if libraries() and not path.startswith("django."):
+        with suppress(Exception):  # Django reports it when the backend is used
+            found = import_string(path)
+            return isinstance(found, type) and issubclass(found, import_module(_PACKAGE).Backend)
+    return False

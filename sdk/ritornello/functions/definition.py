@@ -77,6 +77,7 @@ class Definition:
         self.call = call
         self.is_async = inspect.iscoroutinefunction(call)
         self.attempts = attempts
+        self.has_own_attempts = False  # whether each run sets and checks them, as a task does
         self.keep_s = duration_of(keep, "keep")
         self.schedule = schedule
         self.is_scheduled = False  # whether the cluster says that a live worker has a schedule

@@ -123,6 +123,7 @@ class RunCount(Struct, gc=False):
     """The runs of a function whose cause or group is `value`. It is empty if they have none.
 
     `example` is the id of one of them. `error` and `step` are those of its last failure.
+    Django's tasks are counted apart, and `task` is then their path and group.
     """
 
     function: str
@@ -133,6 +134,7 @@ class RunCount(Struct, gc=False):
     count: int = 0
     parked: int = 0
     failing: int = 0
+    task: str = ""
 
 
 class RunCounts(Struct):

@@ -218,3 +218,40 @@ async def test_full_workers_are_named_with_their_step(memory: MemoryServer, http
         return {code for code, _ in await warnings_of(http)}
 
     await eventually(codes, {"no_workers", "sessions_parked"})
+
+
+async def test_tasks_are_counted_by_name_up_to_a_limit(
+    memory: MemoryServer, http: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(functions, "TASKS_MAX", 2)
+    await declare(http, "tasks.default", "ship")
+    front = memory._server.front  # noqa: SLF001 - to end a step
+    front.activity.begin()
+    for function, group, verdict in [
+        ("ship", "example.org", "park"),
+        ("tasks.default", "shop.mail", "park"),
+        ("tasks.default", "shop.mail", "finish"),
+        ("tasks.default", "shop.report", "finish"),
+        ("tasks.default", "shop.third", "park"),
+    ]:
+        answer = await http.post(f"/v1/functions/{function}/runs", json={"group": group})
+        await attempt(http, f"/v1/sessions/{answer.json['id']}", verdict)
+    samples = parsed((await http.get("/metrics")).body.decode()).samples
+    assert {
+        (dict(labels)["task"], dict(labels)["outcome"]): value
+        for (name, labels), value in samples.items()
+        if value and name == "ritornello_task_attempts_total"
+    } == {
+        ("shop.mail", "parked"): 1,
+        ("shop.mail", "returned"): 1,
+        ("shop.report", "returned"): 1,
+        ("(others)", "parked"): 1,
+    }
+    assert (await counts(http, function="tasks.default"))["attempts parked"] == 2
+
+    await front.activity.end_step(10_000)
+    for task, ended, failed in [("shop.mail", 2, 1), ("shop.third", None, None)]:
+        series = (await http.get(f"/v1/activity?theme=tasks.default&task={task}")).json["series"]
+        assert (series["ended_attempts"], series["failed_attempts"]) == ([ended], [failed])
+        assert series["ready"] == [None]
+    assert (await http.get("/v1/activity?task=shop.mail")).status == 400

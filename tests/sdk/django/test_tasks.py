@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from datetime import UTC, datetime, timedelta
+from importlib import import_module
 from importlib.metadata import version
 from types import SimpleNamespace
 
@@ -358,6 +359,200 @@ def test_options_and_backends_without_a_list_of_queues(shop, tasks, ritornello_s
                 override_settings(TASKS=backend(OPTIONS=options)),
             ):
                 pass
+
+
+@pytest.mark.parametrize("name", ["restock", "restock_async"])
+def test_a_task_with_attempts_is_retried(name, tasks, worker, signals):
+    tasks.broken.add("tea")
+    result = after(worker, getattr(tasks, name).enqueue("tea"), "50s")
+    assert (result.status, result.attempts, result.finished_at) == ("READY", 1, None)
+    assert after(worker, result, "100s").attempts == 2  # after one minute, and then two
+    tasks.broken.clear()
+    assert after(worker, result, "1m").return_value == "tea"
+    assert [one.exception_class for one in result.errors] == [tasks.OutOfStock] * 2
+    assert [one for one in signals if one[0] == "task_finished"] == [
+        ("task_finished", "SUCCESSFUL")
+    ]
+
+    final = after(worker, getattr(tasks, name).enqueue("mead"), "1h")
+    assert (final.status, final.attempts) == ("FAILED", 1)
+
+
+@pytest.mark.slow
+def test_a_task_can_have_more_attempts_than_its_queue(tasks, worker, signals):
+    tasks.broken.add("tea")
+    result = after(worker, tasks.restock.enqueue("tea"), "3h")
+    assert (result.status, result.attempts) == ("FAILED", 30)
+    assert result.errors[-1].exception_class is tasks.OutOfStock
+    assert signals.count(("task_finished", "FAILED")) == 1
+
+
+def test_the_settings_have_options_for_all_tasks_and_for_one(shop, tasks, ritornello_server):
+    from django.tasks.exceptions import TaskResultDoesNotExist
+    from django.test import override_settings
+
+    own = {
+        tasks.restock.module_path: {"attempts": 2},
+        tasks.write.module_path: {"final": [f"{tasks.__name__}.OutOfStock"]},
+    }
+    options = {"attempts": 5, "keep_parked": "1d", "tasks": own}
+    tasks.broken.add("tea")
+    with (
+        override_settings(TASKS=backend(OPTIONS=options)),
+        ritornello_server.run(shop.app) as worker,
+    ):
+        results = [one.enqueue("tea") for one in (tasks.record, tasks.restock, tasks.write)]
+        assert [after(worker, one, "1h").attempts for one in results] == [5, 2, 1]
+        assert {one.status for one in results} == {"FAILED"}
+        with pytest.raises(TaskResultDoesNotExist):
+            after(worker, results[0], "1d")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("attempts", [None, 2])
+def test_a_task_fails_at_its_time_limit(attempts, shop, tasks, signals, ritornello_server):
+    from django.test import override_settings
+
+    with (
+        override_settings(TASKS=backend(OPTIONS={"attempts": attempts})),
+        ritornello_server.run(shop.app) as worker,
+    ):
+        result = after(worker, tasks.dawdle.enqueue(), "1h")
+    assert (result.status, tasks.done) == ("FAILED", ["begun"] * (attempts or 1))
+    assert result.errors[-1].exception_class is TimeoutError
+    assert signals[-1] == ("task_finished", "FAILED")
+
+
+@pytest.fixture
+def mails(tasks, tmp_path, monkeypatch):  # noqa: ARG001
+    """Writes the module `mails`, which belongs to no app."""
+    monkeypatch.syspath_prepend(tmp_path)
+    yield (tmp_path / "mails.py").write_text
+    sys.modules.pop("mails", None)
+
+
+def test_a_task_runs_on_its_schedule(shop, tasks, mails, ritornello_server):
+    from django.core.exceptions import ImproperlyConfigured
+    from django.test import override_settings
+
+    mails(
+        f"from django.tasks import task\nfrom {tasks.__name__} import note\n"
+        "@task(every='1h')\ndef digest(): note('digest')"
+    )
+    with pytest.raises(ImproperlyConfigured, match=r'add "mails" to RITORNELLO\["IMPORTS"\]'):
+        import_module("mails")
+    own = {tasks.later.module_path: {"cron": "0 6 * * *", "zone": "Europe/Rome"}}
+    tasks.done.append("so that it does not continue later")
+    with override_settings(
+        RITORNELLO={"IMPORTS": ["mails"]}, TASKS=backend(OPTIONS={"tasks": own})
+    ):
+        import_module("mails")
+        with ritornello_server.run(shop.app) as worker:
+            worker.advance("1d")
+    assert tasks.done.count("try") == 1
+    assert tasks.done.count("digest") in {24, 25}
+
+
+def test_wrong_options_are_refused(tasks):
+    from django.core.exceptions import ImproperlyConfigured
+    from django.tasks import task, task_backends
+    from django.test import override_settings
+
+    for options, told in [
+        ({"max_retries": 3}, "no key 'max_retries'; its keys are attempts"),
+        ({"keep_parked": "1d"}, "set it in the backend's OPTIONS"),
+        ({"attempts": "5"}, "attempts is '5'"),
+        ({"final": "shop.Nothing"}, "final is 'shop.Nothing'"),
+        ({"timeout": "soon"}, "not a time"),
+        ({"zone": "UTC"}, "cron"),
+    ]:
+        with pytest.raises(ImproperlyConfigured, match=told):
+            task(**options)(tasks.note)
+        own = backend(OPTIONS={"tasks": {tasks.record.module_path: options}})
+        with pytest.raises(ImproperlyConfigured, match=told), override_settings(TASKS=own):
+            pass
+    own = backend(OPTIONS={"tasks": {tasks.record.module_path: {"every": "1h"}}})
+    with pytest.raises(ImproperlyConfigured, match="need defaults"), override_settings(TASKS=own):
+        pass
+    with override_settings(TASKS=backend(OPTIONS={"tasks": {"shop.typo": {"attempts": 2}}})):
+        assert [one.id for one in task_backends["default"].check()] == ["ritornello.W100"]
+
+
+def test_an_unused_backend_is_not_loaded(tasks):
+    from django.test import override_settings
+
+    with override_settings(TASKS={**backend(), "old": {"BACKEND": "gone.Backend"}}):
+        assert tasks.record.get_backend().alias == "default"
+
+
+def test_failures_go_by_task_and_cause(shop, tasks, mails, worker, caplog):
+    mails("from django.tasks import task\n@task\ndef send(to): return 1 / to['age']")
+    send = import_module("mails").send
+    for one in ({}, {}, {}, {"age": 0}):
+        send.enqueue(one)
+    tasks.broken.add("tea")
+    other = tasks.record.enqueue("tea")
+    worker.advance(0)
+    assert caplog.text.count("return 1 / to['age']") == 2
+    assert "KeyError: 'age' (3 times" in caplog.text
+    # Error trackers still get each exception.
+    assert sum(bool(one.exc_info) for one in caplog.records if one.name == "django.tasks") == 5
+
+    counts = shop.app.count_runs().counts
+    assert sorted((one.task, one.value.split()[0], one.parked) for one in counts) == [
+        ("mails.send", "KeyError", 3),
+        ("mails.send", "ZeroDivisionError", 1),
+        (tasks.record.module_path, "OutOfStock", 1),
+    ]
+    shop.app.change_runs("cancel", group="mails.send")
+    assert shop.app.count_runs().total == 1
+    assert tasks.record.get_result(other.id).status == "FAILED"
+
+
+@pytest.mark.slow
+def test_what_users_of_celery_are_told_to_write(shop, tasks, ritornello_server):
+    from django.tasks.exceptions import TaskResultDoesNotExist
+    from django.test import override_settings
+
+    slow = {"BACKEND": BACKEND, "OPTIONS": {"max_starts_per_minute": 1}}
+    with (
+        override_settings(TASKS={**backend(), "slow": slow}),
+        ritornello_server.run(shop.app) as worker,
+        ritornello_server.sync_client() as client,
+    ):
+        limited = [tasks.record.using(backend="slow").enqueue(one) for one in "abcd"]
+        worker.advance("70s")
+        assert tasks.done == ["a", "b"]
+        shop.app.change_runs("cancel", key=limited[2].id)
+        worker.advance("1h")
+        assert tasks.done == ["a", "b", "d"]
+        with pytest.raises(TaskResultDoesNotExist):
+            limited[2].refresh()
+
+        result = after(worker, tasks.hurry.enqueue(), "1m")
+        assert (result.return_value, result.attempts) == ("cleaned up", 1)
+        run = client.get(("async_tasks.default", result.id))
+        assert [*client.follow(run.id)] == ["half done"]
+
+
+def test_a_task_of_the_backport(mails, worker, ritornello_server):
+    import django_tasks.signals
+    from django_tasks.exceptions import TaskResultDoesNotExist
+
+    got = []
+
+    def receive(task_result, **_):
+        got.append(task_result.status)
+
+    mails("from django_tasks import task\n@task(attempts=2)\ndef send(to): return to")
+    send = import_module("mails").send
+    django_tasks.signals.task_finished.connect(receive)
+    result = send.using(run_after=soon(ritornello_server, hours=1)).enqueue("Ada")
+    del sys.modules["mails"]  # a worker has not imported it yet
+    assert after(worker, result, "2h").return_value == "Ada"
+    assert got == [django_tasks.TaskResultStatus.SUCCESSFUL]
+    with pytest.raises(TaskResultDoesNotExist):
+        send.get_result("1")
 
 
 def test_a_check_of_open_runs_causes_no_effects(shop, tasks, worker, ritornello_server):

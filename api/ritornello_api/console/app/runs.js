@@ -76,6 +76,25 @@ export async function readRuns(query, goal, cursor) {
   }
 }
 
+// Django's tasks: a queue is a function, and a task's path is the group of its runs.
+export const isQueue = (name = "") => /^(async_)?tasks\./.test(name);
+
+/** @param {{ function?: string, group?: string }} run */
+export const taskOf = ({ function: name, group = "" }) =>
+  isQueue(name) && /^[\p{L}\p{N}_]+(\.[\p{L}\p{N}_]+)+$/u.test(group) ? group : "";
+
+// The call and the result of a task, without the records that they are stored in.
+/** @param {Api.Run} run */
+export function unwrapped(run) {
+  const [call, result] = /** @type {any[]} */ ([run.args?.[0], run.result]);
+  const isTask = isQueue(run.function) && call?.task && Array.isArray(call.args);
+  return {
+    ...run,
+    ...(isTask && { function: call.task, args: call.args, kwargs: call.kwargs }),
+    ...(isQueue(run.function) && result?.enqueued && { result: result.value }),
+  };
+}
+
 // Write a call as in Python: `ship("order-1", express=true)`
 /** @type {(name: string, call: { args?: any[], kwargs?: object }, write: (value: any) => string) => string} */
 export function callText(name, { args = [], kwargs = {} }, write) {

@@ -6,12 +6,12 @@ import { useLive } from "../app/live.js";
 import { Act, Choice, Facts, Failure, Loaded, Mark, Phase, Time } from "../app/parts.js";
 import { Plot } from "../app/plots.js";
 import { href } from "../app/routing.js";
-import { linkTo, readRuns } from "../app/runs.js";
+import { isQueue, linkTo, readRuns } from "../app/runs.js";
 import { duration, exact } from "../app/time.js";
 import { count, number, short } from "../app/words.js";
 import { Gaps } from "./lists.js";
 import { Activity } from "./now.js";
-import { Selection } from "./selection.js";
+import { Selection, Tasks } from "./selection.js";
 import { Start } from "./start.js";
 
 const RUNS = 5;
@@ -67,6 +67,7 @@ function Found({ name, found, reload }) {
       ${isStarting && html`<${Start} name=${name} declaration=${found?.declaration} close=${() => setStarting(false)} />`}
     </section>
     ${found?.schedule && html`<${Schedule} name=${name} of=${found.schedule} reload=${reload} />`}
+    ${isQueue(name) && html`<${Tasks} queue=${name} />`}
     ${runs("Open runs", {}, "No run is open.")}
     ${found && html`<${Activity} theme=${name} isFunction />`}
     ${found && found.history !== "off" && html`<${Stats} name=${name} />`}

@@ -4,7 +4,7 @@ import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 import { useLive } from "../app/live.js";
 import { Act, Key, Loaded, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
-import { hasEnded, isStuck, linkTo, readRuns, tookOf } from "../app/runs.js";
+import { hasEnded, isStuck, linkTo, readRuns, taskOf, tookOf } from "../app/runs.js";
 import { duration, exactShort, now } from "../app/time.js";
 import { RUN_PHASES, count, titleOf } from "../app/words.js";
 
@@ -85,9 +85,13 @@ function Row({ run, hasFunction, hasTook }) {
     hasError && html`: <span class=${isStuck(run) ? "error" : ""}>${run.error}</span>`
   }`;
   const time = html`<${Time} ms=${run.ended_ms ?? run.updated_ms} />`;
+  const task = taskOf(run);
+  const name = task
+    ? html`<span title=${task}>${task.split(".").at(-1)} <span class="note">${titleOf(run).slice(-4)}</span></span>`
+    : html`<${Key} text=${titleOf(run)} />`;
   return html`<tr>
     <th scope="row">
-      <a href=${linkTo(run)}><${Key} text=${titleOf(run)} /></a>
+      <a href=${linkTo(run)}>${name}</a>
       <div class="narrow note">${hasFunction && `${run.function} · `}${time}<br />${status}</div>
     </th>
     ${

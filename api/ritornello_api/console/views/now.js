@@ -194,16 +194,16 @@ function First() {
 }
 
 // Plots of the last hour, for one theme or for all.
-/** @param {{ theme?: string, isFunction?: boolean }} props */
-export function Activity({ theme, isFunction }) {
-  const { value } = useLive(() => get("v1/activity", { theme }), [theme], 10_000);
+/** @param {{ theme?: string, task?: string, isFunction?: boolean }} props */
+export function Activity({ theme, task, isFunction }) {
+  const { value } = useLive(() => get("v1/activity", { theme, task }), [theme, task], 10_000);
   if (!value?.end_ms) return null;
-  return html`<section class=${`plots ${theme ? "three" : ""}`} aria-label="The last hour"><${Plots}
-    key=${isFunction} value=${value} theme=${theme} isFunction=${isFunction && value.series.ended_attempts} /></section>`;
+  return html`<section class=${`plots ${theme && !task ? "three" : ""}`} aria-label="The last hour"><${Plots}
+    key=${isFunction} value=${value} theme=${theme} task=${task} isFunction=${isFunction && value.series.ended_attempts} /></section>`;
 }
 
-/** @param {{ value: Api.ActivityAnswer, theme?: string, isFunction?: boolean }} props */
-function Plots({ value, theme, isFunction }) {
+/** @param {{ value: Api.ActivityAnswer, theme?: string, task?: string, isFunction?: boolean }} props */
+function Plots({ value, theme, task, isFunction }) {
   const { series, step_s, end_ms } = value;
   const size = series.done.length;
   const times = series.done.map((_, at) => end_ms / 1000 - (size - 1 - at) * step_s);
@@ -223,11 +223,11 @@ function Plots({ value, theme, isFunction }) {
       { name: "all", values: series.ended_attempts, overall: total(series.ended_attempts), colour: "line-1" },
       { name: "failed", values: series.failed_attempts, overall: total(series.failed_attempts), colour: "line-4", isFilled: true },
     ]} />
-    <${Plot} title="Open runs" times=${times} show=${whole} isWhole lines=${[
+    ${!task && html`<${Plot} title="Open runs" times=${times} show=${whole} isWhole lines=${[
       { name: "due", values: series.ready, colour: "line-1" },
       { name: "running", values: series.active, colour: "line-2" },
       { name: "parked", values: series.parked_now, colour: "line-3", isFilled: true },
-    ]} />
+    ]} />`}
     <${Plot} title="Mean attempt" times=${times} show=${duration} lines=${[
       { name: "in the queue", ...mean(series.waited_ms, series.begun_attempts), colour: "line-1" },
       { name: "working", ...mean(series.worked_ms, series.ended_attempts), colour: "line-2" },

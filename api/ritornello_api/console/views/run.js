@@ -5,7 +5,7 @@ import { Data, Json, decoded, written } from "../app/data.js";
 import { useLive } from "../app/live.js";
 import { Empty, Facts, Loaded, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
-import { callText, findRun, hasEnded, readRuns, tookOf } from "../app/runs.js";
+import { callText, findRun, hasEnded, readRuns, taskOf, tookOf, unwrapped } from "../app/runs.js";
 import { number, titleOf } from "../app/words.js";
 import { Actions, Forget } from "./actions.js";
 import { Doing, Gaps, RunPhase, RunTable, Trouble } from "./lists.js";
@@ -56,7 +56,7 @@ export function Run({ run, reload }) {
     </section>
     ${run.error && html`<${Trouble} run=${run} />`}
     ${questions && html`<${Asked} key=${questions} id=${run.id} reload=${reload} />`}
-    <${Values} run=${run} />
+    <${Values} run=${unwrapped(run)} />
     ${wasOpen && html`<${Output} id=${run.id} isParked=${run.phase === "parked"} />`}
     ${run.steps !== undefined && html`<${Waterfall} key=${run.id} run=${run} reload=${reload} />`}
     ${Boolean(run.messages?.length) && html`<${Unread} run=${run} reload=${reload} />`}
@@ -100,7 +100,9 @@ function Details({ run }) {
   return html`<${Facts} kind="inline" rows=${[
       ["Id", run.id],
       ["Started by", run.parent && link(href(["runs", run.parent]), `run ${run.parent}`)],
-      ["Group", link(href(["runs"], { group: run.group }), run.group)],
+      taskOf(run)
+        ? ["Task", link(href(["runs"], { function: run.function, group: run.group }), run.group)]
+        : ["Group", link(href(["runs"], { group: run.group }), run.group)],
       run.planned_ms
         ? ["Planned for", html`<${Time} ms=${run.planned_ms} />`]
         : ["Created", html`<${Time} ms=${run.created_ms} />`],

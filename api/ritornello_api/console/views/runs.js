@@ -4,8 +4,10 @@ import { html } from "../vendor/preact.js";
 import { path } from "../app/api.js";
 import { Choice, Field, NoPage } from "../app/parts.js";
 import { href, refine, route } from "../app/routing.js";
+import { taskOf } from "../app/runs.js";
 import { useStore } from "../app/store.js";
 import { ENDED_PHASES, OPEN_PHASES } from "../app/words.js";
+import { Activity } from "./now.js";
 import { RunPage } from "./run.js";
 import { Selection } from "./selection.js";
 
@@ -28,13 +30,14 @@ export default function Runs() {
 function All({ query }) {
   const change = (name, value) =>
     refine(["runs"], { ...query, ...(["phase", "cause"].includes(name) && { ended: "" }), [name]: value.trim() });
+  const task = taskOf(query);
   const isFiltered = Object.values(query).some(Boolean);
   const [open, ended] = [{ ...query, ended: undefined }, { ...query, ended: true }];
   const hasEnded = query.ended !== "false" && !(query.phase in OPEN_PHASES) && !ONLY_OPEN.some((one) => query[one]);
   const hasOpen = !hasEnded || (query.ended !== "true" && !(query.phase in ENDED_PHASES));
   return html`<section>
       <div class="bar">
-        <h1>Runs</h1>
+        <h1>${task || "Runs"}</h1>
         <${Choice} label="Show" chosen=${query.failed ?? ""} choose=${(one) => change("failed", one)}
           choices=${[
             ["", "All"],
@@ -49,6 +52,7 @@ function All({ query }) {
       html`<${Selection} key=${JSON.stringify(open)} title="Open runs" query=${open} goal=${hasEnded ? OPEN : ENDED}
         empty=${isFiltered ? "No open run matches." : "No run is open."} />`
     }
+    ${task && html`<${Activity} theme=${query.function} task=${task} isFunction />`}
     ${
       hasEnded &&
       html`<${Selection} key=${JSON.stringify(ended)} title="Ended runs" query=${ended} goal=${ENDED} isCounted=${isFiltered}

@@ -38,16 +38,32 @@ export function Causes({ counts, query }) {
   const causes = counts.filter((one) => one.value);
   if (!causes.length) return null;
   return html`<ul class="cards causes" aria-label="Causes">
-    ${causes.slice(0, most).map(({ value, count = 0, parked = 0, failing = 0, error, function: name }) => {
+    ${causes.slice(0, most).map(({ value, count = 0, parked = 0, failing = 0, error, function: name, task }) => {
       const phases = Object.entries({ parked, failing, retried: query.ended ? 0 : count - parked - failing });
-      return html`<li><a href=${href(["runs"], { ...query, function: name, cause: value, ended: String(Boolean(query.ended)) })}>
+      return html`<li><a href=${href(["runs"], { ...query, function: name, ...(task && { group: task }), cause: value, ended: String(Boolean(query.ended)) })}>
         <b>${number(count)}</b>
-        <span class="cause">${!query.function && `${name}: `}${value}<span class="mono note">${error}</span></span>
+        <span class="cause">${(task ? !query.group : !query.function) && `${task || name}: `}${value}<span class="mono note">${error}</span></span>
         <span>${phases.map(([phase, size]) => size > 0 && html` <span class="phase ${phase}">${size < count && `${number(size)} `}${phase}</span>`)}</span>
       </a></li>`;
     })}
     ${causes.length > most && html`<li><button type="button" class="quiet" onClick=${() => setMost(Infinity)}>Show all ${number(causes.length)} causes</button></li>`}
   </ul>`;
+}
+
+// The tasks of a queue that have open runs. Each links to its own page.
+export function Tasks({ queue }) {
+  const counts = useCounts({ function: queue, by: "group" }).value?.counts.filter((one) => one.task);
+  if (!counts?.length) return null;
+  return html`<section>
+    <h2>Tasks with open runs</h2>
+    <ul class="cards causes" aria-label="Tasks">
+      ${counts.map(({ task, count, parked, failing }) => html`<li><a href=${href(["runs"], { function: queue, group: task })}>
+        <b>${number(count)}</b>
+        <span class="cause">${task}</span>
+        <span>${Object.entries({ parked, failing }).map(([phase, size]) => size > 0 && html` <span class="phase ${phase}">${number(size)} ${phase}</span>`)}</span>
+      </a></li>`)}
+    </ul>
+  </section>`;
 }
 
 // `children` are links beside the title.

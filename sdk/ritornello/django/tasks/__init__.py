@@ -2,16 +2,18 @@
 
     TASKS = {"default": {"BACKEND": "ritornello.django.tasks.Backend"}}
 
-It needs Django 6, and `"ritornello.django"` in `INSTALLED_APPS`.
+It needs Django 6 or the backport `django_tasks`, and `"ritornello.django"` in `INSTALLED_APPS`.
 """
 
 import django
 from django.core.exceptions import ImproperlyConfigured
 
-if django.VERSION < (6,):
+from ritornello.django.task_queues import libraries
+
+if not libraries():
     raise ImproperlyConfigured(
         f"ritornello.django.tasks needs Django 6, but this is Django {django.get_version()}: "
-        "upgrade Django, or remove the backend from TASKS and use @app.function"
+        "upgrade Django, or install django-tasks 0.12"
     )
 
 from ritornello.django.tasks.backend import Backend

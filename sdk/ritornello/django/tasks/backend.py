@@ -4,10 +4,12 @@ import inspect
 import os
 import re
 import threading
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import fields
 from functools import partial
 from hashlib import blake2b
+from importlib import import_module
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -17,14 +19,29 @@ from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
-from django.tasks import Task, TaskResult, TaskResultStatus
-from django.tasks.backends.base import BaseTaskBackend
-from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
-from django.tasks.signals import task_enqueued
 
 from ritornello.django.conf import project_app
 from ritornello.django.outbox import Outbox, aliases, is_open
-from ritornello.django.tasks.finding import find_task
+from ritornello.django.tasks.failure_log import shorten_failures
+from ritornello.django.tasks.finding import find_task, is_imported_at_start, modules_with_schedules
+from ritornello.django.tasks.library import (
+    BaseTaskBackend,
+    InvalidTask,
+    Task,
+    TaskResult,
+    TaskResultDoesNotExist,
+    TaskResultStatus,
+    signals,
+)
+from ritornello.django.tasks.options import (
+    OF_TASK,
+    Retries,
+    TaskWithOptions,
+    check_names,
+    function_options,
+    own_options,
+    schedule_in,
+)
 from ritornello.django.tasks.reading import read_task
 from ritornello.django.tasks.records import Enqueued, Progress, as_json, result_of
 from ritornello.django.tasks.running import (
@@ -41,7 +58,7 @@ from ritornello.functions.execution.activation import current, within
 from ritornello.functions.execution.current import step_key
 from ritornello.sync.functions import Function
 
-_OPTIONS = ("attempts", "final", "history", "keep", "keep_steps", "pause", "pause_max")
+_NAME_CHARS = 100  # of a group or a function
 _USUAL_PRIORITY = 128  # of the cluster, where lower numbers come first
 _PLAIN = re.compile(r"[A-Za-z0-9_-]{1,32}")
 # The name of the task, for people. Then the theme of its run, and a part that is unique.
@@ -57,13 +74,31 @@ class Backend(BaseTaskBackend):
     """Runs each task as a run of a durable function.
 
     Priorities count within a function. So all tasks of a queue share two functions: one for `def`,
-    and one for `async def`. `OPTIONS` are options of these functions.
+    and one for `async def`. A task's path is the group of its runs.
     """
 
     supports_defer = True
     supports_async_task = True
     supports_get_result = True
     supports_priority = True
+
+    def task_class(self, **given: Any) -> Task:  # noqa: ANN401 - of any option
+        """Make a task. `@task` calls this with its arguments. Raises `ImproperlyConfigured`."""
+        usual = {one.name: given.pop(one.name) for one in fields(Task) if one.name in given}
+        if not given:
+            return Task(**usual)
+        task = TaskWithOptions(**usual, options=given)
+        with _about(task.module_path):
+            check_names(given, OF_TASK, "@task")
+            # The errors that the settings name may not be ready for an import yet.
+            Retries.of(self.options | {"final": ()} | given)
+            if schedule_in(given) and not is_imported_at_start(task.func.__module__):
+                raise ValueError(
+                    "workers would not find its schedule: add "
+                    f'"{task.func.__module__}" to RITORNELLO["IMPORTS"]'
+                )
+        self._schedule(task)
+        return task
 
     def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
         """Store a task. In a transaction, the task runs only if the transaction commits."""
@@ -87,9 +122,48 @@ class Backend(BaseTaskBackend):
 
     def check(self, **_: object) -> list[checks.CheckMessage]:
         """Django's system check."""
-        if apps.is_installed("ritornello.django"):
-            return []
-        return [checks.Error(_NOT_INSTALLED, id="ritornello.E100")]
+        if not apps.is_installed("ritornello.django"):
+            return [checks.Error(_NOT_INSTALLED, id="ritornello.E100")]
+        found = []
+        for path in self.options.get("tasks", {}):
+            try:
+                find_task(path)
+            except InvalidTask as error:
+                found.append(checks.Warning(f"{self._place}: {error}", id="ritornello.W100"))
+        return found
+
+    def define_schedules(self) -> None:
+        """Add a function for each task with a schedule. Not for users."""
+        for module in modules_with_schedules():
+            import_module(module)
+        with _about(self._place):
+            Retries.of(self.options)
+        for path, entry in self.options.get("tasks", {}).items():
+            with _about(f"{self._place}: the task {path}"):
+                Retries.of(self.options | entry)
+                task = find_task(path) if schedule_in(entry) else None
+            if task is not None:
+                self._schedule(task)
+
+    def _schedule(self, task: Task) -> None:
+        """Define the function that enqueues a task at its times, if it has any."""
+
+        def enqueue() -> str:
+            """Enqueue a task on its schedule."""
+            return str(task.enqueue().id)
+
+        name = f"schedule.{task.module_path}"
+        if not name.isascii() or len(name) > _NAME_CHARS:
+            name = f"schedule.{_plain(task.module_path)}"
+        with _about(task.module_path):
+            if times := schedule_in(own_options(task, self.options)):
+                with _about(f"{task.module_path} has a schedule, so its arguments need defaults"):
+                    check_arguments(task, [], {})
+                _add(name, enqueue, times)
+
+    @property
+    def _place(self) -> str:
+        return f"TASKS[{self.alias!r}]['OPTIONS']"
 
     def define(self) -> dict[int, Definition]:
         """Add the functions of all queues to the app, and return them by theme. Not for users."""
@@ -108,29 +182,13 @@ class Backend(BaseTaskBackend):
         with _defining:
             found = _function_named(name)
             if found is None or _options_of.get(found) != self.options:
-                self._define(name, is_async=is_async)
-                found = _function_named(name)
-                assert found is not None  # noqa: S101 - for mypy
+                with _about(self._place):
+                    call = run_async_task if is_async else run_task
+                    found = _add(name, call, function_options(self.options))
+                found.has_own_attempts = True
+                shorten_failures()
                 _options_of[found] = self.options
             return found
-
-    def _define(self, name: str, *, is_async: bool) -> None:
-        if not apps.is_installed("ritornello.django"):
-            raise ImproperlyConfigured(_NOT_INSTALLED)
-        place = f"TASKS[{self.alias!r}]['OPTIONS']"
-        for one in self.options:
-            if one not in _OPTIONS:
-                raise ImproperlyConfigured(
-                    f"{place} has no key {one!r}; its keys are {', '.join(_OPTIONS)}"
-                )
-        app = project_app()
-        try:
-            if is_async:
-                app.aio.function(name=name, **self.options)(run_async_task)
-            else:
-                app.sync.function(name=name, **self.options)(run_task)
-        except (TypeError, ValueError) as error:
-            raise ImproperlyConfigured(f"{place}: {error}") from None
 
     async def _enqueue(
         self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any], *, is_async: bool
@@ -177,6 +235,7 @@ class Backend(BaseTaskBackend):
             key=id,
             after=task.run_after.astimezone() if task.run_after else 0,
             priority=_USUAL_PRIORITY - enqueued.priority,
+            group=enqueued.task[-_NAME_CHARS:].lstrip("."),
         )
         used = {one.alias for one in connections.all(initialized_only=True) if is_open(one)}
         if alias := next((one for one in aliases() if one in used), None):
@@ -184,7 +243,30 @@ class Backend(BaseTaskBackend):
         else:
             starter.start(enqueued)
         result = result_of(task, id, enqueued, TaskResultStatus.READY, Progress())
-        task_enqueued.send(type(self), task_result=result)
+        for one in signals("task_enqueued"):
+            one.send(type(self), task_result=result)
+
+
+@contextmanager
+def _about(place: str) -> Iterator[None]:
+    """Say where a wrong option is."""
+    try:
+        yield
+    except (InvalidTask, TypeError, ValueError) as error:
+        raise ImproperlyConfigured(f"{place}: {error}") from None
+
+
+def _add(name: str, call: Callable[..., Any], options: Mapping[str, Any]) -> Definition:
+    """Define a function, or give it other options."""
+    if not apps.is_installed("ritornello.django"):
+        raise ImproperlyConfigured(_NOT_INSTALLED)
+    if before := _function_named(name):
+        before.origin.execution = None  # so that the same code may replace it
+    app = project_app().aio if inspect.iscoroutinefunction(call) else project_app().sync
+    app.function(name=name, **options)(call)
+    found = _function_named(name)
+    assert found is not None  # noqa: S101 - for mypy
+    return found
 
 
 def _function_named(name: str) -> Definition | None:

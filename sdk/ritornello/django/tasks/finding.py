@@ -5,6 +5,7 @@ tasks, and only a `Task` is ever called.
 """
 
 import ast
+import re
 import sys
 from collections.abc import Iterator
 from importlib import import_module
@@ -12,8 +13,13 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from django.apps import apps
-from django.tasks import Task
-from django.tasks.exceptions import InvalidTask
+
+from ritornello.django.conf import MODULE, imports
+from ritornello.django.tasks.library import TASK_CLASSES, InvalidTask, Task
+
+_LIBRARY = re.compile(rb"django[._]tasks|from django import")
+_SCHEDULE = re.compile(rb"\b(cron|every)\s*=")
+_DECORATORS = {"task", "tasks.task", "django.tasks.task", "django_tasks.task"}
 
 
 def find_task(path: str) -> Task:
@@ -24,12 +30,26 @@ def find_task(path: str) -> Task:
         # After `welcome = task(send)`, a task has another name than its function.
         for one in (names.get(name, ""), *names.values()):
             # `isinstance` would evaluate lazy objects.
-            if issubclass(type(one), Task) and one.module_path == path:
+            if issubclass(type(one), TASK_CLASSES) and one.module_path == path:
                 return one
     raise InvalidTask(
         f"this program has no task {path}. If it is new, deploy it. If it is not written with "
         '@task, add its module to RITORNELLO["IMPORTS"]'
     )
+
+
+def modules_with_schedules() -> Iterator[str]:
+    """Each `tasks.py` of an installed app that seems to have a schedule."""
+    for module in (f"{one.name}.tasks" for one in apps.get_app_configs()):
+        sources = (one.read_bytes() for one in _files_of(module))
+        if any(_LIBRARY.search(one) and _SCHEDULE.search(one) for one in sources):
+            yield module
+
+
+def is_imported_at_start(module: str) -> bool:
+    """Whether workers import a module when they start."""
+    durable = [f"{one.name}.{MODULE}" for one in apps.get_app_configs()]
+    return module in {*imports(), *durable, *modules_with_schedules()}
 
 
 def _may_import(module: str, name: str) -> bool:
@@ -56,11 +76,11 @@ def _files_of(module: str) -> Iterator[Path]:
 
 
 def _defines(source: bytes, name: str) -> bool:
-    """Whether a module uses `django.tasks`, and has a function with this name below `@task`."""
-    if b"django.tasks" not in source and b"from django import" not in source:
+    """Whether a module uses Django's tasks, and has a function with this name below `@task`."""
+    if not _LIBRARY.search(source):
         return False
     return any(
-        ast.unparse(decorator).partition("(")[0] in {"task", "tasks.task", "django.tasks.task"}
+        ast.unparse(decorator).partition("(")[0] in _DECORATORS
         for one in ast.walk(ast.parse(source))
         if isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef) and one.name == name
         for decorator in one.decorator_list

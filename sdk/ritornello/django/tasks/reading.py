@@ -3,13 +3,13 @@
 from contextlib import suppress
 
 import msgspec
-from django.tasks import TaskResult, TaskResultStatus
 from msgspec.structs import replace
 
 from ritornello.calls import session_of
 from ritornello.client import Client
 from ritornello.django.outbox import waiting
 from ritornello.django.tasks.finding import find_task
+from ritornello.django.tasks.library import TaskResult, TaskResultStatus
 from ritornello.django.tasks.records import (
     PROGRESS,
     Enqueued,

@@ -12,10 +12,15 @@ from datetime import UTC, datetime
 from typing import Any
 
 from django.conf import settings
-from django.tasks import Task, TaskResult, TaskResultStatus
-from django.tasks.base import TaskError
-from django.utils.json import normalize_json
 from msgspec import Struct
+
+from ritornello.django.tasks.library import (
+    Task,
+    TaskError,
+    TaskResult,
+    TaskResultStatus,
+    normalize_json,
+)
 
 PROGRESS = "ritornello.task"  # name of the published value
 

@@ -10,17 +10,24 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import partial
+from copy import copy
 from traceback import format_exception
 from typing import Any
 
 import msgspec
 from asgiref.sync import sync_to_async
-from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus
-from django.tasks.signals import task_finished, task_started
 from msgspec.structs import replace
 
 from ritornello.django.tasks.finding import find_task
+from ritornello.django.tasks.library import (
+    Task,
+    TaskContext,
+    TaskResult,
+    TaskResultStatus,
+    signals,
+    task_backends,
+)
+from ritornello.django.tasks.options import Retries, own_options
 from ritornello.django.tasks.reading import has_paused, read_progress
 from ritornello.django.tasks.records import (
     PROGRESS,
@@ -35,9 +42,15 @@ from ritornello.errors import RitornelloError
 from ritornello.front import run
 from ritornello.functions.core.interruptions import Later, found_in
 from ritornello.functions.execution.activation import current, within
-from ritornello.functions.values.final import mark_final
+from ritornello.functions.values.final import is_final, mark_final
 from ritornello.functions.world.cluster import ClusterWorld
+from ritornello.models import Cause
+from ritornello.runs.failures import LOSS, LOST
+from ritornello.runs.records import in_a_row
+from ritornello.verdicts import Park
 
+_OVERDUE = "not done within"  # how the reason of a timeout begins
+_LOSSES_MAX = 20
 _FAILURES_MAX = 10
 _TRACE_CHARS = 16_000  # so that all failures fit into a published value
 
@@ -80,20 +93,23 @@ class _Execution:
         self._enqueued = enqueued
         self._progress = Progress()
         self._task: Task
+        self._retries: Retries
 
     async def work(self, call: Callable[..., Awaitable[Any]]) -> Success | None:
         world, enqueued = self._world, self._enqueued
         # After a long `asyncio.sleep`, the run would begin again, and repeat the task's effects.
         world.pace = world.pace._replace(lone_timer_ms=sys.maxsize)
         # Errors up to the call are retried: in a deployment, another worker may have fitting code.
-        self._task = await self._aside(partial(find_task, enqueued.task))
-        check_arguments(self._task, enqueued.args, enqueued.kwargs)
+        self._check_losses()
+        await self._aside(self._find)
         if isinstance(world, ClusterWorld):
             await self._begin(world)
         elif not self._activation.journal.unasked:
             return None  # `ritornello check` has nothing to replay, and must not cause effects
         result = self._result(TaskResultStatus.RUNNING)
         context = [TaskContext(task_result=result)] * self._task.takes_context
+        if self._retries.timeout_s is not None:
+            world.limit(self._retries.timeout_s)
         token = enqueued_here.set(Counter())
         try:
             value = as_json(await call(result.task, *context, *result.args, **result.kwargs))
@@ -103,8 +119,9 @@ class _Execution:
             if self._has_left() or found_in(error, Later):
                 raise
             failure = error if isinstance(error, Exception) else RuntimeError(repr(error))
-            mark_final(failure)
-            await self._fail(error)
+            if self._retries.attempts is None:
+                mark_final(failure)
+            await self._fail(error, is_last=self._is_last(failure))
             if failure is error:
                 raise
             raise failure from error
@@ -112,29 +129,73 @@ class _Execution:
             enqueued_here.reset(token)
         self._progress = replace(self._progress, finished=self._definition.now_ms)
         if not self._has_left():
-            await self._send(task_finished, TaskResultStatus.SUCCESSFUL, value)
+            await self._send("task_finished", TaskResultStatus.SUCCESSFUL, value)
         return Success(value, enqueued, self._progress)
+
+    def _check_losses(self) -> None:
+        """Give up before the task's module is imported, because that may be what kills workers."""
+        last = self._last_cause()
+        if last and last.cause in LOST and min(last.times, self._world.failures - 1) >= _LOSSES_MAX:
+            raise Park(in_a_row(self._world.failures - 1, LOSS))
+
+    def _last_cause(self) -> Cause | None:
+        history = reversed(self._world.view.history)
+        return next((one for one in history if one.cause != "shutdown"), None)
+
+    def _find(self) -> None:
+        """Find the task, and give its options to this attempt."""
+        self._task = find_task(self._enqueued.task)
+        check_arguments(self._task, self._enqueued.args, self._enqueued.kwargs)
+        backend = task_backends[self._enqueued.backend].options
+        own = own_options(self._task, backend)
+        retries = self._retries = Retries.of(backend | own)
+        definition = self._activation.definition = self._definition = copy(self._definition)
+        definition.attempts = retries.attempts or definition.attempts
+        definition.final += retries.final
+        definition.timeout_s = retries.timeout_s
+        if "pause" in own or "pause_max" in own:  # otherwise, an operator can change the pauses
+            self._world.pause_s = retries.pause_s(self._world.failures)
+
+    async def _check_attempts(self) -> None:
+        """Give up if a timeout or the death of a worker has used up the attempts."""
+        last, failures = self._last_cause(), self._world.failures - 1
+        if last is None or not failures:
+            return
+        if last.cause == "failed" and last.reason.startswith(_OVERDUE):
+            if failures >= (self._retries.attempts or 1):
+                await self._fail(TimeoutError(last.reason), is_last=True)
+                raise Park(in_a_row(failures, last.reason))
+        elif last.cause in LOST and failures >= self._definition.attempts:
+            raise Park(in_a_row(failures, LOSS))
+
+    def _is_last(self, error: Exception) -> bool:
+        """Whether no attempt follows this error."""
+        definition = self._definition
+        is_fatal = found_in(error, Park) is not None or is_final(error, definition.final)
+        return is_fatal or self._world.failures >= definition.attempts
 
     async def _begin(self, world: ClusterWorld) -> None:
         """Count an attempt, unless the run only continues after a wait."""
         if world.view.history:
             with within(None):
                 self._progress = await read_progress(self._definition.access.client, world.view.id)
+        await self._check_attempts()
         was, now_ms = self._progress, self._definition.now_ms
         if not (was.workers and has_paused(world.view)):
             workers = (*was.workers, world.worker)
             await self._publish(Progress(workers, was.failures, was.started or now_ms, now_ms))
-            await self._send(task_started, TaskResultStatus.RUNNING)
+            await self._send("task_started", TaskResultStatus.RUNNING)
 
     def _has_left(self) -> bool:
         """Whether the activation is over, whatever the task returns or raises."""
         activation = self._activation
         end, step = activation.order.end, activation.order.failure
-        if isinstance(end, Exception) and step is not None and end is step.error:
-            mark_final(end)  # the task has tried to go on after a failed step
+        has_gone_on = step is not None and end is step.error  # after a failed step
+        if isinstance(end, Exception) and has_gone_on and self._retries.attempts is None:
+            mark_final(end)
         return end is not None or self._world.loss is not None
 
-    async def _fail(self, error: BaseException) -> None:
+    async def _fail(self, error: BaseException, *, is_last: bool) -> None:
         kind, was = type(error), self._progress
         trace = "".join(format_exception(error))[-_TRACE_CHARS:]
         failure = Failure(
@@ -144,24 +205,26 @@ class _Execution:
         progress = replace(
             was,
             failures=(*was.failures, failure)[-_FAILURES_MAX:],
-            finished=self._definition.now_ms,
+            finished=self._definition.now_ms if is_last else None,
             failed_epoch=self._world.view.epoch,
         )
         with suppress(RitornelloError):  # then readers take the error from the parked run
             await self._publish(progress)
-        await self._send(task_finished, TaskResultStatus.FAILED)
+        if is_last:
+            await self._send("task_finished", TaskResultStatus.FAILED)
 
     async def _publish(self, progress: Progress) -> None:
         self._progress = progress
         with within(None):
             await self._world.publish(PROGRESS, msgspec.json.encode(progress))
 
-    async def _send(self, signal: Any, status: TaskResultStatus, value: Any = None) -> None:  # noqa: ANN401 - Django's
+    async def _send(self, signal: str, status: TaskResultStatus, value: Any = None) -> None:  # noqa: ANN401 - any JSON
         """Send a signal. Django logs the errors of receivers, which must not repeat the task."""
 
         def send() -> None:
             result = self._result(status, value)
-            signal.send_robust(type(result.task.get_backend()), task_result=result)
+            for one in signals(signal):
+                one.send_robust(type(result.task.get_backend()), task_result=result)
 
         if isinstance(self._world, ClusterWorld):
             await self._aside(send)

@@ -196,7 +196,8 @@ class Attempt:
                 activation = self.activation = self._activate(world, definition, journal)
         if definition.hooks:
             self._enter_hooks(activation)
-        if world.failures > definition.attempts:  # perhaps the run crashes its workers
+        # Perhaps the run crashes its workers.
+        if world.failures > definition.attempts and not definition.has_own_attempts:
             reason = in_a_row(world.failures - 1, self._last_failure())
             ending = given_up(reason, self._circumstances())
             if ending.next is Next.NEXT_TIME:
@@ -211,6 +212,7 @@ class Attempt:
         except TypeError as error:
             return await self._unfit(error)
         outcome = await activation.execute(function)
+        self._definition = activation.definition  # a task gives it options of its own
         self._seen = activation.order.seen
         if await self._hands_back(activation, outcome):
             return _HANDED_BACK
@@ -395,6 +397,8 @@ class Attempt:
         world.note_failure(summary_of(error))
         if ending.next is not Next.RETRY and (verdict := await self._end(ending)) is not None:
             await world.give(verdict)
+        elif ending.next is Next.RETRY and world.pause_s is not None:
+            await world.give(Store(world.pause_s, summary_of(error), "failed"))
 
     async def _record_failure(self, activation: Activation, error: Exception) -> None:
         """Record the traceback of a failure, unless the last failure was the same."""

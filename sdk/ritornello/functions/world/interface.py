@@ -40,6 +40,7 @@ class World(ABC):
 
     pace = Pace()
     worker = ""  # the worker's name, for records
+    pause_s: float | None = None  # before a retry; by default, the theme's policy decides
     is_test = False  # whether time passes only between activations
     # The cluster had reached at least this level when the worker got the run. It can be rolled back
     # to any release with its level, so the run must get no record that such workers refuse.

@@ -18,7 +18,7 @@ from ritornello.functions.world.routes import (
     Routes,
     parsed,
 )
-from ritornello.runs.answers import RunCounts, RunPhase
+from ritornello.runs.answers import RunCount, RunCounts, RunPhase
 from ritornello.sync.front import iterated
 
 _COLUMNS = ("id", "function", "key", "phase", "failures", "created", "ended", "end", "status")
@@ -133,13 +133,17 @@ def count(routes: Routes, *, by: str, ended: bool, is_json: bool, **filters: str
         output.say_json(found)
         return
     rows = (
-        (one.count, one.parked, one.failing, one.function, one.example, one.value or None)
+        (one.count, one.parked, one.failing, _owner(one), one.example, one.value or None)
         for one in found.counts
     )
     output.table(("runs", "parked", "failing", "function", "example", by), rows)
     output.note(
         f"in all: {'' if found.is_complete and not found.gaps else 'at least '}{found.total}"
     )
+
+
+def _owner(count: RunCount) -> str:
+    return f"{count.function} ({count.task})" if count.task else count.function
 
 
 def _newest(routes: Routes, queries: dict[str, dict[str, str]], limit: int) -> Iterator[Raw]:

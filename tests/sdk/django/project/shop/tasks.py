@@ -109,3 +109,40 @@ def hang_once(context, folder):
         Path(folder, "hangs").touch()
         time.sleep(300)
     return context.attempt
+
+
+class Discontinued(OutOfStock):
+    pass
+
+
+def order(text):
+    note(text)
+    if text == "mead":
+        raise Discontinued(text)
+    return text
+
+
+@task(attempts=30, pause="1m", pause_max="4m", final=Discontinued)
+def restock(text):
+    return order(text)
+
+
+@task(attempts=30, pause="1m", pause_max="4m", final=Discontinued)
+async def restock_async(text):
+    return await app.aio.step(order, text)
+
+
+@task(timeout=0.2)
+async def dawdle():
+    note("begun")
+    await asyncio.Event().wait()
+
+
+@task
+async def hurry():
+    app.emit("half done")
+    try:
+        async with asyncio.timeout(0.05):
+            await asyncio.Event().wait()
+    except TimeoutError:
+        return note("cleaned up")

@@ -1,0 +1,108 @@
+"""The options of a task. Its entry in the settings comes first, then `@task`, then `OPTIONS`."""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from random import uniform
+from typing import Any, NamedTuple
+
+from django.utils.module_loading import import_string
+
+from ritornello.django.tasks.library import Task
+from ritornello.functions.options import defaults_of
+from ritornello.functions.schedules.times import Schedule
+from ritornello.functions.values.final import checked
+from ritornello.times import duration_of
+
+OF_SCHEDULE = ("cron", "every", "missed", "zone")
+_OF_ATTEMPTS = ("attempts", "final", "pause", "pause_max", "timeout")
+_OF_QUEUE = ("history", "keep", "keep_parked", "keep_steps", "max_starts_per_minute")
+OF_TASK = (*_OF_ATTEMPTS, *OF_SCHEDULE)
+_OF_BACKEND = (*_OF_ATTEMPTS, *_OF_QUEUE, "tasks")
+_PAUSE_MS, _PAUSE_MAX_MS = 10_000, 3_600_000  # the cluster's defaults
+_JITTER = 0.1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskWithOptions(Task):
+    """A task that has got options from `@task`."""
+
+    options: Mapping[str, Any] = field(default_factory=dict, hash=False)
+
+
+class Retries(NamedTuple):
+    """What the options say about the attempts of a task."""
+
+    attempts: int | None  # None: an error or a timeout fails the task
+    final: tuple[type[Exception], ...]
+    timeout_s: float | None
+    pauses_ms: tuple[int, int]  # the first and the longest
+
+    @classmethod
+    def of(cls, options: Mapping[str, Any]) -> "Retries":
+        """Raises TypeError and ValueError."""
+        attempts, timeout = options.get("attempts"), options.get("timeout")
+        is_number = type(attempts) in {int, float}
+        if attempts is not None and not (is_number and attempts >= 1):
+            raise ValueError(f"attempts is {attempts!r}; it must be a number from 1 on")
+        timeout_s = None if timeout is None else duration_of(timeout, "timeout")
+        if timeout_s == 0:
+            raise ValueError("timeout is 0, so no attempt could succeed")
+        policy = defaults_of(options.get("pause"), options.get("pause_max"), None, {})
+        pauses_ms = policy.get("repeat_ms", _PAUSE_MS), policy.get("repeat_cap_ms", _PAUSE_MAX_MS)
+        return cls(attempts, _final_of(options), timeout_s, pauses_ms)
+
+    def pause_s(self, failures: int) -> float:
+        """The pause after this many failures in a row. It varies, to spread the retries."""
+        first_ms, longest_ms = self.pauses_ms
+        pause_ms = min(first_ms << min(failures - 1, 64), longest_ms)
+        return pause_ms / 1000 * uniform(1 - _JITTER, 1 + _JITTER)  # noqa: S311 - no secret
+
+
+def own_options(task: Task, backend: Mapping[str, Any]) -> dict[str, Any]:
+    """The options from `@task` and from the task's entry in the backend's `OPTIONS`."""
+    written = dict(getattr(task, "options", {}))
+    entry = backend.get("tasks", {}).get(task.module_path, {})
+    if "cron" in entry or "every" in entry:
+        written = {name: one for name, one in written.items() if name not in OF_SCHEDULE}
+    return written | dict(entry)
+
+
+def schedule_in(options: Mapping[str, Any]) -> dict[str, Any]:
+    """The options of a schedule, if there is one. Raises TypeError and ValueError."""
+    found = {name: options[name] for name in OF_SCHEDULE if options.get(name) is not None}
+    if found:
+        times = found.get("every"), found.get("cron"), found.get("zone")
+        Schedule(*times, found.get("missed", "once"), give_way=False)
+    return found
+
+
+def function_options(backend: Mapping[str, Any]) -> dict[str, Any]:
+    """Check `OPTIONS`, and return those of the queues' functions. Raises TypeError, ValueError."""
+    check_names(backend, _OF_BACKEND, "it")
+    entries = backend.get("tasks", {})
+    check_names(entries, entries, "tasks")
+    for path, entry in entries.items():
+        check_names(entry, OF_TASK, f"the task {path}")
+    names = (*_OF_QUEUE, "attempts", "pause", "pause_max")  # the others are set for each run
+    return {name: backend[name] for name in names if backend.get(name) is not None}
+
+
+def check_names(options: object, known: Collection[str], owner: str) -> None:
+    """Raise TypeError unless `options` is a dict with known keys."""
+    if not isinstance(options, Mapping):
+        raise TypeError(f"{owner} must be a dict")
+    for one in options:
+        if one not in known:
+            cure = "set it in the backend's OPTIONS" if one in _OF_QUEUE else ""
+            cure = cure or f"its keys are {', '.join(sorted(known))}"
+            raise TypeError(f"{owner} has no key {one!r}; {cure}")
+
+
+def _final_of(options: Mapping[str, Any]) -> tuple[type[Exception], ...]:
+    """Settings cannot import models. So an error can be named by its path."""
+    given = options.get("final") or ()
+    listed = given if isinstance(given, list | tuple) else [given]
+    try:
+        return checked(tuple(import_string(one) if isinstance(one, str) else one for one in listed))
+    except ImportError as error:
+        raise ValueError(f"final is {given!r}: {error}") from None
