@@ -159,8 +159,14 @@ test-s3: $(STAMP) ## Test large values in a real S3 server (needs `weed` of Seaw
 	$(BIN)/python -m pytest -m s3 tests/sdk/functions/test_s3.py
 
 .PHONY: test-postgres
-test-postgres: $(STAMP) ## Test Django and SQLAlchemy with a real PostgreSQL (needs its server)
-	$(BIN)/python -m pytest -m postgres tests/sdk
+test-postgres: $(VENV)/wagtail/.installed ## Test Django, Wagtail and SQLAlchemy with a real PostgreSQL (needs its server)
+	WAGTAIL_PATH=$(abspath $(<D)) $(BIN)/python -m pytest -m postgres tests/sdk
+
+# In a folder of its own, so that other tests do not see its packages.
+$(VENV)/wagtail/.installed: tests/sdk/django/wagtail.txt $(STAMP)
+	rm -rf $(@D)
+	$(BIN)/python -m pip install --target $(@D) -r $<
+	@touch $@
 
 .PHONY: test-mariadb
 test-mariadb: $(STAMP) ## Test the outbox with a real MariaDB (needs its server)
