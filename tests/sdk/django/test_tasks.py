@@ -604,3 +604,38 @@ def test_a_task_survives_a_killed_worker(ritornello_cluster, tmp_path):
         finally:
             second.terminate()
     assert said == "2 2"
+
+
+@pytest.mark.slow
+def test_an_isolated_worker_of_a_queue_keeps_its_limits_and_schedules(
+    tasks, ritornello_cluster, tmp_path
+):
+    url = ritornello_cluster(1).urls[0]
+    own = {tasks.echo.module_path: {"every": "1s"}}
+    settings = {
+        "TASKS": backend(OPTIONS={"pause": 0, "tasks": own}),
+        "RITORNELLO": {"URL": url},
+        "DATABASES": {"default": sqlite(tmp_path / "shop.db")},
+    }
+    code = f"""
+import time
+from ritornello.django import app
+from {tasks.__name__} import block, echo, record
+other = record.using(queue_name="bulk mail").enqueue("tea")
+result = block.enqueue({str(tmp_path / "pid")!r})
+while not (result.is_finished and app.count_runs(group=echo.module_path, ended=True).total):
+    time.sleep(0.1)
+    result.refresh()
+other.refresh()
+print(other.status, result.status, result.attempts, result.errors[-1].exception_class.__name__)
+"""
+    assert manage("migrate", **settings).returncode == 0
+    command = [*MANAGE, "ritornello", "run", "--isolate", "--queue", "default"]
+    with subprocess.Popen(command, env=environment(**settings)) as worker:  # noqa: S603
+        try:
+            found = manage("shell", "-v0", "-c", code, **settings)
+            assert found.stdout.strip() == "READY FAILED 1 TimeoutError", found.stderr
+            with pytest.raises(ProcessLookupError):
+                os.kill(int((tmp_path / "pid").read_text()), 0)
+        finally:
+            worker.terminate()

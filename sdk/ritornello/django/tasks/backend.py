@@ -160,6 +160,8 @@ class Backend(BaseTaskBackend):
                 with _about(f"{task.module_path} has a schedule, so its arguments need defaults"):
                     check_arguments(task, [], {})
                 _add(name, enqueue, times)
+                queue = task.queue_name if self.queues else "default"
+                project_app().parts.queues.setdefault(queue, set()).add(name)
 
     @property
     def _place(self) -> str:

@@ -146,3 +146,9 @@ async def hurry():
             await asyncio.Event().wait()
     except TimeoutError:
         return note("cleaned up")
+
+
+@task(timeout=1)
+def block(path):
+    Path(path).write_text(str(os.getpid()))
+    time.sleep(300)
