@@ -56,7 +56,9 @@ class Witness:
 
     def _tell(self, fields: _Known) -> None:
         is_of_link = next(iter(fields)).isdigit()  # the client's thread must not wait
-        flags = socket.MSG_DONTWAIT if is_of_link and sys.platform != "win32" else 0
+        flags = 0
+        if sys.platform != "win32" and is_of_link:
+            flags = socket.MSG_DONTWAIT
         with suppress(OSError):  # the witness has gone, or does not read
             self._socket.sendall(json.dumps(fields).encode() + b"\n", flags)
 
