@@ -170,6 +170,7 @@ class _Replay(World):
     """A world that ends the activation before anything is read or changed."""
 
     pace = Pace(lone_timer_ms=1_000, child_ms=0, lock_ms=0, outside_ms=0)
+    can_kill = True  # as the run's workers may
 
     def __init__(self, view: SessionView) -> None:
         super().__init__(view)

@@ -81,8 +81,9 @@ class StepBase:
 
         The run stays on its worker meanwhile. If the worker stops, the attempts begin again.
 
-        `timeout` ends an attempt of an `async def` with a `TimeoutError`. If the function is called
-        directly, without a run, only `timeout` and `thread` count.
+        `timeout` ends an attempt of an `async def` with a `TimeoutError`. For a `def`, it needs
+        `ritornello run --isolate`, which kills the process. If the function is called directly,
+        without a run, only `timeout` and `thread` count.
 
         In an `async def` function, `thread=True` does a `def` step in a thread, so that it blocks
         no other run. `False` does it on the event loop. The default is the app's `thread_steps`.
@@ -127,7 +128,8 @@ class Step(StepBase):
         task = current.get()
         tries = self._tries
         if tries.timeout_s is not None:
-            tries.check(work, name_of(work))
+            can_kill = task is not None and task.activation.world.can_kill
+            tries.check(work, name_of(work), can_kill=can_kill)
         if task is None:
             refuse_elsewhere()
             return _simply(work, tries)

@@ -37,7 +37,8 @@ class Step(StepBase):
             )
         work = bind_call(call, *args, **kwargs)
         if self._tries.timeout_s is not None:
-            self._tries.check(work, name_of(work))
+            can_kill = task is not None and task.activation.world.can_kill
+            self._tries.check(work, name_of(work), can_kill=can_kill)
         if task is None:
             check_thread()
             return call(*args, **kwargs)

@@ -53,6 +53,16 @@ async def step_limited(how, seconds):
         block(how, seconds)
     await app.aio.step.options(timeout=0.5)(ask)
 
+@function(attempts=1)
+def def_limited(how, seconds):
+    app.step.options(timeout=0.5)(say, "in time")
+    time.sleep(0.7)
+    app.step.options(timeout=0.5)(block, how, seconds)
+
+@function(app.aio, attempts=1)
+async def thread_limited(how, seconds):
+    await app.aio.step.options(timeout=0.5, thread=True)(block, how, seconds)
+
 @function(app.aio, timeout=0.5)
 async def quick():
     return os.getpid()
@@ -188,12 +198,13 @@ def test_a_run_over_its_limit_is_killed_before_its_next_attempt(shop: Shop) -> N
     assert not re.search("memory|restarting|session", output)
 
 
-def test_a_step_that_blocks_beyond_its_own_timeout_is_killed(shop: Shop) -> None:
-    run = shop.start("step_limited", "gil", 20)
+@pytest.mark.parametrize("function", ["step_limited", "def_limited", "thread_limited"])
+def test_a_step_that_blocks_beyond_its_own_timeout_is_killed(shop: Shop, function: str) -> None:
+    run = shop.start(function, "gil", 20)
     with shop.run("--isolate"):
         view = shop.when(run, lambda view: view.history)
         assert shop.is_quiet
-    assert view.history[0].reason.endswith("ask was not done within 0.5 s")
+    assert re.search("(ask|block) was not done within 0.5 s$", view.history[0].reason)
 
 
 def test_the_limit_of_a_run_does_not_count_for_the_next_one(shop: Shop) -> None:
@@ -271,6 +282,12 @@ def test_a_limit_that_cannot_stop_its_run_says_so(shop: Shop) -> None:
     with shop.run("--concurrency", 1) as process:
         found = wait_for_line(process, "effect|WARNING run .*")[0]
     assert re.search(f"run {run} of .* cannot be stopped.* --isolate", found)
+
+
+def test_a_timeout_that_could_not_stop_its_step_says_so(shop: Shop) -> None:
+    shop.start("step_limited", "sleep", 2)
+    with shop.run() as process:
+        wait_for_line(process, "WARNING .*ask.* went on after its timeout; --isolate")
 
 
 # Runs that kill their process

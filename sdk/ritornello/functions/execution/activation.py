@@ -16,7 +16,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from functools import partial
 from hashlib import blake2b
-from inspect import isawaitable
+from inspect import isawaitable, iscoroutinefunction
 from pathlib import Path
 from types import CoroutineType, FrameType
 from typing import Any, NoReturn, TypeVar
@@ -60,7 +60,7 @@ from ritornello.functions.values.mutations import (
     reachable_by,
     surroundings_in,
 )
-from ritornello.functions.world.interface import Interrupted, Refusal, World
+from ritornello.functions.world.interface import CANCEL_S, Interrupted, Refusal, World
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES
 from ritornello.models import SessionMessage
 from ritornello.runs import questions
@@ -664,15 +664,26 @@ class Activation(ABC):
 
     async def _once(self, step: Wait) -> Any:  # noqa: ANN401 - of any function
         """Try a step once. Its hooks are outside of its timeout, so that they get the error."""
-        timeout_s = step.work.tries.timeout_s
-        with self._hooks_of(step):
-            self.world.limit_step(step, timeout_s)
-            try:
-                async with nullcontext() if timeout_s is None else asyncio.timeout(timeout_s):
-                    found = self._call_step(step, time.monotonic())
-                    return await found if isawaitable(found) else found
-            finally:
-                self.world.limit_step(step, None)
+        with self._hooks_of(step), self._limited(step) as cancel_s:
+            async with nullcontext() if cancel_s is None else asyncio.timeout(cancel_s):
+                found = self._call_step(step, time.monotonic())
+                return await found if isawaitable(found) else found
+
+    @contextmanager
+    def _limited(self, step: Wait) -> Iterator[float | None]:
+        """Keep the timeout of a step that blocks. Yields the time after which to cancel it."""
+        timeout_s, begun_s = step.work.tries.timeout_s, time.monotonic()
+        if timeout_s is None:
+            yield None
+            return
+        can_cancel = iscoroutinefunction(step.work.call.func)
+        self.world.limit_step(step, timeout_s, CANCEL_S if can_cancel else 0)
+        try:
+            yield timeout_s if can_cancel else None
+        finally:
+            self.world.limit_step(step, None)
+            if time.monotonic() - begun_s > timeout_s + CANCEL_S:
+                _log.warning("%s went on after its timeout; --isolate would stop it", step.record)
 
     def _hooks_of(self, step: Wait) -> Around | nullcontext[None]:
         if self.around_step is None:

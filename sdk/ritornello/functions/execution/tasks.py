@@ -544,7 +544,8 @@ class TaskActivation(Activation):
             if is_late:
                 await self._pause_between(step, 0)  # the run may have to leave by now
             thread = InThread(work.call, self._hooks_of(step))
-            return await thread.result(self._identity, partial(self._log_thread, step))
+            with self._limited(step):
+                return await thread.result(self._identity, partial(self._log_thread, step))
 
     @property
     def _identity(self) -> tuple[str, int]:

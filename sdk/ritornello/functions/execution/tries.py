@@ -43,13 +43,12 @@ class Tries(NamedTuple):
             raise ValueError("timeout is 0, so no attempt could succeed")
         return cls(attempts, duration_of(pause, "pause"), timeout_s)
 
-    def check(self, work: "partial[Any]", name: str) -> None:
+    def check(self, work: "partial[Any]", name: str, *, can_kill: bool) -> None:
         """Raise `Park` if the timeout could not interrupt this function."""
-        if self.timeout_s is not None and not inspect.iscoroutinefunction(work.func):
+        if not can_kill and not inspect.iscoroutinefunction(work.func):
             raise Park(
                 f"the step {name} cannot have a timeout, because it is not an `async def`: use a "
-                "timeout of the library that it calls, or the function's `timeout` with "
-                "`ritornello run --isolate`"
+                "timeout of the library that it calls, or `ritornello run --isolate`"
             )
 
     async def call(

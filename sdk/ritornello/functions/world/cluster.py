@@ -13,7 +13,7 @@ from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, R
 from ritornello.fields import Fields
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.world import suspects
-from ritornello.functions.world.interface import Refusal, World
+from ritornello.functions.world.interface import CANCEL_S, Refusal, World
 from ritornello.functions.world.output import Emitter
 from ritornello.functions.world.slow import slow_steps
 from ritornello.handlers import WorkerBase
@@ -26,7 +26,6 @@ from ritornello.verdicts import Park, Verdict
 # Timeout for writing a record. It is long, because a step whose record is not written is repeated.
 # In practice, the worker retries until the record is written or the lease is lost.
 _RECORD_S = 86_400.0
-_CANCEL_S = 1.0  # time for code to end after it was cancelled
 _UNSTOPPED = (
     "run %s of %s is over its time limit, but blocks and cannot be stopped. It may still have its "
     "effects, even beside its next attempt. To stop such runs, use `ritornello run --isolate`"
@@ -43,6 +42,7 @@ class ClusterWorld(World):
         super().__init__(session.view)
         self.session = session
         self.worker = worker.name  # empty after the first record: later ones are of the same one
+        self.can_kill = session.limiter is not None
         self._worker = worker
         self._held = session.core_held
         self.level = self._held.home.level
@@ -181,11 +181,11 @@ class ClusterWorld(World):
             self.session.bound(total=seconds)
             self._held.watchers[self._watch_overdue] = None  # `watch` might call it in this thread
 
-    def limit_step(self, step: Wait, seconds: float | None) -> None:
+    def limit_step(self, step: Wait, seconds: float | None, spare_s: float = 0) -> None:
         if self.session.limiter is not None:
             name = step.record.name or step.record.step
             reason = f"the step {name} was not done within {seconds or 0:g} s"
-            self.session.limiter(step, seconds and seconds + _CANCEL_S, reason)
+            self.session.limiter(step, seconds and seconds + spare_s, reason)
 
     def _watch_overdue(self, loss: LeaseLost) -> None:
         """Say so if the run goes on after its time limit. Called in the core's thread."""
@@ -196,7 +196,7 @@ class ClusterWorld(World):
                 _log.warning(_UNSTOPPED, one_line(view.key or view.id), self.session.theme_name)
 
         if loss.cause == "overdue":
-            if (left_s := self._held.bound_s + _CANCEL_S - now_s()) > 0:
+            if (left_s := self._held.bound_s + CANCEL_S - now_s()) > 0:
                 asyncio.get_running_loop().call_later(left_s, look)
             else:  # C code has held the GIL
                 look()

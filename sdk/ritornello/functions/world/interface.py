@@ -16,6 +16,8 @@ from ritornello.runs.failures import failures_in_a_row
 from ritornello.runs.records import Record
 from ritornello.verdicts import Store, Verdict
 
+CANCEL_S = 1.0  # time for code to end after it was cancelled
+
 
 class Refusal(NamedTuple):
     """The cluster has appended only the first `count` records, and will never take the next."""
@@ -41,6 +43,7 @@ class World(ABC):
     pace = Pace()
     worker = ""  # the worker's name, for records
     pause_s: float | None = None  # before a retry; by default, the theme's policy decides
+    can_kill = False  # whether a time limit stops even code that blocks
     is_test = False  # whether time passes only between activations
     # The cluster had reached at least this level when the worker got the run. It can be rolled back
     # to any release with its level, so the run must get no record that such workers refuse.
@@ -142,8 +145,8 @@ class World(ABC):
     def limit(self, seconds: float) -> None:  # noqa: B027 - optional
         """Take the run away from this worker after this time."""
 
-    def limit_step(self, step: Wait, seconds: float | None) -> None:  # noqa: B027 - optional
-        """Note the timeout of a step, which may block instead of being cancelled. None ends it."""
+    def limit_step(self, step: Wait, seconds: float | None, spare_s: float = 0) -> None:  # noqa: B027 - optional
+        """If `can_kill`, kill a step `spare_s` after its timeout. None ends the limit."""
 
     async def admit(self, attempts: int) -> bool:  # noqa: ARG002
         """Whether the run may begin in this process now: see `suspects`."""
