@@ -639,3 +639,40 @@ print(other.status, result.status, result.attempts, result.errors[-1].exception_
                 os.kill(int((tmp_path / "pid").read_text()), 0)
         finally:
             worker.terminate()
+
+
+def ends_of(calls, options, cluster, folder):
+    """Enqueue tasks, and keep a worker running until all have ended. Returns how they did."""
+    settings = {
+        "TASKS": backend(OPTIONS={"pause": 0}),
+        "RITORNELLO": {"URL": cluster.urls[0], "OUTBOXES": []},
+        "DATABASES": {"default": sqlite(folder / "shop.db")},
+    }
+    code = f"""
+import time
+from tests.sdk.django.project.shop import tasks
+results = [getattr(tasks, one).enqueue() for one in {calls!r}]
+print(flush=True)
+end_s = time.monotonic() + 90
+for one in results:
+    while not one.is_finished and time.monotonic() < end_s:
+        time.sleep(0.2)
+        one.refresh()
+    print(one.status, one.attempts)
+"""
+    how = {"env": environment(**settings), "text": True}
+    command = [*MANAGE, "shell", "-v0", "-c", code]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, **how) as shell:  # noqa: S603
+        shell.stdout.readline()
+        while shell.poll() is None:  # as a supervisor would
+            with subprocess.Popen([*MANAGE, "ritornello", "run", *options], **how) as worker:  # noqa: S603
+                while worker.poll() is None and shell.poll() is None:
+                    time.sleep(0.05)
+                worker.terminate()
+        return shell.stdout.read().splitlines()
+
+
+@pytest.mark.slow
+def test_a_task_whose_process_is_killed_uses_up_its_attempts(ritornello_cluster, tmp_path):
+    ends = ends_of(["crash", "block_in_a_step"], ["--isolate"], ritornello_cluster(1), tmp_path)
+    assert ends == ["FAILED 2", "FAILED 1"]

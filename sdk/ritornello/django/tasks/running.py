@@ -5,6 +5,7 @@ makes the run begin again, unless the task asks for it or loses its worker.
 """
 
 import inspect
+import re
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -44,12 +45,13 @@ from ritornello.functions.core.interruptions import Later, found_in
 from ritornello.functions.execution.activation import current, within
 from ritornello.functions.values.final import is_final, mark_final
 from ritornello.functions.world.cluster import ClusterWorld
+from ritornello.functions.world.suspects import is_death
 from ritornello.models import Cause
 from ritornello.runs.failures import LOSS, LOST
 from ritornello.runs.records import in_a_row
 from ritornello.verdicts import Park
 
-_OVERDUE = "not done within"  # how the reason of a timeout begins
+_OVERDUE = re.compile("(the step .+ was )?not done within")  # how the reason of a timeout begins
 _LOSSES_MAX = 20
 _FAILURES_MAX = 10
 _TRACE_CHARS = 16_000  # so that all failures fit into a published value
@@ -135,7 +137,7 @@ class _Execution:
     def _check_losses(self) -> None:
         """Give up before the task's module is imported, because that may be what kills workers."""
         last = self._last_cause()
-        if last and last.cause in LOST and min(last.times, self._world.failures - 1) >= _LOSSES_MAX:
+        if last and is_death(last) and min(last.times, self._world.failures - 1) >= _LOSSES_MAX:
             raise Park(in_a_row(self._world.failures - 1, LOSS))
 
     def _last_cause(self) -> Cause | None:
@@ -161,12 +163,12 @@ class _Execution:
         last, failures = self._last_cause(), self._world.failures - 1
         if last is None or not failures:
             return
-        if last.cause == "failed" and last.reason.startswith(_OVERDUE):
+        if last.cause == "failed" and _OVERDUE.match(last.reason):
             if failures >= (self._retries.attempts or 1):
                 await self._fail(TimeoutError(last.reason), is_last=True)
                 raise Park(in_a_row(failures, last.reason))
-        elif last.cause in LOST and failures >= self._definition.attempts:
-            raise Park(in_a_row(failures, LOSS))
+        elif is_death(last) and failures >= self._definition.attempts:
+            raise Park(in_a_row(failures, LOSS if last.cause in LOST else last.reason))
 
     def _is_last(self, error: Exception) -> bool:
         """Whether no attempt follows this error."""

@@ -9,25 +9,30 @@ other run whose worker has died.
 import threading
 from collections.abc import Hashable
 
-from ritornello.models import SessionView
+from ritornello.models import Cause, SessionView
 from ritornello.runs.failures import LOST
 
 # A suspect waits before it begins. If it kills the process, the others are handed back by then.
 PAUSE_S = 0.25
 
 # The reasons with which `ritornello run` stores the runs of a dead worker
-_DEATHS = ("the worker was killed by ", "the worker exited with ", "the worker's process died")
+_DEATHS = ("the worker was killed", "the worker exited", "the worker's process", "its lease has")
 _SUSPECT_ATTEMPT = 3
 
 _here: dict[Hashable, bool] = {}  # the runs whose last worker died, and whether each is a suspect
 _lock = threading.Lock()
 
 
+def is_death(end: Cause) -> bool:
+    """Whether an attempt has ended with the death of its worker."""
+    return end.cause in LOST or (end.cause == "failed" and end.reason.startswith(_DEATHS))
+
+
 def has_lost_worker(view: SessionView) -> bool:
     """Whether the last attempt of a run has ended with the death of its worker."""
     for one in reversed(view.history):
         if one.cause != "shutdown":
-            return one.cause in LOST or (one.cause == "failed" and one.reason.startswith(_DEATHS))
+            return is_death(one)
     return False
 
 

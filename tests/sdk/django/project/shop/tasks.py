@@ -152,3 +152,14 @@ async def hurry():
 def block(path):
     Path(path).write_text(str(os.getpid()))
     time.sleep(300)
+
+
+@task(attempts=2)
+def crash():
+    time.sleep(0.05)
+    os.kill(os.getpid(), 9)
+
+
+@task
+def block_in_a_step():
+    app.step.options(timeout=0.2)(time.sleep, 300)
