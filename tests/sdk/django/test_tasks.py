@@ -676,3 +676,10 @@ for one in results:
 def test_a_task_whose_process_is_killed_uses_up_its_attempts(ritornello_cluster, tmp_path):
     ends = ends_of(["crash", "block_in_a_step"], ["--isolate"], ritornello_cluster(1), tmp_path)
     assert ends == ["FAILED 2", "FAILED 1"]
+
+
+@pytest.mark.slow
+def test_a_poisonous_task_parks_only_itself(ritornello_cluster, tmp_path):
+    calls = ["crash", "stand_by", "stand_by", "stand_by_async", "stand_by_async"]
+    ends = ends_of(calls, [], ritornello_cluster(1), tmp_path)
+    assert [one.split()[0] for one in ends] == ["FAILED", *["SUCCESSFUL"] * 4]

@@ -48,8 +48,8 @@ from ritornello.functions.world.cluster import ClusterWorld
 from ritornello.functions.world.suspects import is_death
 from ritornello.models import Cause
 from ritornello.runs.failures import LOSS, LOST
-from ritornello.runs.records import in_a_row
-from ritornello.verdicts import Park
+from ritornello.runs.records import KEPT_APART, in_a_row
+from ritornello.verdicts import Park, Store
 
 _OVERDUE = re.compile("(the step .+ was )?not done within")  # how the reason of a timeout begins
 _LOSSES_MAX = 20
@@ -104,6 +104,11 @@ class _Execution:
         # Errors up to the call are retried: in a deployment, another worker may have fitting code.
         self._check_losses()
         await self._aside(self._find)
+        with within(None):  # again, because the task's own attempts are known only now
+            is_admitted = await world.admit(self._definition.attempts, is_task=True)
+        if not is_admitted:
+            self._activation.order.stop(Store(1, KEPT_APART, "shutdown"), at_once=True)
+            return None
         if isinstance(world, ClusterWorld):
             await self._begin(world)
         elif not self._activation.journal.unasked:

@@ -178,7 +178,7 @@ class Attempt:
             view = world.view
             world.failures = failures_in_a_row(view.history, view.attempts, journal.failures)
             attempting.set((definition.name, view.id, view.key, world.failures))
-        if world.failures <= definition.attempts and not await world.admit(definition.attempts):
+        if not await world.admit(definition.attempts):
             return Ending(Next.VERDICT, Store(1, KEPT_APART, "shutdown"))
         activation = self.activation = self._activate(world, definition, journal)
         if definition.timeout_s is not None:

@@ -201,13 +201,13 @@ class ClusterWorld(World):
             else:  # C code has held the GIL
                 look()
 
-    async def admit(self, attempts: int) -> bool:
-        if self.is_test or not suspects.has_lost_worker(self.view):
+    async def admit(self, attempts: int, *, is_task: bool = False) -> bool:
+        if self.is_test or self.failures > attempts or not suspects.has_lost_worker(self.view):
             return True
         is_suspect = suspects.is_suspect(self.failures, attempts)
         if not suspects.enter(self, is_suspect=is_suspect):
             return False
-        if is_suspect:
+        if is_suspect or is_task:  # other tasks need time to learn that they are suspects
             front = self.session.front
             await front.wait(front.core.run(lambda: asyncio.sleep(suspects.PAUSE_S)))
         return True

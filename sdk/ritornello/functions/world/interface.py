@@ -148,7 +148,7 @@ class World(ABC):
     def limit_step(self, step: Wait, seconds: float | None, spare_s: float = 0) -> None:  # noqa: B027 - optional
         """If `can_kill`, kill a step `spare_s` after its timeout. None ends the limit."""
 
-    async def admit(self, attempts: int) -> bool:  # noqa: ARG002
+    async def admit(self, attempts: int, *, is_task: bool = False) -> bool:  # noqa: ARG002
         """Whether the run may begin in this process now: see `suspects`."""
         return True
 

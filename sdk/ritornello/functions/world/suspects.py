@@ -44,6 +44,7 @@ def is_suspect(attempt: int, attempts: int) -> bool:
 def enter(run: Hashable, *, is_suspect: bool) -> bool:
     """Add a run that has lost its worker to this process. Returns False if it must stay out."""
     with _lock:
+        _here.pop(run, None)  # a task enters twice
         if _here and (is_suspect or any(_here.values())):
             return False
         _here[run] = is_suspect

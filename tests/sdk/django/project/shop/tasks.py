@@ -163,3 +163,13 @@ def crash():
 @task
 def block_in_a_step():
     app.step.options(timeout=0.2)(time.sleep, 300)
+
+
+@task(attempts=2)
+def stand_by():
+    time.sleep(0.5)
+
+
+@task(attempts=2)
+async def stand_by_async():
+    await asyncio.sleep(0.5)
