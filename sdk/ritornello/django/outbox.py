@@ -1,5 +1,6 @@
 """The outbox in a Django project: runs that start if and only if a transaction commits."""
 
+import logging
 from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Any, ParamSpec
@@ -16,6 +17,8 @@ from ritornello.outbox.courier import Courier
 from ritornello.outbox.rows import NAME, TABLE, Row, check_place, row_of, start_in
 
 P = ParamSpec("P")
+
+_log = logging.getLogger("ritornello")
 
 _ON_THE_PRIMARY = f"WITH on_the_primary AS (DELETE FROM {TABLE} WHERE false RETURNING id)"  # noqa: S608
 _NOT_BALANCED = "/*NO LOAD BALANCE*/"  # only for Pgpool-II, but it needs no right to write
@@ -114,6 +117,25 @@ def _alias_in_use() -> str:
             f"Outbox({found[0]!r}).start_on_commit(...)"
         )
     return next(iter([*found, *own]), DEFAULT_DB_ALIAS)
+
+
+def alias_for_task(task: str) -> str | None:
+    """The first outbox with an open transaction. `enqueue` cannot name one, so it refuses none."""
+    opened = {one.alias: one for one in connections.all(initialized_only=True) if is_open(one)}
+    found = next((one for one in aliases() if one in opened), None)
+    for alias, connection in opened.items():
+        if found is not None and alias != found and not _is_of_request(connection):
+            _warn_once(task, found, alias)
+    return found
+
+
+@cache
+def _warn_once(task: str, found: str, other: str) -> None:
+    _log.warning(
+        "the task %s follows the transaction of the database %r, and runs even if that of %r rolls "
+        "back. To wait for that one, enqueue it in transaction.on_commit(..., using=%r)",
+        *(task, found, other, other),
+    )
 
 
 def _is_of_request(connection: Any) -> bool:  # noqa: ANN401 - Django has no types

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from importlib import import_module
 from importlib.metadata import version
 from types import SimpleNamespace
@@ -13,7 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 from ritornello.errors import RunParked
-from tests.sdk.django.projects import MANAGE, environment, manage, sqlite
+from tests.sdk.django.projects import MANAGE, environment, in_this_process, manage, sqlite
 
 BACKEND = "ritornello.django.tasks.Backend"
 
@@ -126,6 +127,21 @@ def test_a_task_runs_only_if_its_transaction_commits(tasks, worker, ritornello_s
     assert tasks.done == ["kept"]
     with pytest.raises(TaskResultDoesNotExist):
         dropped.refresh()
+
+
+def test_a_task_says_if_it_cannot_follow_a_transaction(tasks, worker, tmp_path, caplog):
+    from django.db import transaction
+
+    with in_this_process(other=sqlite(tmp_path / "other.db")), transaction.atomic():
+        with transaction.atomic("other"):
+            transaction.on_commit(partial(tasks.record.enqueue, "waits"), using="other")
+        assert not caplog.text
+        with transaction.atomic("other"):
+            for one in "ab":
+                tasks.record.enqueue(one)
+    worker.advance(0)
+    assert sorted(tasks.done) == ["a", "b", "waits"]
+    assert caplog.text.count("runs even if that of 'other' rolls back") == 1
 
 
 @pytest.mark.slow

@@ -18,10 +18,9 @@ from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
 
 from ritornello.django.conf import project_app
-from ritornello.django.outbox import Outbox, aliases, is_open
+from ritornello.django.outbox import Outbox, alias_for_task
 from ritornello.django.tasks.failure_log import shorten_failures
 from ritornello.django.tasks.finding import find_task, is_imported_at_start, modules_with_schedules
 from ritornello.django.tasks.library import (
@@ -239,8 +238,7 @@ class Backend(BaseTaskBackend):
             priority=_USUAL_PRIORITY - enqueued.priority,
             group=enqueued.task[-_NAME_CHARS:].lstrip("."),
         )
-        used = {one.alias for one in connections.all(initialized_only=True) if is_open(one)}
-        if alias := next((one for one in aliases() if one in used), None):
+        if alias := alias_for_task(enqueued.task):
             Outbox(alias).add(starter, enqueued)
         else:
             starter.start(enqueued)
