@@ -41,6 +41,10 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
             """Return [b]all[/b] arguments."""
             return [code, value, note]
 
+        @app.function(name="tasks.default")
+        def run_task(enqueued: dict[str, Any]) -> dict[str, Any]:
+            return {"value": "sent", "enqueued": enqueued, "progress": {}}
+
         @app.function
         def pack(size: Size | None) -> str:
             return repr(size)
@@ -78,7 +82,7 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
 
 def test_functions_are_shown(shell: Shell) -> None:
     rows = {row[0]: row for row in shell.good("functions").rows}
-    assert list(rows) == ["count", "divide", "echo", "pack", "relay", "yearly"]
+    assert list(rows) == ["count", "divide", "echo", "pack", "relay", "tasks.default", "yearly"]
     assert (rows["yearly"][1], rows["yearly"][6]) == ("1", "0 6 1 1 * UTC")
     shown = shell.good("functions", "echo").rows
     assert ["call", "echo(code, value=..., note=...)"] in shown
@@ -152,6 +156,17 @@ def test_a_run_that_only_the_history_has_is_shown(shell: Shell) -> None:
         assert (shown[0][2], ["args", "[0]"] in shown) == ("cancelled", True)
         assert shown[-1][0].startswith("ZeroDivisionError")
     assert shell("runs", "result", "divide/zero").status == 1
+
+
+def test_a_task_is_shown_with_its_own_call_and_result(shell: Shell) -> None:
+    call = '{"task":"shop.greet","args":["Ada"],"kwargs":{"loud":true},"queue":"default"}'
+    shell.good("runs", "start", "tasks.default", call, "--key", "greet", "--wait", "1m")
+    assert shell.good("runs", "show", "tasks.default/greet").rows[-4:] == [
+        ["args", '["Ada"]'],
+        ["kwargs", '{"loud":true}'],
+        ["result", '"sent"'],
+        ["task", '"shop.greet"'],
+    ]
 
 
 @pytest.mark.slow

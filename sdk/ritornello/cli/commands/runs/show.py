@@ -1,5 +1,7 @@
 """Commands that show a run, and follow its output."""
 
+from contextlib import suppress
+
 import click
 import msgspec
 from msgspec import UNSET, Raw
@@ -12,6 +14,7 @@ from ritornello.front import run
 from ritornello.functions.views import StepView
 from ritornello.functions.world.routes import Answer, Routes, path_of, status_in
 from ritornello.models import Ended, Missed
+from ritornello.runs.tasks import is_queue
 from ritornello.sync.front import iterated
 
 _SHOWN_BYTES = 200  # results are cut to this size in a table
@@ -62,6 +65,8 @@ def show(routes: Routes, *, name: str, end: str | None, is_json: bool) -> None:
     if status.messages:
         rows = [(one.number, one.name, _short(one.data)) for one in status.messages]
         output.table(("message", "name", "not received yet"), rows)
+    if ended is not None and is_queue(ended.function):
+        more = _of_task(more)
     if more:
         values = ((field, _short(bytes(more[field]))) for field in more if field != "end")
         output.table(("field", "value"), values)
@@ -81,6 +86,15 @@ def _further(ended: Answer | None) -> dict[str, Raw]:
         for name, value in values.items()
         if value is not UNSET
     }
+
+
+def _of_task(values: dict[str, Raw]) -> dict[str, Raw]:
+    """A task's own call and result, without the records that they are stored in."""
+    with suppress(KeyError, msgspec.ValidationError):  # not kept, or not a task
+        (call,) = msgspec.json.decode(values["args"], type=tuple[dict[str, Raw]])
+        values = values | {name: call[name] for name in ("args", "kwargs", "task")}
+        values["result"] = msgspec.json.decode(values["result"], type=dict[str, Raw])["value"]
+    return values
 
 
 @click.command()
