@@ -255,6 +255,7 @@ def test_a_task_that_goes_on_after_a_failed_step_fails(tasks, worker):
 def test_a_task_can_continue_later(tasks, worker):
     result = after(worker, tasks.later.enqueue(), "6m")
     assert (result.status, result.errors, tasks.done) == ("SUCCESSFUL", [], ["try", "try"])
+    assert result.attempts == 1
 
 
 @pytest.mark.slow
