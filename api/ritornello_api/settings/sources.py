@@ -29,6 +29,7 @@ _CLIENT_VARIABLES = frozenset(
     for name in (
         *("URL", "TOKEN", "CA_FILE", "CONTEXTS"),
         *("SESSION", "THEME", "THEME_NAME", "KEY", "EPOCH", "ATTEMPTS", "WORKER"),
+        "ISOLATION",
     )
 )
 # Kubernetes sets variables for each Service, which begin with its name. For a Service called
