@@ -77,7 +77,6 @@ class ThemeAnswer(Struct, kw_only=True):
 
     theme: int
     theme_name: str | UnsetType = UNSET
-    is_function: bool  # a worker has declared it
     paused: bool
     stored: int
     ready: int
@@ -88,6 +87,7 @@ class ThemeAnswer(Struct, kw_only=True):
     oldest_due_ms: int | None
     ended_last_minute: int | None  # sessions that were finished, or removed unfinished
     failed_last_minute: int | None  # failed attempts
+    is_function: bool  # a worker has declared it
     policy: PolicyView
     defaults: PolicyFields
     manual: list[str]
