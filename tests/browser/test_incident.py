@@ -51,6 +51,7 @@ class Shop:
 async def shop(tmp_path: Path) -> AsyncIterator[Shop]:
     """A function whose 20 runs are parked, with three causes."""
     async with server(tmp_path) as running:
+        await until(lambda: running.front.activity.is_counting)
         app, found = ritornello.App(running.url), Shop(running.url)
 
         @app.function(attempts=1, undo=True, keep_steps=True)

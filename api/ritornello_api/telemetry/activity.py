@@ -29,6 +29,7 @@ THEMES_MAX = 100  # themes that are counted separately; each takes 300 bytes in 
 
 _MINUTE_STEPS = 60_000 // STEP_MS
 _LOOK_S = 0.1
+_LATE_S = 0.01  # a timer can fire early, and then the same step would end again, empty
 _TURN = 4096  # counters to add up before other tasks may run
 _KINDS = (
     EventKind.CREATED,
@@ -117,7 +118,7 @@ class Activity:
             await asyncio.sleep(_LOOK_S)
         self.begin()
         while True:
-            await asyncio.sleep((STEP_MS - wall_ms() % STEP_MS) / 1000)
+            await asyncio.sleep((STEP_MS - wall_ms() % STEP_MS) / 1000 + _LATE_S)
             await self.end_step(round(wall_ms() / STEP_MS) * STEP_MS)
 
     def begin(self) -> None:
