@@ -21,6 +21,7 @@ from ritornello_state import Session
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.transitions import PARKED
 
+_PAUSE_S = 0.001  # after each turn. A busy event loop would keep the GIL from the journal's thread
 _COUNT_S = 10.0  # then the answer is incomplete
 _ID_BYTES, _READ_BYTES = 64, 3072  # for `Turns`: the work to check an id, and to read a session
 _NOTED = {"function", "phase", "cause", "step", "ended", "by"}  # options that a note can answer
@@ -69,7 +70,7 @@ class _Counts:
 
     async def add_open(self, *, uses_notes: bool) -> bool:
         call, filters, front = self._call, self._filters, self._call.front
-        gateway, query, turns = front.gateway, lists.query_of(filters), Turns()
+        gateway, query, turns = front.gateway, lists.query_of(filters), Turns(_PAUSE_S)
         uses_notes &= front.activity.is_counting
         themes = gateway.theme_ids(-1, THEME_MAX, call.principal.may_theme)
         for theme in (

@@ -16,7 +16,8 @@ _ITEM_BYTES = 256  # the work for an item, apart from its data
 class Turns:
     """Lets the event loop do other work during a long read."""
 
-    def __init__(self) -> None:
+    def __init__(self, pause_s: float = 0) -> None:
+        self._pause_s = pause_s
         self.spent_bytes = 0
         self._until_bytes = _TURN_BYTES
 
@@ -25,7 +26,7 @@ class Turns:
         self.spent_bytes += size_bytes + _ITEM_BYTES
         if self.spent_bytes > self._until_bytes:
             self._until_bytes = self.spent_bytes + _TURN_BYTES
-            await asyncio.sleep(0)
+            await asyncio.sleep(self._pause_s)
 
 
 # Long journals that were read last, so that the pages of their steps need one reading together.
