@@ -328,5 +328,5 @@ def test_the_command_works_with_an_older_server(
         assert "the server is too old" in said.errors
     # `run` is tested as `app.worker`, and `demo` starts its own server.
     others = {"members", "functions", "context", "completion", "demo", "run"}
-    left = COMMANDS.keys() - {words[0] for words in tried} - others
+    left = set(COMMANDS) - {words[0] for words in tried} - others
     assert not left, "a command was not tried with an older server"

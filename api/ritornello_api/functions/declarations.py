@@ -85,7 +85,7 @@ def declared(gateway: Gateway, theme: int) -> Declared | None:
 
 
 def undeclared(gateway: Gateway, user: Principal, name: str) -> str:
-    """Say that a function is unknown, with the nearest one that the caller may use."""
+    """Say that a function is unknown, and name the nearest function that the caller may use."""
     themes = filter(user.may_theme, gateway.declared_themes())
     nearest = _nearest(name, tuple(str(gateway.theme_label(one)) for one in themes), 1)
     return f"no worker has declared {name}" + (f" (did you mean {nearest[0]}?)" if nearest else "")

@@ -145,7 +145,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
     async def get(
         self, key: str | None = None, *, id: str | None = None, ended: bool = False
     ) -> Run[R]:
-        """Find a run by its key, or by its `id`. Raises `RunNotFound` if there is none.
+        """Find a run by its key, or by its `id`. Raises `RunNotFound` if it is missing.
 
         It finds open runs, and those whose result is kept. With `ended`, it also looks in the
         history, which has cancelled runs too.
@@ -187,7 +187,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
     async def run_now(self) -> None:
         """Start the planned run of this function's schedule now.
 
-        Raises `WrongPhase` if that run has begun, and `RunNotFound` if none is planned.
+        Raises `WrongPhase` if that run has begun, and `RunNotFound` if no run is planned.
         """
         path = f"/v1/functions/{self.__name__}/run_now"
         await as_step(self.access, f"{self.__name__}.run_now", poster(self.access, path))

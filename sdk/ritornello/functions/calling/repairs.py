@@ -30,7 +30,7 @@ async def repair(client: Client, target: Target, plan: Plan) -> None:
 
 
 async def repair_all(client: Client, repairs: list[tuple[str, list[Operation]]]) -> int:
-    """Repair runs, each with its name for errors. Skips those that have changed since their plan.
+    """Repair runs, each with its name for errors. Skips runs that have changed meanwhile.
 
     Returns the number of repaired runs.
     """
