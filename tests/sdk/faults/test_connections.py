@@ -183,10 +183,10 @@ async def test_a_client_closes_even_if_its_token_function_swallows_the_cancellat
     async with local.client(Options(close_s=0.1)) as client:
         main = client.core._main  # noqa: SLF001
         assert main is not None
-        main._token = token  # noqa: SLF001
+        client.core._rest.token = token  # noqa: SLF001
         with pytest.raises(DeadlineExceeded):
             await client.get((7, "x"), timeout=0.01)
-        await asyncio.to_thread(is_asked.wait, 20)
+        assert await asyncio.to_thread(is_asked.wait, 20)
         async with asyncio.timeout(60):
             await client.close()
         assert not main.conversation.is_connected
