@@ -60,22 +60,23 @@ class Starter:
         before, first = marks.count(), next(self._numbers) + 1
         cpu_s, begin_s = time.process_time(), time.monotonic()
 
-        def is_over() -> bool:
-            return time.monotonic() - begin_s >= seconds
+        def numbers() -> Iterator[int]:
+            """At least one, even if the process has stalled for the whole time."""
+            yield next(self._numbers)
+            while time.monotonic() - begin_s < seconds:
+                yield next(self._numbers)
 
         def is_far_ahead(number: int) -> bool:
             return number - first - (marks.count() - before) >= AHEAD_MAX
 
         def in_thread() -> None:
-            while not is_over():
-                number = next(self._numbers)
+            for number in numbers():
                 while is_far_ahead(number):
                     time.sleep(_AHEAD_S)
                 self._start(number, steps=steps)
 
         async def in_task() -> None:
-            while not is_over():
-                number = next(self._numbers)
+            for number in numbers():
                 while is_far_ahead(number):  # noqa: ASYNC110 - workers are other processes
                     await asyncio.sleep(_AHEAD_S)
                 await self._start(number, steps=steps)
