@@ -59,7 +59,7 @@ class Pgpool:
         return name
 
     def catch_up(self) -> None:
-        """Let the standby apply all commits so far, and those that follow."""
+        """Resume the standby's replay, and wait until it has applied all commits so far."""
         position = _ask(self.primary, "SELECT pg_current_wal_lsn()")
         _ask(self._standby, "SELECT pg_wal_replay_resume()")
         _until(lambda: _ask(self._standby, f"SELECT pg_last_wal_replay_lsn() >= '{position}'"))

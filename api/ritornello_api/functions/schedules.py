@@ -1,7 +1,7 @@
 """The schedules of functions. Each is the session with the key `schedule`, whose call has a time.
 
-The cluster cannot tell a deleted function from one whose workers are down. So it ends a schedule
-without workers only if it can bring that schedule back as it was.
+A function without workers may be deleted, or its workers may be down. So the cluster ends its
+schedule only if it can restore that schedule later.
 """
 
 import asyncio

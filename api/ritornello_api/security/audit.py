@@ -9,8 +9,8 @@ It contains:
 * refused tokens, and tokens without the required scope or theme.
 
 The logger `ritornello_api.audit` writes one line for each of these, with a constant message. Values
-from clients are in separate fields, so that they cannot forge log lines. A request that certainly
-changed nothing is not logged.
+from clients are in separate fields, so that they cannot forge log lines. A request that is known to
+have had no effect is left out.
 """
 
 import logging

@@ -22,14 +22,14 @@ DEFAULT = "default"
 
 _FILE_BYTES_MAX = MIB
 
-# Variables of the client, which the server ignores. The command `ritornello` reads the variables in
-# the first line, and `ritornello work` sets those in the second line for the commands that it runs.
+# Variables of the client, which the server ignores.
 _CLIENT_VARIABLES = frozenset(
     VARIABLE_PREFIX + name
     for name in (
-        *("URL", "TOKEN", "CA_FILE", "CONTEXTS"),
+        *("URL", "TOKEN", "CA_FILE", "CONTEXTS"),  # read by the command `ritornello`
+        # Set by `ritornello work` for the commands that it runs.
         *("SESSION", "THEME", "THEME_NAME", "KEY", "EPOCH", "ATTEMPTS", "WORKER"),
-        "ISOLATION",
+        "ISOLATION",  # set by a worker with `--isolate` for its processes
     )
 )
 # Kubernetes sets variables for each Service, which begin with its name. For a Service called

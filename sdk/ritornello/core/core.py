@@ -49,7 +49,7 @@ class Process:
         # process.
         self.on_connected: Callable[[int, str, str], object] | None = None
         self.links = itertools.count()  # numbers for new links
-        self.after_end: list[Callable[[], object]] = []  # called when no request waits any more
+        self.after_end: list[Callable[[], object]] = []  # called after all requests have ended
         self._has_finalizer = False
         if sys.platform != "win32":
             os.register_at_fork(after_in_child=self._forked)

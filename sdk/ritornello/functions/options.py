@@ -8,7 +8,7 @@ from ritornello.functions.values.final import Final
 from ritornello.functions.views import GivenUp
 from ritornello.times import duration_of
 
-_PAUSE_MAX_MS = 3_600_000  # the cluster's default
+PAUSE_MS, PAUSE_MAX_MS = 10_000, 3_600_000  # the cluster's defaults
 
 
 class FunctionOptions(TypedDict, total=False):
@@ -61,7 +61,7 @@ def defaults_of(
         settings["repeat_cap_ms"] = max(round(1000 * duration_of(pause_max, "pause_max")), 1)
         if settings["repeat_cap_ms"] < first_ms:
             raise ValueError(f"pause_max is {pause_max}, which is less than the pause of {pause}")
-    elif first_ms > _PAUSE_MAX_MS:
+    elif first_ms > PAUSE_MAX_MS:
         settings["repeat_cap_ms"] = first_ms
     for name, limit in limits.items():
         if limit is not None:

@@ -47,7 +47,7 @@ from ritornello.sync import Client
 
 _PAGE_ROWS = 100
 _PAGE_BYTES = 1 << 20
-_OTHER_PLACES = 32  # in a receipt: those that have started rows last
+_OTHER_PLACES = 32  # a receipt keeps the places that started rows most recently
 _TIMEOUT_S = 10.0
 _ROW_PAUSE_MS = 30_000  # after a refusal that concerns one row
 _FUNCTION_PAUSE_S = 1.0  # after a refusal that concerns all rows of a function
@@ -203,7 +203,7 @@ class Relay:
 
 def _of_others(listed: list[str], own: str) -> list[str]:
     """The entries to keep. Each place precedes its uids, and is one more uid to earlier relays."""
-    places: list[str] = []  # of each entry. Those of format 1 begin without one
+    places: list[str] = []  # the place of each entry. Format 1 lists uids without a place
     for entry in listed:
         places.append(places[-1] if places and not entry.startswith("@") else entry)
     others = [one for one in dict.fromkeys(places) if one != own][-_OTHER_PLACES:]

@@ -1,4 +1,4 @@
-"""A count that uses the notes of parked runs is the same as one that reads every run."""
+"""Counting parked runs from their notes gives the same result as reading every run."""
 
 import json
 from itertools import count
@@ -90,7 +90,7 @@ class Operator:
         assert (await self.http.patch(path, json={"keep_parked_ms": 0})).status == 200
 
     async def install_snapshot(self) -> None:
-        """A node that gets a snapshot sees none of the events before it."""
+        """A node that gets a snapshot misses the events before it."""
         front = self.node.front
         front.gateway.watchers.remove(front.activity)
         for how in ("park again", "unpark", "remove"):

@@ -179,7 +179,7 @@ async def test_a_schedule_follows_within_seconds_when_a_canary_leaves(
 def test_the_schedule_of_a_deleted_function_ends_and_loses_nothing(
     ritornello_server: LocalServer, has_message: bool
 ) -> None:
-    """The cluster cannot tell a deleted function from one whose workers are down."""
+    """A function without workers may be deleted, or its workers may be down."""
     old, new = ritornello.sync.App(), ritornello.sync.App()
     new.function(name="other")(lambda: None)
     runs: list[tuple[Any, Any]] = []

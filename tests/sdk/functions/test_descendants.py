@@ -51,7 +51,7 @@ def tree(chance: random.Random, name: str, depth: int) -> Node:
 
 
 class Stage(ritornello.Hooks):
-    """The functions, and what they have done."""
+    """The functions of the tests, with a log of their actions."""
 
     def __init__(self) -> None:
         self.app = app = ritornello.App(hooks=[self])

@@ -78,7 +78,7 @@ class Isolation:
 
     @contextmanager
     def holding(self, session: HeldSession, function: str) -> Iterator[bool]:
-        """Work on a run. Yields False if the process has another, as a fetched scheduled one."""
+        """Report the process's run to the parent. Yields False if it already has another run."""
         limits: dict[Hashable, Kill] = {}
         with self._lock:
             is_alone = self._run is None

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from django.utils.module_loading import import_string
 
 from ritornello.django.tasks.library import Task
-from ritornello.functions.options import defaults_of
+from ritornello.functions.options import PAUSE_MAX_MS, PAUSE_MS, defaults_of
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.values.final import checked
 from ritornello.times import duration_of
@@ -18,7 +18,6 @@ _OF_ATTEMPTS = ("attempts", "final", "pause", "pause_max", "timeout")
 _OF_QUEUE = ("history", "keep", "keep_parked", "keep_steps", "max_starts_per_minute")
 OF_TASK = (*_OF_ATTEMPTS, *OF_SCHEDULE)
 _OF_BACKEND = (*_OF_ATTEMPTS, *_OF_QUEUE, "tasks")
-_PAUSE_MS, _PAUSE_MAX_MS = 10_000, 3_600_000  # the cluster's defaults
 _JITTER = 0.1
 
 
@@ -48,7 +47,7 @@ class Retries(NamedTuple):
         if timeout_s == 0:
             raise ValueError("timeout is 0, so no attempt could succeed")
         policy = defaults_of(options.get("pause"), options.get("pause_max"), None, {})
-        pauses_ms = policy.get("repeat_ms", _PAUSE_MS), policy.get("repeat_cap_ms", _PAUSE_MAX_MS)
+        pauses_ms = policy.get("repeat_ms", PAUSE_MS), policy.get("repeat_cap_ms", PAUSE_MAX_MS)
         return cls(attempts, _final_of(options), timeout_s, pauses_ms)
 
     def pause_s(self, failures: int) -> float:

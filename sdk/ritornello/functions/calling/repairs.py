@@ -25,28 +25,23 @@ async def repair(client: Client, target: Target, plan: Plan) -> None:
         except RefusedError as error:
             kind = TypeError if error.code == "unknown_records" else ValueError
             raise kind(str(error)) from None
-        if not operations or await repair_all(client, [(view.key or view.id, operations)]):
+        if not operations or await _apply(client, view.key or view.id, operations):
             return
 
 
-async def repair_all(client: Client, repairs: list[tuple[str, list[Operation]]]) -> int:
-    """Repair runs, each with its name for errors. Skips runs that have changed meanwhile.
-
-    Returns the number of repaired runs.
-    """
-    answers = await client.ask_all([{"op": "txn", "operations": one} for _, one in repairs])
-    count = 0
-    for (name, operations), answer in zip(repairs, answers, strict=True):
-        error = (answer.cause or answer) if isinstance(answer, TxnAborted) else answer
-        if not isinstance(error, RitornelloError):
-            count += 1
-        elif isinstance(error, BadRequest) and operations != without_values(operations):
-            count += await repair_all(client, [(name, without_values(operations))])
-        elif error.code not in CHANGED:
-            if isinstance(error, LimitExceeded) and error.limit in FULL:
-                error.detail = (
-                    f"the journal of run {name} is full, so the run can only be rewound to 0: this "
-                    "deletes all its records"
-                )
-            raise error
-    return count
+async def _apply(client: Client, name: str, operations: list[Operation]) -> bool:
+    """Do the operations on the run `name`. False if the run has changed since it was read."""
+    (answer,) = await client.ask_all([{"op": "txn", "operations": operations}])
+    error = (answer.cause or answer) if isinstance(answer, TxnAborted) else answer
+    if not isinstance(error, RitornelloError):
+        return True
+    if isinstance(error, BadRequest) and operations != without_values(operations):
+        return await _apply(client, name, without_values(operations))
+    if error.code in CHANGED:
+        return False
+    if isinstance(error, LimitExceeded) and error.limit in FULL:
+        error.detail = (
+            f"the journal of run {name} is full, so the run can only be rewound to 0: this "
+            "deletes all its records"
+        )
+    raise error

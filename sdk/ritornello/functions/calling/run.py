@@ -52,7 +52,7 @@ _log = logging.getLogger("ritornello.functions")
 
 
 class CallerBase:
-    """The base of what users hold of a function: the function itself, its starters and its runs."""
+    """The base class of functions, starters and runs."""
 
     def __init__(self, access: Access, definition: Definition) -> None:
         self.access = access  # in the style of the holder. Not for users

@@ -495,16 +495,12 @@ class Attempt:
             for one in messages
             if one.name == ENDED or questions.belongs_to_question(one.name)
         }
-        # A transaction and an older cluster cannot drop messages, so list those received.
-        known = msgspec.json.encode(
-            replace(msgspec.json.decode(call, type=Call), received=sorted(taken))
-        )
         if failure:
-            await self._give_up(activation, known, failure)
+            await self._give_up(activation, _with_received(call, taken), failure)
         try:
             await self._world.replace(call, taken)
         except BadRequest:
-            await self._world.replace(known, ())
+            await self._world.replace(_with_received(call, taken), ())
         return taken
 
     async def _pause_group(self, verdict: Store) -> Store | None:
@@ -525,6 +521,12 @@ class Attempt:
             failure = "" if ending.is_skipped else ending.failure or ending.reason
             await self._begin_anew(activation, call, failure)
         return verdict
+
+
+def _with_received(call: bytes, taken: Collection[int]) -> bytes:
+    """List the received messages in a call. A transaction and an older cluster cannot drop them."""
+    decoded = msgspec.json.decode(call, type=Call)
+    return msgspec.json.encode(replace(decoded, received=sorted(taken)))
 
 
 def _refused(size_bytes: int, keep_s: float, error: BadRequest | LimitExceeded) -> str:

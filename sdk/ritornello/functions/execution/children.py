@@ -37,9 +37,7 @@ class Awaited(ABC):
         self.text = text  # names the runs for people
         self.until_ms = until_ms
         self.alarm: Alarm | None = None  # names the deadline in the journal
-        self.unasked: list[
-            OtherRun
-        ] = []  # runs whose end it wants to hear of, but has not asked for
+        self.unasked: list[OtherRun] = []  # awaited runs, not yet asked to report their end
         self.wait: Wait | None = None
 
     def wanted(self) -> list[OtherRun]:

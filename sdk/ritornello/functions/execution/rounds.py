@@ -1,4 +1,4 @@
-"""The round of a schedule that a worker has taken: whether it runs now, and what follows it."""
+"""Decides whether a round of a schedule runs now, and plans the next round."""
 
 import logging
 from contextlib import suppress

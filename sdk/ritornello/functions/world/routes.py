@@ -28,7 +28,7 @@ _log = logging.getLogger("ritornello.functions")
 
 
 class Answer(answers.Run, kw_only=True):
-    """A run, also one that was just started. Values stay JSON, so that no digit is lost."""
+    """The answer to a start or a read of a run. Values stay JSON, which keeps all digits."""
 
     phase: Any  # a later server may know more phases
     created: bool = True

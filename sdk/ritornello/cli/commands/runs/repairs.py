@@ -32,6 +32,7 @@ from ritornello.runs import repairs
 from ritornello.runs.answers import RunChanges
 from ritornello.runs.status import OpenRun
 
+# The options that also work with a server that has no route for actions on many runs.
 _EARLIER = {"parked", "reason", "older_than", "is_sure"}
 
 
