@@ -25,6 +25,8 @@
         ProtocolError           the answer does not follow the protocol
         RunParked               a run of a function is parked, and has no result
         InvalidMessage          a message to a run does not have the expected type
+        SecretMissing           a value is sealed, and the app lacks its secret
+        SealBroken              a sealed value is damaged
         StepFailed              a step of a function has failed as often as it may
 
 Each error has a stable `code`. Its `outcome` says whether the request was done, and `retryable`
@@ -353,6 +355,19 @@ class LargeValueMissing(RitornelloError):
     """A run has the hash of a large value, but the app's store does not have that value."""
 
     code = "large_value_missing"
+
+
+class SecretMissing(RitornelloError):
+    """The app lacks the secret with this `secret_id`, or has no secret to seal a value with."""
+
+    code = "secret_missing"
+    secret_id = ""
+
+
+class SealBroken(RitornelloError):
+    """A sealed value is damaged, or belongs to another function."""
+
+    code = "seal_broken"
 
 
 class StepFailed(RitornelloError):

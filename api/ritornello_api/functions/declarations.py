@@ -9,7 +9,7 @@ from functools import lru_cache
 from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from ritornello_api.gateway import Gateway
 from ritornello_api.security import Principal
@@ -45,7 +45,7 @@ class Declaration(Struct, frozen=True, kw_only=True):
     `attempts` is null if there is no limit. With `undo`, a cancelled run undoes its steps.
     `history` says how long the details of ended runs are kept: not at all (`summary`), for
     `keep_ms` (`keep`), or as long as the summary (`full`). `schema` is a JSON Schema of the
-    arguments, for forms and checks.
+    arguments, for forms and checks. The runs of a `sealed` function cannot be started over HTTP.
     """
 
     parameters: list[Parameter]
@@ -56,6 +56,7 @@ class Declaration(Struct, frozen=True, kw_only=True):
     history: Literal["summary", "keep", "full"] = "keep"
     schedule: Schedule | None = None
     schema: dict[str, Any] | None = None
+    sealed: bool | UnsetType = UNSET  # left out, so that other declarations keep their hashes
 
 
 class Declared(NamedTuple):

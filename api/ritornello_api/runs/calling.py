@@ -120,6 +120,11 @@ def _check(call: Call, function: str, theme: int, fields: StartFields) -> None:
     if known is None:
         return
     bodies = [one.body for one in known.live or [known.deciding]]
+    if any(without_schema(one).sealed for one in bodies):
+        raise bad_request(
+            f"{function} is sealed, and the server has no secret: start its runs from Python, or "
+            "with `ritornello runs start`"
+        )
     if fields.key == records.SCHEDULE and any(without_schema(one).schedule for one in bodies):
         raise bad_request(f"the key {fields.key} is for the schedule of {function}: use run_now")
     problems = (problem_with(one, fields.args, fields.kwargs) for one in bodies)

@@ -53,7 +53,7 @@ def row_of(ended: Ended, end: int) -> Row | None:
             return None
         last = new.last or _UNKNOWN
         outcome = _ROUNDS.get(last.outcome, Outcome.UNKNOWN)
-        result, next_call = bytes(last.result) or None, ended.data
+        result, next_call = bytes(last.result) or last.sealed.encode() or None, ended.data
 
     planned_ms, parent = None, 0
     if call is not None:

@@ -12,6 +12,7 @@ from django.utils.module_loading import import_string
 
 from ritornello.core.nodes import node_urls
 from ritornello.functions.base import AppBase
+from ritornello.functions.values.secrets import Secrets
 from ritornello.limits import Options
 from ritornello.sync import App
 
@@ -24,6 +25,7 @@ _ARGUMENTS = {
     "TLS": "tls",
     "OPTIONS": "options",
     "LARGE_VALUES": "large_values",
+    "SECRETS": "secrets",
 }
 _KEYS = (*_ARGUMENTS, "APP", "HOOKS", "IMPORTS", "OUTBOXES")
 
@@ -67,6 +69,8 @@ def project_app() -> App:
     with _key("OPTIONS"):
         if not isinstance(options := arguments.get("OPTIONS", Options()), Options):
             arguments["OPTIONS"] = Options(**options)
+    with _key("SECRETS"):
+        Secrets(arguments.get("SECRETS"))
     with _key("LARGE_VALUES"):
         return App(**{_ARGUMENTS[key]: value for key, value in arguments.items()})
 

@@ -15,6 +15,7 @@ from ritornello.functions.execution.elsewhere import refuse_elsewhere
 from ritornello.functions.hooks import Hooks, check_hooks
 from ritornello.functions.parts import AppParts
 from ritornello.functions.steps import IN_THREADS, is_on
+from ritornello.functions.values.secrets import Secrets
 from ritornello.functions.world.access import Access
 from ritornello.functions.world.output import chunk_of
 from ritornello.functions.world.stores import store_at
@@ -52,6 +53,7 @@ class AppBase:
         large_values: str | os.PathLike[str] | None = None,
         hooks: Iterable[Hooks] = (),
         thread_steps: bool | None = None,
+        secrets: str | Iterable[str] | None = None,
     ) -> None:
         """Takes the same arguments as `Client`. The app connects when it is first used.
 
@@ -62,6 +64,9 @@ class AppBase:
         that are too large for the cluster. Without `urls`, the default is the environment variable
         `RITORNELLO_LARGE_VALUES`. Each cluster needs its own.
 
+        `secrets` open the values of `sealed` functions, and the first one seals new runs. The
+        default is the environment variable `RITORNELLO_SECRETS`.
+
         `hooks` run around workers, attempts and steps, the first outermost: see `Hooks`.
 
         With `thread_steps`, `async def` functions do their `def` steps in threads, so that these
@@ -70,7 +75,7 @@ class AppBase:
         if large_values is None and urls is None:
             large_values = os.environ.get("RITORNELLO_LARGE_VALUES") or None
         store = None if large_values is None else store_at(large_values)
-        parts = AppParts(urls, token, tls, options or Options(), store)
+        parts = AppParts(urls, token, tls, options or Options(), store, Secrets(secrets))
         views = {self.is_async: self, not self.is_async: object.__new__(_KINDS[not self.is_async])}
         for view in views.values():
             view.parts, view.hooks, view._views = parts, parts.hooks, views  # noqa: SLF001
@@ -166,6 +171,8 @@ class AppBase:
         The cluster's history has a summary of each run that has ended. It keeps the arguments,
         steps and result for `keep`. `history="summary"` leaves out these details.
         `"full"` keeps them as long as the summary.
+
+        With `sealed`, nodes get the values and errors of new runs only in encrypted form.
 
         `final` names the types of errors that retries cannot fix. If a step raises such an error,
         the function can catch it and continue. If the function itself raises such an error, the run

@@ -16,9 +16,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, NoReturn
 
+from ritornello.errors import SealBroken, SecretMissing
 from ritornello.front import run
 from ritornello.functions.core.ending import Outcome
-from ritornello.functions.core.journal import Diverged, Journal
+from ritornello.functions.core.journal import Diverged
 from ritornello.functions.core.waits import Asleep, Pace, Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation, current
@@ -101,14 +102,15 @@ class Checker:
     async def _replay(self, one: SessionView, activate: Activate) -> Obstacle | None:
         definition = self._definition
         try:
-            journal = Journal(one.chunks)
+            world = _Replay(one)
+            journal = world.read_journal(definition.access.backend.secrets)
             is_planned = journal.call.at is not None and not journal.has_begun
             if is_planned and definition.schedule is None:
                 return None  # this code has no schedule, so it will not begin the run
-            activation = activate(_Replay(one), definition, journal)
+            activation = activate(world, definition, journal)
             function = await function_of(activation)
         except Exception as error:  # noqa: BLE001 - also of any store for large values
-            return Obstacle(str(error), is_certain=isinstance(error, TypeError))
+            return Obstacle(str(error), isinstance(error, TypeError | SealBroken | SecretMissing))
         end_s = time.monotonic() + _LIMIT_S
 
         def begin() -> Any:  # noqa: ANN401 - of any function

@@ -12,6 +12,7 @@ from ritornello.functions.options import defaults_of
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.values.encoding import decode, encode, types_of
 from ritornello.functions.values.final import Final, checked
+from ritornello.functions.values.sealing import Seal
 from ritornello.functions.views import GivenUp
 from ritornello.functions.world.access import Access
 from ritornello.functions.world.kept_steps import theme_of_steps
@@ -60,6 +61,7 @@ class Definition:
         history: History = "keep",
         take_turns: bool = False,
         keep_parked: Seconds | None = None,
+        sealed: bool = False,
     ) -> None:
         """`access` has the style of the function. `hooks` is the app's own list."""
         schedule = None
@@ -105,6 +107,7 @@ class Definition:
         if history not in get_args(History):
             raise ValueError(f"history is {history!r}; it must be summary, keep or full")
         self.history = history
+        self.is_sealed = sealed
         self.deadline_s = None if deadline is None else duration_of(deadline, "deadline")
         if self.deadline_s == 0:
             raise ValueError("deadline is 0, so no run could succeed")
@@ -173,6 +176,15 @@ class Definition:
     def large(self) -> LargeValues:
         """The large values of the function, for its own runs."""
         return self.access.large_of(self.name)
+
+    @property
+    def seal(self) -> Seal | None:
+        """The seal for new runs and messages. Raises `SecretMissing`."""
+        return self.large.new_seal() if self.newest.is_sealed else None
+
+    def as_stored(self, call: Call) -> Call:
+        """Seal the call of a new run, if the function is sealed. Raises `SecretMissing`."""
+        return call if (seal := self.seal) is None else seal.call(call)
 
     @property
     def missing(self) -> str:

@@ -39,6 +39,7 @@ class FunctionOptions(TypedDict, total=False):
     history: Literal["summary", "keep", "full"]
     take_turns: bool
     keep_parked: Seconds | None
+    sealed: bool
 
 
 def defaults_of(

@@ -38,11 +38,13 @@ from ritornello.errors import (
 from ritornello.fields import Fields
 from ritornello.front import run
 from ritornello.functions.base import AppBase
+from ritornello.functions.values.sealing import Seal, opened_call
 from ritornello.functions.world.large import LARGE_BYTES
 from ritornello.models import SessionView
 from ritornello.names import OUTBOX_THEME
 from ritornello.outbox.rows import TABLE, Row, Table, name_row, start_in, wall_ms
 from ritornello.runs.records import Call
+from ritornello.runs.values import is_sealed
 from ritornello.sync import Client
 
 _PAGE_ROWS = 100
@@ -146,7 +148,12 @@ class Relay:
         chunk = bytes(start.call)
         if len(chunk) > LARGE_BYTES:
             large = self._app.parts.sync.large_of(definition.name)
-            chunk = run(large.chunk_of(msgspec.json.decode(chunk, type=Call)))
+            call, seal = msgspec.json.decode(chunk, type=Call), None
+            if is_sealed(call.args):
+                secrets = self._app.parts.secrets
+                seal = Seal(secrets.of(call.function, str(call.args)), call.function)
+                call = opened_call(secrets, call)
+            chunk = run(large.chunk_of(call, seal))
         return say.new(
             definition.theme,
             chunk,

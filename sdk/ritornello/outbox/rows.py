@@ -17,7 +17,7 @@ from ritornello.models import Trace
 TABLE = "ritornello_outbox"
 NAME = "name"  # the `uid` of the row that names the table. It has no function
 
-_FORMAT = 1
+_FORMAT, _SEALED_FORMAT = 1, 2  # earlier relays would damage a large sealed call
 _CHUNK_BYTES = 1 << 20  # the cluster's limit
 
 
@@ -103,7 +103,7 @@ def row_of(
             f"{definition.name} belongs to another app than the outbox, so no worker would start "
             "it: define it with the outbox's app"
         )
-    call = msgspec.json.encode(start.call)
+    call = msgspec.json.encode(definition.as_stored(start.call))
     if len(call) > _CHUNK_BYTES and not definition.large.has_store:
         raise ValueError(
             f"the arguments of {definition.name} have {len(call):,} bytes, and the limit is "
@@ -112,8 +112,9 @@ def row_of(
     due_ms = definition.now_ms + round(start.after_s * 1000) if start.after_s else None
     current_trace = app.parts.options.trace
     trace = None if current_trace is None else current_trace()
+    number = _SEALED_FORMAT if definition.newest.is_sealed else _FORMAT
     written = Start(
-        _FORMAT, msgspec.Raw(call), start.key, due_ms, start.priority, start.group, trace
+        number, msgspec.Raw(call), start.key, due_ms, start.priority, start.group, trace
     )
     lane = uid = uuid4().hex
     if definition.defaults.get("in_order"):
@@ -129,6 +130,6 @@ def name_row() -> Row:
 def start_in(text: str) -> Start:
     """Decode the column `start`. Raises ValueError."""
     found = msgspec.json.decode(text, type=Start)
-    if found.format != _FORMAT:
+    if found.format not in {_FORMAT, _SEALED_FORMAT}:
         raise ValueError(f"it has format {found.format}: upgrade ritornello in this program")
     return found

@@ -111,6 +111,7 @@ class Run(Struct, kw_only=True):
     result_reference: Text = UNSET
     result_base64: bytes | UnsetType = UNSET  # only a theme without a function has such results
     trace: Text = UNSET
+    trace_reference: Text = UNSET  # the sealed note with the error and its traceback
     failed_ms: Number = UNSET
     revision: Number = UNSET
     steps: Number = UNSET

@@ -113,7 +113,10 @@ SLEEPS = "it sleeps"  # a run that a message can wake has no reason
 HANDED_BACK = "it waits for a worker that has its schedule"
 NEEDS_OTHER_CODE = "it waits for a worker whose code fits"
 KEPT_APART = "it waits for a process without another run whose worker has died"
-HAND_BACKS = frozenset((HANDED_BACK, NEEDS_OTHER_CODE, KEPT_APART))
+NEEDS_SECRET = "it waits for a worker that has the secret "  # noqa: S105 - its id follows
+_HAND_BACK = re.compile(
+    f"{HANDED_BACK}|{NEEDS_OTHER_CODE}|{KEPT_APART}|{NEEDS_SECRET}[0-9a-f]{{8}}"
+)
 _IN_A_ROW = re.compile("[0-9]+ failures? in a row, the last with ")
 
 Place = tuple[str, int]  # an operation's task and number
@@ -133,13 +136,14 @@ class Round(msgspec.Struct, frozen=True, omit_defaults=True):
     result: msgspec.Raw = NO_VALUE  # only a small one
     error: str = ""  # why it has failed, or was skipped
     failures: int = 0  # in a row, at the end of a round that has failed
+    sealed: str = ""  # instead of `result`
 
 
 class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     """The function and its arguments. The first chunk of a run."""
 
     function: str
-    args: list[msgspec.Raw] | str = []  # a text refers to a large value: the whole call
+    args: list[msgspec.Raw] | str = []  # a text is the whole call: a large value, or sealed
     kwargs: dict[str, msgspec.Raw] = {}
     at: int | None = None  # the planned time of a scheduled run, in ms since 1970
     received: list[int] = []  # numbers of the messages that were received before this call
@@ -245,6 +249,8 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     deadlines: tuple[tuple[str, str, int, int], ...] = ()  # an `Alarm` and its time; 0: none
     threads: int = 0  # the number of the function's first thread that had not ended, from 1
     wait_for: str = ""  # "task" if `asyncio.wait_for` counts as one, as in Python 3.11; or "inline"
+    parked: str = ""  # the reason of a `Park`, in a sealed run
+    sealed: str = ""  # the whole record: see `ritornello.functions.values.sealing`
     at: int = 0  # time of the record, in ms since 1970
     took: int = 0  # duration of the step in ms
     worker: str = ""  # worker that wrote this record and the next records
@@ -384,7 +390,12 @@ def error_in(reason: str) -> str:
     return reason if found is None else reason[found.end() :]
 
 
+def is_hand_back(reason: str) -> bool:
+    """Whether a worker has left the run to others."""
+    return _HAND_BACK.fullmatch(reason) is not None
+
+
 def own_reason(reason: str) -> str:
     """Quote the reason of a user if readers would take it for the worker's."""
-    is_taken = reason in {RESTARTS, SLEEPS, *HAND_BACKS} or _IN_A_ROW.match(reason)
+    is_taken = reason in {RESTARTS, SLEEPS} or is_hand_back(reason) or _IN_A_ROW.match(reason)
     return f'"{reason}"' if is_taken else reason

@@ -9,7 +9,7 @@ from .answers import NO_VALUE, OpenPhase, Run, RunMessage, Step
 from .failures import FAILURES, failures_in_a_row, last_failure, last_round
 from .lines import one_line, utc
 from .questions import belongs_to_question
-from .records import ENDED, HAND_BACKS, NO_RUN, Record, call_of, error_in
+from .records import ENDED, NO_RUN, Record, call_of, error_in, is_hand_back
 from .sessions import Cause, Message, Session
 from .steps import Steps
 from .timeline import Timeline
@@ -50,7 +50,7 @@ class OpenRun:
             return "running"
         if session.phase in {"parked", "ready"}:
             return "parked" if session.phase == "parked" else "ready"
-        if self._causes and self._causes[-1].reason in HAND_BACKS:
+        if self._causes and is_hand_back(self._causes[-1].reason):
             return "ready"
         if session.history and session.history[-1].cause in FAILURES:
             return "failing"
@@ -156,7 +156,7 @@ class OpenRun:
             case "running":
                 what = f"the step {one_line(run.step)}" if run.step else "it"
                 return f"a worker is busy with {what}"
-            case "ready" if self._causes and self._causes[-1].reason in HAND_BACKS:
+            case "ready" if self._causes and is_hand_back(self._causes[-1].reason):
                 return self._causes[-1].reason
             case "ready":
                 return "no worker has taken it yet" + ", or its group is not free" * bool(run.group)
@@ -200,6 +200,7 @@ def add_details(run: Run, timeline: Timeline, note: Record | None) -> None:
     run.unknown_records = timeline.unknown_count or UNSET
     if note is not None and note.trouble is not None:
         run.trace = note.trouble.trace or UNSET
+        run.trace_reference = note.sealed or UNSET
         run.failed_step = note.trouble.step or UNSET
         run.failed_ms = note.at or UNSET
 

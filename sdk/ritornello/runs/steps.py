@@ -17,7 +17,7 @@ from .timeline import Entry
 from .values import shown
 
 _IDS = re.compile("([1-9a-f][0-9a-f]{0,15})(?:-([1-9a-f][0-9a-f]{0,15}))?")
-_STARTS = (".start", ".start_many")
+STARTS = (".start", ".start_many")
 _CHILDREN_MAX = 100
 _ITEMS_MAX = 2000  # ids and ranges to parse, which takes a few ms
 
@@ -50,7 +50,7 @@ class Steps:
         message = self.messages.get(last.message) if isinstance(last.message, int) else None
         texts = (last.step, last.receive, last.wait, last.lost, last.error and last.error.text)
         size_bytes = len(last.value) + len(entry.unknown or b"") + sum(len(x or "") for x in texts)
-        return size_bytes + (0 if message is None else len(message.data))
+        return size_bytes + len(last.sealed) + (0 if message is None else len(message.data))
 
     def view(self, number: int, entry: Entry) -> Step:
         """An entry as clients see it."""
@@ -104,12 +104,13 @@ class Steps:
             error = error_line(last.error.types[0].rpartition(".")[2], last.error.text)
         elif last.cancelled is not None:
             error = "cancelled by the function"
+        reference = last.large or last.sealed
         return {
             "begun_ms": last.at - took_ms if last.at else None,
             "took_ms": took_ms if last.at else None,
             "error": error,
             "question": self._question(asked_by(last)),
-            **(shown(bytes(last.value)) if last.value else {"value_reference": last.large}),
+            **(shown(bytes(last.value)) if last.value else {"value_reference": reference}),
             **_children(last),
         }
 
@@ -135,7 +136,7 @@ def asked_by(record: Record) -> int | None:
 
 def _children(record: Record) -> dict[str, Any]:
     """The runs that a step has started in this cluster. Many ids are recorded as ranges: 5-8f."""
-    if record.cluster or not (record.step or "").endswith(_STARTS):
+    if record.cluster or not (record.step or "").endswith(STARTS):
         return {}
     value = read_as(_ids, bytes(record.value)) or []
     items = [value] if isinstance(value, str) else value

@@ -13,16 +13,22 @@ from .records import read_as
 # Where Python itself gives up depends on its version and on the stack, so a replay could differ.
 DEPTH_MAX = 500
 LARGE = "ritornello:large:sha256:"  # begins the reference to a large value
+SEALED = "ritornello:sealed:"  # begins a sealed value, which readers treat as a reference
 
-_REFERENCE = re.compile(LARGE.encode() + b"[0-9a-f]{64}")
+_SEALED = re.compile(SEALED + "[0-9a-f]{8}:[A-Za-z0-9+/=]{44,}+")
+_REFERENCE = re.compile(f"{LARGE}[0-9a-f]{{64}}|{_SEALED.pattern}".encode())
 _OTHERS = bytes(set(range(256)).difference(b'[]{}"'))
 _LEVELS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes: 1 and -1
 _values = msgspec.json.Decoder(Raw)
 
 
 def reference_in(data: bytes) -> str | None:
-    """The data as text, if it refers to a large value."""
+    """The data as text, if it refers to a large value, or is sealed."""
     return data.decode() if _REFERENCE.fullmatch(data) else None
+
+
+def is_sealed(value: object) -> bool:
+    return isinstance(value, str) and _SEALED.fullmatch(value) is not None
 
 
 def is_too_deep(data: bytes) -> bool:

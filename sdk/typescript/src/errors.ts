@@ -35,6 +35,7 @@ export class NoResultError extends Error {
 }
 
 function whyNoResult(status: RunStatus): string {
+  if (status.result_reference?.startsWith("ritornello:sealed:")) return "its result is sealed";
   if (status.result_reference) return "its result is a large value: see status.result_reference";
   return status.phase === "returned" ? "its result is no longer kept" : status.summary;
 }

@@ -13,6 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from ritornello import App
 from ritornello.errors import RunParked
 from tests.sdk.django.projects import MANAGE, environment, in_this_process, manage, sqlite
 
@@ -127,6 +128,24 @@ def test_a_task_runs_only_if_its_transaction_commits(tasks, worker, ritornello_s
     assert tasks.done == ["kept"]
     with pytest.raises(TaskResultDoesNotExist):
         dropped.refresh()
+
+
+def test_tasks_can_be_sealed(shop, tasks, ritornello_server, monkeypatch):
+    from django.db import transaction
+    from django.test import override_settings
+
+    monkeypatch.setattr(shop.app.parts, "secrets", App(secrets="ab" * 32).parts.secrets)
+    sealed = override_settings(TASKS=backend(OPTIONS={"sealed": True}))
+    with sealed, ritornello_server.run(shop.app) as worker:
+        with transaction.atomic():
+            result = tasks.echo.using(run_after=soon(ritornello_server, hours=1)).enqueue("card-41")
+            assert tasks.echo.get_result(result.id).args == ["card-41"]
+        for later, status in (("1m", "READY"), ("1h", "SUCCESSFUL")):
+            assert after(worker, result, later).status == status
+            with ritornello_server.sync_client() as client:
+                (run,) = (one for one in client.list() if one.key == result.id)
+                assert b"card-41" not in client.get(run.id).data
+        assert result.return_value == [["card-41"], {}]
 
 
 def test_a_task_says_if_it_cannot_follow_a_transaction(tasks, worker, tmp_path, caplog):

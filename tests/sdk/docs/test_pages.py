@@ -61,6 +61,7 @@ FOLLOWED = (
     PAGES / "django-tasks.md",
     PAGES / "fastapi.md",
     PAGES / "large-values.md",
+    PAGES / "sealed.md",
     PAGES / "tutorial.md",
     PAGES / "clusters.md",
     ROOT / "docs" / "http.md",

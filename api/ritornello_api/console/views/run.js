@@ -12,7 +12,7 @@ import { Doing, Gaps, RunPhase, RunTable, Trouble } from "./lists.js";
 import { Output } from "./output.js";
 import { Asked } from "./questions.js";
 import { Queue } from "./queue.js";
-import { Value, Waterfall } from "./waterfall.js";
+import { isSealed, referenceText, Value, Waterfall } from "./waterfall.js";
 
 const ROUNDS = 6;
 
@@ -68,7 +68,7 @@ function Values({ run }) {
   const { result, result_reference, result_base64 } = run;
   const hasResult = result !== undefined || result_reference || result_base64 !== undefined;
   const call = run.args_reference
-    ? `${run.function}(${run.args_reference})`
+    ? `${run.function}(${isSealed(run.args_reference) ? "sealed" : run.args_reference})`
     : callText(run.function, run, written);
   return html`<div class="values"><section>
       <h2>Call</h2>
@@ -85,7 +85,7 @@ function Values({ run }) {
         ${
           result_base64 === undefined
             ? html`<pre class="box" tabindex="0" aria-label="Result">${
-                result_reference ? `A large value: ${result_reference}` : html`<${Json} value=${result} />`
+                result_reference ? referenceText(result_reference) : html`<${Json} value=${result} />`
               }</pre>`
             : html`<${Data} chunks=${[decoded(result_base64)]} label="The result" />`
         }

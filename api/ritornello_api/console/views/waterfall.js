@@ -229,7 +229,7 @@ function Content({ step, run, reload }) {
 
 // The value of a step or of a message.
 export function Value({ of: { value, value_reference, value_base64 } }) {
-  if (value_reference) return html`<pre>A large value: ${value_reference}</pre>`;
+  if (value_reference) return html`<pre>${referenceText(value_reference)}</pre>`;
   if (value_base64) return html`<${Data} chunks=${[decoded(value_base64)]} label="The message" />`;
   return value === undefined ? null : html`<pre tabindex="0"><${Json} value=${value} /></pre>`;
 }
@@ -275,4 +275,14 @@ function childLines({ number: at, children = [], child_count = children.length }
   if (child_count <= lines.length) return lines;
   const title = html`<a href=${href(["runs"], { parent: run.id })}>${number(child_count - lines.length)} more</a>`;
   return [...lines, { key: `${at} more`, kind: "child", title }];
+}
+
+/** @param {string} reference */
+export const isSealed = (reference) => reference.startsWith("ritornello:sealed:");
+
+/** @param {string} reference */
+export function referenceText(reference) {
+  return isSealed(reference)
+    ? `Sealed. With the secret ${reference.split(":")[2]}, "ritornello runs show" shows it.`
+    : `A large value: ${reference}`;
 }

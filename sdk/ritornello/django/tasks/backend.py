@@ -51,7 +51,7 @@ from ritornello.django.tasks.running import (
 )
 from ritornello.errors import SessionNotFound
 from ritornello.front import run
-from ritornello.functions.calling.run import as_step
+from ritornello.functions.calling.run import as_step, refuse_plain_caller
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current, within
 from ritornello.functions.execution.current import step_key
@@ -158,7 +158,7 @@ class Backend(BaseTaskBackend):
             if times := schedule_in(own_options(task, self.options)):
                 with _about(f"{task.module_path} has a schedule, so its arguments need defaults"):
                     check_arguments(task, [], {})
-                _add(name, enqueue, times)
+                _add(name, enqueue, times | {"sealed": bool(self.options.get("sealed"))})
                 queue = task.queue_name if self.queues else "default"
                 project_app().parts.queues.setdefault(queue, set()).add(name)
 
@@ -210,6 +210,7 @@ class Backend(BaseTaskBackend):
             definition.now_ms,
         )
         check_arguments(task, enqueued.args, enqueued.kwargs)
+        refuse_plain_caller(definition)
 
         # In a task, a step would let a stopping worker leave the task, and repeat its effects.
         is_step = current.get() is not None and enqueued_here.get() is None
@@ -290,8 +291,9 @@ def _seed_of(enqueued: Enqueued) -> bytes:
         return os.urandom(16)
     call = msgspec.json.encode((enqueued.task, enqueued.args, enqueued.kwargs), order="sorted")
     counts[call] += 1
-    view = caller.activation.world.view
-    return msgspec.json.encode((view.id, view.created_ms, counts[call])) + call
+    world = caller.activation.world
+    seed = msgspec.json.encode((world.view.id, world.view.created_ms, counts[call])) + call
+    return seed if world.seal is None else world.seal.hashed("task", seed)
 
 
 def _plain(name: str) -> str:

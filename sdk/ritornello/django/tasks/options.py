@@ -15,7 +15,7 @@ from ritornello.times import duration_of
 
 OF_SCHEDULE = ("cron", "every", "missed", "zone")
 _OF_ATTEMPTS = ("attempts", "final", "pause", "pause_max", "timeout")
-_OF_QUEUE = ("history", "keep", "keep_parked", "keep_steps", "max_starts_per_minute")
+_OF_QUEUE = ("history", "keep", "keep_parked", "keep_steps", "max_starts_per_minute", "sealed")
 OF_TASK = (*_OF_ATTEMPTS, *OF_SCHEDULE)
 _OF_BACKEND = (*_OF_ATTEMPTS, *_OF_QUEUE, "tasks")
 _JITTER = 0.1

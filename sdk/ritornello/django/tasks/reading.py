@@ -6,7 +6,6 @@ import msgspec
 from msgspec.structs import replace
 
 from ritornello.calls import session_of
-from ritornello.client import Client
 from ritornello.django.outbox import waiting
 from ritornello.django.tasks.finding import find_task
 from ritornello.django.tasks.library import TaskResult, TaskResultStatus
@@ -22,18 +21,21 @@ from ritornello.errors import SessionNotFound
 from ritornello.front import run
 from ritornello.functions.definition import Definition
 from ritornello.functions.views import status_of
+from ritornello.functions.world.access import Access
+from ritornello.functions.world.opening import Opener
 from ritornello.models import SessionView
 from ritornello.runs.records import Call
-from ritornello.runs.values import reference_in
 
 _PARKED = "ritornello.errors.RunParked"
 _REFUSED = "ritornello.errors.RitornelloError"
 
 
-async def read_progress(client: Client, id: str) -> Progress:
+async def read_progress(access: Access, function: str, id: str) -> Progress:
     """Read what the workers of a run have published."""
-    value = session_of(await client.ask({"op": "get", "id": id, "value": PROGRESS})).value
-    return Progress() if value is None else msgspec.json.decode(value, type=Progress)
+    value = session_of(await access.client.ask({"op": "get", "id": id, "value": PROGRESS})).value
+    if value is None:
+        return Progress()
+    return msgspec.json.decode(await access.large_of(function).plain(value, "value"), type=Progress)
 
 
 def has_paused(view: SessionView) -> bool:
@@ -58,14 +60,11 @@ def _read_run(definition: Definition, id: str) -> TaskResult:
     client = access.client
     view = run(client.get((definition.theme, id)))
     if view.phase == "done":
-        reference = reference_in(view.data)
-        data = (
-            view.data if reference is None else run(access.large_of(definition.name).get(reference))
-        )
+        data = run(access.large_of(definition.name).plain(view.data, "result"))
         done = msgspec.json.decode(data, type=Success)
         task, status = find_task(done.enqueued.task), TaskResultStatus.SUCCESSFUL
         return result_of(task, id, done.enqueued, status, done.progress, done.value)
-    progress = run(read_progress(client, view.id))
+    progress = run(read_progress(access, definition.name, view.id))
     if view.phase != "parked":
         is_running = view.phase == "active" or (has_paused(view) and bool(progress.workers))
         status = TaskResultStatus.RUNNING if is_running else TaskResultStatus.READY
@@ -73,6 +72,7 @@ def _read_run(definition: Definition, id: str) -> TaskResult:
     else:
         status = TaskResultStatus.FAILED
         if progress.failed_epoch != view.epoch:  # no exception of the task has parked it
+            view = Opener(access.backend.secrets, definition.name).session(view)
             trace = f"{status_of(view).trace}{_PARKED}: {view.history[-1].reason}\n"
             failures = (*progress.failures, Failure(_PARKED, trace))
             progress = replace(progress, failures=failures, finished=view.updated_ms)

@@ -184,8 +184,9 @@ class _Execution:
     async def _begin(self, world: ClusterWorld) -> None:
         """Count an attempt, unless the run only continues after a wait."""
         if world.view.history:
+            access = self._definition.access
             with within(None):
-                self._progress = await read_progress(self._definition.access.client, world.view.id)
+                self._progress = await read_progress(access, self._definition.name, world.view.id)
         await self._check_attempts()
         was, now_ms = self._progress, self._definition.now_ms
         if not (was.workers and has_paused(world.view)):

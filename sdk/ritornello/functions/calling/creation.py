@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ritornello.client import Client
 from ritornello.errors import BadRequest, Forbidden, LimitExceeded, SessionNotFound, TxnAborted
 from ritornello.fields import Seconds
-from ritornello.functions.calling.run import RunBase, step_for
+from ritornello.functions.calling.run import RunBase, refuse_plain_caller, step_for
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Task, Work, current
 from ritornello.functions.execution.elsewhere import refuse_elsewhere
@@ -105,6 +105,7 @@ class Start:
             return [
                 make(id, one.key, created=it) for one, (id, it) in zip(firsts, found, strict=True)
             ]
+        refuse_plain_caller(self._definition)
 
         def keys_of(own: str) -> tuple[Definition, list[str]]:
             keys = [own] if self._is_one else (f"{own}-{one}" for one in range(len(firsts)))
@@ -165,7 +166,8 @@ class Start:
         if self._definition.hooks and (context := carried_by(self._definition.hooks)):
             firsts = [one._replace(call=one.call.with_context(context)) for one in firsts]
         found: list[tuple[str, bool]] = []
-        for page in _pages([(one, await large.chunk_of(one.call)) for one in firsts]):
+        seal = self._definition.seal
+        for page in _pages([(one, await large.chunk_of(one.call, seal)) for one in firsts]):
             if self._parent:
                 try:
                     found += await self._commit(client, page)

@@ -20,6 +20,7 @@ from ritornello.functions.calling.run import (
     awaited,
     if_missing,
     poster,
+    refuse_plain_caller,
     run_not_found,
 )
 from ritornello.functions.calling.starter import StartBase, Starter
@@ -28,6 +29,7 @@ from ritornello.functions.execution.activation import current, doing
 from ritornello.functions.execution.elsewhere import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
 from ritornello.functions.values.messages import write_message
+from ritornello.functions.values.sealing import Seal
 from ritornello.functions.world.access import Access
 from ritornello.functions.world.others import cancel_these
 from ritornello.functions.world.routes import Routes
@@ -60,6 +62,7 @@ class FunctionBase(CallerBase):
         self.__wrapped__ = definition.call
 
     def _check_direct_call(self) -> None:
+        refuse_plain_caller(self._definition)
         if self.access.is_async != self._definition.is_async:
             name, view = self.__name__, "aio" if self.access.is_async else "sync"
             raise TypeError(
@@ -153,6 +156,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         if (key is None) == (id is None):
             raise TypeError("name a run either by its key or by its id")
         definition = self._definition
+        refuse_plain_caller(definition)
         why = f"there is no run {key or id} of {definition.name}. If there was one, it "
         why += definition.missing
 
@@ -244,6 +248,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         `IdempotencyMismatch`. A run that such a call starts gets no context from `Hooks.carry`.
         """
         definition = self._definition
+        refuse_plain_caller(definition)
         if start is not None:
             check_group(definition, None)
         json = write_message(data, f"the message {name}")
@@ -254,6 +259,17 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
             refuse_elsewhere()
 
         async def send() -> None:
+            seal = definition.seal
+            if seal is None or idempotency_key is None:
+                return await send_with(seal)
+            # A repeat must have the same bytes, and the first call may have had another secret.
+            *others, last = self.access.backend.secrets.all
+            for secret in others:
+                with suppress(IdempotencyMismatch):
+                    return await send_with(seal._replace(secret=secret, once=idempotency_key))
+            return await send_with(seal._replace(secret=last, once=idempotency_key))
+
+        async def send_with(seal: Seal | None) -> None:
             work = doing.get()
             # The cluster would take a repeat with another context for another message.
             carries = call is not None and idempotency_key is None
@@ -261,8 +277,8 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
             client = self.access.client
             target = definition.theme, key
             large = self.access.large_of(definition.name)
-            message = await large.fitted(json)
-            first = None if call is None else await large.chunk_of(call.with_context(context))
+            message = await large.fitted(json, "message", seal)
+            first = None if call is None else await large.chunk_of(call.with_context(context), seal)
             with if_missing(f"there is no run {key} of {definition.name}"):
                 try:
                     if is_step and work is not None and idempotency_key is None:

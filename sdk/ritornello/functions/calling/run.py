@@ -31,14 +31,15 @@ from ritornello.functions.values.encoding import decode
 from ritornello.functions.views import RunView, StepView, parked_error, status_of
 from ritornello.functions.world.access import Access
 from ritornello.functions.world.kept_steps import forget_steps, theme_of_steps
+from ritornello.functions.world.opening import Opener
 from ritornello.functions.world.others import ask_to_cancel, linked_of, remove, remove_open
 from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.functions.world.routes import Routes, path_of, status_in
 from ritornello.models import SessionView
 from ritornello.runs.lines import one_line
 from ritornello.runs.repairs import forget, rewind
-from ritornello.runs.values import reference_in
 from ritornello.times import seconds_of
+from ritornello.verdicts import Park
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -118,6 +119,10 @@ class RunBase(CallerBase):
         return f"<run {one_line(self.key or self.id)} of {self._definition.name}>"
 
     @property
+    def _opener(self) -> Opener:
+        return Opener(self.access.backend.secrets, self._definition.name)
+
+    @property
     def _gone(self) -> str:
         definition = self._definition
         may_be_late = definition.deadline_s is not None and definition.defaults.get("in_order")
@@ -169,7 +174,7 @@ class RunBase(CallerBase):
         """Wait for the plain result, outside of a function. Not for users."""
         if isinstance(found := await self._wait(timeout), Linked):
             return await self.read_in(found)
-        summary = status_of(found).summary
+        summary = status_of(self._opener.session(found)).summary
         raise DeadlineExceeded(f"{self!r} did not end within {_said(timeout)}: {summary}")
 
     async def read_in(self, found: Linked, *, is_value: bool = False) -> Any:  # noqa: ANN401 - any JSON
@@ -177,13 +182,11 @@ class RunBase(CallerBase):
         if found.phase == "removed":
             raise run_not_found(self._gone)
         if found.phase == "parked":
-            raise parked_error(repr(self), await self._read())
+            raise parked_error(repr(self), self._opener.session(await self._read()))
         if is_value and found.phase != "published":
             return None
-        reference = reference_in(found.data)
-        if reference is None:
-            return msgspec.json.decode(found.data)
-        return msgspec.json.decode(await self.access.large_of(self._definition.name).get(reference))
+        large = self.access.large_of(self._definition.name)
+        return msgspec.json.decode(await large.plain(found.data, "value" if is_value else "result"))
 
     def typed(self, result: Any) -> Any:  # noqa: ANN401 - of any function
         """Convert a result to the function's return type. Not for users."""
@@ -312,7 +315,9 @@ class Run(RunBase, Generic[R]):
 
         async def read() -> RunView:
             with if_missing(self._gone):
-                return status_in(*await Routes(self.access.client).read(self.id))
+                view, ended = await Routes(self.access.client).read(self.id)
+            opener = self._opener
+            return status_in(view and opener.session(view), ended and opener.answer(ended))
 
         return await as_step(self.access, f"{self._definition.name}.status", read, (self.id,))
 
@@ -330,7 +335,7 @@ class Run(RunBase, Generic[R]):
                 view, ended = await routes.read(self.id)
                 if view is None and ended is not None and not ended.has_details:
                     raise run_not_found(f"the steps of {self!r} are no longer kept")
-                return await routes.steps(view, ended)
+                return [*map(self._opener.step, await routes.steps(view, ended))]
 
         return await as_step(self.access, f"{self._definition.name}.steps", read, (self.id,))
 
@@ -388,6 +393,18 @@ class Run(RunBase, Generic[R]):
                 await Routes(self.access.client).delete(self.id)
 
         await self._change("delete", delete)
+
+
+def refuse_plain_caller(called: Definition) -> None:
+    """Park a run that is not sealed before it records the values of a sealed function."""
+    task = current.get() if called.is_sealed else None
+    if task is not None and task.activation.world.seal is None:
+        caller = task.activation.definition
+        if not caller.is_sealed:
+            why = f"{caller.name} would store values of the sealed function {called.name} in clear"
+            task.activation.stop(
+                Park(f"{why}: give it sealed=True too, or make the call in a step")
+            )
 
 
 def poster(access: Access, path: str) -> Callable[[], Awaitable[None]]:

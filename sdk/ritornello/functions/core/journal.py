@@ -1,6 +1,6 @@
 """Finds the recorded result of each operation, and notices if the function's code has changed."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 import msgspec
@@ -88,8 +88,14 @@ class Journal:
     _amounts: dict[int, int] | None = None
     _variants: dict[int, tuple[int, int]] | None = None
 
-    def __init__(self, chunks: Sequence[bytes]) -> None:
-        """Decode the chunks of a run. Raises TypeError if they are not from a run."""
+    def __init__(
+        self, chunks: Sequence[bytes], as_stored: Callable[[Record], Record] = lambda one: one
+    ) -> None:
+        """Decode the chunks of a run. Raises TypeError if they are not from a run.
+
+        `as_stored` returns a step's checksums as nodes see them. A rewind to 0 keeps those.
+        """
+        self._as_stored = as_stored
         self.call, self._records = decoded(chunks)
         self.length = len(self._records)
         self.last = self._records[-1] if self._records else _NONE
@@ -204,11 +210,12 @@ class Journal:
     def amounts(self) -> dict[int, int]:
         """The `amounts` of the first record of each step, also if a rewind has dropped it."""
         if self._amounts is None:
-            self._amounts = amounts_of(self.call, self._records)
+            self._amounts = amounts_of(self.call, [*map(self._as_stored, self._records)])
         return self._amounts
 
     def has_other_amounts(self, asked: Record) -> bool:
         """Whether this step was done with other decimal numbers before a rewind."""
+        asked = self._as_stored(asked)
         return bool(asked.amounts) and self.amounts.get(digest(asked), 0) not in {0, asked.amounts}
 
     @property
@@ -216,7 +223,8 @@ class Journal:
         """The exact checksums of each variant of each step. Empty if the run was never rewound."""
         if self._variants is None:
             is_rewound = any(one.rewind is not None for one in self._records)
-            self._variants = variants_of(self.call, self._records if is_rewound else ())
+            records = [*map(self._as_stored, self._records)] if is_rewound else []
+            self._variants = variants_of(self.call, records)
         return self._variants
 
     def variant_of(self, asked: Record, checksums: tuple[int, int]) -> tuple[int, bool]:
@@ -225,8 +233,11 @@ class Journal:
         New values get the next number. So all attempts get the same one, even if their values
         differ. Also returns whether values that may be new in each attempt were ignored.
         """
-        number = 0
-        while self.variants and (was := self.variants.get(variant_key(asked, number))):
+        if not self.variants:
+            return 0, False
+        asked = self._as_stored(msgspec.structs.replace(asked, variant=(*checksums, 0)))
+        checksums, number = (asked.variant or checksums)[:2], 0
+        while was := self.variants.get(variant_key(asked, number)):
             if was[0] == checksums[0] or was[1] == checksums[1]:
                 return number, was[0] != checksums[0]
             number += 1

@@ -60,6 +60,7 @@ from ritornello.functions.values.mutations import (
     reachable_by,
     surroundings_in,
 )
+from ritornello.functions.values.secrets import Kind
 from ritornello.functions.world.interface import CANCEL_S, Interrupted, Refusal, World
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES
 from ritornello.models import SessionMessage
@@ -212,6 +213,8 @@ class Work(msgspec.Struct, eq=False):
             parts = (*parts, record.amounts)
         if record.variant and record.variant[2]:
             parts = (*parts, "variant", record.variant[2])
+        if (seal := self.activation.world.seal) is not None:  # nodes get keys, as those of children
+            parts = (seal.hashed("key", parts),)
         return f"{view.id}-{blake2b(msgspec.json.encode(parts), digest_size=10).hexdigest()}"
 
 
@@ -370,7 +373,7 @@ class Activation(ABC):
         else:
             self.known.add(self.world.view.chunks[0])
         if journal.large:
-            await self._load(journal.large)
+            await self._load(journal.large, "step")
         if messages:
             self.questions = questions.asked_in(journal.results_of(questions.ASK))
             await self._add_messages(messages)
@@ -741,6 +744,8 @@ class Activation(ABC):
     def _is_large(self, record: Record) -> bool:
         """Whether a result belongs in the store for large values. If not, counts its size."""
         size = len(record.value)
+        if self.world.seal is not None:
+            size += size // 3  # in Base64
         if size > LARGE_BYTES or (size > _SMALL_BYTES and size > self._room_bytes):
             return self.definition.large.has_store
         self._room_bytes -= size
@@ -749,7 +754,7 @@ class Activation(ABC):
     async def _stored(self, record: Record) -> Record:
         """Put a result into the store, and replace it with its reference."""
         data = bytes(record.value)
-        large = await self.definition.large.put(data)
+        large = await self.definition.large.put(data, "step", self.world.seal)
         self._loaded[large] = data
         return replace(record, value=NO_VALUE, large=large)
 
@@ -852,7 +857,7 @@ class Activation(ABC):
 
     async def _add_messages(self, found: Sequence[SessionMessage]) -> list[SessionMessage]:
         """Add those of the messages that are new, and return them."""
-        await self._load(filter(None, (reference_in(one.data) for one in found)))
+        await self._load(filter(None, (reference_in(one.data) for one in found)), "message")
         new = [one for one in found if one.number >= self.order.seen]
         self.inbox.update((one.number, one) for one in new)
         self.order.heard(new, self.clock_ms)
@@ -868,12 +873,12 @@ class Activation(ABC):
             has_polled = await self._children.look(look, self._with_result, self.clock_ms)
         self.order.looked(begun_ms, has_read=reads, has_polled=has_polled)
 
-    async def _load(self, references: Iterable[str]) -> None:
-        """Read large values. An error counts only if the function needs the value."""
+    async def _load(self, references: Iterable[str], kind: Kind) -> None:
+        """Read large and sealed values. An error counts only if the function needs the value."""
         for one in references:
             if one not in self._loaded:
                 try:
-                    self._loaded[one] = await self.definition.large.get(one)
+                    self._loaded[one] = await self.definition.large.get(one, kind)
                 except Exception as error:  # noqa: BLE001 - of any store
                     self._loaded[one] = error
 

@@ -15,9 +15,11 @@ from ritornello.errors import (
     BadRequest,
     LimitExceeded,
     RitornelloError,
+    SecretMissing,
     UnseenMessages,
     needs_newer_server,
 )
+from ritornello.fields import reason_of
 from ritornello.functions.core.ending import (
     Circumstances,
     Ending,
@@ -49,6 +51,7 @@ from ritornello.runs.records import (
     CANCEL,
     ENDED,
     KEPT_APART,
+    NEEDS_SECRET,
     RESTARTS,
     Call,
     Record,
@@ -73,6 +76,7 @@ _NO_VERDICT = (
     "it returned {}(), which only handlers may do: return the result or nothing, and raise Park() "
     "to park the run"
 )
+_NOT_SEALED = "%s is not sealed, because it was started by code without sealed=True"
 _HANDED_BACK = Ending(Next.VERDICT, HAND_BACK)
 
 Activate = Callable[[World, Definition, Journal], Activation]
@@ -118,13 +122,13 @@ class Attempt:
             try:
                 ending = await self._execute()
                 if ending.failure is None:
-                    return await self._end(ending)
+                    return await self._verdict(ending)
             except Exception as error:
                 if world.loss is not None:
                     raise
                 ending = ending_of(Outcome(error), self._circumstances())
                 if ending.failure is None:
-                    return await self._end(ending)
+                    return await self._verdict(ending)
             assert ending.failure is not None  # noqa: S101 - for mypy
             if world.loss is None:
                 self._error = ending.failure
@@ -141,6 +145,10 @@ class Attempt:
             if self._around is not None:
                 self._around.leave(self._error)
             self._error = None  # its traceback refers to this object
+
+    async def _verdict(self, ending: Ending) -> Verdict | None:
+        verdict = await self._end(ending)
+        return verdict and self._world.with_readable_reason(verdict)
 
     def _enter_hooks(self, activation: Activation) -> None:
         hooks, run = (*self._definition.hooks,), CurrentRun(activation)
@@ -170,9 +178,13 @@ class Attempt:
     async def _execute(self) -> Ending:
         definition, world = self._definition, self._world
         try:
-            journal = Journal(world.view.chunks)
+            journal = world.read_journal(definition.access.backend.secrets)
         except TypeError as error:
             return await self._unfit(error)
+        except SecretMissing as error:
+            return await self._lacks_secret(error)
+        if definition.is_sealed and world.seal is None and not journal.length:
+            _log.warning(_NOT_SEALED, self._run)
         world.failing = journal.failing
         if journal.failures is not None:
             view = world.view
@@ -191,7 +203,7 @@ class Attempt:
             if instead is not None:
                 taken = await self._begin_anew(activation, instead)
                 world.view = replace(world.view, chunks=(instead,))
-                journal = Journal(world.view.chunks)
+                journal = world.read_journal(definition.access.backend.secrets)
                 journal.taken.update(taken)
                 activation = self.activation = self._activate(world, definition, journal)
         if definition.hooks:
@@ -214,6 +226,8 @@ class Attempt:
         outcome = await activation.execute(function)
         self._definition = activation.definition  # a task gives it options of its own
         self._seen = activation.order.seen
+        if isinstance(outcome.error, SecretMissing) and _is_of_worker(activation, outcome.error):
+            return await self._lacks_secret(outcome.error)  # for a message, or a child's result
         if await self._hands_back(activation, outcome):
             return _HANDED_BACK
         # After a timeout that has failed the attempt, the next one waits for the same answer.
@@ -252,6 +266,14 @@ class Attempt:
         if error is not None and journal.unasked and activation.order.failure is None:
             return bool(await self._world.decline())  # other code came further
         return await activation.hands_back()
+
+    async def _lacks_secret(self, error: SecretMissing) -> Ending:
+        """Hand the run back, however long it takes until a worker has the secret."""
+        reason, history = NEEDS_SECRET + error.secret_id, self._world.view.history
+        if not history or history[-1].reason != reason:
+            _log.warning("%s is handed back, because %s", self._run, error.detail)
+        await self._world.decline()
+        return Ending(Next.VERDICT, Store(HAND_BACK.after, reason, "shutdown"))
 
     async def _decline(self, error: Exception) -> int | None:
         """Count the live workers that may fit the run. If there are none, the error says so."""
@@ -366,6 +388,9 @@ class Attempt:
             if await self._misses_cancel():
                 return await self._remove_cancelled(verdict.reason)
             _log.error("%s is parked: %s", self._run, one_line(verdict.reason))
+            if self._world.seal and activation is not None and activation.order.length < ROOM:
+                with suppress(RitornelloError):  # a reason has no room for a sealed text
+                    await self._world.append([Record(0, parked=reason_of(verdict.reason))])
         if isinstance(verdict, Park):
             why = ending.failure or verdict.reason
             return None if await self._give_up(activation, verdict, why) else verdict
@@ -453,10 +478,10 @@ class Attempt:
         # If the last wait for a message has timed out, the run must not end if one has come since.
         needs_all = not activation.is_blank and activation.order.needs_all_messages
         seen = self._seen if needs_all else None
+        data = bytes(result)
         try:
-            data = bytes(result)
-            if len(data) > LARGE_BYTES:
-                data = await definition.large.fitted(data)
+            if len(data) > LARGE_BYTES or world.seal is not None:
+                data = await definition.large.fitted(data, "result", world.seal)
             await world.give(Finish(data, definition.keep_s, seen))
         except UnseenMessages:
             return Store(0, "it has another message to receive")
@@ -467,7 +492,7 @@ class Attempt:
                 _log.warning("%s cannot be stored yet, and the run is retried: %s", what, error)
                 return Store(_UPGRADE_S, "its result could not be stored yet")
             # Another attempt would not help.
-            return Park(f"{what} {_refused(len(result), definition.keep_s, error)}")
+            return Park(f"{what} {_refused(len(data), definition.keep_s, error)}")
         return None
 
     async def _restart(self, activation: Activation, call: Call) -> Verdict:
@@ -477,7 +502,9 @@ class Attempt:
             call = replace(call, parent=was.parent, failing=was.failing, last=Round("restarted"))
             call = replace(call, received=activation.journal.left)
             call = replace(call, context=was.context, outlives=was.outlives)
-            await self._begin_anew(activation, await self._definition.large.chunk_of(call))
+            large = self._definition.large
+            seal = self._definition.seal if self._world.seal is None else large.new_seal()
+            await self._begin_anew(activation, await large.chunk_of(call, seal))
         except (BadRequest, LimitExceeded) as error:
             if error.retryable:
                 raise
@@ -521,6 +548,11 @@ class Attempt:
             failure = "" if ending.is_skipped else ending.failure or ending.reason
             await self._begin_anew(activation, call, failure)
         return verdict
+
+
+def _is_of_worker(activation: Activation, error: Exception) -> bool:
+    """Whether an error comes from the worker, and not from the function or one of its steps."""
+    return activation.order.end is error and activation.order.failure is None
 
 
 def _with_received(call: bytes, taken: Collection[int]) -> bytes:

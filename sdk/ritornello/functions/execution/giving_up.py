@@ -4,7 +4,7 @@ import logging
 
 import msgspec
 
-from ritornello.errors import BadRequest, Forbidden, LimitExceeded, TxnAborted
+from ritornello.errors import BadRequest, Forbidden, LimitExceeded, SecretMissing, TxnAborted
 from ritornello.fields import reason_of
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation
@@ -35,23 +35,25 @@ async def give_up(
         kind, text, failures = "", error_in(why), failures - 1
     step = (run and run.order.failure and run.order.failure.record.step) or ""
     names = definition.name, view.id, view.key, view.group
-    cause = GivenUp(*names, kind, reason_of(text), step, failures)
     context = run.journal.call.context if run else {}
+    if world.seal is not None and not handler.is_sealed:
+        text, context = world.readable(text), {}
+    cause = GivenUp(*names, kind, reason_of(text), step, failures)
     try:
         call = handler.call_with((cause,), {})
         call = msgspec.structs.replace(call, parent=view.id, outlives=view.id, context=context)
         async with definition.access.client.txn() as txn:
             txn.waits_for_room = False
             if isinstance(change, Park):
-                txn.park(world.session, change.reason)
+                txn.park(world.session, world.readable(change.reason))
             elif isinstance(change, Remove):
                 txn.remove(world.session)
             else:
                 txn.replace(world.session, change)
             # With the key, an attempt that repeats this after an error starts no second run.
-            key, chunk = f"{view.id}-{view.epoch}", msgspec.json.encode(call)
+            key, chunk = f"{view.id}-{view.epoch}", msgspec.json.encode(handler.as_stored(call))
             txn.new(handler.theme, chunk, key=key, on_conflict="return_existing")
-    except (BadRequest, Forbidden, LimitExceeded, TxnAborted, TypeError) as error:
+    except (BadRequest, Forbidden, LimitExceeded, SecretMissing, TxnAborted, TypeError) as error:
         _log.error("%s is not started for run %s: %s", handler.name, view.id, error)
         return False
     return True

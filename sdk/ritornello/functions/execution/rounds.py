@@ -105,7 +105,7 @@ class Rounds:
 
     def _next_call(self, journal: Journal, ending: Ending, answer: object, at_ms: int) -> bytes:
         """Encode the call of a schedule's next round, which says how this one has ended."""
-        error = one_line(reason_of(ending.reason))
+        error = one_line(reason_of(self._world.readable(ending.reason)))
         if ending.is_skipped:
             last, failing = Round("skipped", error=error), journal.call.failing
         elif error:
@@ -113,9 +113,11 @@ class Rounds:
             last, failing = Round("failed", error=error, failures=failures), error
         else:
             last, failing = Round("returned", self._small_result(answer)), ""
+        if last.result and (seal := self._world.seal) is not None:
+            last = Round(last.outcome, sealed=seal.value("result", bytes(last.result)))
         name = self._definition.name
         call = Call(name, at=at_ms, received=journal.left, last=last, failing=failing)
-        return msgspec.json.encode(call)
+        return msgspec.json.encode(self._definition.as_stored(call))
 
     def _small_result(self, answer: object) -> msgspec.Raw:
         definition = self._definition

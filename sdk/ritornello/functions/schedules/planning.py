@@ -1,6 +1,7 @@
 """Makes the session of a schedule agree with what the cluster has decided."""
 
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -40,7 +41,9 @@ class Planned(Struct):
 class Planner:
     """Plans the schedule of one function. Its coroutines run in the core's thread."""
 
-    def __init__(self, core: Core, name: str, theme: int) -> None:
+    def __init__(
+        self, core: Core, name: str, theme: int, as_stored: Callable[[Call], Call]
+    ) -> None:
         self.name = name
         self.is_new = True  # not planned since its definition
         self.is_changed = False  # not planned since the cluster has decided on another interval
@@ -48,6 +51,7 @@ class Planner:
         self._ask = LoopFront(core).ask
         self._calls = Calls(core.options)
         self._theme = theme
+        self._as_stored = as_stored
 
     async def follow(self, schedule: Schedule, found: Planned, now_ms: int) -> None:
         """Plan the next run, or move it to its right time."""
@@ -64,7 +68,7 @@ class Planner:
         """Create the session of the schedule, unless it exists."""
         fields = self._calls.new(
             self._theme,
-            msgspec.json.encode(Call(self.name, at=at_ms)),
+            msgspec.json.encode(self._as_stored(Call(self.name, at=at_ms))),
             key=SCHEDULE,
             priority=None,
             after=max(after_ms, 0) / 1000,

@@ -54,6 +54,8 @@ def declaration_of(definition: Definition) -> dict[str, Any]:
         "history": definition.history,
         "schedule": None if schedule is None else msgspec.to_builtins(schedule.declared),
     }
+    if definition.is_sealed:
+        declaration["sealed"] = True
     with suppress(Exception):  # of any class: a function works without a schema
         declaration["schema"] = _schema(types_of(definition.call), parameters)
     return declaration

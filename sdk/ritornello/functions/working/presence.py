@@ -70,7 +70,9 @@ class Presence:
         self._declarations = {one.name: declaration_of(one) for one in definitions}
         self._declared: object = None  # the declarations that the cluster has, if any
         self._was_declared = False
-        self._planners = {one.name: Planner(core, one.name, one.theme) for one in definitions}
+        self._planners = {
+            one.name: Planner(core, one.name, one.theme, one.as_stored) for one in definitions
+        }
         self._renew_s = 30.0
         self._refusal = ""
         self._is_late = False  # whether the log says that a schedule is not planned yet
@@ -99,7 +101,7 @@ class Presence:
         self._declarations = self._declarations | {name: declaration}
 
         def changed(_: None) -> None:
-            self._planners[name] = Planner(self._core, name, definition.theme)
+            self._planners[name] = Planner(self._core, name, definition.theme, definition.as_stored)
             self._changed.set()
 
         with suppress(ClientClosed):

@@ -13,6 +13,7 @@ from ritornello.core.core import Token
 from ritornello.core.frames import Linked
 from ritornello.core.nodes import node_urls
 from ritornello.errors import SessionNotFound
+from ritornello.functions.values.secrets import Secrets
 from ritornello.functions.world.large import LargeValues
 from ritornello.functions.world.others import linked_of, read_all
 from ritornello.functions.world.rehearsal import Rehearsal, in_test, warn_unless_local
@@ -29,6 +30,7 @@ class Backend:
     tls: ssl.SSLContext | None
     options: Options
     store: Store | None
+    secrets: Secrets
 
     def __post_init__(self) -> None:
         self.rehearsal: Rehearsal | None = None  # set while a test runs the app
@@ -99,7 +101,8 @@ class Access:
 
     def large_of(self, function: str) -> LargeValues:
         """The large values of a function."""
-        return LargeValues(self.backend.store, function, is_async=self.is_async)
+        backend = self.backend
+        return LargeValues(backend.store, backend.secrets, function, is_async=self.is_async)
 
 
 class OtherRun(Protocol):

@@ -106,7 +106,7 @@ class ClusterWorld(World):
 
     async def append(self, records: Sequence[Record]) -> Refusal | None:
         now_ms, chunks = self.now_ms, []
-        for one in records:
+        for one in records if self.seal is None else map(self.seal.record, records):
             chunks.append(encoded(one, now_ms, self.worker))
             if self.worker and not format_of(one):
                 self.worker = ""
@@ -140,7 +140,7 @@ class ClusterWorld(World):
         await self.session.change("replace", call, taken=taken)
 
     async def give(self, verdict: Verdict) -> None:
-        await self.session.give(verdict)
+        await self.session.give(self.with_readable_reason(verdict))
 
     async def decline(self, unknown: str = "") -> int | None:
         worker, unknown = self._held.home.worker_id, one_line(unknown)[:200]
@@ -150,6 +150,8 @@ class ClusterWorld(World):
         return None
 
     async def publish(self, name: str, data: bytes) -> None:
+        if self.seal is not None:
+            data = self.seal.value("value", data).encode()
         fields = {"op": "publish", "epoch": self.session.epoch, "name": name, "data": data}
         try:
             await self.session.ask_about(fields)
@@ -217,8 +219,9 @@ class ClusterWorld(World):
         suspects.leave(self)
 
     def note_failure(self, summary: str) -> None:
+        super().note_failure(summary)
         self.session.is_reported = True
-        self.session.trouble = summary
+        self.session.trouble = self.readable(summary)
 
     @property
     def loss(self) -> LeaseLost | None:

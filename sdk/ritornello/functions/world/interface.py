@@ -1,20 +1,26 @@
 """What an activation needs from outside: its run, a clock, and a place for records."""
 
+import dataclasses
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple
+
+from msgspec.structs import replace
 
 from ritornello.client import Client
 from ritornello.core.frames import Linked
 from ritornello.core.levels import NEWEST_LEVEL
 from ritornello.errors import BadRequest, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
+from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import Pace, Wait
+from ritornello.functions.values.sealing import Seal, opened_journal, readable_reason, sealed_call
+from ritornello.functions.values.secrets import Secrets
 from ritornello.functions.world.others import cancel_descendants, cancel_open
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.failures import failures_in_a_row
 from ritornello.runs.records import Record
-from ritornello.verdicts import Store, Verdict
+from ritornello.verdicts import Park, Store, Verdict
 
 CANCEL_S = 1.0  # time for code to end after it was cancelled
 
@@ -48,12 +54,43 @@ class World(ABC):
     # The cluster had reached at least this level when the worker got the run. It can be rolled back
     # to any release with its level, so the run must get no record that such workers refuse.
     level: int = NEWEST_LEVEL
+    seal: Seal | None = None  # set by `read_journal` if the run is sealed
+    _error = ""  # the summary of this attempt's failure
 
     def __init__(self, view: SessionView) -> None:
         self.view = view  # the run as it was when the worker got it
         # In a row, if this attempt fails too. Progress may reset them.
         self.failures = failures_in_a_row(view.history, view.attempts)
         self.failing = ""  # see `Journal.failing`
+
+    # Sealed runs
+
+    def read_journal(self, secrets: Secrets) -> Journal:
+        """Decode the journal, and open it in `view` if it is sealed.
+
+        Raises TypeError, `SecretMissing` and `SealBroken`.
+        """
+        view, self.seal = self.view, None
+        call = sealed_call(view.chunks[0]) if view.chunks else None
+        if call is None:
+            return Journal(view.chunks)
+        self.view = replace(view, chunks=opened_journal(secrets, call, view.chunks))
+        secret = secrets.of(call.function, str(call.args))
+        self.seal = Seal(secret, call.function, f"{view.id} {view.created_ms}")
+        return Journal(self.view.chunks, self.seal.checksums)
+
+    def readable(self, reason: str) -> str:
+        """A reason as nodes may get it."""
+        if self.seal is None:
+            return reason
+        return readable_reason(reason, self._error, [one.reason for one in self.view.history])
+
+    def with_readable_reason(self, verdict: Verdict) -> Verdict:
+        if self.seal is None or not isinstance(verdict, Park | Store):
+            return verdict
+        reason = self.readable(verdict.reason)
+        is_stored = isinstance(verdict, Store)
+        return dataclasses.replace(verdict, reason=reason) if is_stored else Park(reason)
 
     # The clock
 
@@ -155,8 +192,9 @@ class World(ABC):
     def leave(self) -> None:  # noqa: B027 - optional
         """Called when no code of the run is left on this worker."""
 
-    def note_failure(self, summary: str) -> None:  # noqa: B027 - optional
+    def note_failure(self, summary: str) -> None:
         """Note that the attempt has failed, and that the log says so already."""
+        self._error = summary
 
     @property
     def loss(self) -> LeaseLost | None:

@@ -3,6 +3,8 @@
 A *reference* takes the place of such a value: `ritornello:large:sha256:9f86…`. It is not JSON, so
 no other value looks like one. The value of a run of `ship` is the file `ship/9f86…`.
 
+A sealed value is sealed first, and then stored, so that its hash says nothing about it.
+
 A clean-up cannot know whether a worker is just recording a value. So it does not delete unused
 values at once, but moves them to `ship/unused/`, where readers also look. A later clean-up deletes
 them if they are still unused.
@@ -21,10 +23,12 @@ from msgspec.structs import replace
 
 from ritornello.client import Client
 from ritornello.errors import LargeValueMissing
+from ritornello.functions.values.sealing import Seal
+from ritornello.functions.values.secrets import Kind, Secrets
 from ritornello.functions.world.others import read_all
 from ritornello.functions.world.stores import Store
 from ritornello.runs.records import Call
-from ritornello.runs.values import LARGE
+from ritornello.runs.values import LARGE, is_sealed, reference_in
 
 LARGE_BYTES = 1_000_000  # a little less than the limit of a chunk, which also has other fields
 ADVICE = "name a store for large values, with App(large_values=...)"
@@ -46,8 +50,11 @@ class Cleaned(NamedTuple):
 class LargeValues:
     """The large values of one function."""
 
-    def __init__(self, store: Store | None, function: str, *, is_async: bool) -> None:
+    def __init__(
+        self, store: Store | None, secrets: Secrets, function: str, *, is_async: bool
+    ) -> None:
         self._store = store
+        self._secrets = secrets
         self._function = function
         self._is_async = is_async  # whether the caller has an event loop
 
@@ -59,30 +66,41 @@ class LargeValues:
         """Whether the app has a store."""
         return self._store is not None
 
-    async def put(self, data: bytes) -> str:
+    def new_seal(self) -> Seal:
+        """The seal with the app's first secret. Raises `SecretMissing`."""
+        return Seal(self._secrets.first(self._function), self._function)
+
+    async def put(self, data: bytes, kind: Kind, seal: Seal | None) -> str:
         """Store a value, and return its reference. The app must have a store."""
+        if seal is not None:
+            data = seal.value(kind, data).encode()
         assert self._store is not None  # noqa: S101 - for mypy
         return await self._blocking(partial(self._put, self._store, data))
 
-    async def fitted(self, data: bytes) -> bytes:
-        """Return a result or message as it is, or store it and return its reference."""
+    async def fitted(self, data: bytes, kind: Kind, seal: Seal | None) -> bytes:
+        """Return a result or message as the cluster gets it. A large one goes to the store."""
+        if seal is not None:
+            data = seal.value(kind, data).encode()
         if len(data) <= LARGE_BYTES or not self.has_store:
             return data
-        return (await self.put(data)).encode()
+        return (await self.put(data, kind, None)).encode()
 
-    async def chunk_of(self, call: Call) -> bytes:
+    async def chunk_of(self, call: Call, seal: Seal | None) -> bytes:
         """Encode a call as the first chunk of a run. Large arguments go to the store."""
-        chunk = msgspec.json.encode(call)
+        chunk = msgspec.json.encode(call if seal is None else seal.call(call))
         if len(chunk) <= LARGE_BYTES or not self.has_store:
             return chunk
-        if call.context:  # so that a repeated start stores the same value
-            chunk = msgspec.json.encode(call.with_context({}))
-        return msgspec.json.encode(replace(call, args=await self.put(chunk), kwargs={}))
+        # Without the context, so that a repeated start stores the same value.
+        whole = msgspec.json.encode(call.with_context({}))
+        call = replace(call, args=await self.put(whole, "call", seal), kwargs={})
+        return msgspec.json.encode(call if seal is None else seal.call(call))
 
     async def with_arguments(self, call: Call) -> Call:
         """Return a call whose arguments are a reference with the arguments themselves."""
-        whole = msgspec.json.decode(await self.get(str(call.args)), type=Call)
-        return replace(call, args=whole.args, kwargs=whole.kwargs)
+        while isinstance(call.args, str):  # a sealed call may refer to a large one
+            whole = msgspec.json.decode(await self.get(call.args, "call"), type=Call)
+            call = replace(call, args=whole.args, kwargs=whole.kwargs)
+        return call
 
     def _put(self, store: Store, data: bytes) -> str:
         digest = sha256(data).hexdigest()
@@ -90,15 +108,22 @@ class LargeValues:
         store.put(f"{self._function}/{digest}", data)
         return LARGE + digest
 
-    async def get(self, reference: str) -> bytes:
-        """Read a value. Raises `LargeValueMissing`, and errors of the store."""
+    async def plain(self, data: bytes, kind: Kind) -> bytes:
+        """Undo `fitted`. Raises the same errors as `get`."""
+        reference = reference_in(data)
+        return data if reference is None else await self.get(reference, kind)
+
+    async def get(self, reference: str, kind: Kind) -> bytes:
+        """Read a large or sealed value. Raises `RitornelloError`, and errors of the store."""
+        if is_sealed(reference):
+            return self._secrets.open(self._function, kind, reference)
         digest = reference.removeprefix(LARGE)
         if self._store is None or not _HASH.fullmatch(digest):
             raise LargeValueMissing(
                 f"a run of {self._function} has a large value, but this app has no store: name "
                 "the same one everywhere, with App(large_values=...)"
             )
-        return await self._blocking(partial(self._get, self._store, digest))
+        return await self.plain(await self._blocking(partial(self._get, self._store, digest)), kind)
 
     def _get(self, store: Store, digest: str) -> bytes:
         name = f"{self._function}/{digest}"

@@ -17,6 +17,8 @@ from ritornello.cli.calling import Seconds, function_name, say_done, utf8
 from ritornello.cli.commands.runs.values import arguments_of, value_of
 from ritornello.cli.routes import about, in_one_line, tell, with_routes
 from ritornello.front import run
+from ritornello.functions.values.sealing import Seal, sealed_call
+from ritornello.functions.values.secrets import Secrets
 from ritornello.functions.world.routes import (
     Answer,
     Routes,
@@ -24,6 +26,8 @@ from ritornello.functions.world.routes import (
     path_of,
     segment,
 )
+from ritornello.runs.records import Call
+from ritornello.runs.values import is_sealed
 
 _POLL_S = 5.0  # the client gives up on a node that is silent for 8 s
 _FAILED, _NOT_NOW = 1, 4  # exit statuses
@@ -33,6 +37,14 @@ end_option = click.option(
     callback=utf8,
     help="An earlier round of a schedule or a restarted run: its `end` in `runs list`.",
 )
+
+
+def own_secrets() -> Secrets:
+    """The secrets in the environment."""
+    try:
+        return Secrets()
+    except (ImportError, ValueError) as error:
+        raise click.UsageError(str(error)) from error
 
 
 @click.command()
@@ -87,7 +99,10 @@ def start(
     fields |= {name: value for name, value in options.items() if value is not None}
     if no_check:
         fields["check"] = False
-    answer = run(routes.post(f"{path}/runs", Raw, msgspec.json.encode(fields)))
+    if declaration.get("sealed"):
+        answer = _start_sealed(routes, function, fields)
+    else:
+        answer = run(routes.post(f"{path}/runs", Raw, msgspec.json.encode(fields)))
     found = parsed(answer, Answer)
     if found.note:
         tell(found.note)
@@ -99,6 +114,20 @@ def start(
         output.say_json(in_one_line(answer))
     else:
         output.say(found.id if found.created else f"{found.id}\talready exists")
+
+
+def _start_sealed(routes: Routes, function: str, fields: dict[str, Any]) -> Raw:
+    """Start a run without showing its arguments to the server, which so cannot check them."""
+    key, group = fields.get("key"), fields.get("group")
+    if not group and run(routes.client.theme(function)).policy.in_order:
+        raise click.UsageError(f"the runs of {function} are done in order, so each needs a --group")
+    seal = Seal(own_secrets().first(function), function)
+    chunk = msgspec.json.encode(seal.call(Call(function, fields["args"], fields["kwargs"])))
+    how = {"after": fields.get("after", 0), "priority": fields.get("priority"), "group": group}
+    how["on_conflict"] = "reject" if key is None else "return_existing"
+    made = run(routes.client.new(function, chunk, key=key, **how))
+    found = run(routes.get(path_of(made.id), dict[str, Raw]))
+    return Raw(msgspec.json.encode(found | {"created": made.created}))
 
 
 @click.command()
@@ -138,6 +167,11 @@ def _say_result(routes: Routes, id: str, end: str | None, wait_s: float, *, is_j
         ):  # its retries can take hours
             told = found.error
             tell(f"still waiting: {found.summary}")
+    if is_sealed(found.result_reference):
+        found.result = Raw(
+            own_secrets().open(found.function, "result", str(found.result_reference))
+        )
+        answer = Raw(msgspec.json.encode(parsed(answer, dict[str, Raw]) | {"result": found.result}))
     if is_json:
         output.say_json(in_one_line(answer))
     elif found.result and bytes(found.result).startswith(b'"'):
@@ -187,9 +221,18 @@ def send(
     else:
         raise click.UsageError("give a VALUE or --file, not both")
     with about(routes, name) as id:
+        if (call := _sealed_call_of(routes, id)) is not None:
+            seal = Seal(own_secrets().of(call.function, str(call.args)), call.function)
+            body = seal.value("message", body or b"true").encode()
         path = f"{path_of(id)}/messages/{segment(message)}"
         answer = run(routes.post(path, dict[str, Any], body))
     if is_json:
         output.say_json({"session": name, "done": "sent", **answer})
     else:
         say_done(name, "sent", is_json=False)
+
+
+def _sealed_call_of(routes: Routes, id: str) -> Call | None:
+    with suppress(errors.Forbidden, errors.SessionNotFound):  # sending says why it is not possible
+        return sealed_call(b"".join(run(routes.client.get(id)).chunks[:1]))
+    return None

@@ -8,13 +8,16 @@ from msgspec import UNSET, Raw
 
 from ritornello.cli import output
 from ritornello.cli.calling import utf8
-from ritornello.cli.commands.runs.calls import end_option
+from ritornello.cli.commands.runs.calls import end_option, own_secrets
 from ritornello.cli.routes import about, in_one_line, tell, with_routes
 from ritornello.front import run
+from ritornello.functions.values.sealing import HIDDEN
 from ritornello.functions.views import StepView
+from ritornello.functions.world.opening import Opener
 from ritornello.functions.world.routes import Answer, Routes, path_of, status_in
 from ritornello.models import Ended, Missed
 from ritornello.runs.tasks import is_queue
+from ritornello.runs.values import is_sealed
 from ritornello.sync.front import iterated
 
 _SHOWN_BYTES = 200  # results are cut to this size in a table
@@ -40,7 +43,11 @@ def show(routes: Routes, *, name: str, end: str | None, is_json: bool) -> None:
             if end is None
             else (None, run(routes.get(path_of(id), Answer, {"end": end})))
         )
-        status, steps = status_in(view, ended), run(routes.steps(view, ended))
+        opener = Opener(own_secrets(), ended.function if ended else view.theme_name if view else "")
+        status = status_in(view and opener.session(view), ended and opener.answer(ended))
+        steps = [*map(opener.step, run(routes.steps(view, ended)))]
+    if opener.error is not None:
+        tell(opener.error.detail)
     more = _further(ended)
     if is_json:
         output.say_json({**msgspec.structs.asdict(status), "steps": steps, **more})
@@ -82,7 +89,7 @@ def _further(ended: Answer | None) -> dict[str, Raw]:
         tell("the history does not have the arguments and steps of this run")
     values = {name: getattr(ended, name) for name in _ONLY_IN_HISTORY}
     return {
-        name: in_one_line(Raw(msgspec.json.encode(value)))
+        name: in_one_line(Raw(msgspec.json.encode(HIDDEN if is_sealed(value) else value)))
         for name, value in values.items()
         if value is not UNSET
     }

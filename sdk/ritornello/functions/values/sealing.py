@@ -1,0 +1,148 @@
+"""Seals and opens the parts of a run. This module decides what nodes can read.
+
+A run is sealed if its call is, and its worker seals with the call's secret. So step keys stay the
+same when the app gets a new secret. Fields and reasons are hidden unless they are listed here.
+"""
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import msgspec
+from msgspec import Raw
+from msgspec.structs import replace
+
+from ritornello.functions.values.secrets import Kind, Secret, Secrets
+from ritornello.runs.checksums import call_key
+from ritornello.runs.failures import LOSS
+from ritornello.runs.questions import ASK
+from ritornello.runs.records import (
+    RESTARTS,
+    SLEEPS,
+    Call,
+    Raised,
+    Record,
+    Trouble,
+    call_of,
+    error_in,
+    is_hand_back,
+    record_of,
+)
+from ritornello.runs.steps import STARTS
+from ritornello.runs.values import SEALED, is_sealed
+
+HIDDEN = "(sealed)"  # stands for a text or value that needs a secret
+
+_READABLE = (
+    *("n", "task", "step", "name", "cluster", "large", "took", "cancelled", "caught", "outside"),
+    *("sleep", "wait", "until", "receive", "message", "timers", "deadlines", "threads", "wait_for"),
+    *("of", "failed", "failures", "patch", "unpatched", "overlooked", "anew"),
+    *("begun", "line", "awaits"),
+)
+_OWN_REASON = re.compile(
+    f"|{RESTARTS}|{SLEEPS}|{LOSS}|its worker is stopping|it was cancelled|killed by its test"
+    "|it continues later|it has paused its group|it has another message to receive"
+    "|it waits for its next scheduled time|it missed its time|its result could not be stored yet"
+    "|not done within [0-9.]+ s|it has not ended within its deadline of [0-9.]+[smhd]"
+)
+_MARK = SEALED.encode()
+_encode = msgspec.json.encode
+
+
+class Seal(NamedTuple):
+    """Seals values of one function with one secret."""
+
+    secret: Secret
+    function: str
+    run: str = ""  # keeps the hashes of a run apart from those of other runs
+    once: str | None = None  # an idempotency key, for a request that must have the same bytes again
+
+    def value(self, kind: Kind, data: bytes) -> str:
+        return self.secret.seal(self.function, kind, data, self.once)
+
+    def hashed(self, *parts: object) -> bytes:
+        """A hash from which nobody can guess the parts without the secret."""
+        return self.secret.mac("run", self.run, *parts)
+
+    def call(self, call: Call) -> Call:
+        """Seal arguments and context. A clean-up must still see a reference to large arguments."""
+        inner = Call(call.function, call.args, call.kwargs, context=call.context)
+        large = {"large": Raw(_encode(call.args))} if isinstance(call.args, str) else {}
+        return replace(call, args=self.value("call", _encode(inner)), kwargs=large, context={})
+
+    def record(self, record: Record) -> Record:
+        """Seal a whole record, and repeat its readable fields outside."""
+        fields = {name: getattr(record, name) for name in _READABLE}
+        if Record(**fields) == record:
+            return record
+        starts = record.cluster is not None and (record.step or "").endswith(STARTS)
+        if starts or record.step == ASK:  # ids of children, or a question
+            fields["value"] = record.value
+        if (trouble := record.trouble) is not None:
+            fields["trouble"] = Trouble(only_type(trouble.error), "", trouble.step)
+        return replace(
+            self.checksums(record),
+            **fields,
+            error=record.error and Raised(record.error.types, HIDDEN),
+            lost=record.lost and HIDDEN,
+            published=tuple(
+                (name, text and self.value("value", text.encode()))
+                for name, text in record.published
+            ),
+            sealed=self.value("record", _encode(record)),
+        )
+
+    def checksums(self, record: Record) -> Record:
+        """The checksums that a node needs for a rewind to 0, as keyed hashes."""
+        if not record.amounts and not record.variant:
+            return Record(step=record.step)
+
+        def keyed(*parts: object) -> int:
+            return int.from_bytes(self.hashed(call_key(record), record.times, *parts)[:4]) or 1
+
+        variant = record.variant
+        return Record(
+            step=record.step,
+            data=keyed(),
+            amounts=record.amounts and keyed("amounts", record.amounts),
+            variant=variant and (keyed(0, variant[0]), keyed(1, variant[1]), variant[2]),
+        )
+
+
+def only_type(error: str) -> str:
+    """Hide the text in the summary of an error."""
+    return f"{error.partition(': ')[0]}: {HIDDEN}"
+
+
+def readable_reason(reason: str, error: str, earlier: Sequence[str]) -> str:
+    """Hide what a user's code may have put into a reason. Nodes have the `earlier` ones already."""
+    last = error_in(reason)
+    if _OWN_REASON.fullmatch(last) or is_hand_back(last) or last in earlier:
+        return reason
+    return reason.removesuffix(last) + (only_type(error) if last == error else HIDDEN)
+
+
+def sealed_call(chunk: bytes) -> Call | None:
+    """Decode a first chunk if its run is sealed."""
+    call = call_of(chunk) if _MARK in chunk else None
+    return call if call is not None and is_sealed(call.args) else None
+
+
+def opened_call(secrets: Secrets, call: Call) -> Call:
+    """Undo `Seal.call`. Raises `SecretMissing` and `SealBroken`."""
+    inner = msgspec.json.decode(secrets.open(call.function, "call", str(call.args)), type=Call)
+    return replace(call, args=inner.args, kwargs=inner.kwargs, context=inner.context)
+
+
+def opened_journal(secrets: Secrets, call: Call, chunks: Sequence[bytes]) -> tuple[bytes, ...]:
+    """Open the chunks of a sealed run. Raises `SecretMissing` and `SealBroken`."""
+
+    def opened(chunk: bytes) -> bytes:
+        outer = record_of(chunk)
+        if not is_sealed(outer.sealed):
+            return chunk
+        inner = secrets.open(call.function, "record", outer.sealed)
+        fields = msgspec.json.decode(inner, type=dict[str, Raw])  # a newer release may have more
+        return _encode(fields | {"at": outer.at, "worker": outer.worker})
+
+    return _encode(opened_call(secrets, call)), *map(opened, chunks[1:])
