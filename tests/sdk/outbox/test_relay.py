@@ -202,6 +202,15 @@ def test_a_worker_starts_stored_rows_and_names_those_that_it_cannot_start(
     assert shop.client.get(("pay", "a")).group == "ann"
 
 
+def test_a_stored_sealed_row_starts_without_its_secret(shop):
+    row = json.loads((ROOT / "tests/formats/outbox-2.json").read_text())
+    values = ", ".join(f"'{one}'" for one in row.values())
+    shop.sql(f"INSERT INTO ritornello_outbox ({', '.join(row)}) VALUES ({values})")  # noqa: S608
+    with relaying(shop):
+        until(lambda: not shop.rows())
+    assert shop.client.get(("pay", "s")).json() == [json.loads(row["start"])["call"]]
+
+
 @pytest.mark.slow
 def test_only_a_step_can_start_on_commit(shop, ritornello_server):
     def write():
