@@ -6,7 +6,7 @@ from ritornello import fields as say
 from ritornello import limits
 from ritornello.core.core import Core
 from ritornello.core.frames import Message, Result
-from ritornello.core.requests import Held, Home, Request, Way, new_key
+from ritornello.core.requests import Held, Request, Way, new_key
 from ritornello.errors import (
     Outcome,
     ProtocolError,
@@ -124,23 +124,6 @@ class Calls:
         fields |= {"after": place, "wait": limits.WAIT_MAX_S}
         return Request(fields, self._deadline_s(None) + limits.WAIT_MAX_S)
 
-    def txn(
-        self,
-        operations: list[Fields],
-        sessions: Iterable[HeldSession],
-        key: str | None,
-        timeout: Seconds | None,
-    ) -> Request:
-        if not operations:
-            raise ValueError("a transaction needs at least one operation")
-        request = self.once({"op": "txn", "operations": operations}, key, timeout)
-        seen: dict[Held, int] = {}
-        for session in sessions:
-            held = session.core_held
-            seen[held] = max(seen.get(held, 0), session.seen_failures)
-        request.held, request.seen_failures = tuple(seen), tuple(seen.values())
-        return request
-
 
 def created_of(message: Result) -> Created:
     return Created(
@@ -215,21 +198,41 @@ class Operations(LazyBase):
         self.own: set[str] = set()  # sessions that the parent of `link` has created. Not for users
         self._is_committed = False
 
-    def _commit_once(self) -> None:
+    async def _commit(self) -> tuple[Created | Stored | int, ...]:
+        await self._check_cluster()
         if self._is_committed:
             raise RuntimeError("the transaction was already committed: begin a new one")
         self._is_committed = self._is_used = True
-
-    @property
-    def home(self) -> Home | None:
-        """The connection that holds all sessions. Not for users.
-
-        Raises ValueError if the sessions are held over several connections.
-        """
-        homes = {one.core_held.home for one in self._sessions}
+        request = self._request()
+        homes = {one.home for one in request.held}
         if len(homes) > 1:
             raise ValueError("one client or worker must hold all sessions of a transaction")
-        return homes.pop() if homes else None
+        try:
+            await self._front().ask(request, homes.pop() if homes else None)
+        except RitornelloError as error:
+            # It can be committed again, unless it may have been done.
+            self._is_committed = error.outcome is Outcome.UNKNOWN
+            for session in self._sessions:
+                session.catch_up(request)
+            raise
+        self.results = tuple(map(_result, self._fields, request.results))
+        self.own = {one.id for one in request.results[-1].linked if one.own}
+        for session in dict.fromkeys(self._sessions):
+            session.keep_up(self._fields)
+        return self.results
+
+    def _request(self) -> Request:
+        if not self._fields:
+            raise ValueError("a transaction needs at least one operation")
+        fields = {"op": "txn", "operations": self._fields}
+        request = self._calls.once(fields, self._key, self._timeout)
+        seen: dict[Held, int] = {}
+        for session in self._sessions:
+            held = session.core_held
+            seen[held] = max(seen.get(held, 0), session.seen_failures)
+        request.held, request.seen_failures = tuple(seen), tuple(seen.values())
+        request.waits_for_room = self.waits_for_room
+        return request
 
     async def _check_cluster(self) -> None:
         """Raise ValueError if this client uses another cluster than the holder of the sessions.
@@ -326,23 +329,6 @@ class Operations(LazyBase):
         else:
             shown = say.target_of(session)
         self._fields.append({"op": op, **shown, **fields})
-
-    def failed(self, request: Request, error: RitornelloError) -> None:
-        """Record that `commit` has failed. Not for users.
-
-        The transaction can be committed again, unless it may have been done.
-        """
-        self._is_committed = error.outcome is Outcome.UNKNOWN
-        for session in self._sessions:
-            session.catch_up(request)
-
-    def answered(self, results: list[Result]) -> tuple[Created | Stored | int, ...]:
-        """Record and return the result of each operation. Not for users."""
-        self.results = tuple(map(_result, self._fields, results))
-        self.own = {one.id for one in results[-1].linked if one.own}
-        for session in dict.fromkeys(self._sessions):
-            session.keep_up(self._fields)
-        return self.results
 
 
 def _result(fields: Fields, result: Result) -> Created | Stored | int:

@@ -2,15 +2,15 @@
 
 import asyncio
 import builtins
-import contextlib
 import os
 import ssl
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
-from concurrent.futures import Future, InvalidStateError
+from dataclasses import replace
 from functools import partial
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
+from urllib.parse import quote
 
 import msgspec
 
@@ -28,7 +28,7 @@ from ritornello.calls import (
 from ritornello.core.core import Core, Token, process
 from ritornello.core.frames import Message
 from ritornello.core.nodes import node_urls
-from ritornello.core.requests import Done, Held, Request, ignore
+from ritornello.core.requests import Done, Held, Request
 from ritornello.core.rest import Ask, EventStream
 from ritornello.errors import (
     ClientClosed,
@@ -65,6 +65,7 @@ from ritornello.session import Opening, Session
 
 S = TypeVar("S", bound=HeldSession)
 T = TypeVar("T")
+Page = TypeVar("Page", bound=SessionPage | ThemePage | QuestionPage)
 
 DEFAULT_URL = "http://127.0.0.1:7601"
 
@@ -203,13 +204,7 @@ class ClientBase(Generic[S]):
 
     async def ask_all(self, changes: Iterable[Fields]) -> list[Message | RitornelloError]:
         """Send changes concurrently. Returns the answer or error of each request. Not for users."""
-        answers: list[Future[Message | RitornelloError]] = []
-        for fields in changes:
-            answer: Future[Message | RitornelloError] = Future()
-            request = self._calls.once(fields, None, None)
-            request.done = partial(_settle, answer)
-            self.core.ask(request)
-            answers.append(answer)
+        answers = [self.core.submit(self._calls.once(one, None, None)) for one in changes]
         return [await self.front.wait(one) for one in answers]
 
     async def ask(
@@ -220,7 +215,7 @@ class ClientBase(Generic[S]):
             timeout_s = self._calls.timeout_s(None) + wait_s
         if wait_s:
             fields = {**fields, "wait": wait_s}
-        request = Request(fields, self.core.now_s() + timeout_s, ignore, weight=0 if wait_s else 1)
+        request = Request(fields, self.core.now_s() + timeout_s, weight=0 if wait_s else 1)
         return await self.front.ask(request)
 
     async def once(self, fields: Fields, key: str) -> None:
@@ -235,10 +230,7 @@ class ClientBase(Generic[S]):
         progress: Callable[[int], object] | None,
     ) -> int:
         count = 0
-        cursor: str | None = None
-        while True:
-            ask = rest.sessions(theme, cursor, phase="parked", older_than=None, stale=False)
-            page = await self._rest(ask, SessionPage, None)
+        async for page in self.pages(rest.sessions(theme, phase="parked"), SessionPage, None):
             changes = [
                 say.named(op, one.id, one.revision)
                 for one in page.sessions
@@ -252,9 +244,7 @@ class ClientBase(Generic[S]):
                 count += 1
             if progress is not None:
                 progress(count)
-            cursor = page.cursor
-            if cursor is None:
-                return count
+        return count
 
     async def _created(self, fields: Fields, key: str | None, timeout: Seconds | None) -> Created:
         return created_of(await self.front.ask(self._calls.once(fields, key, timeout)))
@@ -279,10 +269,16 @@ class ClientBase(Generic[S]):
     async def _rest(self, ask: Ask, kind: type[T], timeout: Seconds | None) -> T:
         return await self.front.wait(self.core.rest(ask, kind, self._calls.timeout_s(timeout)))
 
-
-def _settle(future: Future[Message | RitornelloError], answer: Message | RitornelloError) -> None:
-    with contextlib.suppress(InvalidStateError):  # the caller was cancelled
-        future.set_result(answer)
+    async def pages(
+        self, ask: Ask, kind: type[Page], timeout: Seconds | None
+    ) -> AsyncIterator[Page]:
+        """All pages of a list. The timeout is for each page. Not for users."""
+        while True:
+            page = await self._rest(ask, kind, timeout)
+            yield page
+            if page.cursor is None:
+                return
+            ask = replace(ask, query={**(ask.query or {}), "cursor": page.cursor})
 
 
 class Client(ClientBase[Session]):
@@ -606,26 +602,20 @@ class Client(ClientBase[Session]):
 
         The list is read in pages. A session that exists during the whole call appears exactly once.
         """
-        cursor: str | None = None
-        while True:
-            ask = rest.sessions(
-                theme,
-                cursor,
-                key=key,
-                phase=phase,
-                key_prefix=key_prefix,
-                key_part=key_part,
-                group=group,
-                reason=reason,
-                older_than=older_than,
-                stale=stale,
-            )
-            page = await self._rest(ask, SessionPage, timeout)
+        ask = rest.sessions(
+            theme,
+            key=key,
+            phase=phase,
+            key_prefix=key_prefix,
+            key_part=key_part,
+            group=group,
+            reason=reason,
+            older_than=older_than,
+            consistency="stale" if stale else None,
+        )
+        async for page in self.pages(ask, SessionPage, timeout):
             for one in page.sessions:
                 yield one
-            cursor = page.cursor
-            if cursor is None:
-                return
 
     # Questions
 
@@ -633,35 +623,25 @@ class Client(ClientBase[Session]):
         self, theme: Theme | None = None, *, timeout: Seconds | None = None
     ) -> builtins.list[Question]:
         """The open questions of one function, or of all: see `App.ask`."""
-        found: builtins.list[Question] = []
-        cursor: str | None = None
-        while True:
-            page = await self._rest(rest.questions(theme, cursor), QuestionPage, timeout)
-            found += page.questions
-            cursor = page.cursor
-            if cursor is None:
-                return found
+        query = {} if theme is None else {"theme": str(say.theme_of(theme))}
+        pages = self.pages(Ask("GET", "/v1/questions", query), QuestionPage, timeout)
+        return [one async for page in pages for one in page.questions]
 
     async def answer(self, question: str, choice: str, *, timeout: Seconds | None = None) -> None:
         """Answer the question with this id. Raises `QuestionClosed` if it is too late."""
-        await self._rest(rest.answer(question, choice), dict, timeout)
+        path = f"/v1/questions/{quote(question, safe='')}/answer"
+        await self._rest(Ask("POST", path, fields={"choice": choice}), dict, timeout)
 
     # Themes
 
     async def themes(self, *, timeout: Seconds | None = None) -> builtins.list[ThemeView]:
         """All themes that have sessions or their own policy."""
-        found: builtins.list[ThemeView] = []
-        cursor: str | None = None
-        while True:
-            page = await self._rest(rest.themes(cursor), ThemePage, timeout)
-            found += page.themes
-            cursor = page.cursor
-            if cursor is None:
-                return found
+        pages = self.pages(rest.THEMES, ThemePage, timeout)
+        return [one async for page in pages for one in page.themes]
 
     async def theme(self, theme: Theme, *, timeout: Seconds | None = None) -> ThemeView:
         """A theme: its policy, and the number of sessions in each phase."""
-        return await self._rest(rest.theme(theme), ThemeView, timeout)
+        return await self._rest(rest.of_theme("GET", theme), ThemeView, timeout)
 
     async def set_policy(
         self,
@@ -671,21 +651,26 @@ class Client(ClientBase[Session]):
         **settings: Unpack[PolicyChanges],
     ) -> ThemeView:
         """Change some settings of a theme's policy, for all its sessions."""
-        return await self._rest(rest.policy(theme, settings), ThemeView, timeout)
+        fields = {name: value for name, value in settings.items() if value is not None}
+        if not fields:
+            raise ValueError("name at least one setting to change, such as max_attempts=5")
+        ask = rest.of_theme("PATCH", theme, "/policy", fields)
+        return await self._rest(ask, ThemeView, timeout)
 
     async def reset_policy(
         self, theme: Theme, setting: str, *, timeout: Seconds | None = None
     ) -> ThemeView:
         """Undo `set_policy` for one setting: it gets the value in the code, or its default."""
-        return await self._rest(rest.reset_policy(theme, setting), ThemeView, timeout)
+        ask = rest.of_theme("DELETE", theme, f"/policy/{quote(setting, safe='')}")
+        return await self._rest(ask, ThemeView, timeout)
 
     async def pause_theme(self, theme: Theme, *, timeout: Seconds | None = None) -> ThemeView:
         """Stop handing out sessions of a theme until `resume_theme`."""
-        return await self._rest(rest.pause(theme), ThemeView, timeout)
+        return await self._rest(rest.of_theme("POST", theme, "/pause"), ThemeView, timeout)
 
     async def resume_theme(self, theme: Theme, *, timeout: Seconds | None = None) -> ThemeView:
         """Hand out sessions of a theme again."""
-        return await self._rest(rest.resume(theme), ThemeView, timeout)
+        return await self._rest(rest.of_theme("POST", theme, "/resume"), ThemeView, timeout)
 
     # The cluster
 
@@ -704,7 +689,9 @@ class Client(ClientBase[Session]):
         `after` is the `place` of the last event that you have seen, or a log index. An event of the
         kind `resync` means that events are missing, so read the current state again.
         """
-        query = rest.events_query(themes, kinds)
+        query = {} if themes is None else {"theme": ",".join(map(str, say.themes_of(themes)))}
+        if listed := ",".join(kinds):
+            query["kind"] = listed
         front, core = self.front, self.core
         stream = core.follow(query, after)
         try:
@@ -713,20 +700,21 @@ class Client(ClientBase[Session]):
                 for event in await front.wait(core.run(stream.read)):
                     yield event
         finally:
-            with contextlib.suppress(ClientClosed):
-                core.post(EventStream.end, stream)
+            core.post_if_open(EventStream.end, stream)
 
     async def cluster(self, *, timeout: Seconds | None = None) -> ClusterView:
         """The cluster, as seen by the node that answers."""
-        return await self._rest(rest.CLUSTER, ClusterView, timeout)
+        return await self._rest(Ask("GET", "/v1/cluster"), ClusterView, timeout)
 
     async def transfer(self, to: str = "", *, timeout: Seconds | None = None) -> Transferred:
         """Transfer leadership to the named member, or to the most suitable one."""
-        return await self._rest(rest.transfer(to), Transferred, timeout)
+        # Not repeated, because a retry would transfer leadership once more.
+        ask = Ask("POST", "/v1/cluster/transfer", fields={"to": to}, is_once=True)
+        return await self._rest(ask, Transferred, timeout)
 
     async def members(self, *, timeout: Seconds | None = None) -> builtins.list[MemberView]:
         """The members of the cluster, as seen by the node that answers."""
-        return list((await self._rest(rest.MEMBERS, MemberList, timeout)).members)
+        return list((await self._rest(Ask("GET", "/v1/members"), MemberList, timeout)).members)
 
     async def add_member(
         self,
@@ -739,7 +727,8 @@ class Client(ClientBase[Session]):
 
         The node gets its vote when it runs and has caught up: see `members`.
         """
-        return await self._rest(rest.member(node_id, address), MemberView, timeout)
+        ask = Ask("PUT", rest.member_path(node_id), fields={"address": address})
+        return await self._rest(ask, MemberView, timeout)
 
     async def remove_member(
         self,
@@ -753,7 +742,8 @@ class Client(ClientBase[Session]):
         Raises `MembersError` if the cluster would have no majority afterwards. `force` removes the
         node anyway.
         """
-        await self._rest(rest.remove_member(node_id, force=force), MemberList, timeout)
+        ask = Ask("DELETE", rest.member_path(node_id), {"force": "true"} if force else None)
+        await self._rest(ask, MemberList, timeout)
 
     def _session(self, held: Held, view: SessionView) -> Session:
         return Session(self.front, held, view)
@@ -780,13 +770,4 @@ class Txn(Operations):
 
     async def commit(self) -> tuple[Created | Stored | int, ...]:
         """Do all operations now. If one fails, raises `TxnAborted`, and no operation is done."""
-        await self._check_cluster()
-        self._commit_once()
-        request = self._calls.txn(self._fields, self._sessions, self._key, self._timeout)
-        request.waits_for_room = self.waits_for_room
-        try:
-            await self._front().ask(request, self.home)
-        except RitornelloError as error:
-            self.failed(request, error)
-            raise
-        return self.answered(request.results)
+        return await self._commit()

@@ -4,7 +4,6 @@ import contextlib
 import logging
 import warnings
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
-from concurrent.futures import Future
 from functools import partial
 from json import JSONDecodeError
 from typing import Any, ClassVar
@@ -14,7 +13,7 @@ from ritornello import limits
 from ritornello.core.frames import Message
 from ritornello.core.requests import Bounds, Held, Request, Stage
 from ritornello.errors import LeaseLost, RitornelloError
-from ritornello.fields import Data, Fields, Seconds, StoreCause
+from ritornello.fields import Fields, Seconds
 from ritornello.front import Front
 from ritornello.models import Cause, SessionMessage, SessionView, Trace, json_of
 from ritornello.names import theme_name
@@ -79,7 +78,7 @@ class HeldSession:
         self._chunks = list(view.chunks)
         self._has_verdict = False
         self.seen_failures = held.failures  # failures that the caller knows of. Not for users
-        self._held = held
+        self.core_held = held  # the core's record of the session. Not for users
         held.users += 1  # from here on, `__del__` gives the session back
         self._is_user = True
 
@@ -91,7 +90,7 @@ class HeldSession:
 
     @property
     def id(self) -> str:
-        return self._held.id
+        return self.core_held.id
 
     @property
     def theme(self) -> int:
@@ -109,12 +108,12 @@ class HeldSession:
     @property
     def epoch(self) -> int:
         """A number that rises each time the session is handed out, and proves that you hold it."""
-        return self._held.epoch
+        return self.core_held.epoch
 
     @property
     def revision(self) -> int:
         """The last known revision."""
-        return self._held.revision
+        return self.core_held.revision
 
     @property
     def attempts(self) -> int:
@@ -167,7 +166,7 @@ class HeldSession:
         """
         if self._is_gone:
             return 0.0
-        return max(self._held.expires_s - self._core.now_s(), 0.0)
+        return max(self.core_held.expires_s - self._core.now_s(), 0.0)
 
     @property
     def is_held(self) -> bool:
@@ -177,16 +176,18 @@ class HeldSession:
     @property
     def is_lost(self) -> bool:
         """Whether you lost the session, for example because the lease expired."""
-        return self._held.loss is not None or (self._is_gone and self._held.stage is not Stage.OVER)
+        return self.core_held.loss is not None or (
+            self._is_gone and self.core_held.stage is not Stage.OVER
+        )
 
     @property
     def _is_gone(self) -> bool:
-        return self._held.is_gone_at(self._core.now_s())
+        return self.core_held.is_gone_at(self._core.now_s())
 
     @property
     def is_overdue(self) -> bool:
         """Whether you lost the session because it exceeded a time limit, see `bound`."""
-        return self._held.loss is not None and self._held.loss.cause == "overdue"
+        return self.core_held.loss is not None and self.core_held.loss.cause == "overdue"
 
     def bound(self, *, progress: Seconds | None = None, total: Seconds | None = None) -> None:
         """Set time limits for the work on this session.
@@ -197,12 +198,9 @@ class HeldSession:
         """
         progress_s = None if progress is None else say.seconds_of(progress, "progress")
         total_s = None if total is None else say.seconds_of(total, "total")
-        self._core.post(partial(self._held.home.bound, self._held), Bounds(progress_s, total_s))
-
-    @property
-    def core_held(self) -> Held:
-        """The core's record of the session. Not for users."""
-        return self._held
+        self._core.post(
+            partial(self.core_held.home.bound, self.core_held), Bounds(progress_s, total_s)
+        )
 
     # Requests
 
@@ -220,9 +218,9 @@ class HeldSession:
         is_verdict: bool = False,
     ) -> Request:
         return Request(
-            {**fields, "id": self._held.id, "epoch": self._held.epoch},
+            {**fields, "id": self.core_held.id, "epoch": self.core_held.epoch},
             self._deadline_s(timeout),
-            held=(self._held,),
+            held=(self.core_held,),
             changes=changes,
             is_verdict=is_verdict,
             seen_failures=(self.seen_failures,),
@@ -237,23 +235,28 @@ class HeldSession:
         # Empty data only renews the lease.
         return self._request(fields, timeout, changes=1 if chunk else 0)
 
-    def _removing(self, timeout: Seconds | None) -> Request:
-        return self._request({"op": "remove"}, timeout, is_verdict=True)
-
-    def _finishing(self, result: Data, keep: Seconds, seen: int | None) -> Request:
-        fields: Fields = {"data": say.data_of(result), "keep": say.seconds_of(keep, "keep")}
+    def _ending(self, verdict: Verdict, timeout: Seconds | None) -> Request:
+        """The request for a verdict. Raises `NotAVerdict`."""
+        fields: Fields
+        seen: int | None = None
+        match verdict:
+            case Remove():
+                fields = {"op": "remove"}
+            case Finish(result, keep, seen):
+                data, keep_s = say.data_of(result), say.seconds_of(keep, "keep")
+                fields = {"op": "finish", "data": data, "keep": keep_s}
+            case Store(after, reason, cause, seen, True):  # the server explains why `seen` fails
+                fields = say.store({"op": "store", "pause_group": True}, after, cause, reason)
+            case Store(after, reason, cause, None):
+                fields = say.store({"op": "store"}, after, cause, reason)
+            case Store(after, _, _, int(seen)):
+                fields = say.store({"op": "store"}, after, "requested", "")
+            case Park(reason):
+                fields = {"op": "park", "reason": say.reason_of(reason)}
+            case other:
+                raise NotAVerdict(other)
         if seen is not None:
             fields["seen"] = seen
-        return self._request({"op": "finish", **fields}, None, is_verdict=True)
-
-    def _storing(
-        self, after: Seconds | None, cause: StoreCause, reason: str, timeout: Seconds | None
-    ) -> Request:
-        fields = say.store({"op": "store"}, after, cause, reason)
-        return self._request(fields, timeout, is_verdict=True)
-
-    def _parking(self, reason: str, timeout: Seconds | None) -> Request:
-        fields = {"op": "park", "reason": say.reason_of(reason)}
         return self._request(fields, timeout, is_verdict=True)
 
     def _leaving(self, error: BaseException | None, *, is_told: bool = True) -> Request:
@@ -261,20 +264,15 @@ class HeldSession:
 
         `is_told`: whether the work was asked to stop. If it was not, a cancellation is a failure.
         """
-        cause: StoreCause
-        is_parked = False
+        verdict: Verdict
         if error is None or isinstance(error, NotAVerdict):
-            cause, reason = "failed", _NO_VERDICT
             is_parked = is_left_too_often(self.history)
+            verdict = Park(_NO_VERDICT) if is_parked else Store(None, _NO_VERDICT, "failed")
         elif not is_told or not isinstance(error, self._stops):
-            cause, reason = "failed", self.trouble or type(error).__qualname__
+            verdict = Store(None, self.trouble or type(error).__qualname__, "failed")
         else:
-            cause, reason = "shutdown", TOLD_TO_STOP
-        close_s = self._core.options.close_s
-        if is_parked:
-            request = self._parking(reason, close_s)
-        else:
-            request = self._storing(None, cause, reason, close_s)
+            verdict = Store(None, TOLD_TO_STOP, "shutdown")
+        request = self._ending(verdict, self._core.options.close_s)
         request.seen_failures = ()  # send this even after an earlier failure
         request.is_unconditional = True
         return request
@@ -296,7 +294,7 @@ class HeldSession:
         if not self._is_user:  # released before, or `__init__` failed
             return False
         self._is_user = False
-        held = self._held
+        held = self.core_held
         held.users -= 1
         if held.users or held.is_gone or not self._core.is_open:
             return False
@@ -304,7 +302,7 @@ class HeldSession:
         return True
 
     def __del__(self) -> None:
-        if not self._is_user or self._has_verdict or self._held.stage is not Stage.HELD:
+        if not self._is_user or self._has_verdict or self.core_held.stage is not Stage.HELD:
             self._release()
         elif self._release("the program dropped it without a verdict"):
             with contextlib.suppress(Exception):  # `__del__` cannot raise warnings as errors
@@ -344,13 +342,8 @@ class HeldSession:
 
         Returns how many were appended, and why the next one was not. Not for users.
         """
-        asked: list[tuple[Request, Future[Message | RitornelloError]]] = []
-        for chunk in chunks:
-            request, answer = self._changing("append", chunk, timeout_s), Future[Any]()
-            answer.set_running_or_notify_cancel()  # so that it cannot be cancelled
-            request.done = answer.set_result
-            self._core.ask(request, self._held.home)
-            asked.append((request, answer))
+        requests = (self._changing("append", one, timeout_s) for one in chunks)
+        asked = [(one, self._core.submit(one, self.core_held.home)) for one in requests]
         await self.front.wait(asked[-1][1])
         count, error = 0, None
         for request, answer in asked:
@@ -377,9 +370,9 @@ class HeldSession:
         try:
             answer = await self._ask(request)
         except RitornelloError as error:
-            is_pending = self._held.stage in {Stage.ENDING, Stage.GIVEN_BACK}
+            is_pending = self.core_held.stage in {Stage.ENDING, Stage.GIVEN_BACK}
             self._has_verdict = was or is_pending
-            loss = self._held.loss
+            loss = self.core_held.loss
             if loss is not None and not isinstance(error, LeaseLost):
                 self._lost(loss)  # the session was lost before this failure was reported
             raise
@@ -400,42 +393,23 @@ class HeldSession:
 
     async def _ask(self, request: Request) -> Message:
         try:
-            return await self.front.ask(request, self._held.home)
+            return await self.front.ask(request, self.core_held.home)
         except RitornelloError as error:
             self._note(request, error)
             raise
 
     async def give(self, verdict: Verdict | None) -> None:
         """Give the verdict that a handler returned. Not for users."""
-        if not self.is_held:
-            if verdict is not None and not self.is_lost:
-                warnings.warn(
-                    f"a handler returned {verdict!r} for a session that it had already ended",
-                    NoVerdictWarning,
-                    stacklevel=2,
-                )
+        if verdict is None:
             return
-        match verdict:
-            case None:
-                pass
-            case Remove():
-                await self._end(self._removing(None))
-            case Finish(result, keep, seen):
-                await self._end(self._finishing(result, keep, seen))
-            case Store(after, reason, cause, seen, True):
-                fields = say.store({"op": "store", "pause_group": True}, after, cause, reason)
-                if seen is not None:  # the server explains why that is not possible
-                    fields["seen"] = seen
-                await self._end(self._request(fields, None, is_verdict=True))
-            case Store(after, reason, cause, None):
-                await self._end(self._storing(after, cause, reason, None))
-            case Store(after, _, _, int(seen)):
-                fields = say.store({"op": "store", "seen": seen}, after, "requested", "")
-                await self._end(self._request(fields, None, is_verdict=True))
-            case Park(reason):
-                await self._end(self._parking(reason, None))
-            case other:
-                raise NotAVerdict(other)
+        if self.is_held:
+            await self._end(self._ending(verdict, None))
+        elif not self.is_lost:
+            warnings.warn(
+                f"a handler returned {verdict!r} for a session that it had already ended",
+                NoVerdictWarning,
+                stacklevel=2,
+            )
 
     async def _leave(self, error: BaseException | None, *, is_told: bool = True) -> bool:
         """End the session at the end of its `with` block.
@@ -445,9 +419,9 @@ class HeldSession:
         if self._has_verdict:
             self._release()
             return False
-        if self._held.is_gone:
+        if self.core_held.is_gone:
             if error is None:
-                raise self._held.over() from None
+                raise self.core_held.over() from None
             return False
         if isinstance(error, JSONDecodeError) and error.msg == "Extra data" and self._chunks[1:]:
             error.add_note("session.data has all chunks joined: use session.json()")
@@ -483,7 +457,7 @@ class HeldSession:
     def catch_up(self, request: Request) -> None:
         """Record that the caller knows of a failed request. Not for users."""
         for held, number in zip(request.held, request.failure_numbers, strict=False):
-            if held is self._held:
+            if held is self.core_held:
                 self.seen_failures = max(self.seen_failures, number)
 
     def _note(self, request: Request, error: RitornelloError) -> None:

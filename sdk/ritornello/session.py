@@ -13,6 +13,7 @@ from ritornello.front import Front, LoopFront
 from ritornello.held import HeldSession
 from ritornello.lazy import LazyBase
 from ritornello.models import SessionView, Stored
+from ritornello.verdicts import Park, Remove, Store
 
 S = TypeVar("S", bound="Session | None")
 
@@ -62,7 +63,7 @@ class Session(HeldSession):
 
     async def remove(self, *, timeout: Seconds | None = None) -> None:
         """Verdict: the work is done. Deletes the session."""
-        await self._end(self._removing(timeout))
+        await self._end(self._ending(Remove(), timeout))
 
     async def store(
         self,
@@ -77,13 +78,13 @@ class Session(HeldSession):
         Without `after`, the theme's policy decides when. `cause` is `requested`, `failed` or
         `shutdown`. The history keeps the cause and the reason.
         """
-        message = await self._end(self._storing(after, cause, reason, timeout))
+        message = await self._end(self._ending(Store(after, reason, cause), timeout))
         due_ms, parked = message.due_ms, message.parked
         return Stored(id=self.id, revision=message.revision, due_ms=due_ms, parked=parked)
 
     async def park(self, reason: str = "", *, timeout: Seconds | None = None) -> None:
         """Verdict: set the session aside with its data until somebody unparks or removes it."""
-        await self._end(self._parking(reason, timeout))
+        await self._end(self._ending(Park(reason), timeout))
 
     # As a context
 
@@ -94,7 +95,7 @@ class Session(HeldSession):
         self._task = task
         self._cancelling = task.cancelling()
         self._was_cancelled = False
-        self._watching = self._watch(self._held, self._lost)
+        self._watching = self._watch(self.core_held, self._lost)
         return self
 
     def _lost(self, _loss: LeaseLost) -> None:
@@ -110,12 +111,12 @@ class Session(HeldSession):
     ) -> None:
         task, self._task = self._task, None
         if self._watching is not None:
-            self._held.unwatch(self._watching)
+            self.core_held.unwatch(self._watching)
             self._watching = None  # it refers to this object
         if self._was_cancelled and task is not None and await self._take_back(task, error):
             return  # the task was also cancelled for another reason
         if self._was_cancelled and isinstance(error, asyncio.CancelledError):
-            raise self._held.over() from None  # even if the loss interrupted a verdict
+            raise self.core_held.over() from None  # even if the loss interrupted a verdict
         # Only `task.cancel()` on this task is a request to stop. Any other CancelledError, such as
         # that of a future, is a failure.
         is_told = not isinstance(error, asyncio.CancelledError) or (

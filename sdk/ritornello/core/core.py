@@ -18,6 +18,7 @@ import aiohttp
 
 from ritornello.core import redirects
 from ritornello.core.clock import now_s
+from ritornello.core.frames import Message
 from ritornello.core.link import Link
 from ritornello.core.mailbox import Mailbox
 from ritornello.core.nodes import Nodes
@@ -327,6 +328,11 @@ class Core:
         except RuntimeError as error:
             raise ClientClosed("the client is closed") from error
 
+    def post_if_open(self, call: Callable[[T], object], argument: T) -> None:
+        """Like `post`, for a call that a closed client does not need."""
+        with contextlib.suppress(ClientClosed):
+            self.post(call, argument)
+
     def wake(self) -> None:
         """Run the posted calls, even if a signal handler has interrupted the last wake-up."""
         self._thread.mailbox.wake()
@@ -386,24 +392,31 @@ class Core:
         else:  # urgent: the work is repeated if the program dies before the request is sent
             self.post(home.ask, request, here, is_urgent=True)
 
+    def submit(
+        self, request: Request, home: Home | None = None
+    ) -> "Future[Message | RitornelloError]":
+        """Like `ask`. Returns a future for the answer or the error, which cannot be cancelled."""
+        answer: Future[Message | RitornelloError] = Future()
+        answer.set_running_or_notify_cancel()
+        request.done = answer.set_result
+        self.ask(request, home)
+        return answer
+
     def _ask(self, request: Request) -> None:
         self._main.start()
         self._main.conversation.ask(request)
 
     def cancel(self, request: Request, home: Home | None = None) -> None:
         """Stop waiting for a request. An unsent request is dropped."""
-        with contextlib.suppress(ClientClosed):
-            self.post((home or self._main.conversation).cancel, request)
+        self.post_if_open((home or self._main.conversation).cancel, request)
 
     def give_back(self, held: Held, reason: str = "") -> None:
         """Give a session back to the cluster, without counting the attempt."""
-        with contextlib.suppress(ClientClosed):
-            self.post(lambda one: one.home.give_back(one, reason), held)
+        self.post_if_open(lambda one: one.home.give_back(one, reason), held)
 
     def give_back_unused(self, held: Held, reason: str = "") -> None:
         """Give a session back to the cluster, unless it has a user or is about to get one."""
-        with contextlib.suppress(ClientClosed):
-            self.post(lambda one: one.home.give_back_unused(one, reason), held)
+        self.post_if_open(lambda one: one.home.give_back_unused(one, reason), held)
 
     def give_back_all(self, request: Request) -> None:
         """Give back the sessions of an answered request, unless they have a user."""
@@ -412,8 +425,7 @@ class Core:
             for held in request.take_given():
                 held.home.give_back_unused(held)
 
-        with contextlib.suppress(ClientClosed):
-            self.post(give, request)
+        self.post_if_open(give, request)
 
     def rest(self, ask: Ask, kind: type[T], timeout_s: float) -> "Future[T]":
         """Send a request over HTTP."""

@@ -6,7 +6,6 @@ that a process is dead, so only the parent or the witness of the process can sta
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
 
 import msgspec
 
@@ -73,24 +72,13 @@ async def store_loss(client: Client, loss: Loss, cluster: str, timeout_s: float 
     """
 
     async def store(consumer: str) -> int:
-        held = [one async for one in _held_by(client, consumer, timeout_s)]
+        pages = client.pages(rest.sessions(None, consumer=consumer), SessionPage, timeout_s)
+        held = [one async for page in pages for one in page.sessions]
         return sum(await asyncio.gather(*(_store(client, one, consumer, loss) for one in held)))
 
     named = [one.partition(" ") for one in loss.consumers]
     own = [name for name, _, theirs in named if not theirs or is_same_cluster(theirs, cluster)]
     return sum(await asyncio.gather(*map(store, own)))
-
-
-async def _held_by(client: Client, consumer: str, timeout_s: float) -> AsyncIterator[SessionView]:
-    cursor: str | None = None
-    while True:
-        ask = rest.sessions(None, cursor, older_than=None, stale=False, consumer=consumer)
-        page = await client.front.wait(client.core.rest(ask, SessionPage, timeout_s))
-        for one in page.sessions:
-            yield one
-        cursor = page.cursor
-        if cursor is None:
-            return
 
 
 async def _store(client: Client, view: SessionView, consumer: str, loss: Loss) -> bool:

@@ -42,7 +42,7 @@ async def fetch(planner: Planner, intake: Intake, *, is_restored: bool = False) 
     with suppress(RequestError):  # another worker was quicker
         view = await planner.read()
         if view and (view.history[-1].reason == HANDED_BACK if view.history else is_restored):
-            theme = planner.core.rest(rest.theme(view.theme), ThemeView, _TIMEOUT_S)
+            theme = planner.core.rest(rest.of_theme("GET", view.theme), ThemeView, _TIMEOUT_S)
             if not (await asyncio.wrap_future(theme)).paused:  # a `take` ignores that
                 take = Calls(planner.core.options).take(view.id, _TIMEOUT_S)
                 take.fields["if_revision"] = view.revision

@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from ritornello import rest
 from ritornello.client import Client
+from ritornello.core.rest import Ask
 from ritornello.errors import RitornelloError
 from ritornello.functions.definition import Definition, time_text
 from ritornello.models import ThemePage, ThemeView
@@ -57,7 +58,7 @@ def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
                 ", ".join(found),
             )
 
-    client.core.rest(rest.themes(None), ThemePage, _TELL_S).add_done_callback(told)
+    client.core.rest(rest.THEMES, ThemePage, _TELL_S).add_done_callback(told)
 
 
 class _Limits(Struct):
@@ -85,7 +86,7 @@ def _log_long_times(client: Client, definitions: list[Definition]) -> None:
                         time_text(most_s),
                     )
 
-    client.core.rest(rest.LIMITS, _Limits, _TELL_S).add_done_callback(told)
+    client.core.rest(Ask("GET", "/v1/cluster/limits"), _Limits, _TELL_S).add_done_callback(told)
 
 
 async def send_limits(
@@ -105,7 +106,7 @@ def _pages(definitions: list[Definition]) -> list[list[Definition]]:
 
 
 def _put(client: Client, definition: Definition, timeout_s: float) -> Future[ThemeView]:
-    ask = rest.defaults(definition.theme, definition.newest.defaults)
+    ask = rest.of_theme("PUT", definition.theme, "/defaults", definition.newest.defaults)
     return client.core.rest(ask, ThemeView, timeout_s)
 
 
