@@ -35,30 +35,10 @@ class Calls:
     def _deadline_s(self, timeout: Seconds | None) -> float:
         return Core.now_s() + self.timeout_s(timeout)
 
-    def new(
-        self,
-        theme: Theme,
-        data: Data,
-        *,
-        key: str | None,
-        priority: int | None,
-        after: Seconds | None,
-        on_conflict: OnConflict,
-        trace: Trace | None,
-        group: str | None,
-    ) -> Fields:
-        """The fields of a `new` request. The default for `trace` is the current trace."""
+    def trace(self, given: Trace | None) -> Trace | None:
+        """The trace for a new session: the given one, or else the current one."""
         current = self._options.trace
-        return say.new(
-            theme,
-            data,
-            key=key,
-            priority=priority,
-            after=after,
-            on_conflict=on_conflict,
-            trace=trace if trace is not None or current is None else current(),
-            group=group,
-        )
+        return given if given is not None or current is None else current()
 
     def once(self, fields: Fields, key: str | None, timeout: Seconds | None) -> Request:
         """A request with an idempotency key, so that retries do not repeat its effect.
@@ -275,14 +255,14 @@ class Operations(LazyBase):
     ) -> None:
         """Create a session that is due now, or later if `after` is given."""
         self._fields.append(
-            self._calls.new(
+            say.new(
                 theme,
                 data,
                 key=key,
                 priority=priority,
                 after=after,
                 on_conflict=on_conflict,
-                trace=trace,
+                trace=self._calls.trace(trace),
                 group=group,
             )
         )

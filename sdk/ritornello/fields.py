@@ -120,12 +120,12 @@ def new(
     theme: Theme,
     data: Data,
     *,
-    key: str | None,
-    priority: int | None,
-    after: Seconds | None,
-    on_conflict: OnConflict,
-    trace: Trace | None,
-    group: str | None,
+    key: str | None = None,
+    priority: int | None = None,
+    after: Seconds | None = None,
+    on_conflict: OnConflict = "reject",
+    trace: Trace | None = None,
+    group: str | None = None,
 ) -> Fields:
     """The fields of a `new` request."""
     fields: Fields = {"op": "new", "theme": theme_of(theme), "data": data_of(data)}

@@ -79,25 +79,6 @@ class Handled:
 Hook = Callable[[Handled], None]  # called after each session
 
 
-class Failures:
-    """Counts the sessions that failed in a row."""
-
-    def __init__(self, most: int | None) -> None:
-        self._most = most
-        self._count = 0
-
-    def succeeded(self) -> None:
-        """Reset the count after a success."""
-        self._count = 0
-
-    def failed(self, name: str, noun: str) -> TooManyFailures | None:
-        """Count a session that failed with the error `name`. Returns an error at the limit."""
-        self._count += 1
-        if self._most is None or self._count < self._most:
-            return None
-        return TooManyFailures(f"{self._count} {noun}s failed in a row, the last with {name}")
-
-
 class WorkerBase(Generic[Handle, Around]):
     """The handlers, middleware and hooks of a worker."""
 
@@ -117,13 +98,13 @@ class WorkerBase(Generic[Handle, Around]):
         self._origins: dict[int, Origin] = {}  # where the handlers were defined, by theme
         self._middleware: list[tuple[Origin, Around]] = []
         self._hooks: list[tuple[Origin, Hook]] = []
-        self._failures = Failures(self._options.failures_max)
+        self._failures = 0  # in a row
         self._slots = 0  # current maximum of sessions at a time
         self._is_begun = False
         self.is_stopping = False  # Not for users
         self._counting = threading.Lock()
         self._error: RitornelloError | None = None
-        self._intake: Intake | None = None
+        self.intake: Intake | None = None  # the connection, once the worker runs. Not for users
         self._context = Context()  # of the program, when it called `run`
 
     def middleware(self, call: Around) -> Around:
@@ -142,12 +123,15 @@ class WorkerBase(Generic[Handle, Around]):
     @property
     def node(self) -> str:
         """The current or last node; empty before the first connection."""
-        return "" if self._intake is None else self._intake.node
+        return "" if self.intake is None else self.intake.node
+
+    def stop(self) -> None:
+        raise NotImplementedError
 
     @property
-    def intake(self) -> Intake | None:
-        """The worker's connection, once the worker runs. Not for users."""
-        return self._intake
+    def load(self) -> tuple[int, int]:
+        """The number of sessions that are being handled, and their maximum. Not for users."""
+        raise NotImplementedError
 
     @property
     def _themes(self) -> list[int]:
@@ -161,8 +145,8 @@ class WorkerBase(Generic[Handle, Around]):
         with self._counting, suppress(RitornelloError):
             self._prepare(self._slots + count)
             self._slots += count
-            if self._intake is not None:
-                self._intake.subscribe(self._themes, self._slots, messages=self.hears_messages)
+            if self.intake is not None:
+                self.intake.subscribe(self._themes, self._slots, messages=self.hears_messages)
 
     def _prepare(self, slots: int) -> None:
         """Prepare for this number of sessions at a time."""
@@ -220,15 +204,28 @@ class WorkerBase(Generic[Handle, Around]):
 
     def _free(self, held: Held) -> None:
         """Let the next session come."""
-        if self._intake is not None:
+        if self.intake is not None:
             with suppress(RitornelloError):
-                self._intake.free_slot(held)
+                self.intake.free_slot(held)
 
     def _give_up(self, error: RitornelloError) -> None:
-        """Let `run` raise this error, unless it has one already. The caller stops the worker."""
+        """Stop the worker. `run` raises this error, unless it has one already."""
         if self._error is None:
             self._error = error
             _log.error("the worker stops: %s", one_line(error))
+        self.stop()
+
+    def _refused(self, error: RitornelloError) -> None:
+        if not self.is_stopping:
+            self._give_up(error)
+
+    def _count(self, failure: str | None) -> None:
+        """Count a session that failed with this error, or that succeeded. Stops at the limit."""
+        with self._counting:
+            count = self._failures = 0 if failure is None else self._failures + 1
+        if count >= (self._options.failures_max or inf):
+            detail = f"{count} {self._noun}s failed in a row, the last with {failure}"
+            self._give_up(TooManyFailures(detail))
 
     def _log_exit(self, session: HeldSession, error: BaseException) -> None:
         name = type(error).__name__
@@ -246,10 +243,10 @@ class WorkerBase(Generic[Handle, Around]):
         verdict: Verdict | None,
         error: BaseException | None,
         *,
-        is_told: bool = False,
-        is_forgotten: bool = False,
-    ) -> bool:
-        """Log and count the outcome of a session, and call the hooks. True if the worker must stop.
+        is_told: bool,
+        is_forgotten: bool,
+    ) -> None:
+        """Log and count the outcome of a session, and call the hooks.
 
         `is_told`: the handler was told to stop. `is_forgotten`: the handler gave no verdict.
         """
@@ -266,15 +263,10 @@ class WorkerBase(Generic[Handle, Around]):
                     session.attempts,
                     exc_info=failure,
                 )
-        too_many: TooManyFailures | None = None
-        with self._counting:
-            if failure is not None or is_forgotten:
-                name = "no verdict" if error is None else type(error).__qualname__
-                too_many = self._failures.failed(name, self._noun)
-            elif error is None and not is_lost:
-                self._failures.succeeded()
-        if too_many is not None:
-            self._give_up(too_many)
+        if failure is not None or is_forgotten:
+            self._count("no verdict" if error is None else type(error).__qualname__)
+        elif error is None and not is_lost:
+            self._count(None)
         for _, hook in self._hooks:
             handled = Handled(
                 session_id=session.id,
@@ -294,7 +286,6 @@ class WorkerBase(Generic[Handle, Around]):
                 _log.exception("a hook of the worker failed")
         if error is not None and not is_told and not self._hooks:  # a hook may keep the error
             drop_frames(error)
-        return too_many is not None
 
     @property
     def _noun(self) -> str:
@@ -323,6 +314,9 @@ class WorkerBase(Generic[Handle, Around]):
             became,
             "; a middleware must return the handler's verdict" if self._middleware else "",
         )
+
+
+AnyWorker = WorkerBase[Any, Any]  # with or without an event loop
 
 
 def _copy_decimal_context() -> None:

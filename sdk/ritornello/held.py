@@ -4,14 +4,13 @@ import contextlib
 import logging
 import warnings
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
-from functools import partial
 from json import JSONDecodeError
 from typing import Any, ClassVar
 
 from ritornello import fields as say
 from ritornello import limits
 from ritornello.core.frames import Message
-from ritornello.core.requests import Bounds, Held, Request, Stage
+from ritornello.core.requests import FOREVER, Held, Request, Stage
 from ritornello.errors import LeaseLost, RitornelloError
 from ritornello.fields import Fields, Seconds
 from ritornello.front import Front
@@ -196,11 +195,9 @@ class HeldSession:
         seconds. When a limit is exceeded, you lose the session, and it is stored with the cause
         `failed`. Time limits work even if the program is blocked.
         """
-        progress_s = None if progress is None else say.seconds_of(progress, "progress")
-        total_s = None if total is None else say.seconds_of(total, "total")
-        self._core.post(
-            partial(self.core_held.home.bound, self.core_held), Bounds(progress_s, total_s)
-        )
+        progress_s = FOREVER if progress is None else say.seconds_of(progress, "progress")
+        total_s = FOREVER if total is None else say.seconds_of(total, "total")
+        self._core.post(lambda one: one.home.bound(one, progress_s, total_s), self.core_held)
 
     # Requests
 

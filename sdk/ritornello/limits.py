@@ -12,18 +12,12 @@ TIMEOUT_S = 30.0  # timeout of a call, including retries
 WAIT_MAX_S = 50.0  # maximum of one long poll; longer waits use several. The server allows 55 s
 WAIT_SLACK_S = 15.0  # time for the answer to arrive after the wait is over
 
-CONNECT_S = 5.0  # timeout for connecting to a node, including the WebSocket handshake
-CLOSE_S = 5.0  # timeout for pending requests when the client closes
-SILENCE_S = 8.0  # a connection without data for this time is dropped; pings are sent earlier
 HEARTBEAT_MIN_S = 0.1
 HEARTBEATS_PER_LEASE = 5
 HEARTBEAT_IDLE_S = 10.0  # heartbeat interval while the client holds no session
 # If a node renews no lease for this fraction of a lease, the client changes to another node.
 UNHEARD_PER_LEASE = 0.5
 
-FOLLOW_S = 15.0  # how often a client that prefers the leader looks for a new leader
-BACKOFF_MIN_S = 0.05
-BACKOFF_MAX_S = 5.0
 STEADY_S = 1.0  # a connection that ends sooner counts as a failure to connect
 RECONNECT_S = 5.0  # a new connection has this long to resume sessions before it may be closed
 
@@ -56,14 +50,14 @@ class Options:
     """Options of a client. All times are in seconds."""
 
     timeout_s: float = TIMEOUT_S  # default timeout of calls
-    connect_s: float = CONNECT_S
-    close_s: float = CLOSE_S
+    connect_s: float = 5.0  # timeout for connecting to a node, including the WebSocket handshake
+    close_s: float = 5.0  # timeout for pending requests when the client closes
     prefer: Preference = "any"  # the node to connect to
-    follow_s: float = FOLLOW_S  # how often to look for a new leader, with `prefer="leader"`
+    follow_s: float = 15.0  # how often to look for a new leader, with `prefer="leader"`
     retries: bool = True  # False: raise errors without retrying
-    backoff_min_s: float = BACKOFF_MIN_S
-    backoff_max_s: float = BACKOFF_MAX_S
-    silence_s: float = SILENCE_S
+    backoff_min_s: float = 0.05
+    backoff_max_s: float = 5.0
+    silence_s: float = 8.0  # a connection that answers no ping for this time is dropped
     trace: Callable[[], Trace | None] | None = None  # returns the default `trace` of `new`
 
     def __post_init__(self) -> None:

@@ -16,7 +16,6 @@ session.
 """
 
 import asyncio
-import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext, suppress
@@ -24,6 +23,7 @@ from functools import partial
 from typing import Protocol, TypeVar, runtime_checkable
 
 from ritornello.client import Client
+from ritornello.core.conversation import OnSession
 from ritornello.core.core import Intake
 from ritornello.core.mailbox import Mailbox
 from ritornello.core.requests import Held
@@ -34,8 +34,6 @@ from ritornello.models import SessionView
 from ritornello.session import Session
 from ritornello.signals import on_signals
 from ritornello.verdicts import Park, Verdict
-
-_log = logging.getLogger("ritornello.worker")
 
 Handle = Callable[[Session], Awaitable[Verdict | None]]  # processes a session
 Middleware = Callable[[Session, Handle], Awaitable[Verdict | None]]  # wraps a handler
@@ -107,9 +105,9 @@ class Worker(WorkerBase[Handle, Middleware]):
         """
         self.is_stopping = True
         self._stopping.set()
-        if self._intake is not None:
+        if self.intake is not None:
             with suppress(RitornelloError):
-                self._intake.end()  # if more sessions arrive, `_begin` returns them
+                self.intake.end()  # if more sessions arrive, `_begin` returns them
 
     @property
     def load(self) -> tuple[int, int]:
@@ -127,7 +125,7 @@ class Worker(WorkerBase[Handle, Middleware]):
             with suppress(RuntimeError):  # the loop may be closed
                 mailbox.post(self._refused, error)
 
-        intake = self._intake = self._open(given, refused)
+        intake = self.intake = self._open(given, refused)
         try:
             self.add_slots(self._options.concurrency)
             await self._stopping.wait()
@@ -139,11 +137,7 @@ class Worker(WorkerBase[Handle, Middleware]):
                 with suppress(RitornelloError):
                     await asyncio.shield(asyncio.wrap_future(intake.close(core.options.close_s)))
 
-    def _open(
-        self,
-        given: Callable[[Held, SessionView], None],
-        refused: Callable[[RitornelloError], None],
-    ) -> Intake:
+    def _open(self, given: OnSession, refused: Callable[[RitornelloError], None]) -> Intake:
         return self._client.core.intake(given, refused, self.worker_id)
 
     async def _finish(self) -> None:
@@ -157,11 +151,6 @@ class Worker(WorkerBase[Handle, Middleware]):
                 task.cancel()
             if self._tasks:
                 await asyncio.wait(self._tasks, timeout=self._client.core.options.close_s)
-
-    def _refused(self, error: RitornelloError) -> None:
-        if not self._stopping.is_set():
-            self._give_up(error)
-            self.stop()
 
     # Sessions
 
@@ -209,9 +198,6 @@ class Worker(WorkerBase[Handle, Middleware]):
             task is not None and task.cancelling() > 0
         )
         duration_s = time.monotonic() - begun_s
-        if self._note(
-            session, duration_s, verdict, error, is_told=is_told, is_forgotten=is_forgotten
-        ):
-            self.stop()
+        self._note(session, duration_s, verdict, error, is_told=is_told, is_forgotten=is_forgotten)
         if is_told and error is not None:
             raise error

@@ -24,17 +24,7 @@ from ritornello.core import frames, levels, naming
 from ritornello.core.credit import Credit
 from ritornello.core.frames import Message, Result
 from ritornello.core.leases import Leases
-from ritornello.core.requests import (
-    FOREVER,
-    Bounds,
-    Held,
-    Request,
-    Slot,
-    Stage,
-    Way,
-    ignore,
-    own_error,
-)
+from ritornello.core.requests import FOREVER, Held, Request, Slot, Stage, Way, ignore, own_error
 from ritornello.core.turns import Turns, count_failure, is_asked_again
 from ritornello.errors import (
     ClientClosed,
@@ -243,13 +233,13 @@ class Conversation:
         if held.stage is Stage.ENDING:
             held.stage = Stage.GIVEN_BACK
 
-    def bound(self, held: Held, bounds: Bounds) -> None:
+    def bound(self, held: Held, progress_s: float, total_s: float) -> None:
         """Set time limits for the work on a session.
 
         The limits are checked in the client's thread, so that they work even if the user's thread
         is blocked.
         """
-        held.bounds = bounds
+        held.progress_s, held.total_s = progress_s, total_s
         held.begun_s = held.moved_s = self.now()
         self._bounding_s = min(self._bounding_s, held.bound_s)
         self.wake()
@@ -270,11 +260,10 @@ class Conversation:
         self._bounding_s = next_s
 
     def _overdue(self, held: Held) -> None:
-        bounds = held.bounds
-        if bounds.total_s is not None and held.begun_s + bounds.total_s <= self.now():
-            reason = f"not done within {bounds.total_s:g} s"
+        if held.begun_s + held.total_s <= self.now():
+            reason = f"not done within {held.total_s:g} s"
         else:
-            reason = f"no progress for {bounds.progress_s:g} s"
+            reason = f"no progress for {held.progress_s:g} s"
         self._end_it(held, "failed", reason)
         held.loss = held.lost("overdue", reason)  # the error for later requests
         held.tell_loss(held.loss)
@@ -367,7 +356,7 @@ class Conversation:
             request.is_queued = not request.held  # held sessions are resumed first
         self._ready = deque((*again, *waiting))
         for held in self.held.values():
-            self._turns.disconnected(held)
+            self._turns.recall(held)
 
     def _note_claims(self, request: Request) -> None:
         """Record that an unanswered request may still resume its sessions."""

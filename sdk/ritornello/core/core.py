@@ -18,6 +18,7 @@ import aiohttp
 
 from ritornello.core import redirects
 from ritornello.core.clock import now_s
+from ritornello.core.conversation import OnSession
 from ritornello.core.frames import Message
 from ritornello.core.link import Link
 from ritornello.core.mailbox import Mailbox
@@ -29,7 +30,6 @@ from ritornello.core.rest import Ask, EventStream, Rest, check
 from ritornello.core.thread import CoreThread, run_in_thread
 from ritornello.errors import ClientClosed, NotConnected, Outcome, RitornelloError
 from ritornello.limits import Options
-from ritornello.models import SessionView
 
 T = TypeVar("T")
 
@@ -187,7 +187,7 @@ class Core:
         urls: tuple[str, ...],
         token: Token,
         options: Options,
-        tls: ssl.SSLContext | None = None,
+        tls: ssl.SSLContext | None,
     ) -> None:
         """Start the thread. The core connects at the first request."""
         self.options = options
@@ -437,7 +437,7 @@ class Core:
 
     def intake(
         self,
-        on_session: Callable[[Held, SessionView], None],
+        on_session: OnSession,
         on_refused: Callable[[RitornelloError], None],
         worker_id: str = "",
     ) -> Intake:

@@ -10,6 +10,7 @@ intervals.
 """
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 
 from ritornello import limits
 from ritornello.core.frames import Message
@@ -20,27 +21,22 @@ from ritornello.errors import RequestError, RitornelloError
 _CLOCK_STEP_S = 0.2
 
 
+@dataclass(eq=False, repr=False)
 class Leases:
     """The leases of one consumer's sessions."""
 
-    def __init__(
-        self,
-        held: Mapping[str, Held],
-        send_first: Callable[[Request], None],
-        now: Callable[[], float],
-    ) -> None:
-        self._held = held
-        self._send_first = send_first
-        self._now = now
-        self._is_on = False
-        self._begun_s = 0.0
-        self._beating: Request | None = None
-        self._next_s = FOREVER
-        self._unheard_since_s: float | None = None
-        # `asked_s` and `clock_ms`: when the client asked for the cluster's clock, and the answer.
-        # At any later time `t`, the cluster's clock is at most `clock_ms + (t - asked_s)`. From
-        # this limit, `ends_s` computes the earliest time at which a lease can expire.
-        self._clock: tuple[float, int] | None = None
+    _held: Mapping[str, Held]
+    _send_first: Callable[[Request], None]
+    _now: Callable[[], float]
+    _is_on: bool = False
+    _begun_s: float = 0.0
+    _beating: Request | None = None
+    _next_s: float = FOREVER
+    _unheard_since_s: float | None = None
+    # `asked_s` and `clock_ms`: when the client asked for the cluster's clock, and the answer.
+    # At any later time `t`, the cluster's clock is at most `clock_ms + (t - asked_s)`. From
+    # this limit, `ends_s` computes the earliest time at which a lease can expire.
+    _clock: tuple[float, int] | None = None
 
     def begin(self) -> None:
         """Start with a new connection."""

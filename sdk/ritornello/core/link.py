@@ -81,12 +81,13 @@ class Link:
         self._rest = rest
         self._nodes = Nodes(rest.nodes.urls, rest.chance)  # each link has its own order
         self._options = rest.options
+        self._prefer = rest.options.prefer if len(rest.nodes.urls) > 1 else "any"
         self._outage = rest.outage
         self._loop = asyncio.get_running_loop()
-        self.conversation = Conversation(
-            rest.options, now=clock.now_s, chance=rest.chance, wake=self._wake
-        )
         self._changed = asyncio.Event()  # set when there may be requests to send
+        self.conversation = Conversation(
+            rest.options, now=clock.now_s, chance=rest.chance, wake=self._changed.set
+        )
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
         self.timed_s = clock.now_s()  # when the timer last fired
@@ -129,12 +130,9 @@ class Link:
         self.conversation.close()
         if self._timer is not None:
             self._timer.cancel()
-        self._wake()
+        self._changed.set()
 
     # Time
-
-    def _wake(self) -> None:
-        self._changed.set()
 
     def _tick(self) -> None:
         if self._is_closing:
@@ -196,17 +194,14 @@ class Link:
     async def _try_to_connect(self, nodes: Nodes) -> Socket | None:
         """Connect to the preferred node. Returns None if that fails."""
         try:
-            match self._options.prefer:
-                case "nearest" if len(nodes.urls) > 1:
-                    return await self._race(nodes)
-                case "leader" if len(nodes.urls) > 1:
-                    leader = await self._rest.leader("")
-                    if leader is None:
-                        _log.debug("none of the configured nodes is the leader")
-                    elif leader != self.url:
-                        nodes.favour(leader)
-                case _:
-                    pass
+            if self._prefer == "nearest":
+                return await self._race(nodes)
+            if self._prefer == "leader":
+                leader = await self._rest.leader()
+                if leader is None:
+                    _log.debug("none of the configured nodes is the leader")
+                elif leader != self.url:
+                    nodes.favour(leader)
             return await self._connect(nodes.first)
         except RitornelloError as error:
             _log.debug("not connected: %s", error)
@@ -300,7 +295,7 @@ class Link:
         # The task that connects to the next node. This is the leader if `prefer` says so, or any
         # other node if the current one is about to stop.
         moving: asyncio.Task[Socket | None] | None = None
-        if self._options.prefer == "leader" and len(self._nodes.urls) > 1:
+        if self._prefer == "leader":
             moving = self._moving(self._follow_leader())
         is_draining = False
         reading.add_done_callback(lambda _: self._interrupt(socket))
@@ -389,7 +384,7 @@ class Link:
     def _moving(self, finding: Coroutine[None, None, Socket | None]) -> asyncio.Task[Socket | None]:
         """Open the next connection while the current one is in use."""
         task = self._loop.create_task(finding)
-        task.add_done_callback(lambda _: self._wake())
+        task.add_done_callback(lambda _: self._changed.set())
         return task
 
     async def _follow_leader(self) -> Socket | None:

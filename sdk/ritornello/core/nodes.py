@@ -47,25 +47,21 @@ class Nodes:
 
     def __init__(self, urls: tuple[str, ...], chance: random.Random) -> None:
         self.urls = urls
-        self._order = list(urls)
-        chance.shuffle(self._order)
+        self.order = list(urls)
+        chance.shuffle(self.order)
 
     @property
     def first(self) -> str:
-        return self._order[0]
-
-    @property
-    def order(self) -> tuple[str, ...]:
-        return tuple(self._order)
+        return self.order[0]
 
     def avoid(self, url: str) -> None:
         """Try all other nodes before this one."""
-        if url in self._order:
-            self._order.remove(url)
-            self._order.append(url)
+        if url in self.order:
+            self.order.remove(url)
+            self.order.append(url)
 
     def favour(self, url: str) -> None:
         """Try this node before all others."""
-        if url in self._order:
-            self._order.remove(url)
-            self._order.insert(0, url)
+        if url in self.order:
+            self.order.remove(url)
+            self.order.insert(0, url)

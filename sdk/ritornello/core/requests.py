@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from ritornello.core.frames import Message, Result
 from ritornello.errors import (
@@ -51,7 +51,7 @@ class Home(Protocol):
     def give_back_unused(self, held: "Held", reason: str = "") -> None:
         """Give a session back to the cluster, unless it has a user or is about to get one."""
 
-    def bound(self, held: "Held", bounds: "Bounds") -> None:
+    def bound(self, held: "Held", progress_s: float, total_s: float) -> None:
         """Set time limits for the work on a session."""
 
 
@@ -138,17 +138,6 @@ class Request:
         return with_unknown_outcome(error)
 
 
-@dataclass(frozen=True, slots=True)
-class Bounds:
-    """Time limits for the work on a session."""
-
-    progress_s: float | None = None  # maximum time between two requests for the session
-    total_s: float | None = None
-
-
-_NO_BOUNDS = Bounds()
-
-
 class Stage(Enum):
     """The stages of a held session, in order. Only a refused verdict leads back to `HELD`."""
 
@@ -216,7 +205,8 @@ class Held:
     slot: Slot = Slot.FREE
     begun_s: float = 0.0  # when its time limits were set
     moved_s: float = 0.0  # when the user made the last request
-    bounds: Bounds = _NO_BOUNDS
+    progress_s: float = FOREVER  # maximum time between two requests for the session
+    total_s: float = FOREVER  # time limit for the work on it
 
     def __post_init__(self) -> None:
         self.expires_s = self.since_s
@@ -257,12 +247,7 @@ class Held:
     @property
     def bound_s(self) -> float:
         """The time at which the session exceeds its first time limit; infinite without limits."""
-        ends_s = [FOREVER]
-        if self.bounds.progress_s is not None:
-            ends_s.append(self.moved_s + self.bounds.progress_s)
-        if self.bounds.total_s is not None:
-            ends_s.append(self.begun_s + self.bounds.total_s)
-        return min(ends_s)
+        return min(self.moved_s + self.progress_s, self.begun_s + self.total_s)
 
     @property
     def is_gone(self) -> bool:
@@ -294,17 +279,8 @@ class Held:
 
     def lost(self, cause: str, detail: str, outcome: Outcome = Outcome.NOT_APPLIED) -> LeaseLost:
         """Create the error for a lost session."""
-        return LeaseLost(
-            {
-                "code": "lease_lost",
-                "outcome": outcome.value,
-                "retryable": False,
-                "detail": detail,
-                "id": self.id,
-                "epoch": self.epoch,
-                "cause": cause,
-            }
-        )
+        fields = {"outcome": outcome.value, "id": self.id, "epoch": self.epoch, "cause": cause}
+        return cast("LeaseLost", own_error("lease_lost", detail, **fields))
 
 
 def own_error(code: str, detail: str, **more: object) -> RequestError:

@@ -65,25 +65,15 @@ async def run_in_thread(call: Callable[[], T]) -> T:
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
 
-    def settle(found: T | None, error: Exception | None) -> None:
-        if future.done():
-            return
-        if error is not None:
-            future.set_exception(error)
-        else:
-            future.set_result(found)  # type: ignore[arg-type] # the result of `call`
-
     def run() -> None:
-        found: T | None = None
-        error: Exception | None = None
         try:
-            found = call()
-        except Exception as failure:  # noqa: BLE001 - raised in the caller
-            error = failure
-        except BaseException as failure:  # noqa: BLE001 - it would end the loop too
-            error = RuntimeError(f"{type(failure).__name__}: {failure}")
+            settle = partial(future.set_result, call())
+        except Exception as error:  # noqa: BLE001 - raised in the caller
+            settle = partial(future.set_exception, error)
+        except BaseException as error:  # noqa: BLE001 - it would end the loop too
+            settle = partial(future.set_exception, RuntimeError(f"{type(error).__name__}: {error}"))
         with contextlib.suppress(RuntimeError):  # the loop may be closed by now
-            loop.call_soon_threadsafe(settle, found, error)
+            loop.call_soon_threadsafe(lambda: None if future.done() else settle())
 
     threading.Thread(target=run, name="ritornello-blocking-call", daemon=True).start()
     return await future

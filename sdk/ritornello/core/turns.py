@@ -149,7 +149,7 @@ class Turns:
             request.expected = held.revision + len(held.ahead)
             self._host.queue(request)
 
-    def _recall(
+    def recall(
         self, held: Held, first: Request | None = None, *, is_doubtful: bool = False
     ) -> None:
         """Put changes that were sent ahead back into the queue: all, or those from `first` on.
@@ -167,11 +167,7 @@ class Turns:
         """If this request was sent ahead, put it and the later ones back into the queue."""
         for held in request.held:
             if request in held.ahead:
-                self._recall(held, request)
-
-    def disconnected(self, held: Held) -> None:
-        """After a lost connection, put the changes that were sent ahead back into the queue."""
-        self._recall(held)
+                self.recall(held, request)
 
     # From the cluster
 
@@ -201,10 +197,10 @@ class Turns:
         held = request.held[0]
         is_doubtful = error.outcome is Outcome.UNKNOWN
         if request in held.ahead:  # refused before the earlier requests were answered
-            self._recall(held, request, is_doubtful=is_doubtful)
+            self.recall(held, request, is_doubtful=is_doubtful)
             return
         if held.current is request:
-            self._recall(held, is_doubtful=is_doubtful)
+            self.recall(held, is_doubtful=is_doubtful)
         if held.current is not request:
             self._host.answer(request, error)  # the session ended before this answer came
         elif request.op == "txn":
@@ -249,7 +245,7 @@ class Turns:
         """Fail all requests of an ended session, and skip the requests that wait for them."""
         if held.current is None and not held.waiting and not held.ahead:
             return
-        self._recall(held, is_doubtful=True)
+        self.recall(held, is_doubtful=True)
         theirs = [*held.waiting] if held.current is None else [held.current, *held.waiting]
         held.current = None
         held.waiting.clear()

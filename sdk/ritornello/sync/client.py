@@ -6,6 +6,7 @@ from types import TracebackType
 from typing import Self, overload
 
 from ritornello import client as waiting
+from ritornello import fields as say
 from ritornello.calls import Operations
 from ritornello.client import ClientBase
 from ritornello.core.requests import Held
@@ -111,14 +112,14 @@ class Client(ClientBase[Session]):
         must have the same arguments. So `after` cannot be a date: the time until then would differ
         between calls.
         """
-        fields = self._calls.new(
+        fields = say.new(
             theme,
             data,
             key=key,
             priority=priority,
             after=after,
             on_conflict=on_conflict,
-            trace=trace,
+            trace=self._calls.trace(trace),
             group=group,
         )
         if after is not None:

@@ -12,6 +12,7 @@ from time import monotonic
 
 import ritornello.worker
 from ritornello.client import Client as LoopClient
+from ritornello.core.conversation import OnSession
 from ritornello.core.core import Intake
 from ritornello.core.requests import Held
 from ritornello.core.thread import run_in_thread
@@ -20,8 +21,6 @@ from ritornello.handlers import WorkerOptions
 from ritornello.models import SessionView
 from ritornello.sync.client import Client
 from ritornello.sync.worker import Worker
-
-Given = Callable[[Held, SessionView], None]
 
 
 class MixedWorker(ritornello.worker.Worker):
@@ -49,7 +48,7 @@ class MixedWorker(ritornello.worker.Worker):
 
     @property
     def _themes(self) -> list[int]:
-        return [*super()._themes, *self.threads.themes]
+        return [*super()._themes, *self.threads._themes]  # noqa: SLF001
 
     def skip_grace(self) -> None:
         super().skip_grace()
@@ -58,7 +57,7 @@ class MixedWorker(ritornello.worker.Worker):
     def _prepare(self, slots: int) -> None:
         self.threads.grow(slots)
 
-    def _open(self, given: Given, refused: Callable[[RitornelloError], None]) -> Intake:
+    def _open(self, given: OnSession, refused: Callable[[RitornelloError], None]) -> Intake:
         intake = self.threads.begin(partial(super()._open, refused=refused), given)
         self._serving = self._loop.create_task(run_in_thread(self.threads.serve))
         return intake
@@ -82,14 +81,9 @@ class _Threads(Worker):
     def __init__(self, owner: MixedWorker, client: Client, options: WorkerOptions) -> None:
         super().__init__(client, options=options)
         self._owner = owner
-        # Failures in a row are counted over both kinds.
-        self._failures, self._counting = owner._failures, owner._counting  # noqa: SLF001
+        self._counting = owner._counting  # noqa: SLF001
 
-    @property
-    def themes(self) -> list[int]:
-        return self._themes
-
-    def begin(self, connect: Callable[[Given], Intake], others: Given) -> Intake:
+    def begin(self, connect: Callable[[OnSession], Intake], others: OnSession) -> Intake:
         """Connect the worker. Sessions of other themes go to `others`."""
         if self._by_theme:
             self._start()
@@ -97,8 +91,8 @@ class _Threads(Worker):
         def given(held: Held, view: SessionView) -> None:
             (self._queue_session if view.theme in self._by_theme else others)(held, view)
 
-        self._intake = connect(given)
-        return self._intake
+        self.intake = connect(given)
+        return self.intake
 
     def grow(self, slots: int) -> None:
         """Have a thread for each of the worker's slots."""
@@ -108,11 +102,10 @@ class _Threads(Worker):
 
     def serve(self) -> None:
         """Watch the threads until `finish`, and then wait for them."""
-        while not self._has_to_end():
-            self._look_for_hanging()
-        if self._intake is not None:
+        self._watch()
+        if self.intake is not None:
             with suppress(RitornelloError):
-                self._intake.end().result()  # after this, no session is added to the queue
+                self.intake.end().result()  # after this, no session is added to the queue
         self._finish()
 
     def finish(self) -> None:
@@ -126,6 +119,9 @@ class _Threads(Worker):
 
     def stop(self) -> None:
         self._owner.stop()
+
+    def _count(self, failure: str | None) -> None:
+        self._owner._count(failure)  # noqa: SLF001 - failures in a row are counted over both kinds
 
     def _give_up(self, error: RitornelloError) -> None:
         self._owner._give_up(error)  # noqa: SLF001

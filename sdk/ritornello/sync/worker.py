@@ -127,11 +127,10 @@ class Worker(WorkerBase[Handle, Middleware]):
 
     def _work(self) -> None:
         core = self._client.core
-        intake = self._intake = core.intake(self._queue_session, self._refused, self.worker_id)
+        intake = self.intake = core.intake(self._queue_session, self._refused, self.worker_id)
         try:
             self.add_slots(self._options.concurrency)
-            while not self._has_to_end():
-                self._look_for_hanging()
+            self._watch()
         finally:  # nested, so that a second interrupt does not skip the later steps
             self.is_stopping = True
             try:
@@ -144,13 +143,12 @@ class Worker(WorkerBase[Handle, Middleware]):
                     with suppress(RitornelloError):
                         intake.close(core.options.close_s).result()
 
-    def _has_to_end(self) -> bool:
-        """Wait for `stop`, at most `LOOK_S`, so that a signal is never missed for long."""
-        try:
-            self._ending.get(timeout=LOOK_S)
-        except queue.Empty:
-            return False
-        return True
+    def _watch(self) -> None:
+        """Wait for `stop`, `LOOK_S` at a time, so that a signal is never missed for long."""
+        while True:
+            with suppress(queue.Empty):
+                return self._ending.get(timeout=LOOK_S)
+            self._look_for_hanging()
 
     def _prepare(self, slots: int) -> None:
         while len(self._threads) < slots:
@@ -197,7 +195,6 @@ class Worker(WorkerBase[Handle, Middleware]):
             self._free(held)
         else:
             self._give_up(TooManyFailures(f"{len(self._hanging)} handlers hang in their threads"))
-            self.stop()
 
     def _finish(self) -> None:
         """Wait for the handlers. After `grace_s`, return the sessions of those that still run."""
@@ -225,11 +222,6 @@ class Worker(WorkerBase[Handle, Middleware]):
     def _queue_session(self, held: Held, view: SessionView) -> None:
         """Queue a session. Called in the core's thread."""
         self._given.put((held, view))
-
-    def _refused(self, error: RitornelloError) -> None:
-        if not self.is_stopping:
-            self._give_up(error)
-            self.stop()
 
     # Sessions
 
@@ -282,7 +274,4 @@ class Worker(WorkerBase[Handle, Middleware]):
                 return
             del self._busy[held]
         duration_s = time.monotonic() - begun_s
-        if self._note(
-            session, duration_s, verdict, error, is_told=is_told, is_forgotten=is_forgotten
-        ):
-            self.stop()
+        self._note(session, duration_s, verdict, error, is_told=is_told, is_forgotten=is_forgotten)

@@ -10,11 +10,10 @@ import threading
 import time
 from collections.abc import Callable
 from math import inf
-from typing import Any
 
 import msgspec
 
-from ritornello.handlers import WorkerBase
+from ritornello.handlers import AnyWorker
 from ritornello.runs.lines import one_line
 
 _log = logging.getLogger("ritornello")
@@ -44,7 +43,7 @@ class Watch:
 
     def __init__(self, stage: str) -> None:
         self.stage = stage  # why there is no worker yet
-        self.worker: WorkerBase[Any, Any] | None = None
+        self.worker: AnyWorker | None = None
         self.is_stopping = False
         self.why_stuck: Callable[[], str] = str  # a reason that only the command knows
         self.on_stuck: Callable[[], object] = str  # called when the worker is no longer live

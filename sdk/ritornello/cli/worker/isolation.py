@@ -21,7 +21,7 @@ import msgspec
 from ritornello.core.clock import now_s
 from ritornello.core.requests import Stage
 from ritornello.fields import StoreCause
-from ritornello.handlers import WorkerBase
+from ritornello.handlers import AnyWorker
 from ritornello.held import TOLD_TO_STOP, HeldSession
 from ritornello.runs.lines import one_line
 
@@ -62,7 +62,7 @@ class Isolation:
         self._run: tuple[HeldSession, str, dict[Hashable, Kill]] | None = None
         self._lock = threading.RLock()  # so that no line about a run follows its end
 
-    def begin(self, worker: WorkerBase[Any, Any]) -> None:
+    def begin(self, worker: AnyWorker) -> None:
         """Keep the parent informed from now on."""
         self.tell({"worker": worker.worker_id})
         threading.Thread(target=self._watch, args=(worker,), daemon=True).start()
@@ -111,7 +111,7 @@ class Isolation:
                 self._parent.recv(1)
             self._run = None
 
-    def _watch(self, worker: WorkerBase[Any, Any]) -> None:
+    def _watch(self, worker: AnyWorker) -> None:
         while True:
             time.sleep(LOOK_S)
             if worker.is_stopping:

@@ -18,10 +18,9 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import Any
 
 from ritornello.errors import RitornelloError
-from ritornello.handlers import WorkerBase
+from ritornello.handlers import AnyWorker
 from ritornello.held import TOLD_TO_STOP
 
 _SPARE_S = 1.0
@@ -33,7 +32,7 @@ class Overtime:
 
     def __init__(self, close_s: float, leave: Callable[[], object]) -> None:
         """`leave` must end the process."""
-        self.worker: WorkerBase[Any, Any] | None = None
+        self.worker: AnyWorker | None = None
         self.returned = 0  # number of runs that the worker did not return itself
         self._close_s = close_s
         self._leave = leave

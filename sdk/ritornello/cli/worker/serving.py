@@ -22,7 +22,7 @@ from ritornello.cli.worker.overtime import Overtime
 from ritornello.cli.worker.stopping import soon, tell
 from ritornello.cli.worker.surroundings import Surroundings
 from ritornello.functions.base import AppBase
-from ritornello.functions.working.shell import Stoppable
+from ritornello.handlers import AnyWorker
 from ritornello.held import HeldSession
 from ritornello.sync.mixed import MixedWorker
 
@@ -126,12 +126,8 @@ class Runs:
             return "all runs hang in steps that have exceeded their function's timeout"
         return ""
 
-    def _prepare(self, worker: Stoppable) -> None:
-        assert isinstance(worker, Worker | sync.Worker)  # noqa: S101 - for mypy
-        if isinstance(worker, Worker):
-            worker.middleware(self._async)
-        else:
-            worker.middleware(self._sync)
+    def _prepare(self, worker: AnyWorker) -> None:
+        worker.middleware(self._async if isinstance(worker, Worker) else self._sync)
         if isinstance(worker, MixedWorker):
             worker.threads.middleware(self._sync)
         self._skip_grace = worker.skip_grace

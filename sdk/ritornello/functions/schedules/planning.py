@@ -66,15 +66,13 @@ class Planner:
 
     async def create(self, at_ms: int, after_ms: int) -> Message:
         """Create the session of the schedule, unless it exists."""
-        fields = self._calls.new(
+        fields = say.new(
             self._theme,
             msgspec.json.encode(self._as_stored(Call(self.name, at=at_ms))),
             key=SCHEDULE,
-            priority=None,
             after=max(after_ms, 0) / 1000,
             on_conflict="return_existing",
-            trace=None,
-            group=None,
+            trace=self._calls.trace(None),
         )
         return await self._ask(self._calls.once(fields, None, _TIMEOUT_S))
 

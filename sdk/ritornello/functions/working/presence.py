@@ -12,12 +12,12 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import cache, partial
 from importlib import metadata
-from typing import Any, Protocol
+from typing import Any
 
 from msgspec import Struct
 
 from ritornello import rest
-from ritornello.core.core import Core, Intake
+from ritornello.core.core import Core
 from ritornello.core.levels import DECLARATIONS_LEVEL
 from ritornello.core.rest import Ask
 from ritornello.errors import ClientClosed, DeadlineExceeded, NotConnected, RitornelloError
@@ -27,6 +27,7 @@ from ritornello.functions.schedules.planning import Planned, Planner
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.working.cluster_declaration import declaration_of
 from ritornello.functions.working.limits import TOO_OLD
+from ritornello.handlers import AnyWorker
 from ritornello.runs.lines import one_line
 
 _log = logging.getLogger("ritornello.functions")
@@ -36,18 +37,6 @@ _TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
 _AGAIN_S = 0.5  # after a request without an answer
 _LEAVE_S = 2.0
 _UNFIT = ("bad_request", "too_large")  # refusals that a schema may have caused
-
-
-class Working(Protocol):
-    """A worker, with or without an event loop."""
-
-    name: str
-
-    @property
-    def load(self) -> tuple[int, int]: ...
-
-    @property
-    def intake(self) -> Intake | None: ...
 
 
 class _Answer(Struct):
@@ -62,7 +51,7 @@ class Presence:
     Any thread can call the public methods. Coroutines run in the core's thread.
     """
 
-    def __init__(self, core: Core, worker: Working, definitions: list[Definition]) -> None:
+    def __init__(self, core: Core, worker: AnyWorker, definitions: list[Definition]) -> None:
         self._core = core
         self._worker = worker
         self.id = os.urandom(8).hex()

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Generic, Protocol, TypeVar
+from typing import Generic, TypeVar
 
 from ritornello.client import Client
 from ritornello.errors import ClientClosed
@@ -13,21 +13,12 @@ from ritornello.functions.execution.threaded import release_threads
 from ritornello.functions.hooks import Around
 from ritornello.functions.parts import AppParts
 from ritornello.functions.working.limits import log_unserved_runs, send_limits, send_limits_again
-from ritornello.functions.working.presence import Presence, Working
+from ritornello.functions.working.presence import Presence
 from ritornello.functions.world.access import Access
-from ritornello.handlers import WorkerOptions
+from ritornello.handlers import AnyWorker, WorkerOptions
 from ritornello.worker import Worker
 
 A = TypeVar("A")
-
-
-class Stoppable(Working, Protocol):
-    """A worker, with or without an event loop."""
-
-    hears_messages: bool
-    worker_id: str
-
-    def stop(self) -> None: ...
 
 
 class WorkerShell(Generic[A]):
@@ -41,12 +32,12 @@ class WorkerShell(Generic[A]):
         self._parts = parts
         self._concurrency = concurrency
         self._options = options
-        self._worker: Stoppable | None = None
+        self._worker: AnyWorker | None = None
         self._client: Client
         self._is_stopped = False
         self._presence: Presence | None = None
         self._around: Around | None = None
-        self.prepare: Callable[[Stoppable], object] | None = None  # before `run`. Not for users
+        self.prepare: Callable[[AnyWorker], object] | None = None  # before `run`. Not for users
 
     async def _work(self, worker: Worker, *, handle_signals: bool) -> None:
         """Run a worker on the current event loop."""
@@ -56,7 +47,7 @@ class WorkerShell(Generic[A]):
         finally:
             await self._leave()
 
-    async def _begin(self, worker: Stoppable, access: Access) -> None:
+    async def _begin(self, worker: AnyWorker, access: Access) -> None:
         """`access` has the style of the caller."""
         self._worker = worker
         watch_threads()
