@@ -63,39 +63,42 @@ FAILURE_BY_CODE: dict[str, type[Failure]] = {}
 
 
 @dataclass_transform(frozen_default=True)
-def _failure(code: str) -> Callable[[_Kind], _Kind]:
-    """Make a frozen dataclass, and register its code, so that it can be stored as a result."""
+def _failure(code: str, text: str) -> Callable[[_Kind], _Kind]:
+    """Make a frozen dataclass, and register its code, so that it can be stored as a result.
+
+    `text` is the message, with the names of fields in braces.
+    """
+
+    def message(failure: Failure) -> str:
+        return text.format_map({one.name: getattr(failure, one.name) for one in fields(failure)})
 
     def declare(kind: _Kind) -> _Kind:
         kind.code = code
+        kind.__str__ = message  # type: ignore[assignment]
         FAILURE_BY_CODE[code] = kind = cast("_Kind", dataclass(frozen=True, slots=True)(kind))
         return kind
 
     return declare
 
 
-@_failure("unsupported_version")
+@_failure(
+    "unsupported_version", "batch format {version} is not supported; this node supports {supported}"
+)
 class UnsupportedVersion(Failure):
     """The batch has a newer format than this release can read."""
 
     version: int
     supported: int
 
-    def __str__(self) -> str:
-        return f"batch format {self.version} is not supported; this node supports {self.supported}"
 
-
-@_failure("malformed")
+@_failure("malformed", "{problem}")
 class Malformed(Failure):
     """Invalid bytes or an invalid value, which no correct client sends."""
 
     problem: str
 
-    def __str__(self) -> str:
-        return self.problem
 
-
-@_failure("sequence_expired")
+@_failure("sequence_expired", "sequence {sequence} is too old; results are kept only after {floor}")
 class SequenceExpired(Failure):
     """The batch is older than the stored results, so it may have been applied."""
 
@@ -103,11 +106,8 @@ class SequenceExpired(Failure):
     sequence: int
     floor: int
 
-    def __str__(self) -> str:
-        return f"sequence {self.sequence} is too old; results are kept only after {self.floor}"
 
-
-@_failure("incarnation_superseded")
+@_failure("incarnation_superseded", "incarnation {incarnation} was superseded by {current}")
 class IncarnationSuperseded(Failure):
     """The proposer has restarted since it sent this batch. The batch may have been applied."""
 
@@ -115,24 +115,19 @@ class IncarnationSuperseded(Failure):
     incarnation: int
     current: int
 
-    def __str__(self) -> str:
-        return f"incarnation {self.incarnation} was superseded by {self.current}"
 
-
-@_failure("unknown_operation")
+@_failure(
+    "unknown_operation",
+    "the cluster does not support operation {operation} yet; it will do so a minute "
+    "after all its nodes are upgraded",
+)
 class UnknownOperation(Failure):
     """The operation is from a newer release, or does not exist."""
 
     operation: int
 
-    def __str__(self) -> str:
-        return (
-            f"the cluster does not support operation {self.operation} yet; it will do so a minute "
-            "after all its nodes are upgraded"
-        )
 
-
-@_failure("limit_exceeded")
+@_failure("limit_exceeded", "{limit} cannot be {value}; the limit is {bound}")
 class LimitExceeded(Failure):
     """A limit of the state or of a theme's policy was exceeded."""
 
@@ -144,11 +139,8 @@ class LimitExceeded(Failure):
     def retryable(self) -> bool:  # type: ignore[override]  # depends on the instance
         return self.limit in TEMPORARY_LIMITS
 
-    def __str__(self) -> str:
-        return f"{self.limit} cannot be {self.value}; the limit is {self.bound}"
 
-
-@_failure("out_of_range")
+@_failure("out_of_range", "{setting} is between {minimum} and {maximum}, not {value}")
 class OutOfRange(Failure):
     """The new value of a limit or policy setting is outside its range."""
 
@@ -157,30 +149,23 @@ class OutOfRange(Failure):
     minimum: int
     maximum: int
 
-    def __str__(self) -> str:
-        return f"{self.setting} is between {self.minimum} and {self.maximum}, not {self.value}"
 
-
-@_failure("stale_term")
+@_failure("stale_term", "term {term} has ended; the current term is {current}")
 class StaleTerm(Failure):
     """A Tick, or a Store of the reaper, came from a leader of an earlier term."""
 
     term: int
     current: int
 
-    def __str__(self) -> str:
-        return f"term {self.term} has ended; the current term is {self.current}"
 
-
-@_failure("session_not_found")
+@_failure("session_not_found", "no such session")
 class SessionNotFound(Failure):
     """No session has this id, or this theme and key."""
 
-    def __str__(self) -> str:
-        return "no such session"
 
-
-@_failure("lease_lost")
+@_failure(
+    "lease_lost", "epoch {epoch} does not hold the session; the newest epoch is {current_epoch}"
+)
 class LeaseLost(Failure):
     """The caller no longer holds the session: its epoch is old, or the session is not active."""
 
@@ -188,14 +173,8 @@ class LeaseLost(Failure):
     epoch: int
     current_epoch: int
 
-    def __str__(self) -> str:
-        return (
-            f"epoch {self.epoch} does not hold the session; "
-            f"the newest epoch is {self.current_epoch}"
-        )
 
-
-@_failure("wrong_phase")
+@_failure("wrong_phase", "{operation} is not possible while the session is {phase}")
 class WrongPhase(Failure):
     """The transition table has no row for this operation in the session's phase."""
 
@@ -203,11 +182,8 @@ class WrongPhase(Failure):
     phase: str
     operation: str
 
-    def __str__(self) -> str:
-        return f"{self.operation} is not possible while the session is {self.phase}"
 
-
-@_failure("revision_mismatch")
+@_failure("revision_mismatch", "revision is {current}, not {revision}")
 class RevisionMismatch(Failure):
     """The session does not have the revision that the caller expected."""
 
@@ -215,73 +191,54 @@ class RevisionMismatch(Failure):
     revision: int
     current: int
 
-    def __str__(self) -> str:
-        return f"revision is {self.current}, not {self.revision}"
 
-
-@_failure("skipped")
+@_failure("skipped", "an earlier operation on the same session has failed")
 class Skipped(Failure):
     """An earlier operation on the same session failed, so this operation was not tried."""
 
     retryable: ClassVar[bool] = True
 
-    def __str__(self) -> str:
-        return "an earlier operation on the same session has failed"
 
-
-@_failure("not_stale")
+@_failure("not_stale", "the lease lasts until {deadline_ms} ms")
 class NotStale(Failure):
     """The reaper tried to store a session whose lease was renewed in time."""
 
     session_id: int
     deadline_ms: int
 
-    def __str__(self) -> str:
-        return f"the lease lasts until {self.deadline_ms} ms"
 
-
-@_failure("key_conflict")
+@_failure("key_conflict", "another session has this key, and is {phase}")
 class KeyConflict(Failure):
     """Another session of the theme has this key."""
 
     holder_id: int
     phase: str
 
-    def __str__(self) -> str:
-        return f"another session has this key, and is {self.phase}"
 
-
-@_failure("unseen_messages")
+@_failure(
+    "unseen_messages", "the session has {count} messages, and its holder has not seen all of them"
+)
 class UnseenMessages(Failure):
     """The session cannot finish, because its holder has not seen all its messages."""
 
     session_id: int
     count: int
 
-    def __str__(self) -> str:
-        return f"the session has {self.count} messages, and its holder has not seen all of them"
 
-
-@_failure("name_conflict")
+@_failure("name_conflict", "theme {theme} has the name {name}")
 class NameConflict(Failure):
     """The theme already has a different name."""
 
     theme: int
     name: str
 
-    def __str__(self) -> str:
-        return f"theme {self.theme} has the name {self.name}"
 
-
-@_failure("idempotency_mismatch")
+@_failure("idempotency_mismatch", "the idempotency key was used for a different operation")
 class IdempotencyMismatch(Failure):
     """The idempotency key was used before, for a different operation."""
 
-    def __str__(self) -> str:
-        return "the idempotency key was used for a different operation"
 
-
-@_failure("txn_aborted")
+@_failure("txn_aborted", "operation {position} of the transaction failed: {cause}")
 class TxnAborted(Failure):
     """An operation of the transaction failed, so the transaction was rolled back."""
 
@@ -291,9 +248,6 @@ class TxnAborted(Failure):
     @property
     def retryable(self) -> bool:  # type: ignore[override]  # depends on the instance
         return self.cause.retryable
-
-    def __str__(self) -> str:
-        return f"operation {self.position} of the transaction failed: {self.cause}"
 
 
 FAILURES = tuple(FAILURE_BY_CODE.values())
