@@ -7,9 +7,9 @@ from pathlib import Path
 
 from docs.llms import llms_txt
 from docs.reference import reference_page
+from docs.settings import settings_page
 from helm.dashboard import dashboard_json
 from helm.values import chart_readme, values_schema, values_yaml, worker_defaults
-from ritornello_api.settings import settings_page
 from ritornello_state import TRANSITIONS, Phase
 from ritornello_state.transitions import Transition
 

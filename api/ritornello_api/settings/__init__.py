@@ -5,14 +5,13 @@ kinds         reads, checks and formats values
 sources       merges flags, environment variables, the file and the defaults
 build         makes `ServerSettings` from the values, and checks that they are consistent
 flags         the table as flags of a command
-page, schema  the table as documentation, and as a JSON schema
+schema        the table as a JSON schema
 errors        what is wrong, and what to write instead
 """
 
 from ritornello_api.settings.build import ServerSettings, build
 from ritornello_api.settings.errors import SettingsProblems
 from ritornello_api.settings.flags import SettingsCommand, read_flags, settings_options
-from ritornello_api.settings.page import settings_page
 from ritornello_api.settings.schema import json_schema
 from ritornello_api.settings.sources import Reading, read_sources
 from ritornello_api.settings.table import GROUPS, SETTINGS, TABLE
@@ -30,5 +29,4 @@ __all__ = [
     "read_flags",
     "read_sources",
     "settings_options",
-    "settings_page",
 ]
