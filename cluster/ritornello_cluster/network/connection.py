@@ -15,6 +15,7 @@ import asyncio
 from collections import deque
 from collections.abc import Mapping
 from enum import StrEnum
+from functools import partial
 from typing import Protocol, cast
 
 from ritornello_cluster.introduction import NOBODY, Introduction
@@ -142,8 +143,8 @@ class Connection(asyncio.BufferedProtocol):
             role,
             hub.identity,
             hub.secret,
-            vet=self._vet,
-            admit=self._admit,
+            vet=partial(hub.vet, self),
+            admit=partial(hub.admit, self),
             introduction=hub.introduce(),
         )
         hello_bytes = hub.settings.hello_bytes
@@ -189,9 +190,6 @@ class Connection(asyncio.BufferedProtocol):
                 self.drop(Ending.OVERSIZED, str(error))
         except FrameError as error:
             self.drop(Ending.MALFORMED, str(error))
-
-    def eof_received(self) -> None:
-        """Return None, so that the loop closes the connection."""
 
     def connection_lost(self, exc: Exception | None) -> None:
         if not self.has_closed_socket.done():
@@ -366,12 +364,6 @@ class Connection(asyncio.BufferedProtocol):
             "correct the clock, and the node joins by itself. If the disk is not new, another "
             "process uses this node's name"
         )
-
-    def _vet(self, hello: Hello) -> None:
-        self._hub.vet(self, hello)
-
-    def _admit(self, hello: Hello) -> None:
-        self._hub.admit(self, hello)
 
     def _refuse(self, error: Refused) -> None:
         """Send the reason, then close. `close` still writes the reason, `abort` would not."""

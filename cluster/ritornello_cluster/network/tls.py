@@ -20,8 +20,8 @@ import ssl
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from pathlib import Path
-from typing import Any, NamedTuple
+from operator import attrgetter
+from typing import Any
 
 from ritornello_cluster.network.certificates import (
     Validity,
@@ -45,22 +45,14 @@ class Contexts:
     validity: Validity | None  # of the certificate or authority that expires first
 
 
-class _Stamp(NamedTuple):
-    """Metadata that changes with a file. Follows links, which Kubernetes uses to update secrets."""
-
-    device: int
-    inode: int
-    modified_ns: int
-    size_bytes: int
+# Metadata that changes with a file. `stat` follows links, which Kubernetes uses to update secrets.
+_stamp = attrgetter("st_dev", "st_ino", "st_mtime_ns", "st_size")
 
 
-def _stamps(files: TlsFiles) -> tuple[_Stamp, ...]:
-    def stamp(path: Path) -> _Stamp:
-        found = path.stat()
-        return _Stamp(found.st_dev, found.st_ino, found.st_mtime_ns, found.st_size)
+def _stamps(files: TlsFiles) -> list[object]:
 
     try:
-        return tuple(map(stamp, (files.certificate, files.key, files.authority)))
+        return [_stamp(one.stat()) for one in (files.certificate, files.key, files.authority)]
     except OSError as error:
         raise TlsFilesError(str(error.filename), error.strerror or str(error)) from error
 
@@ -113,7 +105,7 @@ class TlsSource:
         self._files = files
         self._counters = counters
         self._contexts: Contexts | None = None
-        self._stamps: tuple[_Stamp, ...] = ()
+        self._stamps: list[object] = []
         self.problem = ""  # why the current files are not in use; empty if they are
         self._one_at_a_time = asyncio.Lock()
         # The loop's default executor may be full of name lookups that wait for a resolver.
@@ -136,7 +128,7 @@ class TlsSource:
         async with self._one_at_a_time:
             try:
                 loop = asyncio.get_running_loop()
-                loaded = await loop.run_in_executor(self._thread, self._load_if_changed)
+                stamps, contexts = await loop.run_in_executor(self._thread, self._load_if_changed)
             except TlsFilesError as error:
                 if self._contexts is None:
                     raise
@@ -148,20 +140,17 @@ class TlsSource:
                     )
                 return self._contexts
             self.problem = ""
-            if loaded is not None:
-                stamps, contexts = loaded
-                if self._contexts is not None:
-                    self._counters.tls_reloads += 1
-                    _log.info("reloaded the changed TLS files: %s", self._files.certificate)
-                self._stamps, self._contexts = stamps, contexts
-            if self._contexts is None:
-                raise TlsFilesError(str(self._files.certificate), "nothing was loaded")
-            return self._contexts
+            if self._contexts is not None and contexts is not self._contexts:
+                self._counters.tls_reloads += 1
+                _log.info("reloaded the changed TLS files: %s", self._files.certificate)
+            self._stamps, self._contexts = stamps, contexts
+            return contexts
 
-    def _load_if_changed(self) -> tuple[tuple[_Stamp, ...], Contexts] | None:
+    def _load_if_changed(self) -> tuple[list[object], Contexts]:
         # Read the stamps before the files: if a file changes in between, the next check notices.
         stamps = _stamps(self._files)
-        return None if stamps == self._stamps else (stamps, load_contexts(self._files))
+        unchanged = self._contexts if stamps == self._stamps else None
+        return stamps, unchanged or load_contexts(self._files)
 
 
 def is_for(certificate: Mapping[str, Any], node_id: str, host: str) -> bool:

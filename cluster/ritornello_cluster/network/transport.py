@@ -28,7 +28,6 @@ Not thread-safe: everything runs on one event loop.
 import asyncio
 import contextlib
 import errno
-import ipaddress
 import logging
 import math
 import os
@@ -37,9 +36,9 @@ import socket
 import time
 from collections import Counter
 from collections.abc import Coroutine, Iterable, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from ritornello_cluster.introduction import NOBODY, Introduction
 from ritornello_cluster.network.connection import Connection, Ending
@@ -73,13 +72,6 @@ _ACCEPT_PAUSE_S = 0.1  # after `accept` has failed, for example without free fil
 # may close its connections before its port.
 _PORT_CHECKS_S = (0.0, 0.01, 0.03, 0.1)
 _QUIET = frozenset({Ending.LOST, Ending.REPLACED})
-
-
-class _Stranger(NamedTuple):
-    """An accepted connection that is not authenticated yet."""
-
-    socket: socket.socket
-    connection: Connection
 
 
 class TransportListener(Protocol):
@@ -162,7 +154,7 @@ class Transport:
         # Includes closed connections whose socket is still open.
         self._connections: set[Connection] = set()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._strangers: dict[asyncio.Task[None], Connection] = {}
+        self._strangers: dict[asyncio.Task[None], Connection] = {}  # not authenticated yet
         self._timer: asyncio.TimerHandle | None = None
         self._tick_s = self.settings.keepalive_ms / 1000
         self._silence_ticks = math.ceil(
@@ -442,13 +434,12 @@ class Transport:
             if link.connection is not None:
                 link.connection.tick(self._silence_ticks, counts=counts)
 
-    def _spawn(self, work: Coroutine[Any, Any, None], stranger: _Stranger | None = None) -> None:
-        task = self.loop.create_task(work)
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        self._track(self.loop.create_task(work))
+
+    def _track(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)
         task.add_done_callback(self._task_ended)
-        if stranger is not None:
-            self._strangers[task] = stranger.connection
-            task.add_done_callback(partial(self._forget_stranger, stranger))
 
     def _task_ended(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
@@ -485,7 +476,10 @@ class Transport:
         if len(self._strangers) >= self.settings.unauthenticated_connections:
             self._crowd_out()
         connection = self._connection(Role.ACCEPTOR, Address(*address[:2]))
-        self._spawn(self._accept_handshake(one, connection), _Stranger(one, connection))
+        task = self.loop.create_task(self._shake_hands(one, connection, ""))
+        self._track(task)
+        self._strangers[task] = connection
+        task.add_done_callback(partial(self._forget_stranger, one, connection))
 
     def _crowd_out(self) -> None:
         """Close an unauthenticated connection to make room for a new one."""
@@ -503,12 +497,10 @@ class Transport:
         stranger.drop(Ending.CROWDED, "too many connections during the handshake")
         task.cancel()
 
-    async def _accept_handshake(self, one: socket.socket, connection: Connection) -> None:
-        await self._shake_hands(one, connection, "")
-
-    def _forget_stranger(self, stranger: _Stranger, task: asyncio.Task[None]) -> None:
+    def _forget_stranger(
+        self, one: socket.socket, connection: Connection, task: asyncio.Task[None]
+    ) -> None:
         self._strangers.pop(task, None)
-        one, connection = stranger
         if connection.transport is None and not connection.has_closed_socket.done():
             # `_crowd_out` has dropped the connection before its task ran.
             connection.has_closed_socket.set_result(None)
@@ -589,9 +581,9 @@ class Transport:
 
     async def _is_refused(self, addresses: Iterable[AddressInfo]) -> bool:
         """Whether all these addresses refuse connections. Other problems raise `OSError`."""
-        for family, kind, protocol, _, address in addresses:
+        for info in addresses:
             with contextlib.suppress(ConnectionRefusedError):
-                (await self._open_socket(family, kind, protocol, address)).close()
+                (await self._open_socket(info)).close()
                 return False
         return True
 
@@ -644,25 +636,24 @@ class Transport:
         """Try all IP addresses of the peer's name. Raises `OSError` if none leads to the peer."""
         problem = "the name has no address"
         host = link.address.host
-        for family, kind, protocol, _, address in await self._resolve(link):
+        for info in await self._resolve(link):
             if link.connection is not None:
                 return  # the peer has called meanwhile
             self.counters.dials += 1
             try:
-                one = await self._open_socket(family, kind, protocol, address)
+                one = await self._open_socket(info)
             except OSError as error:
                 problem = os.strerror(error.errno).lower() if error.errno else reason_of(error)
                 continue
-            connection = self._connection(Role.DIALER, Address(*address[:2]), link.peer)
+            connection = self._connection(Role.DIALER, Address(*info[-1][:2]), link.peer)
             await self._shake_hands(one, connection, host)
             if connection.has_opened.result() or connection.is_duplicate:
                 return
             problem = connection.why
         raise ConnectionError(problem)
 
-    async def _open_socket(
-        self, family: int, kind: int, protocol: int, address: tuple[Any, ...]
-    ) -> socket.socket:
+    async def _open_socket(self, info: AddressInfo) -> socket.socket:
+        family, kind, protocol, _, address = info
         one = socket.socket(family, kind, protocol)
         try:
             one.settimeout(0)
@@ -690,37 +681,22 @@ class Transport:
             raise OSError(errno.EINVAL, "invalid host name") from error
 
 
+@dataclass(eq=False, slots=True)
 class _Link:
     """The state of a peer."""
 
-    __slots__ = (
-        "addresses",
-        "announced",
-        "attempts",
-        "call_problem",
-        "connection",
-        "incarnation",
-        "is_dialed",
-        "is_wanted",
-        "lookup",
-        "opened_s",
-        "peer",
-        "problem",
-    )
-
-    def __init__(self, peer: str, addresses: Sequence[Address]) -> None:
-        self.peer = peer
-        self.addresses = addresses  # tried in turn
-        self.attempts = 0  # number of failed attempts to connect
-        self.is_wanted = True  # false for a former peer
-        self.is_dialed = False  # a task dials it, or waits for the end of its connection
-        self.incarnation = 0  # the peer's highest incarnation so far
-        self.problem = ""  # why this node's last handshake failed, or the connection was dropped
-        self.call_problem = ""  # why the handshake of the peer's last call failed
-        self.connection: Connection | None = None  # the open connection
-        self.opened_s = 0.0  # when the last connection was opened
-        self.announced: Connection | None = None  # the last connection passed to `on_connected`
-        self.lookup: asyncio.Future[list[AddressInfo]] | None = None
+    peer: str
+    addresses: Sequence[Address]  # tried in turn
+    attempts: int = 0  # number of failed attempts to connect
+    is_wanted: bool = True  # false for a former peer
+    is_dialed: bool = False  # a task dials it, or waits for the end of its connection
+    incarnation: int = 0  # the peer's highest incarnation so far
+    problem: str = ""  # why this node's last handshake failed, or the connection was dropped
+    call_problem: str = ""  # why the handshake of the peer's last call failed
+    connection: Connection | None = None  # the open connection
+    opened_s: float = 0.0  # when the last connection was opened
+    announced: Connection | None = None  # the last connection passed to `on_connected`
+    lookup: asyncio.Future[list[AddressInfo]] | None = None
 
     @property
     def address(self) -> Address:
@@ -755,17 +731,8 @@ def check_security(security: Security, addresses: Iterable[Address]) -> None:
     if security.tls is not None or security.secret is not None or security.insecure:
         return
     for address in addresses:
-        if not _is_loopback(address.host):
+        if not address.is_loopback:
             raise SecurityError(
                 f"{address} is not a loopback address, and there is neither TLS nor a secret: "
                 "set one of them, or `insecure` to let anybody join the cluster and change its data"
             )
-
-
-def _is_loopback(host: str) -> bool:
-    if host.lower() == "localhost":
-        return True
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
