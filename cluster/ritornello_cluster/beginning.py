@@ -11,6 +11,7 @@ cluster gets a list when all nodes run this release, have the same `node.peers`,
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from random import Random
 
 from ritornello_cluster.consensus.host import Host
@@ -21,42 +22,28 @@ from ritornello_state.members import Listed, Members, encode_members
 _log = logging.getLogger(__name__)
 
 
+@dataclass(eq=False)
 class Beginning:
-    """Creates the first list of members. Used only while the log has no list."""
+    """Creates the first list of members, while the log has none. `Membership` gives the fields."""
 
-    def __init__(
-        self,
-        member: Member,
-        named: tuple[str, ...],
-        host: Host,
-        random: Random,
-        introductions: Callable[[], Mapping[str, Introduction]],
-        unreached: Callable[[Sequence[str]], str],
-        *,
-        is_new: bool,
-        agreement_s: float,
-        least_level: int,
-    ) -> None:
-        """`introductions` returns the introductions of this node and of all connected nodes.
+    member: Member
+    named: tuple[str, ...]
+    host: Host
+    random: Random
+    introductions: Callable[[], Mapping[str, Introduction]]  # of this node and all connected ones
+    unreached: Callable[[Sequence[str]], str]
+    is_new: bool
+    agreement_s: float
+    least_level: int
 
-        `unreached` is `Membership.unreached`. The other arguments are those of `Membership`.
-        """
-        self._member = member
-        self._named = named
-        self._host = host
-        self._random = random
-        self._introductions = introductions
-        self._unreached = unreached
-        self._is_new = is_new
-        self._agreement_s = agreement_s
-        self._least_level = least_level
-        self._disagreed_s = host.time()  # when the nodes last disagreed, or a node was missing
+    def __post_init__(self) -> None:
+        self._disagreed_s = self.host.time()  # when the nodes last disagreed, or a node was missing
 
     @property
     def is_waiting(self) -> bool:
         """Whether this node has no cluster yet: it is empty, or was restored from a backup."""
-        log = self._member.log
-        return self._is_new and log.members is None and log.last_index == log.base_index
+        log = self.member.log
+        return self.is_new and log.members is None and log.last_index == log.base_index
 
     @property
     def reason(self) -> str:
@@ -65,14 +52,12 @@ class Beginning:
             return self._why_waiting()
         # In a cluster of an earlier release, a new disk has no vote until there is a list of
         # members.
-        return f"the disk is new and has no vote: {self.why_no_list}" if self._is_new else ""
+        return f"the disk is new and has no vote: {self.why_no_list}" if self.is_new else ""
 
     @property
     def why_no_list(self) -> str:
         """Why a cluster of an earlier release has no list yet."""
-        reason = (
-            self._disagreement or f"all nodes must run this release for {self._agreement_s:g} s"
-        )
+        reason = self._disagreement or f"all nodes must run this release for {self.agreement_s:g} s"
         return f"the cluster has no list of members yet, because {reason}"
 
     def check(self, *, leads: bool) -> None:
@@ -84,8 +69,8 @@ class Beginning:
 
     def _why_waiting(self) -> str:
         """Why an empty node waits."""
-        others = [one for one in self._named if one != self._member.node_id]
-        there = self._introductions()
+        others = [one for one in self.named if one != self.member.node_id]
+        there = self.introductions()
         missing = [one for one in others if one not in there]
         older = [one for one in others if one in there and not there[one].disk]
         if any(one.cluster for one in there.values()):
@@ -96,7 +81,7 @@ class Beginning:
         if older:
             return f"the node is empty and joins an earlier release's cluster: {', '.join(older)}"
         if missing:
-            unreached = self._unreached(missing)
+            unreached = self.unreached(missing)
             reason = f"a new cluster waits for all its nodes: {unreached}"
             if missing == others and unreached.endswith("reached"):  # no peer has refused this node
                 reason += " (to join a running cluster, use `ritornello members add`)"
@@ -111,10 +96,10 @@ class Beginning:
         """Why the nodes cannot agree on a list; empty if they can."""
         for name, peer in self._everyone().items():
             if peer is None:
-                return self._unreached([name])
+                return self.unreached([name])
             if not peer.disk:
                 return f"{name} runs an earlier release"
-            if peer.named != self._named:
+            if peer.named != self.named:
                 return f"{name} lists different nodes in its `node.peers`"
             if peer.holds_level:
                 return f"{name} has `node.hold_level`"
@@ -122,36 +107,36 @@ class Beginning:
 
     def _everyone(self) -> dict[str, Introduction | None]:
         """All nodes in `node.peers`, each with its introduction, or None if not connected."""
-        there = self._introductions()
-        return {one: there.get(one) for one in self._named}
+        there = self.introductions()
+        return {one: there.get(one) for one in self.named}
 
     def _begin(self) -> None:
-        member = self._member
+        member = self.member
         everyone = self._everyone()
         if not all(one is not None and one.is_waiting for one in everyone.values()):
             return  # a node is missing, or is already in a cluster, which will add this node
         listed = self._first_list()
         if next(listed.voters()) != member.node_id:
             return
-        _log.info("%s begins a new cluster of %s", member.node_id, ", ".join(self._named))
+        _log.info("%s begins a new cluster of %s", member.node_id, ", ".join(self.named))
         member.bootstrap(encode_members(listed))
 
     def _is_agreed(self, *, leads: bool) -> bool:
         """Whether all nodes of an earlier release's cluster have agreed for long enough."""
-        now_s = self._host.time()
+        now_s = self.host.time()
         if not leads or self._disagreement:
             self._disagreed_s = now_s
-        return now_s - self._disagreed_s >= self._agreement_s
+        return now_s - self._disagreed_s >= self.agreement_s
 
     def _raise_level(self) -> None:
         """Propose the first list of members, which replaces `node.peers`."""
-        self._disagreed_s = self._host.time()
+        self._disagreed_s = self.host.time()
         _log.warning(
             "all nodes run this release: the cluster gets a list of its members (%s), and earlier "
             "releases can no longer open its data",
-            ", ".join(self._named),
+            ", ".join(self.named),
         )
-        self._member.propose(encode_members(self._first_list()))
+        self.member.propose(encode_members(self._first_list()))
 
     def _first_list(self) -> Members:
         """The first list: all nodes in `node.peers`, each with its current disk."""
@@ -162,9 +147,9 @@ class Beginning:
                 name,
                 one.address,
                 one.disk,
-                is_voter=one.log_index == last_index if self._is_new else not one.is_new,
+                is_voter=one.log_index == last_index if self.is_new else not one.is_new,
             )
             for name, one in there.items()
         )
-        level = max(min(one.level for one in there.values()), self._least_level)
-        return Members(f"{self._random.getrandbits(64):016x}", level, listed)
+        level = max(min(one.level for one in there.values()), self.least_level)
+        return Members(f"{self.random.getrandbits(64):016x}", level, listed)

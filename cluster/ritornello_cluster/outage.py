@@ -7,6 +7,7 @@ serve them.
 
 import logging
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
@@ -17,30 +18,23 @@ from ritornello_cluster.snapshots import Snapshots
 _log = logging.getLogger(__name__)
 
 
+@dataclass(eq=False)
 class Outage:
     """Detects when clients cannot use a node, and when they can again."""
 
-    def __init__(
-        self,
-        member: Member,
-        membership: Membership,
-        snapshots: Snapshots,
-        queue: DoubleQueue,
-        host: Host,
-        *,
-        timeout_s: float,
-    ) -> None:
+    member: Member
+    membership: Membership
+    snapshots: Snapshots
+    queue: DoubleQueue
+    host: Host
+    timeout_s: float
+
+    def __post_init__(self) -> None:
         # Why clients should not use this node; empty if they can.
         self.reason = "the node has not caught up with a leader yet"
         self.on_begin: Callable[[], object] = lambda: None
-        self._member = member
-        self._membership = membership
-        self._snapshots = snapshots
-        self._queue = queue
-        self._host = host
-        self._timeout_s = timeout_s
         self._why_no_vote = ""  # `Membership.reason` at the last check
-        self._led_s = host.time()  # when it last had a leader, or started
+        self._led_s = self.host.time()  # when it last had a leader, or started
         self._is_on = False
 
     def check(self, *, is_led: bool, late_s: float = 0.0) -> None:
@@ -49,9 +43,9 @@ class Outage:
         `is_led`: there is a leader that accepts this node's batches. `late_s` is how long the node
         itself was suspended.
         """
-        member, now_s = self._member, self._host.time()
+        member, now_s = self.member, self.host.time()
         disk_hangs = bool(member.others) and member.disk_hangs
-        why_no_vote = self._membership.reason
+        why_no_vote = self.membership.reason
         if why_no_vote not in {"", self._why_no_vote}:
             _log.info("%s: %s", member.node_id, why_no_vote)
         self._why_no_vote = why_no_vote
@@ -62,12 +56,12 @@ class Outage:
             self._led_s = member.heard_s
             return
         self._led_s += late_s
-        problem = self._snapshots.problem or why_no_vote
+        problem = self.snapshots.problem or why_no_vote
         if not member.others and not problem:
             return  # a single node never refuses requests, because no other node could serve them
         if disk_hangs:
             reason = "the disk is full or does not respond, so the node cannot follow a leader"
-        elif now_s - self._led_s >= self._timeout_s:
+        elif now_s - self._led_s >= self.timeout_s:
             reason = problem or self._why_not_led()
         else:
             if self.reason and problem:
@@ -75,7 +69,7 @@ class Outage:
             return
         if reason != self.reason or not self._is_on:
             self.reason = reason
-            self._queue.suspend(reason)
+            self.queue.suspend(reason)
         if not self._is_on:
             self._is_on = True
             _log.warning("%s refuses requests: %s", member.node_id, reason)
@@ -83,12 +77,12 @@ class Outage:
 
     def _end(self, now_s: float) -> None:
         self._is_on = False
-        self._queue.admit()
-        node_id, leader, away_s = self._member.node_id, self._member.leader, now_s - self._led_s
+        self.queue.admit()
+        node_id, leader, away_s = self.member.node_id, self.member.leader, now_s - self._led_s
         _log.warning("%s accepts requests again after %.1f s: %s leads", node_id, away_s, leader)
 
     def _why_not_led(self) -> str:
-        member = self._member
+        member = self.member
         if member.leader is not None:
             return f"the node has not caught up with the leader yet, {member.leader}"
         peers = member.replication.progress.items()
@@ -96,7 +90,7 @@ class Outage:
         new = [one for one in member.others if one not in away and not member.has_vote(one)]
         reasons = []
         if away:
-            reasons.append(self._membership.unreached(away))
+            reasons.append(self.membership.unreached(away))
         if new:
             reasons.append(f"{', '.join(new)} cannot vote with a new disk")
         if new and 2 * len(new) >= len(member.voters):  # the others are no majority

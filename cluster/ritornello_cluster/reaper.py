@@ -71,7 +71,8 @@ class Reaper:
         if self._outstanding or self._time() < self._grace_until_s:
             return
         for session_id, epoch in machine.stale(self._page):
-            self._store(Store(session_id, epoch, cause=Cause.STALE))
+            self._outstanding += 1
+            self._submit(encode(Store(session_id, epoch, cause=Cause.STALE)), self._stored)
 
     def release(
         self,
@@ -136,10 +137,6 @@ class Reaper:
                 self._release_page()
             case _:
                 self._release_page()
-
-    def _store(self, operation: Store) -> None:
-        self._outstanding += 1
-        self._submit(encode(operation), self._stored)
 
     def _stored(self, result: Result) -> None:
         self._outstanding -= 1

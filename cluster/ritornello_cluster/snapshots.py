@@ -103,9 +103,8 @@ class Snapshots:
 
     def stop(self) -> None:
         self.end_sending()
-        if self._receiving is not None and not self._is_installing:
-            self._receiving.arrival.discard()
-            self._receiving = None
+        if not self._is_installing:
+            self._drop()
 
     def end_sending(self) -> None:
         """End all transfers to followers, because this node is no longer the leader."""
@@ -148,13 +147,7 @@ class Snapshots:
                 copy.release()
             return
         if isinstance(copy, StorageError):
-            self._end(peer)
-            _log.error(
-                "the checkpoint could not be copied for %s: %s; the next try is in %.0f s",
-                peer,
-                copy,
-                self._pause(peer),
-            )
+            self._failed(peer, f"the checkpoint could not be copied for {peer}: {copy}")
             return
         sending.copy = copy
         self._send_offer(peer, sending, copy)
@@ -191,13 +184,7 @@ class Snapshots:
         if self._sending.get(peer) is not sending:
             return
         if isinstance(data, StorageError):
-            self._end(peer)
-            _log.error(
-                "a copy of the checkpoint for %s could not be read: %s; the next try is in %.0f s",
-                peer,
-                data,
-                self._pause(peer),
-            )
+            self._failed(peer, f"a copy of the checkpoint for {peer} could not be read: {data}")
             return
         self._owner.member.send(peer, Chunk(self._owner.member.term, sending.number, offset, data))
 
@@ -250,6 +237,10 @@ class Snapshots:
                 peer,
                 pause_s,
             )
+
+    def _failed(self, peer: str, problem: str) -> None:
+        self._end(peer)
+        _log.error("%s; the next try is in %.0f s", problem, self._pause(peer))
 
     def _pause(self, peer: str) -> float:
         """Begin a pause, twice as long as the last pause. Returns its length in seconds."""
