@@ -179,7 +179,7 @@ class LocalCluster:
         self.environment = {
             name: one for name, one in given.items() if not name.startswith("RITORNELLO_")
         }
-        self._on_line: Line = on_line or _ignore
+        self._on_line: Line = on_line or (lambda _node, _text: None)
         self._restarts = restarts
         self._lock = contextlib.ExitStack()  # has the locked file with the ports
         self._is_started = False
@@ -496,7 +496,3 @@ def status_text(status: int) -> str:
     if status < 0:
         return f"by {signal.Signals(-status).name}"
     return f"with status {status}"
-
-
-def _ignore(_node: str, _text: str) -> None:
-    """Drop a line of the log."""

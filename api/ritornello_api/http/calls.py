@@ -107,6 +107,12 @@ class Call:
         user = None if self.request.method in READING else self.principal
         return self.front.names.number(text, user)
 
+    def allowed_theme(self) -> int:
+        """The theme in the path. Raises `Refusal` unless the caller may use it."""
+        theme = self.theme
+        self.principal.require_themes(theme)
+        return theme
+
     @property
     def target(self) -> Target:
         """The session in the path, by id or by theme and key. Raises `Refusal`."""

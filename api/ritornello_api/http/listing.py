@@ -41,8 +41,7 @@ async def show_all(call: Call) -> web.Response:
     A session that exists while all pages are read is on exactly one page.
     """
     given = call.options(*_OPTIONS)
-    theme = call.theme
-    call.principal.require_themes(theme)
+    theme = call.allowed_theme()
     (after,) = cursor_in(given, 0)
     query = _query(call, given, listing.Place(theme, after))
     if not call.accepts_stale:

@@ -36,7 +36,8 @@ from ritornello_api.words.answers import (
     TxnAnswer,
     TxnResult,
 )
-from ritornello_api.words.problems import PROBLEM_TYPE, STATUSES
+from ritornello_api.words.problems import PROBLEM_TYPE, STATUSES, of_failure
+from ritornello_state.errors import LeaseLost
 from ritornello_state.policy import POLICY_RANGES
 
 _ALWAYS = (400, 403, 406, 431, 500, 503)
@@ -163,6 +164,8 @@ _ANSWERED: dict[str, tuple[str, Any]] = {
     "Upgrade": ("The required protocol.", {"const": "websocket"}),
     "WWW-Authenticate": ("The required kind of token (RFC 6750).", {"type": "string"}),
 }
+# The error statuses with which a header is sent. RFC 9110 requires the first two.
+_OF_ERRORS = {"WWW-Authenticate": (401,), "Upgrade": (426,), "Retry-After": (429, 503)}
 # Headers that a response may omit.
 _SOMETIMES = frozenset({"ETag", "Ritornello-Epoch", "Retry-After"})
 
@@ -233,19 +236,8 @@ _EXAMPLES: dict[Any, Any] = {
         ]
     },
 }
-_PROBLEM_EXAMPLE = {
-    "type": "urn:ritornello:problem:lease_lost",
-    "title": "lease lost",
-    "status": 409,
-    "code": "lease_lost",
-    "outcome": "not_applied",
-    "retryable": False,
-    "detail": "epoch 1 does not hold the session; the newest epoch is 2",
-    "id": "1a",
-    "epoch": 1,
-    "current_epoch": 2,
-    "request_id": "64f1b0a2c3d4e",
-}
+_LOST = of_failure(LeaseLost(0x1A, epoch=1, current_epoch=2))
+_PROBLEM_EXAMPLE = msgspec.json.decode(_LOST.document("64f1b0a2c3d4e"))
 
 
 def document(routes: Sequence[Route]) -> dict[str, Any]:
@@ -310,7 +302,7 @@ def _types(routes: Sequence[Route]) -> Iterator[Any]:
         for one in (body_of(route), *(reply.body for reply in route.replies)):
             if one is not None and one is not NO_BODY:
                 yield one
-        yield from (type_ for _, type_ in _query(route))
+        yield from (option.type for option in _query(route))
         yield from (type_ for reply in route.replies for _, type_ in reply.events)
     yield from (type_ for _, type_ in (*_PATH.values(), *_HEADERS.values()))
 
@@ -323,15 +315,14 @@ def body_of(route: Route) -> Any:  # noqa: ANN401 - a type
     return route.fields
 
 
-def _query(route: Route) -> list[tuple[Option, Any]]:
-    """The fields of a route's query, with their types."""
-    found = [(one, one.type) for one in route.options]
+def _query(route: Route) -> Iterator[Option]:
+    """The fields of a route's query."""
+    yield from route.options
     if route.asks is not None and route.asks is not ask.Txn:
         for one in structs.fields(body_of(route)):
             type_ = list[ask.SessionId] if one.name == "to" else one.type  # keys need a body
             if one.name not in {"data", "json"}:
-                found.append((Option(one.name, type_, _OF_QUERY), type_))
-    return found
+                yield Option(one.name, type_, _OF_QUERY)
 
 
 _OF_QUERY = "The field of this name in the body, for requests whose body is data or empty."
@@ -367,12 +358,12 @@ def _parameters(route: Route, schemas: Schemas) -> list[dict[str, Any]]:
     found: list[dict[str, Any]] = [
         {"$ref": f"#/components/parameters/{name}"} for name in _names_in(route)
     ]
-    for option, type_ in _query(route):
+    for option in _query(route):
         one: dict[str, Any] = {
             "name": option.name,
             "in": "query",
             "description": option.text,
-            "schema": schemas.of_text(type_),
+            "schema": schemas.of_text(option.type),
         }
         if option.name in {"themes", "to"}:
             one |= {"style": "form", "explode": False}
@@ -470,12 +461,8 @@ def _content(media: str, reply: Reply, schemas: Schemas) -> dict[str, Any]:
     content: dict[str, Any] = {"schema": schemas.of(reply.body)}
     example = _EXAMPLES.get(reply.body)
     if example is not None:
-        content["examples"] = {"usual": {"value": _json(example)}}
+        content["examples"] = {"usual": {"value": msgspec.to_builtins(example)}}
     return content
-
-
-def _json(value: Any) -> Any:  # noqa: ANN401 - any answer
-    return msgspec.json.decode(msgspec.json.encode(value))
 
 
 def _header(name: str) -> dict[str, Any]:
@@ -496,13 +483,7 @@ def _problem(status: int) -> dict[str, Any]:
     codes = [code for code, one in STATUSES.items() if one == status]
     if status == _FULL_STATUS:
         codes = ["copy_failed", "limit_exceeded"]
-    headers = ["Ritornello-Request-Id"]
-    if status == 401:  # noqa: PLR2004 - required by RFC 9110
-        headers.append("WWW-Authenticate")
-    if status == 426:  # noqa: PLR2004 - as above
-        headers.append("Upgrade")
-    if status in {429, 503}:
-        headers.append("Retry-After")
+    headers = ["Ritornello-Request-Id", *(one for one, its in _OF_ERRORS.items() if status in its)]
     listed = ", ".join(f"`{code}`" for code in codes)
     content: dict[str, Any] = {"schema": {"$ref": REFERENCE.format(name="Problem")}}
     if status == _PROBLEM_EXAMPLE["status"]:

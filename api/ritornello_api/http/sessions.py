@@ -8,6 +8,7 @@ from ritornello_api.gateway import AcquiredCallback
 from ritornello_api.holding.waiting import Waiter
 from ritornello_api.http import bodies
 from ritornello_api.http.calls import NOT_FOUND, Call, checked, number_in
+from ritornello_api.http.route import Handler
 from ritornello_api.words import requests as ask
 from ritornello_api.words.answers import SessionsAnswer, SessionView
 from ritornello_api.words.problems import DRAINING, Refusal, bad_request, refusal
@@ -24,8 +25,7 @@ async def create(call: Call) -> web.Response:
     The session is active, or stored if `repeat_after` is given. The body is either the first chunk
     itself, with all fields in the query, or a document with the fields and the chunk.
     """
-    theme = call.theme
-    call.principal.require_themes(theme)
+    theme = call.allowed_theme()
     asked = await call.body(ask.New, theme=theme)
     call.trace((asked,))
     encoded = asked.encoded(call.consumer)
@@ -143,43 +143,40 @@ async def _read(
     )
 
 
-async def _change(call: Call, kind: type[ask.Targeted]) -> web.Response:
-    target = call.target
-    asked = await call.body(kind)
-    return call.result(await call.operate(target, asked))
+def _change(kind: type[ask.Targeted], description: str) -> Handler:
+    """Make the handler for one operation. The OpenAPI document shows its name and docstring."""
+
+    async def change(call: Call) -> web.Response:
+        return call.result(await call.operate(call.target, await call.body(kind)))
+
+    change.__name__, change.__doc__ = ask.op_name(kind), description
+    return change
 
 
-async def remove(call: Call) -> web.Response:
-    """Remove a session, and free its key."""
-    return await _change(call, ask.Remove)
-
-
-async def append(call: Call) -> web.Response:
-    """Append a chunk to a session."""
-    return await _change(call, ask.Append)
-
-
-async def replace(call: Call) -> web.Response:
-    """Replace all chunks of a session with one."""
-    return await _change(call, ask.Replace)
-
-
-async def store(call: Call) -> web.Response:
-    """Store a session until it is due again."""
-    return await _change(call, ask.Store)
-
-
-async def finish(call: Call) -> web.Response:
-    """Finish a session with a result, which is kept for a while."""
-    return await _change(call, ask.Finish)
-
-
-async def send(call: Call) -> web.Response:
-    """Send a message to a session.
-
-    With `start`, creates the session if it does not exist.
-    """
-    return await _change(call, ask.Send)
+remove = _change(ask.Remove, "Remove a session, and free its key.")
+append = _change(ask.Append, "Append a chunk to a session.")
+replace = _change(ask.Replace, "Replace all chunks of a session with one.")
+store = _change(ask.Store, "Store a session until it is due again.")
+finish = _change(ask.Finish, "Finish a session with a result, which is kept for a while.")
+send = _change(
+    ask.Send,
+    "Send a message to a session.\nWith `start`, creates the session if it does not exist.",
+)
+publish = _change(
+    ask.Publish, "Set a named value of an active session, which others can read or wait for."
+)
+set_values = _change(ask.SetValues, "Set or delete named values of a session, for a repair.")
+reset_failures = _change(
+    ask.ResetFailures,
+    "Count the failures of an active session from 0 again, because its work has made progress.",
+)
+touch = _change(
+    ask.Touch,
+    "Renew the lease of a session, and report progress.\n"
+    "The consumer in `Ritornello-Consumer` becomes the holder.",
+)
+park = _change(ask.Park, "Park an active session until it is unparked or removed.")
+unpark = _change(ask.Unpark, "Make a parked session due now.")
 
 
 async def link(call: Call) -> web.Response:
@@ -192,39 +189,6 @@ async def link(call: Call) -> web.Response:
     asked = await call.body(ask.Link)
     await call.authorize(*asked.children)
     return call.result(await call.operate(target, asked))
-
-
-async def publish(call: Call) -> web.Response:
-    """Set a named value of an active session, which others can read or wait for."""
-    return await _change(call, ask.Publish)
-
-
-async def set_values(call: Call) -> web.Response:
-    """Set or delete named values of a session, for a repair."""
-    return await _change(call, ask.SetValues)
-
-
-async def reset_failures(call: Call) -> web.Response:
-    """Count the failures of an active session from 0 again, because its work has made progress."""
-    return await _change(call, ask.ResetFailures)
-
-
-async def touch(call: Call) -> web.Response:
-    """Renew the lease of a session, and report progress.
-
-    The consumer in `Ritornello-Consumer` becomes the holder.
-    """
-    return await _change(call, ask.Touch)
-
-
-async def park(call: Call) -> web.Response:
-    """Park an active session until it is unparked or removed."""
-    return await _change(call, ask.Park)
-
-
-async def unpark(call: Call) -> web.Response:
-    """Make a parked session due now."""
-    return await _change(call, ask.Unpark)
 
 
 async def transact(call: Call) -> web.Response:

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Any, Literal, get_args
 
 from aiohttp import web
-from msgspec import UNSET, Struct, UnsetType
+from msgspec import UNSET, Struct, UnsetType, defstruct
 
 from ritornello_api.gateway import ThemeOrder, ThemeView
 from ritornello_api.http.calls import Call, flag_in, number_in
@@ -31,36 +31,22 @@ _AT_ONCE = 20  # themes to read before the event loop can do other work
 BackoffName = Literal["fixed", "exponential"]
 HistoryName = Literal["auto", "off", "summary", "keep", "full"]
 # Settings whose values have names, in the order of their numbers
-_NAMES = {"backoff": get_args(BackoffName), "history": get_args(HistoryName)}
+_TYPES: dict[str, Any] = {"backoff": BackoffName, "history": HistoryName}
+_NAMES = {name: get_args(one) for name, one in _TYPES.items()}
 
 
-class PolicyView(Struct, kw_only=True):
-    """The policy of a theme for its sessions. 0 means that there is no limit."""
-
-    repeat_ms: int
-    backoff: BackoffName
-    repeat_cap_ms: int
-    jitter_permille: int
-    lease_ms: int
-    progress_ms: int
-    max_attempts: int
-    max_active: int
-    max_sessions: int
-    max_active_per_group: int
-    max_starts_per_minute: int
-    in_order: int
-    history: HistoryName
-    take_turns: int
-    keep_parked_ms: int
+PolicyView: Any = defstruct(
+    "PolicyView",
+    [(name, _TYPES.get(name, int)) for name in POLICY_RANGES],
+    namespace={
+        "__doc__": "The policy of a theme for its sessions. 0 means that there is no limit."
+    },
+)
 
 
 # The cluster checks whether numbers are in range, and its errors name the range.
 PolicyFields: Any = settings_type(
-    "PolicyFields",
-    POLICY_RANGES,
-    "The settings of a policy to change.",
-    backoff=BackoffName,
-    history=HistoryName,
+    "PolicyFields", POLICY_RANGES, "The settings of a policy to change.", **_TYPES
 )
 
 
@@ -181,16 +167,14 @@ async def show(call: Call) -> web.Response:
 
 async def set_policy(call: Call) -> web.Response:
     """Change some settings of a theme's policy."""
-    theme = call.theme
-    call.principal.require_themes(theme)
+    theme = call.allowed_theme()
     changes = changes_in(await call.fields(PolicyFields))
     return await _change(call, theme, SetPolicy(theme, _numbered(changes)))
 
 
 async def reset_policy(call: Call) -> web.Response:
     """Let a setting of a theme's policy follow its default again."""
-    theme = call.theme
-    call.principal.require_themes(theme)
+    theme = call.allowed_theme()
     await call.no_body()
     setting = call.parameters["setting"]
     if setting not in POLICY_RANGES:
@@ -203,8 +187,7 @@ async def set_defaults(call: Call) -> web.Response:
 
     Settings that an operator has set keep their values.
     """
-    theme = call.theme
-    call.principal.require_themes(theme)
+    theme = call.allowed_theme()
     settings = _numbered(settings_in(await call.fields(PolicyFields)))
     await call.catch_up()
     found = call.front.gateway.theme(theme)
@@ -218,16 +201,14 @@ async def set_defaults(call: Call) -> web.Response:
 
 async def pause(call: Call) -> web.Response:
     """Pause a theme: its sessions are not handed out until you resume it."""
-    theme = call.theme
-    call.principal.require_themes(theme)
+    theme = call.allowed_theme()
     await call.no_body()
     return await _change(call, theme, Pause(theme))
 
 
 async def resume(call: Call) -> web.Response:
     """Resume a paused theme."""
-    theme = call.theme
-    call.principal.require_themes(theme)
+    theme = call.allowed_theme()
     await call.no_body()
     return await _change(call, theme, Resume(theme))
 

@@ -56,6 +56,8 @@ _HEARTBEAT = encode(Heartbeat(b""))[:2]
 class MemoryNode:
     """The part of `Node` that the front end uses. Create and use it on the same event loop."""
 
+    leader = NODE_ID
+
     def __init__(self, listener: Listener) -> None:
         loop = asyncio.get_running_loop()
         self.clock = MovableClock(loop, time.time_ns() // 1_000_000)
@@ -297,10 +299,6 @@ class MemoryNode:
                 return
 
     # Status
-
-    @property
-    def leader(self) -> str:
-        return NODE_ID
 
     def consumer(self, name: bytes) -> bytes:
         """Make the name that the cluster uses for a consumer with a connection to this node."""

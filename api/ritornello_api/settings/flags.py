@@ -10,7 +10,7 @@ convert the values: `kinds` does that for all sources.
 """
 
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -22,6 +22,7 @@ from ritornello_api.settings.table import GROUPS, TABLE, Kind, Setting
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
+_GROUP_OF = {one.parameter: one.group for one in TABLE}
 _METAVARS = {
     Kind.INTEGER: "NUMBER",
     Kind.TEXT: "TEXT",
@@ -32,15 +33,6 @@ _METAVARS = {
 }
 
 
-class SettingOption(click.Option):
-    """The flag of one setting. Its help text has the default and the environment variable."""
-
-    def __init__(self, param_decls: Sequence[str], *, setting: Setting, **attributes: Any) -> None:  # noqa: ANN401 - as in click
-        text = f"{setting.help}  [{default_text(setting)}; {setting.variable}]"
-        super().__init__(param_decls, help=text, **attributes)
-        self.setting = setting
-
-
 class SettingsCommand(click.Command):
     """A command whose help lists the settings by group."""
 
@@ -49,8 +41,7 @@ class SettingsCommand(click.Command):
         records: dict[str, list[tuple[str, str]]] = {"": [], **{group: [] for group in GROUPS}}
         for parameter in self.get_params(ctx):
             if (record := parameter.get_help_record(ctx)) is not None:
-                setting = getattr(parameter, "setting", None)
-                records[setting.group if setting is not None else ""].append(record)
+                records[_GROUP_OF.get(parameter.name or "", "")].append(record)
         for group, lines in records.items():
             if lines:
                 title = f"[{group}] {GROUPS[group].rstrip('.')}" if group else "Options"
@@ -59,15 +50,12 @@ class SettingsCommand(click.Command):
 
 
 def _option(setting: Setting) -> Callable[[_Function], _Function]:
+    text = f"{setting.help}  [{default_text(setting)}; {setting.variable}]"
     if setting.kind is Kind.BOOLEAN:
         names = f"{setting.flag}/--no-{setting.flag.removeprefix('--')}"
-        return click.option(
-            names, setting.parameter, cls=SettingOption, setting=setting, default=None
-        )
+        return click.option(names, setting.parameter, help=text, default=None)
     metavar = _METAVARS.get(setting.kind) or "|".join(setting.choices)
-    return click.option(
-        setting.flag, setting.parameter, cls=SettingOption, setting=setting, metavar=metavar
-    )
+    return click.option(setting.flag, setting.parameter, help=text, metavar=metavar)
 
 
 def settings_options(groups: Iterable[str] = GROUPS) -> Callable[[_Function], _Function]:

@@ -215,7 +215,7 @@ class Codec:
             raise self._unreadable(error) from error
         if pieces[-1] is not None:
             raise CrowdedError
-        return takewhile(_is_there, pieces)
+        return takewhile(lambda piece: piece is not None, pieces)
 
     def _decode_piece(self, piece: Any) -> WebSocketRequest | InvalidRequest:  # noqa: ANN401 - bytes or text
         try:
@@ -259,10 +259,6 @@ def _skippable(frame: bytes | str) -> bytes:
     data = frame.encode() if isinstance(frame, str) else frame
     # After the first replacement, each backslash begins an escape.
     return _HALF_A_PAIR.sub(b"\xff", data.replace(rb"\\", rb"\u005c"))
-
-
-def _is_there(piece: object) -> bool:
-    return piece is not None
 
 
 # Errors that the decoders raise for invalid bytes, or for data that is nested too deeply.

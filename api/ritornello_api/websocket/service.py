@@ -827,13 +827,9 @@ def _target(operation: ask.TxnRequest) -> op.Target:
 
 def _gives(operation: ask.TxnRequest) -> bool:
     """Whether the consumer gets a session from an operation."""
-    match operation:
-        case ask.New():
-            return operation.repeat_after is None
-        case ask.Take():
-            return True
-        case _:
-            return False
+    if isinstance(operation, ask.New):
+        return operation.repeat_after is None
+    return isinstance(operation, ask.Take)
 
 
 def _without_key(request: ask.Request) -> None:

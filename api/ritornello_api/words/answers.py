@@ -11,10 +11,13 @@ from msgspec import UNSET, Meta, Struct, UnsetType, defstruct, structs
 Seq = int | UnsetType
 
 
-class CreatedAnswer(Struct, kw_only=True):
+class _Numbered(Struct, kw_only=True):
+    seq: Seq = UNSET
+
+
+class CreatedAnswer(_Numbered, kw_only=True):
     """Answer to New. Unless the caller holds the session, `epoch` is 0 and `lease_ms` is absent."""
 
-    seq: Seq = UNSET
     id: str
     epoch: int
     revision: int
@@ -23,28 +26,25 @@ class CreatedAnswer(Struct, kw_only=True):
     note: str | UnsetType = UNSET  # a hint, if the request may be a mistake
 
 
-class RevisionAnswer(Struct, kw_only=True):
+class RevisionAnswer(_Numbered, kw_only=True):
     """Answer to a change of a session, or to Touch."""
 
-    seq: Seq = UNSET
     revision: int
     note: str | UnsetType = UNSET
 
 
-class StoredAnswer(Struct, kw_only=True):
+class StoredAnswer(_Numbered, kw_only=True):
     """Answer to Store and Unpark: the session is stored until `due_ms`, or parked."""
 
-    seq: Seq = UNSET
     id: str
     revision: int
     due_ms: int
     parked: bool
 
 
-class SentAnswer(Struct, kw_only=True):
+class SentAnswer(_Numbered, kw_only=True):
     """Answer to Send: the message's number, from 0, and whether Send created the session."""
 
-    seq: Seq = UNSET
     id: str
     number: int
     created: bool
@@ -64,23 +64,19 @@ class LinkedView(Struct, kw_only=True):
     data: bytes | UnsetType = UNSET  # the result or the value; absent in a transaction
 
 
-class LinkedAnswer(Struct, kw_only=True):
+class LinkedAnswer(_Numbered, kw_only=True):
     """Answer to Link: its sessions, in order. If their data is large, only the first ones."""
 
-    seq: Seq = UNSET
     linked: list[LinkedView]
 
 
-class DoneAnswer(Struct, kw_only=True):
+class DoneAnswer(_Numbered, kw_only=True):
     """Answer to a successful request that has no result."""
 
-    seq: Seq = UNSET
 
-
-class OutputAnswer(Struct, kw_only=True):
+class OutputAnswer(_Numbered, kw_only=True):
     """Answer to Follow: chunks of live output, and how many are missing before them."""
 
-    seq: Seq = UNSET
     id: str
     output: list[Any]
     missed: int | None  # None: chunks may be missing, but their number is unknown
@@ -88,25 +84,22 @@ class OutputAnswer(Struct, kw_only=True):
     ended: str | UnsetType = UNSET
 
 
-class HeldAnswer(Struct, kw_only=True):
+class HeldAnswer(_Numbered, kw_only=True):
     """Answer to Heartbeat: how many sessions the consumer holds, and the cluster's time."""
 
-    seq: Seq = UNSET
     held: int
     now_ms: int
 
 
-class DeclinedAnswer(Struct, kw_only=True):
+class DeclinedAnswer(_Numbered, kw_only=True):
     """Answer to Decline."""
 
-    seq: Seq = UNSET
     workers: int
 
 
-class AcquiredAnswer(Struct, kw_only=True):
+class AcquiredAnswer(_Numbered, kw_only=True):
     """Answer to Take in a transaction, without the session's data."""
 
-    seq: Seq = UNSET
     id: str
     epoch: int
     revision: int
@@ -162,17 +155,15 @@ class SessionView(Struct, kw_only=True):
     value: bytes | UnsetType = UNSET  # the value that was asked for, if the session has it
 
 
-class SessionAnswer(Struct, kw_only=True):
+class SessionAnswer(_Numbered, kw_only=True):
     """A session that was read or acquired."""
 
-    seq: Seq = UNSET
     session: SessionView
 
 
-class SessionsAnswer(Struct, kw_only=True):
+class SessionsAnswer(_Numbered, kw_only=True):
     """Sessions that were acquired; empty if no session was due in time."""
 
-    seq: Seq = UNSET
     sessions: list[SessionView]
 
 
@@ -188,10 +179,9 @@ TxnResult = defstruct(
 OneResult = Annotated[Any, Meta(extra_json_schema={"$ref": "#/components/schemas/TxnResult"})]
 
 
-class TxnAnswer(Struct, kw_only=True):
+class TxnAnswer(_Numbered, kw_only=True):
     """Answer to a transaction: the answers to its operations, in order."""
 
-    seq: Seq = UNSET
     results: list[OneResult]
     note: str | UnsetType = UNSET
 

@@ -254,17 +254,9 @@ def refusal(
     return Refusal(Problem(status, code, outcome, retryable, detail, retry_after_ms), headers)
 
 
-DRAINING = Problem(
-    503,
-    "draining",
-    "not_applied",
-    retryable=True,
-    detail="the node is about to stop: use another one",
-)
-INTERNAL = Problem(
-    500,
-    "internal",
-    "unknown",
-    retryable=False,
-    detail="internal error; the server's log has the details",
-)
+DRAINING = refusal(
+    503, "draining", "the node is about to stop: use another one", retryable=True
+).problem
+INTERNAL = refusal(
+    500, "internal", "internal error; the server's log has the details", outcome="unknown"
+).problem
