@@ -188,11 +188,11 @@ $(VENV)/.browser $(VENV)/.clients: $(STAMP)
 
 .PHONY: check-vendor
 check-vendor: $(STAMP) ## Compare the console's libraries with those in npm's registry (needs npm)
-	$(BIN)/python api/check_vendor.py
+	$(BIN)/python -m tests.browser.check_vendor
 
 .PHONY: lint-console
 lint-console: $(STAMP) api/node_modules/.installed ## Check the console's JavaScript (needs npm)
-	$(BIN)/python api/console_types.py > api/answers.d.ts
+	$(BIN)/python -m tests.browser.console_types > api/answers.d.ts
 	cd api && node_modules/.bin/biome lint --error-on-warnings && node_modules/.bin/tsc
 
 %/node_modules/.installed: %/package.json

@@ -1,4 +1,4 @@
-"""Generates docs/settings.md from the table."""
+"""Generates docs/settings.md from the server's table of settings."""
 
 from ritornello_api.settings.flags import default_text
 from ritornello_api.settings.kinds import in_words

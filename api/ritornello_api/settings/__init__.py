@@ -5,14 +5,12 @@ kinds         reads, checks and formats values
 sources       merges flags, environment variables, the file and the defaults
 build         makes `ServerSettings` from the values, and checks that they are consistent
 flags         the table as flags of a command
-schema        the table as a JSON schema
 errors        what is wrong, and what to write instead
 """
 
 from ritornello_api.settings.build import ServerSettings, build
 from ritornello_api.settings.errors import SettingsProblems
 from ritornello_api.settings.flags import SettingsCommand, read_flags, settings_options
-from ritornello_api.settings.schema import json_schema
 from ritornello_api.settings.sources import Reading, read_sources
 from ritornello_api.settings.table import GROUPS, SETTINGS, TABLE
 
@@ -25,7 +23,6 @@ __all__ = [
     "SettingsCommand",
     "SettingsProblems",
     "build",
-    "json_schema",
     "read_flags",
     "read_sources",
     "settings_options",

@@ -11,7 +11,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from docs.settings import settings_page
-from ritornello_api.settings import GROUPS, SETTINGS, TABLE, build, json_schema
+from helm.settings import json_schema
+from ritornello_api.settings import GROUPS, SETTINGS, TABLE, build
 from ritornello_api.settings.kinds import InvalidValueError, read_toml
 from ritornello_api.settings.table import Kind, Setting
 from ritornello_cluster import Address

@@ -11,7 +11,7 @@ import tomllib
 from hashlib import sha256
 from pathlib import Path
 
-VENDOR = Path(__file__).parent / "ritornello_api" / "console" / "vendor"
+VENDOR = Path(__file__).parents[2] / "api" / "ritornello_api" / "console" / "vendor"
 
 
 def main() -> int:

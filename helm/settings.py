@@ -1,4 +1,4 @@
-"""The table as a JSON schema for the chart's values, with the same groups as the file.
+"""The server's settings as a JSON schema for the chart's values, in the groups of their file.
 
 The schema uses draft 7, as Helm does, and checks the type, range and pattern of each value. Only
 the server can check whether a host or path exists, and whether the settings are consistent.
