@@ -42,6 +42,15 @@ def theme_of(theme: Theme) -> int:
     return theme
 
 
+def is_theme(text: str) -> bool:
+    """Whether a text can name a theme or a function."""
+    try:
+        theme_of(text)
+    except ValueError:
+        return False
+    return True
+
+
 def themes_of(themes: Theme | Iterable[Theme]) -> list[int]:
     """The numbers of one theme or several."""
     found = [themes] if isinstance(themes, int | str) else list(themes)

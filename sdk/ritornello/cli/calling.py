@@ -4,6 +4,7 @@ import os
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import wraps
 from pathlib import Path
 from typing import Any
 
@@ -71,16 +72,12 @@ class Given:
 
     def async_client(self, prefer: Preference = "any") -> AsyncClient:
         """An asyncio client for the selected cluster. Raises `ContextError`, ValueError."""
-        found = self.cluster()
-        options = Options(timeout_s=self.timeout_s, prefer=prefer)
-        token, tls = self._ready(found), found.tls()
-        warn_if_unreachable(found.urls, self.timeout_s)
-        return AsyncClient(found.urls, token=token, tls=tls, options=options)
+        return AsyncClient.beside(self.client(prefer))
 
-    def client(self) -> Client:
+    def client(self, prefer: Preference = "any") -> Client:
         """A client for the selected cluster. Raises `ContextError`, ValueError."""
         found = self.cluster()
-        options = Options(timeout_s=self.timeout_s)
+        options = Options(timeout_s=self.timeout_s, prefer=prefer)
         token, tls = self._ready(found), found.tls()
         warn_if_unreachable(found.urls, self.timeout_s)
         return Client(found.urls, token=token, tls=tls, options=options)
@@ -97,12 +94,11 @@ def with_client(call: Callable[..., Any]) -> Callable[..., Any]:
     """Pass a client, and the option --json, to a command."""
 
     @click.pass_obj
+    @wraps(call)
     def called(given: Given, /, **arguments: Any) -> Any:  # noqa: ANN401 - click's
         with given.client() as client:
             return call(client, is_json=given.is_json, **arguments)
 
-    called.__doc__ = call.__doc__
-    called.__name__ = call.__name__
     return called
 
 

@@ -106,7 +106,9 @@ class Command(click.Group):
         )
 
 
-@click.group(cls=Command, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(
+    cls=Command, context_settings={"help_option_names": ["-h", "--help"], "show_default": True}
+)
 @click.option(
     "--url",
     "urls",
@@ -130,7 +132,6 @@ class Command(click.Group):
     "timeout_s",
     type=Seconds(min=0, min_open=True),
     default=10.0,
-    show_default=True,
     help="Time limit of each call, including retries.",
 )
 @click.option("--json", "is_json", is_flag=True, help="Print JSON, one object per line.")

@@ -13,7 +13,7 @@ from ritornello import Client, sync
 from ritornello.cli import output
 from ritornello.cli.calling import with_client
 from ritornello.errors import RequestError, RitornelloError, RunNotFound, SessionNotFound
-from ritornello.fields import theme_of
+from ritornello.fields import is_theme
 from ritornello.front import run
 from ritornello.functions.world.routes import Routes
 
@@ -47,7 +47,7 @@ def about(routes: Routes, name: str) -> Iterator[str]:
     """Find the id of a run, from its ID or FUNCTION/KEY. Adds the name to errors."""
     shown, (function, slash, key) = output.plain(name), name.partition("/")
     try:
-        if not name or (slash and not _is_function(function)):
+        if not name or (slash and not is_theme(function)):
             raise click.UsageError(f"{name!r} is not the ID of a run, or FUNCTION/KEY")
         yield run(routes.find(function, key)) if slash else name
     except SessionNotFound as error:
@@ -58,14 +58,6 @@ def about(routes: Routes, name: str) -> Iterator[str]:
         raise
     except (TypeError, ValueError) as error:
         raise click.UsageError(f"{shown}: {error}") from error
-
-
-def _is_function(text: str) -> bool:
-    try:
-        theme_of(text)
-    except ValueError:
-        return False
-    return True
 
 
 def in_one_line(value: Raw) -> Raw:

@@ -23,20 +23,14 @@ def warn_if_unreachable(urls: tuple[str, ...], timeout_s: float) -> None:
 
     def look() -> None:
         problems = _problems(node_urls(urls))
-        if all(problems.values()) and not is_over:
+        if all(problems.values()) and not timer.finished.is_set():  # `cancel` sets it
             each = ", ".join(f"{url} ({why})" for url, why in problems.items())
             output.note(f"ritornello: no answer from {each}; trying for {timeout_s:g} s")
 
-    is_over: list[bool] = []
     timer = Timer(_LOOK_AFTER_S, look)
     timer.daemon = True
     timer.start()
-
-    def end() -> None:
-        is_over.append(True)
-        timer.cancel()
-
-    click.get_current_context().call_on_close(end)
+    click.get_current_context().call_on_close(timer.cancel)
 
 
 def _problems(urls: Iterable[str]) -> dict[str, str]:

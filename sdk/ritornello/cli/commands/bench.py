@@ -7,7 +7,7 @@ import sys
 import time
 from dataclasses import dataclass, field
 from functools import partial
-from typing import get_args
+from typing import Any, get_args
 
 import click
 import msgspec
@@ -48,35 +48,24 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     multiple=True,
     help="Sessions in flight. Can be repeated, to compare.  [default: 1, 64, 1000]",
 )
-@click.option("--seconds", type=Seconds(min=0.1), default=5.0, show_default=True)
-@click.option("--warm-up", "warm_up_s", type=Seconds(min=0), default=1.0, show_default=True)
-@click.option("--theme", type=THEME, default=4_000_000_000, show_default=True)
+@click.option("--seconds", type=Seconds(min=0.1), default=5.0)
+@click.option("--warm-up", "warm_up_s", type=Seconds(min=0), default=1.0)
+@click.option("--theme", type=THEME, default=4_000_000_000)
 @click.option(
     "--size",
     "size_bytes",
     type=click.IntRange(min=0, max=_SIZE_BYTES_MAX),
     default=256,
-    show_default=True,
     help="Size of each chunk, in bytes.",
 )
 @click.option(
     "--prefer",
     type=click.Choice(get_args(Preference)),
     default="any",
-    show_default=True,
     help="The node to connect to.",
 )
 @click.pass_obj
-def bench(
-    given: Given,
-    *,
-    counts: tuple[int, ...],
-    prefer: Preference,
-    seconds: float,
-    warm_up_s: float,
-    theme: int,
-    size_bytes: int,
-) -> None:
+def bench(given: Given, /, *, counts: tuple[int, ...], **options: Any) -> None:  # noqa: ANN401 - click's
     """Measure how many sessions per second the cluster handles.
 
     Each session is created, appended to twice, and removed. If you stop the command, it removes its
@@ -91,10 +80,7 @@ def bench(
     gc.freeze()
     gc.set_threshold(100_000, 50, 100)
     # Print the figures of each run at once, so that you have them even if you stop the next run.
-    found = (
-        _Load(given, prefer, count, seconds, warm_up_s, theme, bytes(size_bytes)).measure()
-        for count in counts or (1, 64, 1000)
-    )
+    found = (_Load(given, count, **options).measure() for count in counts or (1, 64, 1000))
     output.listing(_COLUMNS, _row, found, is_json=given.is_json)
 
 
@@ -114,12 +100,12 @@ class _Load:
     """A run with a fixed number of sessions in flight."""
 
     given: Given
-    prefer: Preference
     count: int
+    prefer: Preference
     seconds: float
     warm_up_s: float
     theme: int
-    chunk: bytes
+    size_bytes: int
     _latencies_s: list[float] = field(default_factory=list)
     _is_over: bool = False
 
@@ -151,7 +137,8 @@ class _Load:
     async def _run(self, bar: Progress) -> Figures:
         async with self.given.async_client(self.prefer) as client:
             await client.theme(self.theme)  # fails at once if no node answers
-            lives = [asyncio.ensure_future(self._live(client)) for _ in range(self.count)]
+            chunk = bytes(self.size_bytes)
+            lives = [asyncio.ensure_future(self._live(client, chunk)) for _ in range(self.count)]
             try:
                 await self._wait(self.warm_up_s, lives, bar)
                 self._latencies_s.clear()
@@ -175,8 +162,8 @@ class _Load:
             client_cpu_share=cpu_s / lasted_s,
         )
 
-    async def _live(self, client: Client) -> None:
-        now, note, chunk = time.monotonic, self._latencies_s.append, self.chunk
+    async def _live(self, client: Client, chunk: bytes) -> None:
+        now, note = time.monotonic, self._latencies_s.append
         while not self._is_over:
             begun_s = now()
             session = await client.new(self.theme, chunk)

@@ -64,7 +64,6 @@ class Checked(msgspec.Struct, frozen=True, kw_only=True):
     "--most",
     type=click.IntRange(min=1),
     default=1000,
-    show_default=True,
     help="Check at most this number of runs of each function, the newest first.",
 )
 @click.pass_obj

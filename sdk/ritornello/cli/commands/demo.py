@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from tempfile import TemporaryFile
+from textwrap import indent
 from threading import Thread
 
 import click
@@ -59,7 +60,7 @@ def demo() -> None:
 
 def _show(urls: list[str], workers: subprocess.Popen[str]) -> None:
     source = inspect.getsource(demo_shop.ship.__wrapped__)
-    output.say(f"They run this function:\n\n{_indented(source)}\n")
+    output.say(f"They run this function:\n\n{indent(source, '  ')}")
     demo_shop.app.join(tuple(urls), None, None)
     run = demo_shop.ship.start("1 Main Street", key="order-1")
     output.say("$ python -c 'from shop import ship; ship.start(\"1 Main Street\")'")
@@ -104,7 +105,3 @@ def _workers(url: str) -> Iterator[subprocess.Popen[str]]:
             log.seek(0)
             output.note(log.read().rstrip())
             raise
-
-
-def _indented(text: str) -> str:
-    return "\n".join(f"  {line}".rstrip() for line in text.rstrip().splitlines())

@@ -51,7 +51,7 @@ def list_members(client: Client, *, is_json: bool) -> None:
     "--wait/--no-wait",
     "waits",
     default=True,
-    help="Wait until the node runs, has caught up and has its vote.  [default: wait]",
+    help="Wait until the node runs, has caught up and has its vote.",
 )
 @click.pass_obj
 def add(given: Given, *, node_id: str, address: str, waits: bool) -> None:

@@ -3,13 +3,13 @@
 import os
 import sys
 from pathlib import Path
+from typing import Any
 
 import click
 
 from ritornello.cli import output
 from ritornello.cli.calling import THEME, Seconds, utf8, with_client
 from ritornello.cli.commands.sessions import about
-from ritornello.fields import OnConflict
 from ritornello.names import theme_name
 from ritornello.sync import Client
 
@@ -23,13 +23,7 @@ from ritornello.sync import Client
     type=click.Path(exists=True, dir_okay=False, allow_dash=True),
     help="A file with the session's data; - is standard input.",
 )
-@click.option(
-    "--after",
-    type=Seconds(min=0),
-    default=0.0,
-    show_default=True,
-    help="Time until the session is due.",
-)
+@click.option("--after", type=Seconds(min=0), default=0.0, help="Time until the session is due.")
 @click.option(
     "--priority",
     type=click.IntRange(0, 65_535),
@@ -42,7 +36,6 @@ from ritornello.sync import Client
     "--on-conflict",
     type=click.Choice(["reject", "return_existing", "bring_forward"]),
     default="reject",
-    show_default=True,
     help="What to do if another session has the key.",
 )
 @with_client
@@ -53,11 +46,8 @@ def new(
     key: str | None,
     data: str | None,
     file: str | None,
-    after: float,
-    priority: int | None,
-    group: str | None,
-    on_conflict: OnConflict,
     is_json: bool,
+    **options: Any,  # noqa: ANN401 - click's
 ) -> None:
     """Create a session of THEME that is due now or later.
 
@@ -76,15 +66,7 @@ def new(
         chunk = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
     name = str(theme_name(theme) or theme)
     with about(name if key is None else f"{name}/{key}"):
-        created = client.new(
-            theme,
-            chunk,
-            key=key,
-            after=after,
-            priority=priority,
-            group=group,
-            on_conflict=on_conflict,
-        )
+        created = client.new(theme, chunk, key=key, **options)
     if is_json:
         output.say_json(created)
     else:

@@ -65,14 +65,12 @@ class Processes(click.IntRange):
     "--concurrency",
     type=click.IntRange(min=1, max=COUNT_MAX),
     default=10,
-    show_default=True,
     help="Runs at a time, in each process.",
 )
 @click.option(
     "--processes",
     type=Processes(min=1),
     default=1,
-    show_default=True,
     help="Number of worker processes. auto: one per core.",
 )
 @click.option(

@@ -12,7 +12,7 @@ from ritornello.cli import output
 from ritornello.cli.calling import THEME, Seconds, confirm, say_done, say_one, utf8, with_client
 from ritornello.cli.parked import Parked, Wanted, chosen, filters, listed, of_theme
 from ritornello.errors import BadRequest, RequestError, SessionNotFound, WrongPhase
-from ritornello.fields import Target, theme_of
+from ritornello.fields import Target, is_theme, theme_of
 from ritornello.models import Phase, SessionView
 from ritornello.runs.records import call_of
 from ritornello.sync import Client
@@ -55,18 +55,10 @@ def about(session: str) -> Iterator[None]:
         detail = error.detail
         if isinstance(error, WrongPhase) and error.phase == "active":
             detail = "a worker holds it: try again when it is stored"
-        elif isinstance(error, SessionNotFound | BadRequest) and _may_be_theme(session):
+        elif isinstance(error, SessionNotFound | BadRequest) and is_theme(session):
             detail += f" (to list a theme: `ritornello sessions list {session}`)"
         error.detail = f"{output.plain(session)}: {detail}"
         raise
-
-
-def _may_be_theme(text: str) -> bool:
-    try:
-        theme_of(text)
-    except ValueError:
-        return False
-    return True
 
 
 def _row(one: SessionView) -> tuple[object, ...]:
@@ -87,9 +79,7 @@ def _row(one: SessionView) -> tuple[object, ...]:
 @sessions.command("list")
 @click.argument("theme", type=THEME, required=False)
 @click.option("--phase", type=click.Choice(["stored", "ready", "active", "parked", "done"]))
-@click.option(
-    "--key-prefix", callback=utf8, default="", help="Only sessions whose key begins with this text."
-)
+@click.option("--key-prefix", callback=utf8, help="Only sessions whose key begins with this text.")
 @filters
 @click.option("--limit", type=click.IntRange(min=1), help="Maximum number of sessions.")
 @with_client
@@ -98,7 +88,7 @@ def list_sessions(
     *,
     theme: int | None,
     phase: Phase | None,
-    key_prefix: str,
+    key_prefix: str | None,
     reason: str | None,
     older_s: float | None,
     limit: int | None,
@@ -113,7 +103,7 @@ def list_sessions(
       ritornello sessions list ship --phase parked --reason 'no answer' --older-than 1h
     """
     wanted = Wanted(reason, older_s)
-    found = listed(client, wanted, theme, phase=phase, key_prefix=key_prefix)
+    found = listed(client, wanted, theme, phase=phase, key_prefix=key_prefix or "")
     output.listing(_COLUMNS, _row, islice(found, limit), is_json=is_json)
 
 
@@ -178,10 +168,10 @@ def show(client: Client, *, session: str, only_data: bool, is_json: bool) -> Non
 
 @sessions.command()
 @click.argument("session", callback=utf8)
-@click.option("--after", type=Seconds(min=0), default=0.0, show_default=True, help="Time from now.")
-@click.option("--reason", callback=utf8, default="", help="A reason, for the history.")
+@click.option("--after", type=Seconds(min=0), default=0.0, help="Time from now.")
+@click.option("--reason", callback=utf8, help="A reason, for the history.")
 @with_client
-def store(client: Client, *, session: str, after: float, reason: str, is_json: bool) -> None:
+def store(client: Client, *, session: str, after: float, reason: str | None, is_json: bool) -> None:
     """Change the time at which a session is due. This fails while a worker holds the session.
 
     \b
@@ -189,14 +179,14 @@ def store(client: Client, *, session: str, after: float, reason: str, is_json: b
       ritornello sessions store ship/order-1 --after 1h
     """
     with about(session):
-        say_one(client.store(target_of(session), after, reason=reason), is_json=is_json)
+        say_one(client.store(target_of(session), after, reason=reason or ""), is_json=is_json)
 
 
 @sessions.command()
 @click.argument("session", callback=utf8)
-@click.option("--reason", callback=utf8, default="", help="A reason, for the history.")
+@click.option("--reason", callback=utf8, help="A reason, for the history.")
 @with_client
-def park(client: Client, *, session: str, reason: str, is_json: bool) -> None:
+def park(client: Client, *, session: str, reason: str | None, is_json: bool) -> None:
     """Set a session aside until it is unparked. This fails while a worker holds the session.
 
     \b
@@ -204,7 +194,7 @@ def park(client: Client, *, session: str, reason: str, is_json: bool) -> None:
       ritornello sessions park ship/order-1 --reason "the address is wrong"
     """
     with about(session), client.take(target_of(session)) as held:
-        held.park(reason)
+        held.park(reason or "")
     say_done(held.id, "parked", is_json=is_json)
 
 

@@ -18,12 +18,7 @@ from ritornello.sync import Client
 
 @click.command()
 @click.option(
-    "--every",
-    "every_s",
-    type=Seconds(min=0.05),
-    default=1.0,
-    show_default=True,
-    help="Time between two updates.",
+    "--every", "every_s", type=Seconds(min=0.05), default=1.0, help="Time between two updates."
 )
 @click.option("--count", type=click.IntRange(min=1), help="Stop after this number of updates.")
 @with_client

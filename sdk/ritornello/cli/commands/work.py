@@ -10,7 +10,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 import click
-import msgspec
 
 from ritornello import Finish, Handled, Park, Remove, Session, Store, Verdict, Worker, WorkerOptions
 from ritornello.cli import INTERRUPTED, UNREAD, output
@@ -34,30 +33,10 @@ _ADVICE = (
 )
 
 
-class Done(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a session."""
-
-    id: str
-    theme: int
-    epoch: int
-    attempts: int
-    key: str | None
-    became: str  # removed, stored, parked, failed, lost, given back
-    seconds: float
-    reason: str
-    theme_name: str = ""
-
-
 @click.command(context_settings={"ignore_unknown_options": True})
 @click.argument("theme", type=THEME)
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
-@click.option(
-    "--concurrency",
-    type=click.IntRange(min=1),
-    default=1,
-    show_default=True,
-    help="Sessions at a time.",
-)
+@click.option("--concurrency", type=click.IntRange(min=1), default=1, help="Sessions at a time.")
 @click.option(
     "--count",
     type=click.IntRange(min=1),
@@ -198,23 +177,23 @@ async def _work(
 
 def _say(handled: Handled, *, is_json: bool) -> None:
     became, reason = _became(handled)
-    done = Done(
-        id=handled.session_id,
-        theme=handled.theme,
-        epoch=handled.epoch,
-        attempts=handled.attempts,
-        key=handled.key,
-        became=became,
-        seconds=round(handled.duration_s, 3),
-        reason=reason,
-        theme_name=handled.theme_name,
-    )
     if is_json:
+        done = {
+            "id": handled.session_id,
+            "theme": handled.theme,
+            "epoch": handled.epoch,
+            "attempts": handled.attempts,
+            "key": handled.key,
+            "became": became,
+            "seconds": round(handled.duration_s, 3),
+            "reason": reason,
+            "theme_name": handled.theme_name,
+        }
         output.say_json(done)
-    else:
-        if done.key is not None and became in {"failed", "lost"}:
-            reason = f"{done.key}: {reason}"
-        output.row((done.id, done.attempts, done.became, f"{done.seconds:.3f}", reason))
+        return
+    if handled.key is not None and became in {"failed", "lost"}:
+        reason = f"{handled.key}: {reason}"
+    output.row((handled.session_id, handled.attempts, became, f"{handled.duration_s:.3f}", reason))
 
 
 def _became(handled: Handled) -> tuple[str, str]:

@@ -18,7 +18,6 @@ grace = click.option(
     "grace_s",
     type=Seconds(min=0),
     default=30.0,
-    show_default=True,
     help="Time for current work to finish after Ctrl-C or SIGTERM.",
 )
 
