@@ -16,7 +16,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from functools import partial
 from hashlib import blake2b
-from inspect import isawaitable, iscoroutinefunction
+from inspect import CORO_CREATED, getcoroutinestate, isawaitable, iscoroutinefunction
 from pathlib import Path
 from types import CoroutineType, FrameType
 from typing import Any, NoReturn, TypeVar
@@ -271,6 +271,7 @@ class Activation(ABC):
         # because tasks must get their results in the recorded order.
         self._loaded: dict[str, bytes | Exception] = {}
         self._known_ms = 0  # the time of the last call or result, until the next decision
+        self._calls: list[tuple[Coroutine[Any, Any, Any], str]] = []  # see `awaitable`
         self._reads = 0  # of messages, in progress
         self._reported: set[Wait] = set()  # slow steps
         self._room_bytes = _CROWDED_BYTES - view.size_bytes  # for results of any size
@@ -300,9 +301,18 @@ class Activation(ABC):
     def _report_slow(self, step: Wait) -> None:
         """Start `_record_slow`. Called by the thread that watches slow steps."""
 
-    @abstractmethod
     def awaitable(self, call: C, name: str) -> C:
         """Remember a coroutine, to detect a missing `await`."""
+        self._calls.append((call, name))
+        return call
+
+    def _forgotten(self) -> str | None:
+        """Close the coroutines that the function has not awaited. Returns the first one's name."""
+        calls, self._calls = self._calls, []
+        forgotten = [one for one in calls if getcoroutinestate(one[0]) == CORO_CREATED]
+        for call, _ in forgotten:
+            call.close()
+        return forgotten[0][1] if forgotten else None
 
     def pass_on(self, args: tuple[Any, ...]) -> None:  # noqa: B027 - for threads
         """Note the arguments of the next step, which may await calls of the function."""

@@ -96,7 +96,8 @@ class WatchedLoop:
         """Stands in for the loop's method."""
         if (task := current.get()) is not None:
             when, call = self.real_time() + delay, (callback, *args)
-            if timer := _activation(task).start_timer(task, when, call, context, _caller(), delay):
+            timers = _activation(task).open_timers()
+            if timers and (timer := timers.start(task, when, call, context, _caller(), delay)):
                 return timer
         return self._call_later(delay, callback, *args, context=context)
 
@@ -105,7 +106,8 @@ class WatchedLoop:
     ) -> object:
         """Stands in for the loop's method."""
         task, call = current.get(), (callback, *args)
-        if task and (timer := _activation(task).start_timer(task, when, call, context, _caller())):
+        timers = task and _activation(task).open_timers()
+        if task and timers and (timer := timers.start(task, when, call, context, _caller(), None)):
             return timer
         return self._call_at(when, callback, *args, context=context)
 

@@ -12,7 +12,6 @@ from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
-from inspect import CORO_CREATED, getcoroutinestate
 from types import FrameType, coroutine
 from typing import Any, NoReturn, TypeVar, cast
 from weakref import WeakSet
@@ -91,7 +90,6 @@ class TaskActivation(Activation):
         self._tasks: dict[asyncio.Task[Any], Context] = {}  # of the function, besides `_main`
         self._steps: dict[Wait, asyncio.Task[None]] = {}
         self._waiting: dict[Wait, None] = {}  # waits with a future
-        self._calls: list[tuple[Coroutine[Any, Any, Any], str]] = []
         self._alarms: list[asyncio.Future[None]] = []  # of drivers that are idle
         self._reporting: set[asyncio.Task[None]] = set()  # they record slow steps
 
@@ -223,16 +221,10 @@ class TaskActivation(Activation):
 
     def _missing_await(self) -> Park | None:
         """The verdict if the function has not awaited one of its calls."""
-        if not self._calls:
+        name = self._forgotten() if self._calls else None
+        if name is None or self.order.end is not None:
             return None
-        forgotten = [one for one in self._calls if getcoroutinestate(one[0]) == CORO_CREATED]
-        for call, _ in forgotten:
-            call.close()
-        if not forgotten or self.order.end is not None:
-            return None
-        return Park(
-            f"an `await` is missing before {forgotten[0][1]}(...), so the call had no effect"
-        )
+        return Park(f"an `await` is missing before {name}(...), so the call had no effect")
 
     async def _idle(self, seconds: float | None) -> None:
         alarm = self._loop.create_future()
@@ -468,30 +460,15 @@ class TaskActivation(Activation):
         if self._cancellation is not None and isinstance(error, Cancelled):
             self._cancellation.ended(task, error, parent, branch)
 
-    def start_timer(
-        self,
-        task: Task,
-        when: float,
-        call: tuple[Any, ...],
-        context: Context | None,
-        caller: FrameType,
-        delay_s: float | None = None,
-    ) -> object:
-        """Create a timer, and return its handle. None if the timer is no event of the run.
-
-        `call` is the callback with its arguments.
-        """
-        timers = self._open_timers()
-        return timers and timers.start(task, when, call, context, caller, delay_s)
-
     def read_clock(self, task: Task, real_s: float, caller: FrameType) -> float:
         """Return the loop's time."""
         # A timeout that has passed cancels its task without a timer.
         task.handles_error()
-        timers = self._open_timers()
+        timers = self.open_timers()
         return real_s if timers is None else timers.read(task, real_s, caller)
 
-    def _open_timers(self) -> Timers | None:
+    def open_timers(self) -> Timers | None:
+        """The function's timers. None if it no longer gets events."""
         if not self.is_open or self._main is None:
             return None
         self.expect_anything()

@@ -2,33 +2,25 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextlib import suppress
-from inspect import CORO_CREATED, getcoroutinestate, iscoroutine
-from typing import Any, NoReturn, TypeVar
+from inspect import iscoroutine
+from typing import Any, NoReturn
 
 from ritornello.errors import RitornelloError
-from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import Stop, Wait
-from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation, Left, Task, exit_error, within
 from ritornello.functions.execution.elsewhere import blocking
-from ritornello.functions.world.interface import World
 from ritornello.verdicts import Park
 
 _IDLE_MAX_S = 60.0
 _LEFT_MAX = 1_000
 
-C = TypeVar("C", bound=Coroutine[Any, Any, Any])
-
 
 class ThreadActivation(Activation):
     """An activation of a `def`."""
 
-    def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
-        super().__init__(world, definition, journal)
-        self._left = 0  # how often `leave` has raised
-        self._calls: list[tuple[Coroutine[Any, Any, Any], str]] = []  # since the last operation
+    _left = 0  # how often `leave` has raised
 
     async def _call(self, function: Callable[[], Any]) -> Any:  # noqa: ANN401 - of any function
         return function()
@@ -60,10 +52,6 @@ class ThreadActivation(Activation):
             await self._perform(decision)
         return raised
 
-    def awaitable(self, call: C, name: str) -> C:
-        self._calls.append((call, name))
-        return call
-
     def pass_on(self, args: tuple[Any, ...]) -> None:
         # As in `app.step(asyncio.run, pack(order))`. A replay never awaits that call.
         if self._calls and any(map(iscoroutine, args)):
@@ -86,13 +74,8 @@ class ThreadActivation(Activation):
 
     def _wrong_style(self) -> Park | None:
         """The verdict if the function has made a call that needs `await`."""
-        calls, self._calls = self._calls, []
-        forgotten = [one for one in calls if getcoroutinestate(one[0]) == CORO_CREATED]
-        for call, _ in forgotten:
-            call.close()
-        if not forgotten:
+        if (name := self._forgotten()) is None:
             return None
-        name = forgotten[0][1]
         owner, has_method, method = name.rpartition(".")
         cure = f"write `{owner}.sync.{method}(...)`" if has_method else f"use `{name}.sync.start`"
         if owner == "run":

@@ -105,7 +105,10 @@ class Timers:
         caller: FrameType,
         delay_s: float | None,
     ) -> Timer | None:
-        """Start a timer. Returns None for other timers of libraries: they must not wake runs."""
+        """Start a timer. Returns None for other timers of libraries: they must not wake runs.
+
+        `call` is the callback with its arguments.
+        """
         activation = self._activation
         kind = _KINDS.get(getattr(call[0], "__module__", ""))
         if kind is None and not self._is_users(caller):
