@@ -12,7 +12,6 @@ from ritornello.times import duration_of
 
 _AGE_MAX_S = 999_999_999  # the server's limit. No session is as old
 _PAGE = "500"
-_NO_WORKERS = ("unknown_operation", "limit_exceeded")  # a worker goes on without its record
 
 THEMES = Ask("GET", "/v1/themes", {"limit": _PAGE})
 
@@ -38,16 +37,6 @@ def of_theme(
     if name is None:
         return Ask(method, old_path, fields=fields)
     return Ask(method, f"/v1/themes/{name}{what}", fields=fields, old_path=old_path)
-
-
-def declare_worker(id: str, fields: Mapping[str, Any]) -> Ask:
-    """Create or replace the record of a worker, with the declarations of its functions."""
-    return Ask("PUT", f"/v1/workers/{id}", fields=fields, final=_NO_WORKERS)
-
-
-def renew_worker(id: str, active: int) -> Ask:
-    """Keep the record of a worker from expiring."""
-    return Ask("POST", f"/v1/workers/{id}/renew", fields={"active": active}, final=_NO_WORKERS)
 
 
 def remove_worker(id: str) -> Ask:

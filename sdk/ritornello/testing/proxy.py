@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from typing import Any, cast
 
 import aiohttp
@@ -35,7 +36,6 @@ _HOP = frozenset(
 _BROKEN = 4000  # close code for the server: the client is gone, but may reconnect
 _CLOSE_S = 2.0
 _ACCEPT_TURNS = 3
-_PIECE_BYTES = 1 << 16
 
 _Close = tuple[int, str]
 
@@ -66,16 +66,10 @@ class Proxy:
         )
 
     async def start(self) -> None:
-        """Listen on a free port."""
+        """Listen on a free port. `url` is then the address for clients."""
         loop = asyncio.get_running_loop()
         self._listening = await loop.create_server(self._protocol, "127.0.0.1", 0)
-
-    @property
-    def url(self) -> str:
-        """The address for clients. Raises RuntimeError before the start."""
-        if self._listening is None:
-            raise RuntimeError("the proxy is not started")
-        return f"http://127.0.0.1:{self._listening.sockets[0].getsockname()[1]}"
+        self.url = f"http://127.0.0.1:{self._listening.sockets[0].getsockname()[1]}"
 
     async def cut(self) -> None:
         """Break all connections of clients, and wait until the server knows."""
@@ -197,25 +191,19 @@ class Proxy:
         return here
 
 
+@dataclass(eq=False, repr=False)
 class _Conversation:
     """A client's WebSocket, and the proxy's own WebSocket to the server."""
 
-    def __init__(
-        self,
-        faults: Faults,
-        seen: Seen,
-        request: web.BaseRequest,
-        here: web.WebSocketResponse,
-        there: aiohttp.ClientWebSocketResponse,
-    ) -> None:
-        self._faults = faults
-        self._seen = seen
-        self._request = request
-        self._here = here
-        self._there = there
-        self._asked: dict[int, tuple[str, ...]] = {}  # the names of pending requests, by `seq`
-        # Frames for the client, with the time when each is due.
-        self._line: asyncio.Queue[tuple[float, WSMessage]] = asyncio.Queue()
+    _faults: Faults
+    _seen: Seen
+    _request: web.BaseRequest
+    _here: web.WebSocketResponse
+    _there: aiohttp.ClientWebSocketResponse
+    # The names of pending requests, by `seq`.
+    _asked: dict[int, tuple[str, ...]] = field(default_factory=dict)
+    # Frames for the client, with the time when each is due.
+    _line: asyncio.Queue[tuple[float, WSMessage]] = field(default_factory=asyncio.Queue)
 
     async def run(self) -> None:
         """Forward frames until one side closes or breaks. Then close or break the other side."""
@@ -349,17 +337,8 @@ def _end(message: WSMessage) -> _Close | None:
 async def _send(
     socket: web.WebSocketResponse | aiohttp.ClientWebSocketResponse, message: WSMessage
 ) -> None:
-    match message.type:
-        case WSMsgType.BINARY:
-            await socket.send_bytes(message.data)
-        case WSMsgType.TEXT:
-            await socket.send_str(message.data)
-        case WSMsgType.PING:
-            await socket.ping(bytes(message.data))
-        case WSMsgType.PONG:
-            await socket.pong(bytes(message.data))
-        case _:
-            pass
+    data = message.data.encode() if message.type is WSMsgType.TEXT else bytes(message.data)
+    await socket.send_frame(data, message.type)
 
 
 def _decoded(message: WSMessage) -> list[dict[str, Any]]:

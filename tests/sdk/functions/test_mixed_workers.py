@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import ritornello
+from ritornello.core.rest import Ask
 from ritornello.functions.world.cluster import ClusterWorld
 from ritornello.testing import LocalServer
 from tests.api.servers import Running
@@ -56,7 +57,7 @@ async def absent(server: LocalServer) -> AsyncIterator[None]:
     """A live worker of `refund` that takes no run, as if it were full."""
     declaration = {"parameters": [], "attempts": 1, "keep_ms": 0}
     async with server.client() as client:
-        ask = ritornello.rest.declare_worker("full", {"functions": {"refund": declaration}})
+        ask = Ask("PUT", "/v1/workers/full", fields={"functions": {"refund": declaration}})
         await asyncio.wrap_future(client.core.rest(ask, dict, 10))
         yield
         await asyncio.wrap_future(client.core.rest(ritornello.rest.remove_worker("full"), dict, 10))

@@ -36,6 +36,7 @@ _TEXT_CHARS = 200
 _TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
 _AGAIN_S = 0.5  # after a request without an answer
 _LEAVE_S = 2.0
+_NO_WORKERS = ("unknown_operation", "limit_exceeded")  # a worker goes on without its record
 _UNFIT = ("bad_request", "too_large")  # refusals that a schema may have caused
 
 
@@ -146,7 +147,7 @@ class Presence:
         try:
             if self._declared is declarations:
                 try:
-                    return self._adopt(await self._ask(rest.renew_worker(self.id, active)))
+                    return self._adopt(await self._ask("POST", "/renew", {"active": active}))
                 except RitornelloError as error:
                     if error.code != "worker_not_found":
                         raise
@@ -159,7 +160,7 @@ class Presence:
                 "active": active,
                 "functions": declarations,
             }
-            answer = await self._ask(rest.declare_worker(self.id, fields))
+            answer = await self._ask("PUT", "", fields)
         except RitornelloError as error:
             if _is_passing(error) or isinstance(error, ClientClosed):
                 raise
@@ -174,7 +175,8 @@ class Presence:
         # After an outage, workers with newer code may have expired too, and need time to return.
         return None if has_expired else self._adopt(answer)
 
-    async def _ask(self, ask: Ask) -> _Answer:
+    async def _ask(self, method: str, what: str, fields: dict[str, Any]) -> _Answer:
+        ask = Ask(method, f"/v1/workers/{self.id}{what}", fields=fields, final=_NO_WORKERS)
         return await asyncio.wrap_future(self._core.rest(ask, _Answer, _TIMEOUT_S))
 
     def _adopt(self, answer: _Answer) -> _Answer:
