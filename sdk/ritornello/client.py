@@ -150,13 +150,12 @@ class ClientBase(Generic[S]):
         with process.opening:
             front = self._front
             if front is None or (front.core.is_in_parent and not front.core.is_closed):
-                if self._owner is not None:
-                    self._front = front = self._front_to(self._owner.core)
-                    return front
-                self._front = front = self._front_to(self._make_core())
+                core = self._make_core() if self._owner is None else self._owner.core
+                self._front = front = ThreadFront(core) if self._blocks else LoopFront(core)
                 # The client and its sessions have references to the front. So when the front is
                 # garbage-collected, nothing uses the core any longer, and the core can be closed.
-                weakref.finalize(front, front.core.close_soon).atexit = False
+                if self._owner is None:
+                    weakref.finalize(front, core.close_soon).atexit = False
             return front
 
     @property
@@ -174,9 +173,6 @@ class ClientBase(Generic[S]):
             raise ClientClosed("the client was already opened or closed: create a new one")
         self._is_entered = True
         return self
-
-    def _front_to(self, core: Core) -> Front:
-        return ThreadFront(core) if self._blocks else LoopFront(core)
 
     def _session(self, held: Held, view: SessionView) -> S:
         raise NotImplementedError

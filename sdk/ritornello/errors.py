@@ -105,8 +105,7 @@ class RequestError(RitornelloError):
     @property
     def request_id(self) -> str | None:
         """The request's id in the server's log; only over HTTP."""
-        found = self.fields.get("request_id")
-        return found if isinstance(found, str) else None
+        return self._text("request_id")
 
     def _int(self, name: str) -> int | None:
         found = self.fields.get(name)

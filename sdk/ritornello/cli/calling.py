@@ -13,6 +13,7 @@ import click
 from ritornello.cli import contexts, output
 from ritornello.cli.unreachable import warn_if_unreachable
 from ritornello.client import Client as AsyncClient
+from ritornello.client import token_in
 from ritornello.core.core import Token
 from ritornello.core.nodes import node_urls
 from ritornello.fields import theme_of
@@ -48,11 +49,11 @@ class Given:
         return found if ca_file is None else replace(found, ca_file=ca_file)
 
     def token(self, cluster: contexts.Context) -> Token:
-        """The token for a cluster. Raises `ContextError`."""
+        """The token for a cluster. Raises ValueError."""
         said = None
         if self.token_file is None:
             said = self._variable("RITORNELLO_TOKEN", cluster.token_file)
-        return cluster.token if said is None else contexts.checked_token(said, "RITORNELLO_TOKEN")
+        return cluster.token if said is None else token_in(said, "RITORNELLO_TOKEN")
 
     def _variable(self, name: str, kept: str | None) -> str | None:
         """Read an environment variable.
@@ -64,18 +65,18 @@ class Given:
         return os.environ.get(name) or None
 
     def _ready(self, cluster: contexts.Context) -> Token:
-        """The token. A token file is read now, to report errors early. Raises `ContextError`."""
+        """The token. A token file is read now, to report errors early. Raises ValueError."""
         token = self.token(cluster)
         if callable(token):
             token()
         return token
 
     def async_client(self, prefer: Preference = "any") -> AsyncClient:
-        """An asyncio client for the selected cluster. Raises `ContextError`, ValueError."""
+        """An asyncio client for the selected cluster. Raises ValueError."""
         return AsyncClient.beside(self.client(prefer))
 
     def client(self, prefer: Preference = "any") -> Client:
-        """A client for the selected cluster. Raises `ContextError`, ValueError."""
+        """A client for the selected cluster. Raises ValueError."""
         found = self.cluster()
         options = Options(timeout_s=self.timeout_s, prefer=prefer)
         token, tls = self._ready(found), found.tls()
@@ -83,7 +84,7 @@ class Given:
         return Client(found.urls, token=token, tls=tls, options=options)
 
     def clients(self) -> list[Client]:
-        """A client for each node, without retries. Raises `ContextError`, ValueError."""
+        """A client for each node, without retries. Raises ValueError."""
         found = self.cluster()
         options = Options(timeout_s=self.timeout_s, retries=False)
         token, tls = self._ready(found), found.tls()
@@ -125,24 +126,15 @@ def confirm(question: str, *, is_sure: bool) -> None:
         click.confirm(output.escaped(question, sys.stderr), abort=True, err=True)
 
 
-class Theme(click.ParamType):  # type: ignore[type-arg] # the oldest click has no argument
-    """A theme, by its number or its name."""
-
-    name = "theme"
-
-    def convert(
-        self,
-        value: Any,  # noqa: ANN401 - click's
-        param: click.Parameter | None,
-        ctx: click.Context | None,
-    ) -> int:
-        try:
-            return theme_of(value)
-        except ValueError as error:
-            self.fail(str(error), param, ctx)
+def theme(value: str | int) -> int:
+    """A type for click: a theme, by its number or its name."""
+    try:
+        return theme_of(value)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from error
 
 
-THEME = Theme()
+THEME = click.types.FuncParamType(theme)
 
 
 def function_name(ctx: click.Context, param: click.Parameter, value: str | None) -> str | None:

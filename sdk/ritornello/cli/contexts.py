@@ -30,7 +30,7 @@ from ritornello.client import DEFAULT_URL, token_in
 CONFIG_VARIABLE = "RITORNELLO_CONTEXTS"
 
 
-class ContextError(Exception):
+class ContextError(ValueError):
     """The contexts file, or a file that it names, is missing or invalid."""
 
 
@@ -43,14 +43,14 @@ class Context:
     ca_file: str | None = None  # CA certificates to trust instead of the system's
 
     def token(self) -> str | None:
-        """Read the token from its file. Raises `ContextError`."""
+        """Read the token from its file. Raises ValueError."""
         if self.token_file is None:
             return None
         try:
             said = Path(self.token_file).expanduser().read_bytes()
         except (OSError, RuntimeError) as error:  # RuntimeError: no home directory
             raise ContextError(f"{self.token_file}: {_why(error)}") from error
-        return checked_token(_text_in(said, "replace").strip(), self.token_file)
+        return token_in(_text_in(said, "replace").strip(), self.token_file)
 
     def tls(self) -> ssl.SSLContext | None:
         """TLS that trusts `ca_file`, or None to trust the system's CAs. Raises `ContextError`."""
@@ -118,14 +118,6 @@ class Contexts:
                 raise
         except OSError as error:
             raise ContextError(f"{self.path}: {error.strerror}") from error
-
-
-def checked_token(text: str, place: str) -> str:
-    """Check a token. Raises `ContextError`, which does not show the token."""
-    try:
-        return token_in(text, place)
-    except ValueError as error:
-        raise ContextError(str(error)) from None
 
 
 def default_path() -> Path | None:

@@ -25,7 +25,6 @@ STATUSES: tuple[tuple[type[BaseException], int], ...] = (
     (errors.Forbidden, 6),
     (errors.BadRequest, 2),
     (errors.RitornelloError, 1),
-    (contexts.ContextError, 2),
     (OSError, 1),
     (ValueError, 2),
 )
@@ -137,15 +136,7 @@ class Command(click.Group):
 @click.option("--json", "is_json", is_flag=True, help="Print JSON, one object per line.")
 @click.version_option(package_name="ritornello", prog_name="ritornello")
 @click.pass_context
-def ritornello(
-    ctx: click.Context,
-    urls: tuple[str, ...],
-    context: str | None,
-    token_file: str | None,
-    ca_file: str | None,
-    timeout_s: float,
-    is_json: bool,  # noqa: FBT001 - a flag
-) -> None:
+def ritornello(ctx: click.Context, /, urls: tuple[str, ...], **options: Any) -> None:  # noqa: ANN401 - click's
     """Inspect a Ritornello cluster, and work on its sessions.
 
     \b
@@ -176,13 +167,12 @@ def ritornello(
       130  interrupted; `run` and `work`: before all was finished
       141  `work` stopped because nobody reads its output
     """
-    if context is not None and ctx.get_parameter_source("urls") is ParameterSource.ENVIRONMENT:
+    is_from_variable = ctx.get_parameter_source("urls") is ParameterSource.ENVIRONMENT
+    if options["context"] is not None and is_from_variable:
         urls = ()  # -c wins over RITORNELLO_URL
     nodes = tuple(part for one in urls for part in one.split(",") if part)
     if urls and not nodes:
         # An empty --url may come from an empty shell variable. Refuse it, because the default
         # cluster could be the wrong one.
         raise click.UsageError("--url is empty; name a node, such as http://127.0.0.1:7601")
-    ctx.obj = Given(
-        nodes, context, token_file, ca_file, timeout_s, is_json, contexts.default_path()
-    )
+    ctx.obj = Given(nodes, path=contexts.default_path(), **options)

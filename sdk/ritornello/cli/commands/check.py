@@ -1,25 +1,25 @@
 """Checks whether open runs can continue with the current code."""
 
-import asyncio
 import contextlib
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from heapq import nlargest
-from typing import NamedTuple, Self
+from typing import NamedTuple
 
 import click
 import msgspec
 
-from ritornello import Client
+from ritornello import Client, sync
 from ritornello.cli import output
 from ritornello.cli.calling import Given
 from ritornello.cli.finding import BrokenModuleError, find
 from ritornello.cli.unreachable import warn_if_unreachable
 from ritornello.cli.worker.stopping import tell
-from ritornello.errors import SessionNotFound
+from ritornello.front import run
 from ritornello.functions.base import AppBase
 from ritornello.functions.checking import Checker, Obstacle
+from ritornello.functions.world.others import read_all
 from ritornello.models import Phase, SessionView, ThemeView
 from ritornello.names import theme_number
 from ritornello.runs.records import Call
@@ -93,12 +93,13 @@ def check(given: Given, *, name: str, functions: tuple[str, ...], most: int) -> 
             raise click.UsageError(f"{name} has no function {one}; it has {', '.join(known)}")
     checks: dict[str, Check] = {one: Checker(known[one]).check for one in functions or known}
     is_well = True
-    with _Runs(_client(app, given)) as runs:
+    with _client(app, given) as client:
         if not functions:
-            checks |= {one: _without_code(name) for one in runs.functions() - known.keys()}
+            running = (_open_function(client, one) for one in client.themes())
+            checks |= {one: _without_code(name) for one in running if one and one not in known}
         for function, call in checks.items():
             for phases in (_OPEN, _PARKED):
-                found = runs.check(function, phases, most, call)
+                found = _check_runs(client, function, phases, most, call)
                 is_well = is_well and not any(one.is_certain for one in found.problems)
                 if given.is_json:
                     output.say_json(found)
@@ -107,13 +108,13 @@ def check(given: Given, *, name: str, functions: tuple[str, ...], most: int) -> 
     return 0 if is_well else 1
 
 
-def _client(app: AppBase, given: Given) -> Client:
+def _client(app: AppBase, given: Given) -> sync.Client:
     """A client for the cluster that the app uses."""
     cluster = given.cluster()
     urls = app.join(cluster.urls, given.token(cluster), cluster.tls())
     warn_if_unreachable(urls, given.timeout_s)
     options = replace(app.parts.options, timeout_s=given.timeout_s)
-    return Client(urls, token=app.parts.token, tls=app.parts.tls, options=options)
+    return sync.Client(urls, token=app.parts.token, tls=app.parts.tls, options=options)
 
 
 def _without_code(app: str) -> Check:
@@ -130,89 +131,55 @@ class _Listed(NamedTuple):
     size_bytes: int
 
 
-class _Runs:
-    """Reads the open runs of a cluster.
+def _open_function(client: sync.Client, theme: ThemeView) -> str | None:
+    """The function whose open runs a theme has. None if its sessions are not runs."""
+    for phase in (*_OPEN, *_PARKED):
+        if not getattr(theme, phase):
+            continue
+        for one in client.list(theme.theme, phase=phase):
+            if found := _read(client, [one.id]):
+                return _function_of(found[0])
+    return None
 
-    The client's event loop runs only during the reads, not while functions are called.
-    """
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
-        self._runner = asyncio.Runner()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._runner.run(self._client.close())
-        self._runner.close()
-
-    def functions(self) -> set[str]:
-        """The functions that have open runs."""
-        return self._runner.run(self._functions())
-
-    async def _functions(self) -> set[str]:
-        themes = await self._client.themes()
-        found = await asyncio.gather(*map(self._function, themes))
-        return {one for one in found if one is not None}
-
-    async def _function(self, theme: ThemeView) -> str | None:
-        """The function whose runs a theme contains. None if the theme's sessions are not runs."""
-        for phase in (*_OPEN, *_PARKED):
-            if not getattr(theme, phase):
-                continue
-            async for one in self._client.list(theme.theme, phase=phase):
-                view = await self._get(one.id)
-                if view is not None:
-                    return _function_of(view)
-        return None
-
-    def check(self, function: str, phases: Sequence[Phase], most: int, check: Check) -> Checked:
-        """Check the newest runs of a function in the given phases."""
-        with (
-            contextlib.redirect_stdout(sys.stderr),
-            output.errors.status(f"{function}: listing its runs", spinner="line") as status,
-        ):
-            listed = self._runner.run(self._list(function, phases))
-            newest = nlargest(most, listed)
-            count = 0
-            problems: list[Problem] = []
-            for page in _pages(newest):
-                status.update(f"{function}: {count:,} of {len(newest):,} runs checked")
-                runs = self._runner.run(self._read(page))
-                count += len(runs)
-                for one, obstacle in zip(runs, check(runs), strict=True):
-                    if obstacle is not None:
-                        why, is_certain = obstacle.why, obstacle.is_certain
-                        problems.append(
-                            Problem(id=one.id, key=one.key, is_certain=is_certain, why=why)
-                        )
-        return Checked(
-            function=function,
-            is_parked=phases is _PARKED,
-            runs=count,
-            left_out=len(listed) - len(newest),
-            problems=problems,
-        )
-
-    async def _list(self, function: str, phases: Sequence[Phase]) -> set[_Listed]:
-        return {
+def _check_runs(
+    client: sync.Client, function: str, phases: Sequence[Phase], most: int, check: Check
+) -> Checked:
+    """Check the newest runs of a function in the given phases."""
+    with (
+        contextlib.redirect_stdout(sys.stderr),
+        output.errors.status(f"{function}: listing its runs", spinner="line") as status,
+    ):
+        listed = {
             _Listed(one.created_ms, one.id, one.size_bytes)
             for phase in phases
-            async for one in self._client.list(function, phase=phase)
+            for one in client.list(function, phase=phase)
         }
+        newest = nlargest(most, listed)
+        count = 0
+        problems: list[Problem] = []
+        for page in _pages(newest):
+            status.update(f"{function}: {count:,} of {len(newest):,} runs checked")
+            runs = _read(client, [one.id for one in page])
+            count += len(runs)
+            for one, obstacle in zip(runs, check(runs), strict=True):
+                if obstacle is not None:
+                    why, is_certain = obstacle.why, obstacle.is_certain
+                    problems.append(Problem(id=one.id, key=one.key, is_certain=is_certain, why=why))
+    return Checked(
+        function=function,
+        is_parked=phases is _PARKED,
+        runs=count,
+        left_out=len(listed) - len(newest),
+        problems=problems,
+    )
 
-    async def _read(self, page: Sequence[_Listed]) -> list[SessionView]:
-        found = await asyncio.gather(*(self._get(one.id) for one in page))
-        return [one for one in found if one is not None]
 
-    async def _get(self, id: str) -> SessionView | None:
-        """Read a run. None if the session no longer exists."""
-        try:
-            found = await self._client.get(id)
-        except SessionNotFound:
-            return None
-        return None if found.phase == "done" else found
+def _read(client: sync.Client, ids: Sequence[str]) -> list[SessionView]:
+    """Read runs concurrently. Those that have ended meanwhile are left out."""
+    reader = Client.beside(client, blocks=True)
+    found = run(read_all([(reader, id) for id in ids]))
+    return [one for one in found if one is not None and one.phase != "done"]
 
 
 def _function_of(view: SessionView) -> str | None:
