@@ -13,7 +13,7 @@ ENV HATCH_BUILD_HOOKS_ENABLE=1
 COPY . /source
 WORKDIR /source
 RUN python -m venv --without-pip /opt/ritornello \
-    && python -m pip --python /opt/ritornello install --no-cache-dir '.[otel]' './sdk[cli]'
+    && python -m pip --python /opt/ritornello install --no-cache-dir '.[login,otel,s3]' './sdk[cli]'
 
 
 FROM python
@@ -22,7 +22,7 @@ FROM python
 # licences of the base image are in /usr/share/doc.
 LABEL org.opencontainers.image.title="Ritornello" \
       org.opencontainers.image.description="A Raft-replicated store of sessions, with durable functions on top" \
-      org.opencontainers.image.licenses="Apache-2.0 AND BSD-2-Clause AND BSD-3-Clause AND LGPL-2.1-or-later AND MIT AND MPL-2.0 AND PSF-2.0"
+      org.opencontainers.image.licenses="Apache-2.0 AND BSD-2-Clause AND BSD-3-Clause AND LGPL-2.1-or-later AND MIT AND MIT-0 AND MPL-2.0 AND PSF-2.0"
 
 # Numeric ids, so that Kubernetes can check that this is not root.
 RUN groupadd --gid 10001 ritornello \

@@ -118,7 +118,7 @@ test-compiled-all: $(VENV)-compiled/.installed ## Run all quick and slow tests w
 $(VENV)-compiled/.installed: pyproject.toml sdk/pyproject.toml \
 		$(shell find api/ritornello_api cluster compiled state -type f -not -name '*.pyc')
 	$(PYTHON) -m venv --clear $(VENV)-compiled
-	HATCH_BUILD_HOOKS_ENABLE=1 $(VENV)-compiled/bin/python -m pip install '.[otel]' './sdk[cli]'
+	HATCH_BUILD_HOOKS_ENABLE=1 $(VENV)-compiled/bin/python -m pip install '.[login,otel,s3]' './sdk[cli]'
 	$(VENV)-compiled/bin/ritornello-server --version && $(VENV)-compiled/bin/ritornello --version
 	$(VENV)-compiled/bin/python -m pip install 'ritornello-server[dev]' -e 'sdk[cli]'
 	@touch $@
@@ -155,8 +155,8 @@ test-clients: $(VENV)/.clients tests/clients/node_modules/.installed sdk/typescr
 	$(BIN)/python -m pytest -m clients --timeout=600 tests/clients tests/doors
 
 .PHONY: test-s3
-test-s3: $(STAMP) ## Test large values in a real S3 server (needs `weed` of SeaweedFS, from conda-forge)
-	$(BIN)/python -m pytest -m s3 tests/sdk/functions/test_s3.py
+test-s3: $(STAMP) ## Test large values and backups in a real S3 server (needs `weed` of SeaweedFS, from conda-forge)
+	$(BIN)/python -m pytest -m s3 tests/sdk/functions/test_s3.py tests/api/commands/test_bucket.py
 
 .PHONY: test-postgres
 test-postgres: $(VENV)/wagtail/.installed ## Test Django, Wagtail and SQLAlchemy with a real PostgreSQL (needs its server)

@@ -365,6 +365,18 @@ VALUES: tuple[Value, ...] = (
     ),
     Value("backup.keep", 14, "The number of backups to keep.", {"minimum": 1}),
     Value(
+        "backup.s3",
+        "",
+        "Keep backups at `s3://BUCKET/PREFIX`, and not in a volume.",
+        {"pattern": "^$|^ *[sS]3://[^/]"},
+    ),
+    Value(
+        "backup.s3Secret",
+        "",
+        "A Secret with the variables for `backup.s3` and `restoreFrom`, such as "
+        "`AWS_ACCESS_KEY_ID`. Default: the role of `serviceAccount`.",
+    ),
+    Value(
         "backup.existingClaim",
         "",
         "Your own PersistentVolumeClaim for backups, best on other disks than the nodes'. Default: "
@@ -404,6 +416,7 @@ VALUES: tuple[Value, ...] = (
         default=False,
         help="Let the first node of a new cluster wait for a backup, and start from it.",
     ),
+    Value("restoreFrom", "", "Start a new cluster from the backup with this `s3://` URL."),
     Value(
         "resources",
         {"requests": {"cpu": "250m", "memory": "1Gi"}, "limits": {"memory": "1Gi"}},

@@ -55,9 +55,11 @@ def licences_of(package: Distribution) -> set[str]:
 
 def test_the_image_names_the_licences_of_its_packages() -> None:
     dockerfile = (ROOT / "Dockerfile").read_text()
-    assert "'.[otel]' './sdk[cli]'" in dockerfile
+    assert "'.[login,otel,s3]' './sdk[cli]'" in dockerfile
     [label] = re.findall(r'image\.licenses="(.*)"', dockerfile)
-    packages = installed("ritornello-server", "otel") | installed("ritornello", "cli")
+    packages = installed("ritornello-server", "login", "otel", "s3") | installed(
+        "ritornello", "cli"
+    )
     by_package = {name: licences_of(one) for name, one in packages.items()}
     by_package["the console"] = names(
         tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["license"]

@@ -185,6 +185,9 @@ class Server:
         metrics.loop_lag.start()
         for one in (self._front.activity, self._front.warnings):
             self._tasks.append(asyncio.create_task(one.run()))
+        if age_max_ms := operation.backup_age_max_ms:
+            backup, directory = self._front.warnings.last_backup, self.settings.node.data_directory
+            self._tasks.append(asyncio.create_task(backup.watch(directory, age_max_ms)))
         for host, port in self.addresses:
             scheme = "http" if tls is None else "https"
             written = f"[{host}]" if ":" in host else host

@@ -104,6 +104,11 @@ backup:
   schedule: ""
   # The number of backups to keep.
   keep: 14
+  # Keep backups at `s3://BUCKET/PREFIX`, and not in a volume.
+  s3: ""
+  # A Secret with the variables for `backup.s3` and `restoreFrom`, such as `AWS_ACCESS_KEY_ID`.
+  # Default: the role of `serviceAccount`.
+  s3Secret: ""
   # Your own PersistentVolumeClaim for backups, best on other disks than the nodes'. Default: the
   # chart creates one, and keeps it when the release is removed.
   existingClaim: ""
@@ -126,6 +131,9 @@ monitoring:
 
 # Let the first node of a new cluster wait for a backup, and start from it.
 restore: false
+
+# Start a new cluster from the backup with this `s3://` URL.
+restoreFrom: ""
 
 # CPU and memory of each node. The whole state is in memory.
 resources:

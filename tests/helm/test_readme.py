@@ -27,4 +27,5 @@ def test_all_values_of_the_page_fit_together():
     for heading in readme.SECTIONS:
         if readme.blocks(heading, "yaml"):
             values = readme.merged(values, readme.values(heading))
+    del values["backup"]["upload"]  # the alternative to S3
     assert {"CronJob", "Deployment", "ScaledObject"} <= {one["kind"] for one in render(values)}

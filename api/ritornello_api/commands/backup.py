@@ -1,4 +1,4 @@
-"""`ritornello-server backup`: writes the state of a cluster to a file.
+"""`ritornello-server backup`: writes the state of a cluster to a file, or to S3.
 
 A backup is a checkpoint, which is an SQLite file. The data comes from a running node, or from the
 disk of a stopped node. The backup is written to a temporary file, which replaces an existing backup
@@ -10,17 +10,18 @@ import contextlib
 import os
 import ssl
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import click
 
+from ritornello_api.commands.bucket import Bucket, FileOrBucket, temporary_file
 from ritornello_api.commands.disk import read_node
 from ritornello_api.commands.rebirth import write_state
-from ritornello_api.commands.refusals import CommandError, refusals
+from ritornello_api.commands.refusals import BackupError, refusals
 from ritornello_api.commands.restore import moment, sessions
-from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.words.files import text_in
 from ritornello_cluster.reasons import reason_of
 from ritornello_cluster.storage.errors import disk_errors
@@ -28,6 +29,7 @@ from ritornello_cluster.storage.state_file import Summary, put_in_place, receive
 from ritornello_state import StateMachine
 
 SNAPSHOT = "/v1/cluster/snapshot"
+_CHECKED = "/v1/cluster/backups"
 
 # The maximum time between two pieces of a download. The first piece takes longest, because the node
 # copies its checkpoint before it sends anything.
@@ -39,12 +41,6 @@ _MIB = 1 << 20
 _TOKEN_BYTES_MAX = 4096
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
-
-
-class BackupError(CommandError):
-    """The backup failed."""
-
-    status = ExitStatus.UNEXPECTED
 
 
 @click.command("backup")
@@ -78,9 +74,16 @@ class BackupError(CommandError):
 @click.option(
     "--output",
     required=True,
-    type=click.Path(dir_okay=False, path_type=Path),
-    metavar="FILE",
-    help="The file to write.",
+    type=FileOrBucket(dir_okay=False, path_type=Path),
+    metavar="FILE|URL",
+    help="The file to write, or s3://BUCKET/PREFIX. In S3, each backup gets a new name.",
+)
+@click.option(
+    "--keep",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="With S3: after a good backup, delete all but the newest N of this cluster.  "
+    "[default: keep all]",
 )
 @click.option("--force", is_flag=True, help="Replace the file if it exists.")
 def backup(
@@ -89,13 +92,16 @@ def backup(
     authority_file: Path | None,
     directory: Path | None,
     uncommitted: bool,  # noqa: FBT001 - a flag
-    output: Path,
+    output: Path | Bucket,
+    keep: int | None,
     force: bool,  # noqa: FBT001
 ) -> None:
-    """Back up a cluster to a file, an SQLite database.
+    """Back up a cluster to a file or to S3, as an SQLite database.
 
     Reads any running node (--url), or the disk of a stopped node (--data-directory). Checks the
     whole backup before it replaces or creates the file.
+
+    S3 uses the settings of AWS, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
     """
     if (url is None) == (directory is None):
         raise click.UsageError(
@@ -107,15 +113,54 @@ def backup(
         raise click.UsageError("--uncommitted requires --data-directory")
     if url is not None:
         _check_url(url, has_authority=authority_file is not None)
+    _check_output(output, keep, force=force)
+
+    def take(file: Path) -> tuple[StateMachine, Summary]:
+        with disk_errors(os.fspath(file), "write"):
+            if url is not None:
+                return download(url, file, token_file, authority_file)
+            return copy(directory or Path(), file, has_all=uncommitted)
+
+    with refusals():
+        if isinstance(output, Bucket):
+            _to_bucket(take, output, keep)
+        else:
+            _describe(str(output), *take(output))
+    if url is not None:
+        asyncio.run(_report(url, token_file, authority_file))
+
+
+def _check_output(output: Path | Bucket, keep: int | None, *, force: bool) -> None:
+    """Raises `click.UsageError`."""
+    if isinstance(output, Bucket):
+        if output.is_one_backup:
+            raise click.UsageError("in S3, each backup gets a new name; write s3://BUCKET/PREFIX")
+        return
+    if keep is not None:
+        raise click.UsageError("--keep requires --output s3://BUCKET/PREFIX")
     if not (os.access(output.parent, os.W_OK | os.X_OK) and output.parent.is_dir()):
         raise click.UsageError(f"cannot write files in {output.parent}; choose another --output")
     if output.exists() and not force:
         raise click.UsageError(f"{output} already exists; choose another name, or use --force")
-    with refusals(), disk_errors(os.fspath(output), "write"):
-        if url is not None:
-            machine, summary = download(url, output, token_file, authority_file)
-        else:
-            machine, summary = copy(directory or Path(), output, has_all=uncommitted)
+
+
+def _to_bucket(
+    take: Callable[[Path], tuple[StateMachine, Summary]], bucket: Bucket, keep: int | None
+) -> None:
+    # Only these can be deleted. So two commands at a time never delete each other's backup.
+    before = bucket.backups()
+    with temporary_file() as file:
+        machine, summary = take(file)
+        new = bucket.add(file, summary, before)
+    _describe(bucket.url(new.key), machine, summary)
+    if keep is not None:
+        own = [one for one in before if one.folder == new.folder]
+        for one in [*own, new][:-keep]:
+            bucket.delete(one.key)
+            click.echo(f"deleted {bucket.url(one.key)}")
+
+
+def _describe(output: str, machine: StateMachine, summary: Summary) -> None:
     what = f"{sessions(summary.session_count)} of cluster {summary.cluster_id}"
     when = f"entry {summary.applied_index}, {moment(machine.now_ms)}"
     click.echo(f"{output}: {what} as of {when}, {summary.size_bytes / _MIB:.1f} MiB")
@@ -128,7 +173,7 @@ def download(
     url: str, output: Path, token_file: Path | None, authority_file: Path | None
 ) -> tuple[StateMachine, Summary]:
     """Download a copy of a node's state. Raises `BackupError`, `StorageError`, OSError."""
-    headers = {} if token_file is None else {"Authorization": f"Bearer {_token(token_file)}"}
+    headers = _headers(token_file)
     with replacing(output) as part:
         part.touch(mode=0o600)  # other users must not read the data of all clients
         asyncio.run(_download(url, headers, authority_file, part))
@@ -148,6 +193,10 @@ def _check_url(url: str, *, has_authority: bool) -> None:
         raise click.UsageError(f"--url {url} is invalid; write a URL like http://127.0.0.1:7601")
     if has_authority and not url.lower().startswith("https:"):
         raise click.UsageError(f"--authority-file requires https, but --url is {url}")
+
+
+def _headers(token_file: Path | None) -> dict[str, str]:
+    return {} if token_file is None else {"Authorization": f"Bearer {_token(token_file)}"}
 
 
 def _token(path: Path) -> str:
@@ -231,6 +280,24 @@ async def _download(
         raise BackupError(f"the download from {url} failed: {reason_of(error)}") from error
     except ValueError as error:  # aiohttp raises it for some URLs
         raise BackupError(f"{url!a} is not a valid URL: {error}") from error
+
+
+async def _report(url: str, token_file: Path | None, authority_file: Path | None) -> None:
+    """Tell the cluster that it has a good backup. A download alone does not prove that."""
+    import aiohttp  # noqa: PLC0415 - no other command needs it
+
+    try:
+        async with aiohttp.ClientSession(headers=_headers(token_file)) as client:
+            response = await client.post(
+                url.rstrip("/") + _CHECKED,
+                ssl=_context(authority_file),
+                timeout=aiohttp.ClientTimeout(total=_CONNECT_TIMEOUT_S),
+                allow_redirects=False,
+            )
+            if response.status != HTTPStatus.NOT_FOUND:  # an earlier release
+                response.raise_for_status()
+    except (aiohttp.ClientError, OSError) as error:
+        click.echo(f"warning: cannot report the backup to {url}: {reason_of(error)}", err=True)
 
 
 # From a disk

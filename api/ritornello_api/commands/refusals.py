@@ -18,6 +18,12 @@ class CommandError(Exception):
     status = ExitStatus.SETTINGS
 
 
+class BackupError(CommandError):
+    """A backup cannot be taken, stored or fetched."""
+
+    status = ExitStatus.UNEXPECTED
+
+
 @contextlib.contextmanager
 def refusals(so: str = "") -> Iterator[None]:
     """Exit with a message after an error of the command or of a disk.

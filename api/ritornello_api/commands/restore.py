@@ -7,12 +7,14 @@ from pathlib import Path
 
 import click
 
+from ritornello_api.commands.bucket import Bucket, FileOrBucket
 from ritornello_api.commands.rebirth import check_empty, make_member, release_all
 from ritornello_api.commands.refusals import CommandError, refusals
 from ritornello_api.settings.table import CLUSTER_ID, NODE_ID, SETTINGS
 from ritornello_cluster.network.settings import CLUSTER_CHARS_MAX
 from ritornello_cluster.storage.records import Identity
-from ritornello_cluster.storage.state_file import receive
+from ritornello_cluster.storage.state_file import Summary, receive
+from ritornello_state import StateMachine
 
 _RESTORED = re.compile(r"-r[0-9a-f]{8}$")
 _SUFFIX_CHARS = 10
@@ -47,9 +49,9 @@ def identity_or_refuse(old: str, cluster_id: str | None, node_id: str) -> Identi
     "--from",
     "backup",
     required=True,
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    metavar="FILE",
-    help="The backup.",
+    type=FileOrBucket(exists=True, dir_okay=False, path_type=Path),
+    metavar="FILE|URL",
+    help="The backup: a file, its s3:// URL, or s3://BUCKET/PREFIX for the newest one there.",
 )
 @click.option(
     "--data-directory",
@@ -71,7 +73,7 @@ def identity_or_refuse(old: str, cluster_id: str | None, node_id: str) -> Identi
     metavar="TEXT",
     help="The id of the member.",
 )
-def restore(backup: Path, directory: Path, cluster_id: str | None, node_id: str) -> None:
+def restore(backup: Path | Bucket, directory: Path, cluster_id: str | None, node_id: str) -> None:
     """Create a member of a NEW cluster from a backup.
 
     The member cannot join the cluster of the backup. For a cluster of three, start the other two
@@ -79,7 +81,7 @@ def restore(backup: Path, directory: Path, cluster_id: str | None, node_id: str)
     """
     with refusals():
         check_empty(directory)  # first, because the other steps can take long
-        machine, summary = receive(str(backup))
+        machine, summary = _load(backup)
         identity = identity_or_refuse(summary.cluster_id, cluster_id, node_id)
         now_ms, released = machine.now_ms, release_all(machine)
         made = make_member(
@@ -88,6 +90,15 @@ def restore(backup: Path, directory: Path, cluster_id: str | None, node_id: str)
     what = f"entry {summary.applied_index} of cluster {summary.cluster_id}"
     click.echo(f"restored {sessions(made.session_count)} as of {what}, {moment(now_ms)}")
     click.echo(next_steps(directory, identity, released))
+
+
+def _load(backup: Path | Bucket) -> tuple[StateMachine, Summary]:
+    if isinstance(backup, Path):
+        return receive(str(backup))
+    key = backup.newest()
+    click.echo(f"reading {backup.url(key)}", err=True)
+    with backup.downloaded(key) as file:
+        return receive(str(file))
 
 
 def sessions(count: int) -> str:

@@ -439,6 +439,13 @@ ROUTES: tuple[Route, ...] = (
         gives=(snapshots.TYPE,),
     ),
     Route(
+        "POST /v1/cluster/backups",
+        snapshots.report_backup,
+        Scope.ADMIN,
+        "cluster",
+        replies=(Reply(204),),
+    ),
+    Route(
         "GET /v1/activity",
         activity.show_activity,
         Scope.READ,

@@ -6,6 +6,7 @@ import logging
 from aiohttp import web
 
 from ritornello_api.http.calls import APPLIED_INDEX, Call
+from ritornello_api.telemetry.activity import wall_ms
 from ritornello_api.words.problems import Refusal, of_failure, refusal
 from ritornello_cluster import ClusterError, OperationError
 from ritornello_cluster.copies import CopyInUseError, CopyLateError, StateCopy
@@ -48,6 +49,14 @@ async def download(call: Call) -> web.StreamResponse:
         call.front.warnings.backup_ended("a disk error; see the node's log")
         status = 507 if isinstance(error, DiskFullError) else 503
         raise _later(status, "copy_failed", "a disk error; see the node's log") from error
+
+
+async def report_backup(call: Call) -> web.Response:
+    """Report that a backup was just stored and checked. This ends the warning `backup_old`."""
+    await call.no_body()
+    call.principal.require_all_themes()
+    call.front.warnings.last_backup.learn(wall_ms())
+    return web.Response(status=204)
 
 
 async def _send(call: Call, copy: StateCopy) -> web.StreamResponse:

@@ -393,6 +393,12 @@ class OperationSettings:
     tracing_endpoint: str = _setting(
         Kind.TEXT, "http://127.0.0.1:4318/v1/traces", "Where to send traces.", form=_URL
     )
+    backup_age_max_ms: int = bounded(
+        0,
+        0,
+        366 * DAY_MS,
+        "Warn if the last backup is older than this, or if there is none; 0 means no warning.",
+    )
 
 
 # The groups, with a description.

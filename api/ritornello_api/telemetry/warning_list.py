@@ -26,6 +26,7 @@ from ritornello_api.security.tls import ServerTls
 from ritornello_api.telemetry import warnings
 from ritornello_api.telemetry.activity import wall_ms
 from ritornello_api.telemetry.full_workers import full_workers
+from ritornello_api.telemetry.last_backup import LastBackup
 from ritornello_api.telemetry.warnings import CODES, IDLE_MS, LEVELS, ClusterWarning
 from ritornello_api.words.identifiers import theme_number
 from ritornello_cluster import MemberStatus
@@ -51,6 +52,7 @@ class _Notes(Struct):
     backup_ms: int  # time of the last backup from this node; 0 if none since its start
     # Whether the node understands ETags with a session's id, and cookies with the cluster's id.
     knows_ids: bool = False
+    last_backup_ms: int = 0  # see `LastBackup`
 
 
 class _Sample(NamedTuple):
@@ -81,6 +83,7 @@ class WarningList:
         self.tls: ServerTls | None = None  # TLS of the front end, if it is used
         # Whether a connected node does not know ids, as far as this node knows: see `_Notes`.
         self.has_earlier_nodes = True
+        self.last_backup = LastBackup()
         self._gateway = gateway
         self._node_id = node_id
         self._files = files
@@ -107,9 +110,13 @@ class WarningList:
         """All warnings, worst first. `may_theme` returns whether to include a theme."""
         members = self._gateway.members()
         notes = [_notes_of(one) for one in members if one.node_id != self._node_id]
+        backup = self.last_backup
+        for told in notes:
+            backup.learn(told.last_backup_ms)
         found = [
             *self._of_this_node(members, max((one.backup_ms for one in notes), default=0)),
             *warnings.of_members(members),
+            *warnings.of_last_backup(backup.time_ms, backup.age_max_ms, wall_ms()),
             *warnings.of_state(self._gateway.state_bytes, self._gateway.limits().state_bytes),
             *self._of_themes(may_theme),
         ]
@@ -203,7 +210,9 @@ class WarningList:
         lasting_ms = self._gateway.time_ms - _LASTING_MS
         self.lasting = sorted({one.code for one in found if one.since_ms <= lasting_ms})
         own = [one for one in found if one.node == self._node_id]
-        notes = _Notes(own, self._backup_ms, knows_ids=True)
+        notes = _Notes(
+            own, self._backup_ms, knows_ids=True, last_backup_ms=self.last_backup.time_ms
+        )
         gateway.tell_members(msgspec.msgpack.encode(notes))
         others = [one for one in gateway.members() if one.node_id != self._node_id]
         connected = [one for one in others if one.is_connected]

@@ -19,6 +19,7 @@ from ritornello_state.limits import DAY_MS, HOUR_MS, KIB, MINUTE_MS, SECOND_MS
 
 Code = Literal[
     "backup_failed",
+    "backup_old",
     "certificate_expires",
     "clock_wrong",
     "disk_full",
@@ -273,6 +274,18 @@ def of_members(members: Sequence[MemberStatus]) -> Found:
             "info",
             f"An upgrade is under way: the nodes run {' and '.join(versions)}",
             "Upgrade all nodes, because new features need that.",
+        )
+
+
+def of_last_backup(time_ms: int, age_max_ms: int, now_ms: int) -> Found:
+    """Check the age of the last backup. `time_ms` is 0 if none is known."""
+    if age_max_ms and now_ms - time_ms > age_max_ms:
+        age = _duration(now_ms - time_ms)
+        yield ClusterWarning(
+            "backup_old",
+            "warn",
+            f"The last backup is {age} old" if time_ms else "The cluster knows of no backup",
+            "Take one with `ritornello-server backup`, and read the log of the scheduled backups.",
         )
 
 

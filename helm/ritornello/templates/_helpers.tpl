@@ -144,6 +144,13 @@ persistence.size is {{ $.Values.persistence.size }}, which is less than the memo
 {{- end }}
 {{- end -}}
 
+{{- define "ritornello.s3Env" -}}
+{{- with .Values.backup.s3Secret -}}
+envFrom:
+  - secretRef: {name: {{ quote . }}}
+{{- end -}}
+{{- end -}}
+
 {{- define "ritornello.clientMount" -}}
 name: client
 mountPath: /etc/ritornello/client

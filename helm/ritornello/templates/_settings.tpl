@@ -12,6 +12,9 @@ override the settings file in the image.
 {{- end -}}
 {{- end -}}
 {{- $defaults := dict "node" (dict "cluster_id" (include "ritornello.clusterId" .)) -}}
+{{- if .Values.backup.s3 -}}
+{{- $_ := set $defaults "operation" (dict "backup_age_max_ms" (mul 26 3600 1000)) -}}
+{{- end -}}
 {{- range $group, $settings := mergeOverwrite $defaults (deepCopy .Values.settings) $own -}}
 {{- range $name, $value := $settings }}
 {{- if ne (toString $value) "" }}

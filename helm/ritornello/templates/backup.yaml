@@ -25,6 +25,15 @@ spec:
             - name: backup
               {{- include "ritornello.container" . | nindent 14 }}
               workingDir: /backup # for temporary files too
+              {{- if .Values.backup.s3 }}
+              env:
+                - {name: TMPDIR, value: /backup}
+              {{- include "ritornello.s3Env" . | nindent 14 }}
+              command: [ritornello-server, backup]
+              args:
+                - {{ printf "--output=%s" .Values.backup.s3 | quote }}
+                - --keep={{ int .Values.backup.keep }}
+              {{- else }}
               command: [sh, -euc]
               args:
                 - |
@@ -33,6 +42,7 @@ spec:
                   ritornello-server backup "$@" --output "/backup/$(date -u +%Y-%m-%dT%H-%M-%SZ).db"
                   remove_old
                 - sh
+              {{- end }}
                 - --url={{ include "ritornello.url" . }}
                 - --token-file=/etc/ritornello/client/admin-token
                 {{- if include "ritornello.tlsSecret" . }}
@@ -51,10 +61,14 @@ spec:
           {{- end }}
           volumes:
             - name: backup
+              {{- if .Values.backup.s3 }}
+              emptyDir: {}
+              {{- else }}
               persistentVolumeClaim:
                 claimName: {{ .Values.backup.existingClaim | default $name }}
+              {{- end }}
             - {{- include "ritornello.clientVolume" . | nindent 14 }}
-{{- if not .Values.backup.existingClaim }}
+{{- if not (or .Values.backup.existingClaim .Values.backup.s3) }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim

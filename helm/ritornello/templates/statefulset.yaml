@@ -49,9 +49,9 @@ spec:
             matchLabels:
               {{- include "ritornello.selector" $ | nindent 14 }}
         {{- end }}
-      {{- if or .Values.restore .Values.extraInitContainers }}
+      {{- if or .Values.restore .Values.restoreFrom .Values.extraInitContainers }}
       initContainers:
-        {{- if .Values.restore }}
+        {{- if or .Values.restore .Values.restoreFrom }}
         - name: restore
           {{- include "ritornello.container" . | nindent 10 }}
           env:
@@ -59,12 +59,25 @@ spec:
               value: {{ include "ritornello.clusterId" . | quote }}
             - name: NODE_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+          {{- with .Values.restoreFrom }}
+            - {name: BACKUP, value: {{ quote . }}}
+            - {name: TMPDIR, value: /data/download}
+          {{- include "ritornello.s3Env" $ | nindent 10 }}
+          {{- end }}
           command: [sh, -euc]
           args:
             - |
               [ "${NODE_ID##*-}" = 0 ] || exit 0  # the others copy its data
               [ ! -e /data/node ] || { echo "nothing is restored: this volume already has a node's data"; exit 0; }
               trap 'exit 143' TERM
+              {{- if .Values.restoreFrom }}
+              rm -rf /data/download /data/restored
+              mkdir /data/download
+              ritornello-server restore --from "$BACKUP" --data-directory /data/restored --cluster-id "$CLUSTER_ID" --node-id "$NODE_ID" > /data/report
+              mv /data/restored /data/node
+              head -n 1 /data/report
+              rm -r /data/download /data/report
+              {{- else }}
               [ ! -e /data/tried.db ] || echo "the last restore was interrupted; it may need more memory than resources.limits.memory"
               # Each file gets one try, so that a bad one does not block the next.
               until [ -e /data/node ]; do
@@ -80,6 +93,7 @@ spec:
               done
               head -n 1 /data/report  # the rest says how to start a node by hand
               rm /data/tried.db /data/report
+              {{- end }}
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:

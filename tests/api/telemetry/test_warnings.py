@@ -15,6 +15,7 @@ from aiohttp import ClientError, ClientSession
 
 from ritornello_api.gateway import ThemeView
 from ritornello_api.memory.server import MemoryServer
+from ritornello_api.settings.build import OperationSettings
 from ritornello_api.telemetry import warning_list, warnings
 from ritornello_api.telemetry.warnings import CODES, LEVELS
 from ritornello_cluster import MemberStatus, Security
@@ -310,3 +311,21 @@ def test_a_slow_leader_should_hand_over() -> None:
 def test_the_documentation_lists_all_codes() -> None:
     section = PAGE.read_text().partition("\n## Warnings\n")[2].partition("\n## ")[0]
     assert re.findall(r"^\| `(\w+)` \|", section, re.MULTILINE) == list(CODES)
+
+
+@pytest.mark.slow
+async def test_all_nodes_know_the_age_of_the_last_backup_also_after_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings = three_nodes(tmp_path, operation=OperationSettings(backup_age_max_ms=DAY_MS))
+    warned = [("backup_old", None)]
+    async with running(settings) as nodes, client(nodes[0]) as first, client(nodes[1]) as second:
+        assert (await first.get(SNAPSHOT)).status == 200  # it may never be stored
+        await eventually(lambda: listed(first, "backup_old"), warned)
+        assert (await first.post("/v1/cluster/backups")).status == 204
+        await eventually(lambda: listed(second, "backup_old"), [])
+        await until((tmp_path / "node-2/last-backup").exists)
+    async with running(settings[1:]) as nodes, client(nodes[0]) as second:
+        assert await listed(second, "backup_old") == []
+        monkeypatch.setattr(warning_list, "wall_ms", lambda: int(time.time() * 1000) + DAY_MS)
+        await eventually(lambda: listed(second, "backup_old"), warned)

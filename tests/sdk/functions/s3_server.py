@@ -36,7 +36,7 @@ def use(patch: pytest.MonkeyPatch, url: str, user: str) -> None:
 
 
 @contextmanager
-def seaweedfs(folder: Path, rights: dict[str, list[str]]) -> Iterator:
+def seaweedfs(folder: Path, rights: dict[str, list[str]], host: str = "127.0.0.1") -> Iterator:
     """Start a server with these users and their actions. Yields a client of its administrator.
 
     In its first 15 seconds, the server lets some writes wait.
@@ -50,13 +50,13 @@ def seaweedfs(folder: Path, rights: dict[str, list[str]]) -> Iterator:
     (folder / "s3.json").write_text(json.dumps({"identities": users}))
     ports = free_ports(len(_PORTS))
     command = [
-        *("weed", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"),
+        *("weed", "server", "-dir=.", f"-ip={host}", f"-ip.bind={host}"),
         *("-master.telemetry=false", "-master.peers=none", "-master.volumeSizeLimitMB=64"),
         *("-volume.max=100", "-volume.minFreeSpace=0", "-filer.localSocket=filer.sock"),
         *("-s3", "-s3.config=s3.json", "-s3.port.iceberg=0", "-s3.localSocket=s3.sock"),
         *(f"-{name}={port}" for name, port in zip(_PORTS, ports, strict=True)),
     ]
-    url, log = f"http://127.0.0.1:{ports[0]}", folder / "log"
+    url, log = f"http://{host}:{ports[0]}", folder / "log"
     with pytest.MonkeyPatch.context() as patch:
         use(patch, url, "admin")
         admin = boto3.Session().client(
