@@ -45,7 +45,7 @@ run: $(STAMP) ## Start three nodes, deliver webhooks with them, serve until Ctrl
 
 # Tests with these marks have targets of their own. pyproject.toml explains the marks.
 USUAL := not long and not faults and not browser and not clients and not kubernetes and not install \
-	and not s3 and not postgres and not mariadb and not pgpool
+	and not login and not s3 and not postgres and not mariadb and not pgpool
 QUICK := $(USUAL) and not slow and not alone
 
 .PHONY: test
@@ -84,7 +84,8 @@ compile-tests: $(STAMP)
 # A few fast tests that use each dependency.
 LOWEST := api/telemetry/test_logs.py api/test_main.py api/telemetry/test_metrics.py api/telemetry/test_tracing.py \
 	api/websocket/test_protocol.py cluster/storage/test_journal.py sdk/test_client.py \
-	sdk/test_session.py sdk/test_sync.py sdk/cli/test_output.py sdk/cli/test_sessions.py
+	sdk/test_session.py sdk/test_sync.py sdk/cli/test_output.py sdk/cli/test_sessions.py \
+	api/security/test_login.py
 
 .PHONY: test-lowest
 test-lowest: $(VENV)-lowest/.installed ## Run some tests with the oldest allowed dependencies
@@ -128,7 +129,7 @@ $(VENV)-compiled/.installed: pyproject.toml sdk/pyproject.toml \
 ALONE := tests/crash tests/simulation
 LONG = HYPOTHESIS_PROFILE=long $(BIN)/python -m pytest --timeout=$(LONG_TIMEOUT_S) \
 	-m "not compiled and not browser and not clients and not kubernetes and not install and not s3 \
-	and not postgres and not mariadb and not pgpool"
+	and not login and not postgres and not mariadb and not pgpool"
 
 .PHONY: test-long
 test-long: $(STAMP) ## Run all tests, including long ones, with many more random examples
@@ -157,6 +158,10 @@ test-clients: $(VENV)/.clients tests/clients/node_modules/.installed sdk/typescr
 .PHONY: test-s3
 test-s3: $(STAMP) ## Test large values and backups in a real S3 server (needs `weed` of SeaweedFS, from conda-forge)
 	$(BIN)/python -m pytest -m s3 tests/sdk/functions/test_s3.py tests/api/commands/test_bucket.py
+
+.PHONY: test-login
+test-login: $(VENV)/.browser ## Test the login with a real provider (needs Glewlwyd, oauth2-proxy and Chromium)
+	$(BIN)/python -m pytest -m login tests/browser/test_login.py
 
 .PHONY: test-postgres
 test-postgres: $(VENV)/wagtail/.installed ## Test Django, Wagtail and SQLAlchemy with a real PostgreSQL (needs its server)

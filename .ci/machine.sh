@@ -23,13 +23,15 @@ python_with_tests_of() {
     python_of "$1"
 }
 
-# Puts SeaweedFS, an S3 server, on the PATH. Installs it from conda-forge if the machine does not have it.
-find_seaweedfs() {
-    local folder="${XDG_CACHE_HOME:-$HOME/.cache}/ritornello/seaweedfs"
-    ! command -v weed >/dev/null || return 0
-    [ -x "$folder/bin/weed" ] || micromamba create -qy -p "$folder" -c conda-forge seaweedfs >&2 || return
+# Puts a program on the PATH. Installs its package from conda-forge if the machine does not have it.
+find_program() {
+    local folder="${XDG_CACHE_HOME:-$HOME/.cache}/ritornello/$2"
+    ! command -v "$1" >/dev/null || return 0
+    [ -x "$folder/bin/$1" ] || micromamba create -qy -p "$folder" -c conda-forge "$2" >&2 || return
     PATH="$PATH:$folder/bin"
 }
+find_seaweedfs() { find_program weed seaweedfs; } # an S3 server
+find_oauth2_proxy() { find_program oauth2-proxy oauth2-proxy; }
 
 # Debian keeps the server off the PATH.
 has_postgres() { command -v initdb >/dev/null || compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null; }
@@ -38,13 +40,13 @@ has_server() { PATH="$PATH:/usr/sbin" command -v "$1" >/dev/null; }
 # Installs the Debian packages of the programs that are missing, if it can.
 install_programs() {
     local pair packages=()
-    for pair in chromium:chromium javac:default-jdk-headless npm:npm promtool:prometheus strace:strace systemd-analyze:systemd; do
+    for pair in chromium:chromium glewlwyd:glewlwyd javac:default-jdk-headless npm:npm promtool:prometheus strace:strace systemd-analyze:systemd; do
         command -v "${pair%:*}" >/dev/null || packages+=("${pair#*:}")
     done
     has_postgres || packages+=(postgresql)
     has_server mariadbd || packages+=(mariadb-server-core)
     has_server pgpool || packages+=(pgpool2)
-    [ ${#packages[@]} = 0 ] || { apt-get update -q && apt-get install -qy --no-install-recommends "${packages[@]}"; } ||
+    [ ${#packages[@]} = 0 ] || { apt-get update -q && DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "${packages[@]}"; } ||
         echo "Cannot install ${packages[*]}" >&2
 }
 

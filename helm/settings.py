@@ -69,7 +69,8 @@ def _type(setting: Setting) -> dict[str, Any]:
 
 
 def _pattern(setting: Setting) -> dict[str, Any]:
-    return {} if setting.form is None else {"pattern": f"^({setting.form.pattern})$"}
+    empty = "^$|" if setting.default is None else ""
+    return {} if setting.form is None else {"pattern": f"{empty}^({setting.form.pattern})$"}
 
 
 def _plain(value: object) -> object:

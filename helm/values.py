@@ -48,7 +48,7 @@ _THRESHOLDS = {
 }
 
 # A node does not start with an invalid file of tokens, so Helm checks them already.
-_TOKEN = {
+_TOKEN: dict[str, Any] = {
     "type": "object",
     "additionalProperties": False,
     "required": ["name", "hash", "scopes"],
@@ -67,6 +67,11 @@ _TOKEN = {
         },
         "expires": {"type": "string"},  # the template checks it
     },
+}
+_GROUP = {
+    **_TOKEN,
+    "required": ["name", "scopes"],
+    "properties": {name: _TOKEN["properties"][name] for name in ("name", "scopes", "themes")},
 }
 
 _PULL_POLICY = {"enum": ["IfNotPresent", "Always", "Never"]}
@@ -258,6 +263,13 @@ VALUES: tuple[Value, ...] = (
         {"items": _TOKEN},
     ),
     Value(
+        "auth.groups",
+        [],
+        "Rights of people, by their groups at the provider of `settings.login`: `name` and "
+        "`scopes`, and optionally `themes`.",
+        {"items": _GROUP},
+    ),
+    Value(
         "tls.secret",
         "",
         "A Secret with `tls.crt`, `tls.key` and `ca.crt` for clients' connections. The "
@@ -303,6 +315,12 @@ VALUES: tuple[Value, ...] = (
     Value("ingress.className", "", "The class of the Ingress. Default: the cluster's default."),
     Value(
         "ingress.tlsSecret", "", "A Secret with the host's certificate. Default: the controller's."
+    ),
+    Value(
+        "ingress.proxyPort",
+        0,
+        "The HTTP port of a proxy in `extraContainers`, to which the Ingress leads. 0: none.",
+        {"minimum": 0, "maximum": 65535},
     ),
     Value(
         "ingress.annotations",

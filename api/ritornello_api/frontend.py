@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from ritornello_api.gateway import Gateway
 from ritornello_api.holding.budget import ErrorBudget
@@ -28,6 +28,9 @@ from ritornello_api.words.requests import seconds_to_ms
 from ritornello_state import Failure, Result
 from ritornello_state.errors import SessionNotFound
 from ritornello_state.operations import Target
+
+if TYPE_CHECKING:  # needs an extra
+    from ritornello_api.security.login import Login
 
 Known = Callable[[Refusal | None], object]
 
@@ -82,6 +85,7 @@ class FrontEnd:
         self.activity = Activity(gateway, self.metrics, self.websockets)
         self.warnings = WarningList(gateway, node_id, self.metrics.files)
         self.tracing: Tracing | None = None  # None: off
+        self.login: Login | None = None  # None: off; otherwise it is also `tokens`
 
     def move_all(self) -> None:
         """Tell all clients to use other nodes, because this one cannot serve them."""

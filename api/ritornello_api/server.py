@@ -167,6 +167,8 @@ class Server:
         metrics = self._front.metrics
         if isinstance(tokens, Tokens):
             metrics.files["tokens"] = tokens.files
+            if self.settings.login.issuer is not None:
+                await self._start_login(tokens)
         if tls is not None:
             metrics.files["tls"] = tls.files
             self._front.warnings.tls = tls
@@ -192,6 +194,14 @@ class Server:
             scheme = "http" if tls is None else "https"
             written = f"[{host}]" if ":" in host else host
             _log.info("%s serves %s://%s:%d", self.settings.node.node_id, scheme, written, port)
+
+    async def _start_login(self, tokens: Tokens) -> None:
+        from ritornello_api.security.login import Login  # noqa: PLC0415 - needs an extra
+
+        login = await asyncio.to_thread(Login, self.settings.login, tokens)
+        self.front.tokens = self.front.login = login
+        self.front.warnings.login_problem = lambda: login.provider.problem
+        self._tasks.append(asyncio.create_task(login.provider.run()))
 
     async def _start_node(self, listener: HttpListener, bind: Bind) -> None:
         """Start the node, which can take long. Meanwhile, answer only health checks.

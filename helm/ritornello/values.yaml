@@ -36,6 +36,9 @@ auth:
   # printed by `ritornello-server new-token`. Nodes use changes within two minutes, without a
   # restart.
   tokens: []
+  # Rights of people, by their groups at the provider of `settings.login`: `name` and `scopes`, and
+  # optionally `themes`.
+  groups: []
 
 tls:
   # A Secret with `tls.crt`, `tls.key` and `ca.crt` for clients' connections. The certificate must
@@ -69,6 +72,8 @@ ingress:
   className: ""
   # A Secret with the host's certificate. Default: the controller's.
   tlsSecret: ""
+  # The HTTP port of a proxy in `extraContainers`, to which the Ingress leads. 0: none.
+  proxyPort: 0
   # Annotations of the Ingress. WebSockets and event streams need long timeouts. The defaults are
   # for nginx, other controllers have their own annotations.
   annotations:

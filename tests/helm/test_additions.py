@@ -38,7 +38,9 @@ EVERYTHING = {
 NEW = {
     "": [one for one in EVERYTHING if one not in {"image", "affinity", "persistence", "backup"}],
     "persistence": ["labels", "annotations", "whenDeleted"],
-    "backup": ["upload"],
+    "backup": ["upload", "s3", "s3Secret"],
+    "auth": ["groups"],
+    "ingress": ["proxyPort"],
 }
 
 

@@ -90,7 +90,7 @@ class Bucket:
     def _check(self, key: str, file: Path) -> None:
         with self.downloaded(key) as copy:
             if not filecmp.cmp(file, copy, shallow=False):
-                raise BackupError(f"{self.url(key)} differs from what was sent; try again")
+                raise BackupError(f"{self.url(key)} differs from the uploaded file; try again")
 
     def delete(self, key: str) -> None:
         with self._errors("delete", key):

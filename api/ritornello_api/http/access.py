@@ -7,7 +7,13 @@ from aiohttp import web
 from msgspec import UNSET, Struct, UnsetType
 
 from ritornello_api.http.calls import Call
-from ritornello_api.http.credentials import cookie_name, cookies_of, principal_of, token_of
+from ritornello_api.http.credentials import (
+    cookie_name,
+    cookies_of,
+    login_token,
+    principal_of,
+    token_of,
+)
 from ritornello_api.security import Unauthenticated, Use
 from ritornello_api.words.identifiers import session_number, session_text
 from ritornello_api.words.problems import bad_request
@@ -45,10 +51,11 @@ class MeAnswer(Struct, kw_only=True):
     """The caller. `name` and `scope` are null if a token is required, but was not sent."""
 
     wants_token: bool  # whether the server requires tokens
-    name: str | None  # name of the token
+    name: str | None  # name of the token or person
     scope: ScopeName | None
     themes: list[list[int]] | None  # first and last theme of each range; null for all themes
     expires_ms: int | None  # null: never
+    is_person: bool | UnsetType = UNSET  # true with the token of a login provider
 
 
 async def ticket(call: Call) -> web.Response:
@@ -111,10 +118,11 @@ async def me(call: Call) -> web.Response:
     """
     call.options()
     wants_token = call.front.settings.tokens_file is not None
+    is_person = login_token(call.request, call.front) is not None
     try:
         principal = principal_of(call.request, call.front)
     except Unauthenticated:
-        if "Authorization" in call.request.headers:
+        if is_person or "Authorization" in call.request.headers:
             raise
         nobody = MeAnswer(
             wants_token=wants_token, name=None, scope=None, themes=[], expires_ms=None
@@ -127,5 +135,6 @@ async def me(call: Call) -> web.Response:
         scope=cast("ScopeName", principal.scope.name.lower()),
         themes=None if principal.themes is None else principal.themes.ranges,
         expires_ms=None if expires_s == float("inf") else int(expires_s * SECOND_MS),
+        is_person=is_person or UNSET,
     )
     return call.answer(answer)

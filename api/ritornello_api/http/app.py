@@ -19,7 +19,7 @@ from ritornello_api.frontend import FrontEnd
 from ritornello_api.http import bodies, events
 from ritornello_api.http.answering import Answer, HttpRequest
 from ritornello_api.http.calls import REQUEST_ID, TIMEOUT, Call, timeout_of
-from ritornello_api.http.credentials import READING, principal_of, runs_in, take_ticket
+from ritornello_api.http.credentials import READING, login_token, principal_of, runs_in, take_ticket
 from ritornello_api.http.listening import HttpListener
 from ritornello_api.http.origins import Origins
 from ritornello_api.http.paths import Paths
@@ -190,6 +190,8 @@ class Http:
     ) -> web.StreamResponse:
         if route.scope is not None and not self._front.gateway.is_started:
             raise refusal(503, "loading", _LOADING, retryable=True)
+        if self._front.login is not None and (token := login_token(request, self._front)):
+            await self._front.login.find_key(token)
         principal = ANYBODY
         if route.scope is not None:
             runs = runs_in(route.run_in, parameters, query) if route.run_in else ()

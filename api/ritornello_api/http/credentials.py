@@ -2,7 +2,8 @@
 
 Browsers also send the cookie with requests that pages of other servers make. `SameSite` prevents
 this for other sites, but not for other ports and subdomains of the same site. So a request with a
-cookie may only change data or open a WebSocket if it comes from a page of this server.
+cookie may only change data or open a WebSocket if it comes from a page of this server. The
+same holds for the token of a login, because a proxy adds it to each request that has its cookie.
 
 Browsers also share cookies between all ports of a host. So the cookie's name has the cluster's id,
 which all nodes know, and which no proxy changes.
@@ -17,6 +18,7 @@ from ritornello_api.http.answering import HttpRequest
 from ritornello_api.http.origins import is_own_page
 from ritornello_api.security import Forbidden, Principal, Unauthenticated, Use
 from ritornello_api.security.tickets import run_of
+from ritornello_api.security.tokens import is_signed
 
 COOKIE = "ritornello"  # the whole name in earlier releases
 READING = frozenset(("GET", "HEAD"))
@@ -61,11 +63,41 @@ def cookies_of(request: HttpRequest, front: FrontEnd) -> dict[str, str]:
     return {one: sent[one] for one in (cookie_name(front), *own, COOKIE) if one in sent}
 
 
+def login_token(request: HttpRequest, front: FrontEnd) -> str | None:
+    """The token of a login provider, if the request uses one."""
+    if front.login is None:
+        return None
+    scheme, _, token = request.headers.get("Authorization", "").partition(" ")
+    if scheme.lower() != "bearer":
+        header = front.login.settings.header
+        token = request.headers.get(header, "") if header and request.ticket is None else ""
+    return token.split()[-1] if is_signed(token) else None  # proxies may write `Bearer` too
+
+
+def _may_change(request: HttpRequest) -> bool:
+    return request.method not in READING or "Upgrade" in request.headers
+
+
+def _check_page(request: HttpRequest, front: FrontEnd) -> None:
+    """Refuse a change with a login from a foreign page. Browsers send `Origin` with each change."""
+    origin = request.headers.get("Origin")
+    if origin is None or not _may_change(request) or is_own_page(request.headers):
+        return
+    if origin.lower() not in map(str.lower, front.settings.cors_origins):
+        raise Forbidden(
+            "with a login, only pages of this server and those named in http.cors_origins may do "
+            "this; a proxy must pass on Host, or send X-Forwarded-Host"
+        )
+
+
 def token_of(request: HttpRequest, front: FrontEnd, runs: Sequence[str] = ()) -> str | None:
     """The token of a request, or None. Raises `Refusal` if its ticket is invalid or expired.
 
     A ticket for one run is refused, unless `runs` has exactly this run: see `runs_in`.
     """
+    if front.login is not None and (signed := login_token(request, front)):
+        _check_page(request, front)
+        return signed
     tokens = front.tokens
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
     if scheme.lower() == "bearer":
@@ -81,9 +113,7 @@ def token_of(request: HttpRequest, front: FrontEnd, runs: Sequence[str] = ()) ->
     cookies = list(cookies_of(request, front).values())
     if not cookies:
         return None
-    if (request.method not in READING or "Upgrade" in request.headers) and not is_own_page(
-        request.headers
-    ):
+    if _may_change(request) and not is_own_page(request.headers):
         raise Forbidden(
             "with the cookie, only pages of this server may do this; a proxy in front of it must "
             "pass on Host, or send X-Forwarded-Host"

@@ -46,7 +46,7 @@ class ChoiceFields(Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 class ChoiceAnswer(Struct, kw_only=True):
-    """The answer that counts, and the name of the token that gave it."""
+    """The answer that counts, and the name of the token or person that gave it."""
 
     choice: str
     by: str

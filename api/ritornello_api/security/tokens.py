@@ -30,7 +30,7 @@ from ritornello_api.security.errors import Unauthenticated
 from ritornello_api.security.files import Watched
 from ritornello_api.security.principals import ANYBODY, Principal, Scope
 from ritornello_api.security.tickets import Use, for_run, read, run_of, seal, ticket_id, unseal
-from ritornello_api.security.tokens_file import TOKEN_PREFIX, parse_tokens
+from ritornello_api.security.tokens_file import TOKEN_PREFIX, TokensFile, parse_file
 
 _RANDOM_BYTES = 32
 _TOKEN = re.compile(TOKEN_PREFIX + r"[A-Za-z0-9_-]{43}")  # Base64 for URLs, without its padding
@@ -48,6 +48,11 @@ def new_token() -> str:
     """Make a token with 256 random bits."""
     random = base64.urlsafe_b64encode(secrets.token_bytes(_RANDOM_BYTES))
     return TOKEN_PREFIX + random.rstrip(b"=").decode()
+
+
+def is_signed(token: str) -> bool:
+    """Whether a token is meant for the login. Tokens of the file have no dots."""
+    return "." in token
 
 
 def hash_token(token: str) -> str:
@@ -86,9 +91,10 @@ class Tokens:
     """The tokens of a file. Raises `FileError` if the file is invalid. Blocks."""
 
     def __init__(self, path: Path, clock: Callable[[], float] = time.time) -> None:
-        def load(contents: tuple[bytes, ...]) -> dict[bytes, Principal]:
-            found = parse_tokens(str(path), contents[0])
-            return found | {ticket_id(digest): one for digest, one in found.items()}
+        def load(contents: tuple[bytes, ...]) -> TokensFile:
+            found = parse_file(str(path), contents[0])
+            found.tokens.update({ticket_id(digest): one for digest, one in found.tokens.items()})
+            return found
 
         self.files = Watched("tokens", (path,), load, private=path)
         self._clock = clock
@@ -112,13 +118,13 @@ class Tokens:
         parts = read(ticket)
         if parts is not None:
             name, end_ms, sealed = parts
-            principal = self.files.value.get(name)
+            principal = self.files.value.tokens.get(name)
             if principal is not None and self._clock() * 1000 < end_ms:
                 return TOKEN_PREFIX + unseal(sealed, principal.digest, use, end_ms, run_of(ticket))
         raise Unauthenticated(_NO_TICKET)
 
     def _current(self, digest: bytes) -> Principal:
-        found = self.files.value.get(digest, _NOBODY)
+        found = self.files.value.tokens.get(digest, _NOBODY)
         is_known = hmac.compare_digest(found.digest, digest)
         is_current = self._clock() < found.expires_s
         if is_known and is_current:

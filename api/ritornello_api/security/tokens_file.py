@@ -9,7 +9,11 @@ It is TOML:
     themes = ["invoice", "pay"]      # optional, default: all; may also have 200 and "1-99"
     expires = 2027-01-01T00:00:00Z   # optional; or any date that `new-token --expires` takes
 
-All problems are reported together. A file without tokens is refused, because it is probably only
+    [[groups]]                       # of people with a login; may have themes too
+    name = "support"
+    scopes = ["read"]
+
+All problems of tokens are reported together. An empty file is refused, because it is probably only
 half written.
 """
 
@@ -18,7 +22,7 @@ import re
 import tomllib
 from collections.abc import Callable
 from datetime import date
-from typing import Any
+from typing import Any, NamedTuple
 
 from ritornello_api.security.errors import TokensError
 from ritornello_api.security.principals import Principal, Scope, Themes, theme_of_steps
@@ -45,8 +49,19 @@ _SCOPES = {scope.name.lower(): scope for scope in Scope}
 Say = Callable[[str], None]
 
 
+class TokensFile(NamedTuple):
+    tokens: dict[bytes, Principal]  # by their digests
+    names: frozenset[str]  # of the tokens
+    groups: dict[str, Principal]
+
+
 def parse_tokens(path: str, content: bytes) -> dict[bytes, Principal]:
     """Parse a file into clients by their tokens' digests. Raises `TokensError`."""
+    return parse_file(path, content).tokens
+
+
+def parse_file(path: str, content: bytes) -> TokensFile:
+    """Raises `TokensError`."""
     try:
         document = tomllib.loads(text_in(content))
     except UnicodeDecodeError:
@@ -54,12 +69,38 @@ def parse_tokens(path: str, content: bytes) -> dict[bytes, Principal]:
     except (ValueError, RecursionError) as error:
         said = " (at ".join(_shown(one, quoted=False) for one in str(error).rsplit(" (at ", 1))
         raise TokensError(path, f"it is not valid TOML: {said}") from error
+    groups = _groups(path, document.pop("groups", []))
+    if groups and not document:
+        return TokensFile({}, frozenset(), groups)
     entries = document.get("tokens")
     if set(document) - {"tokens"} or not isinstance(entries, list):
-        raise TokensError(path, "it must contain a list of [[tokens]], and nothing else")
+        raise TokensError(
+            path, "it must contain a list of [[tokens]], and nothing else but [[groups]]"
+        )
     if not 1 <= len(entries) <= TOKENS_MAX:
         raise TokensError(path, f"it has {len(entries)} tokens; write 1 to {TOKENS_MAX}")
-    return _principals(path, entries)
+    tokens = _principals(path, entries)
+    return TokensFile(tokens, frozenset(one.name for one in tokens.values()), groups)
+
+
+def _groups(path: str, entries: object) -> dict[str, Principal]:
+    if not isinstance(entries, list) or not all(isinstance(one, dict) for one in entries):
+        raise TokensError(path, "begin each group with [[groups]]")
+    found: dict[str, Principal] = {}
+    for number, entry in enumerate(entries, 1):
+        problems: list[str] = []
+        say = problems.append
+        for field in set(entry) - {"name", "scopes", "themes"}:
+            say(f"has the unknown field {_shown(field)}; there are name, scopes, themes")
+        name = entry.get("name")
+        if not isinstance(name, str) or not name or name in found:
+            say("needs a name that no other group has")
+        scope = _scope(entry.get("scopes"), say)
+        themes = _themes(entry["themes"], say) if "themes" in entry else None
+        if problems or scope is None:
+            raise TokensError(path, *(f"group {number} {one}" for one in problems))
+        found[name] = Principal(name, scope, themes)
+    return found
 
 
 def _principals(path: str, entries: list[Any]) -> dict[bytes, Principal]:
@@ -108,11 +149,15 @@ def _principal(entry: object, say: Say) -> Principal | None:
     return Principal(name, scope, themes, expires_s, digest)
 
 
+def is_name(text: str) -> bool:
+    return 1 <= len(text) <= NAME_CHARS_MAX and _SPACES.sub(" ", text).isprintable()
+
+
 def _name(value: object, say: Say) -> str | None:
     match value:
         case str() if TOKEN_PREFIX in value:
             say("has a token in its name, which appears in logs; write the name of its user")
-        case str() if 1 <= len(value) <= NAME_CHARS_MAX and _SPACES.sub(" ", value).isprintable():
+        case str() if is_name(value):
             return value
         case _:
             say(f"needs a name of 1 to {NAME_CHARS_MAX} printable characters")

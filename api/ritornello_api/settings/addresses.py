@@ -2,6 +2,7 @@
 
 import ipaddress
 import re
+from urllib.parse import urlsplit
 
 from ritornello_cluster import Address
 from ritornello_cluster.network.settings import Bind, addresses_in
@@ -28,6 +29,15 @@ def parse_address(text: str) -> Address | None:
 def is_loopback(bind: Bind) -> bool:
     """Whether only this machine can connect. No name except `localhost` counts as loopback."""
     return all(map(_is_loopback, addresses_in(bind)))
+
+
+def is_protected(url: str) -> bool:
+    """Whether a URL uses TLS, or stays on this machine."""
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        return False
+    return parts.scheme == "https" or _is_loopback(Address(parts.hostname or "", 0))
 
 
 def _is_loopback(address: Address) -> bool:

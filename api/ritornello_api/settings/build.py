@@ -1,9 +1,11 @@
 """Makes `ServerSettings` from the table's values, and checks that they are consistent."""
 
+import ssl
 import stat
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -11,10 +13,16 @@ from ritornello_api.security.errors import FileError
 from ritornello_api.security.files import read_file
 from ritornello_api.security.tls import load_context
 from ritornello_api.security.tokens_file import parse_tokens
-from ritornello_api.settings.addresses import is_loopback
+from ritornello_api.settings.addresses import is_loopback, is_protected
 from ritornello_api.settings.errors import SettingsProblem, SettingsProblems
 from ritornello_api.settings.sources import DEFAULT, Reading
-from ritornello_api.settings.table import NODE_ID, TABLE, HttpSettings, OperationSettings
+from ritornello_api.settings.table import (
+    NODE_ID,
+    TABLE,
+    HttpSettings,
+    LoginSettings,
+    OperationSettings,
+)
 from ritornello_api.telemetry.tracing import tracing_problem
 from ritornello_cluster import Address, ClusterError, NodeSettings, Security, TlsFiles
 from ritornello_cluster.checkpoints import CheckpointSettings
@@ -58,6 +66,7 @@ class ServerSettings:
     http: HttpSettings = field(default_factory=HttpSettings)
     operation: OperationSettings = field(default_factory=OperationSettings)
     warnings: tuple[str, ...] = ()
+    login: LoginSettings = field(default_factory=LoginSettings)
 
 
 def build(reading: Reading) -> ServerSettings:
@@ -83,6 +92,7 @@ class _Builder:
             )
         security = self._check_peers()
         self._check_http()
+        self._check_login()
         self._check_together(("operation.tracing",), tracing_problem)
         node = self._node(security)
         if node is None or self._problems:
@@ -92,6 +102,7 @@ class _Builder:
             HttpSettings(**self._group("http")),
             OperationSettings(**self._group("operation")),
             tuple(self._warnings),
+            LoginSettings(**self._group("login")),
         )
 
     # Values
@@ -201,7 +212,7 @@ class _Builder:
         )
 
     def _node(self, security: Security) -> NodeSettings | None:
-        if any(not name.startswith(("http.", "operation.")) for name in self._faulty):
+        if any(not name.startswith(("http.", "login.", "operation.")) for name in self._faulty):
             return None  # `NodeSettings` would report the same problems again
         peers: Mapping[str, Address] = self._value("node.peers")
         node_id: str = self._value("node.id")
@@ -239,6 +250,15 @@ class _Builder:
         self._check_together(names, self._http_security_problem)
         self._check_together(
             ("http.bind", "node.bind", "node.peers", "node.id"), _listeners_problem
+        )
+
+    def _check_login(self) -> None:
+        names = ("login.issuer", "login.audiences", "login.header", "http.tokens_file")
+        self._check_together(names, _login_problem)
+        self._use(
+            ("login.authority_file",),
+            lambda path: ssl.create_default_context(cafile=path),
+            "has no PEM certificate",
         )
 
     def _check_tokens(self) -> None:
@@ -284,6 +304,22 @@ class _Builder:
                 "and data can be read and changed in transit, unless a proxy in front adds TLS"
             )
         return None
+
+
+def _login_problem(
+    issuer: str | None, audiences: tuple[str, ...], header: str | None, tokens: Path | None
+) -> str | None:
+    if issuer is None:
+        return "is not set, but other login settings are" if audiences or header else None
+    if not is_protected(issuer):
+        return f"is {issuer}; use https, or anybody on the network could replace its keys"
+    if not audiences:
+        return "is set without login.audiences; write the client id that tokens are for"
+    if tokens is None:
+        return "is set without http.tokens_file, whose [[groups]] give people their rights"
+    if not (find_spec("jwt") and find_spec("cryptography")):
+        return "needs PyJWT and cryptography; install the server's extra `login`"
+    return None
 
 
 def _ratio_problem(value: int, other: int, *, times: int, smaller: str) -> str | None:

@@ -148,6 +148,7 @@ _ORIGIN = Form(
     r"\*|https?://[A-Za-z0-9._\[\]:-]+",
     "an origin such as https://console.example.org, without a path, or * for all",
 )
+_WORD = Form(r"[!-+\--~]+", "a name or URL in ASCII, without spaces or commas")
 # The pattern allows no user and password, because addresses are shown and logged.
 _URL = Form(
     r"https?://[A-Za-z0-9._\[\]:-]+(/[^\s@?#]*)?",
@@ -340,6 +341,46 @@ class HttpSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class LoginSettings:
+    """The group `login`."""
+
+    issuer: str | None = _setting(
+        Kind.TEXT,
+        None,
+        "The OIDC provider whose tokens the server accepts. The groups in http.tokens_file give "
+        "people their rights. Requires the extra `login` of the package.",
+        form=Form(_URL.pattern, "an address such as https://login.example.org/realms/staff"),
+    )
+    audiences: tuple[str, ...] = _setting(
+        Kind.TEXTS,
+        (),
+        "A token must be for one of these, usually the client id at the provider.",
+        form=_WORD,
+    )
+    header: str | None = _setting(
+        Kind.TEXT,
+        None,
+        "The header in which a proxy sends the signed token, if it is not Authorization.",
+        form=Form(r"[A-Za-z0-9_-]+", "the name of a header, such as X-Forwarded-Access-Token"),
+    )
+    name_claim: str = _setting(
+        Kind.TEXT,
+        "email",
+        "The claim that names a person. People must not be able to choose it.",
+        form=_WORD,
+    )
+    groups_claim: str = _setting(
+        Kind.TEXT,
+        "groups",
+        "The claim with a person's groups, or its path: realm_access.roles.",
+        form=_WORD,
+    )
+    authority_file: Path | None = _file(
+        "A PEM file with the CA of the provider's certificate, if the system does not trust it."
+    )
+
+
+@dataclass(frozen=True, slots=True)
 class OperationSettings:
     """The group `operation`."""
 
@@ -397,7 +438,7 @@ class OperationSettings:
         0,
         0,
         366 * DAY_MS,
-        "Warn if the last backup is older than this, or if there is none; 0 means no warning.",
+        "Warn if the last backup is missing, or older than this; 0 means no warning.",
     )
 
 
@@ -411,6 +452,7 @@ GROUPS: Mapping[str, str] = {
     "queue": "Operations that wait for a batch.",
     "reaper": "Due sessions and expired leases.",
     "http": "The HTTP and WebSocket interface.",
+    "login": "Access for people, with the tokens of an OIDC provider.",
     "operation": "Logs, traces, and when a node exits because of errors.",
 }
 
@@ -443,6 +485,7 @@ TABLE: tuple[Setting, ...] = (
     *_settings("queue", QueueSettings),
     *_settings("reaper", ReplicaSettings),
     *_settings("http", HttpSettings),
+    *_settings("login", LoginSettings),
     *_settings("operation", OperationSettings),
 )
 

@@ -84,6 +84,7 @@ class WarningList:
         # Whether a connected node does not know ids, as far as this node knows: see `_Notes`.
         self.has_earlier_nodes = True
         self.last_backup = LastBackup()
+        self.login_problem: Callable[[], str] = lambda: ""
         self._gateway = gateway
         self._node_id = node_id
         self._files = files
@@ -150,6 +151,7 @@ class WarningList:
         if peer_tls is not None and peer_tls.problem:
             unused.append("peer_tls")
         yield from warnings.of_files(node, unused)
+        yield from warnings.of_login(node, self.login_problem())
         if self._failed_backup_ms > max(self._backup_ms, backup_ms):
             yield from warnings.of_backup(node, self._failed_backup_ms, self._backup_error)
 

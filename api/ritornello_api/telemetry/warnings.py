@@ -29,6 +29,7 @@ Code = Literal[
     "history_not_written",
     "history_short",
     "leases_lost",
+    "login_failing",
     "member_unreachable",
     "no_workers",
     "node_unavailable",
@@ -232,6 +233,17 @@ def of_files(node: str, unused: Sequence[str]) -> Found:
             "warn",
             f"{node} cannot load its changed {' and '.join(_FILES[one] for one in unused)}",
             "The previous ones stay in use. The node's log says what is wrong with the new ones.",
+            node,
+        )
+
+
+def of_login(node: str, problem: str) -> Found:
+    if problem:
+        yield ClusterWarning(
+            "login_failing",
+            "warn",
+            f"{node} cannot fetch the keys of the login provider: {one_line(problem[:300])}",
+            "Check the provider and `login.issuer`. Keys that the node has work for a day.",
             node,
         )
 

@@ -95,7 +95,7 @@ groups:
           description: Check the log of the newest backup's pod. This alert needs kube-state-metrics.
           runbook: docs/operations.md#backups
       - alert: RitornelloWarning
-        expr: max by (code) (ritornello_warnings{SELECTOR,code=~"(peer_)?certificate_expires|disk_full|disk_slow|backup_failed|backup_old"}) > 0
+        expr: max by (code) (ritornello_warnings{SELECTOR,code=~"(peer_)?certificate_expires|disk_full|disk_slow|backup_failed|backup_old|login_failing"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -3,6 +3,7 @@
   "backup.existingClaim" "backup.schedule"
   "backup.s3" "backup.schedule"
   "ingress.className" "ingress.host"
+  "ingress.proxyPort" "ingress.host"
   "ingress.tlsSecret" "ingress.host"
   "monitoring.labels" "monitoring.enabled"
   "tls.names" "tls.issuer"
@@ -23,6 +24,16 @@
 {{- end }}
 {{- if and .Values.auth.existingSecret .Values.auth.tokens }}
 {{- fail "auth.tokens has no effect with auth.existingSecret: put the tokens into the key tokens.toml of that Secret" }}
+{{- end }}
+{{- if and .Values.auth.existingSecret .Values.auth.groups }}
+{{- fail "auth.groups has no effect with auth.existingSecret: put the groups into the key tokens.toml of that Secret" }}
+{{- end }}
+{{- $groups := list }}
+{{- range .Values.auth.groups }}
+{{- if has .name $groups }}
+{{- fail (printf "auth.groups has the name %q twice; list each group once" .name) }}
+{{- end }}
+{{- $groups = append $groups .name }}
 {{- end }}
 {{- $names := list "admin" "metrics" }}
 {{- range .Values.auth.tokens }}

@@ -6,7 +6,7 @@ metadata:
   labels:
     {{- include "ritornello.labels" . | nindent 4 }}
   annotations:
-    {{- if include "ritornello.tlsSecret" . }}
+    {{- if and (include "ritornello.tlsSecret" .) (not .Values.ingress.proxyPort) }}
     nginx.ingress.kubernetes.io/backend-protocol: HTTPS
     {{- end }}
     {{- toYaml .Values.ingress.annotations | nindent 4 }}
@@ -30,5 +30,5 @@ spec:
               service:
                 name: {{ include "ritornello.fullname" . }}
                 port:
-                  name: http
+                  name: {{ empty .Values.ingress.proxyPort | ternary "http" "proxy" }}
 {{- end }}

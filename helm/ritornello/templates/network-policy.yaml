@@ -18,6 +18,9 @@ spec:
               {{- include "ritornello.selector" . | nindent 14 }}
     - ports:
         - port: http
+        {{- with .Values.ingress.proxyPort }}
+        - port: {{ int . }}
+        {{- end }}
       {{- with .Values.networkPolicy.clients }}
       from:
         # The release's other pods, for backups and `helm test`.

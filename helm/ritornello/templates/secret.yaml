@@ -6,7 +6,7 @@
 {{- range $key := list "admin-token" "metrics-token" "cluster-secret" }}
 {{- $_ := set $files $key (get $old $key | b64dec | default (printf "rit_%s" (randAlphaNum 43))) }}
 {{- end }}
-{{- $_ := set $files "tokens.toml" (include "ritornello.tokens" (dict "files" $files "more" .Values.auth.tokens)) }}
+{{- $_ := set $files "tokens.toml" (include "ritornello.tokens" (dict "files" $files "more" .Values.auth.tokens "groups" .Values.auth.groups)) }}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -38,6 +38,12 @@ scopes = ["read"]
 [[tokens]]
 {{- range $name, $value := . }}
 {{ $name }} = {{ if eq $name "expires" }}{{ include "ritornello.expires" $value }}{{ else }}{{ toJson $value }}{{ end }}
+{{- end }}
+{{ end }}
+{{- range .groups }}
+[[groups]]
+{{- range $name, $value := . }}
+{{ $name }} = {{ toJson $value }}
 {{- end }}
 {{ end }}
 {{- end -}}

@@ -18,6 +18,10 @@ spec:
     - name: http
       port: 7601
       targetPort: http
+    {{- with .Values.ingress.proxyPort }}
+    - name: proxy
+      port: {{ int . }}
+    {{- end }}
 ---
 # Gives each pod a host name, even if it is not ready: members must find each other to become ready.
 apiVersion: v1

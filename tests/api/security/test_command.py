@@ -29,7 +29,7 @@ def test_it_prints_an_entry_and_a_token(tmp_path: Path) -> None:
     assert tokens.identify(token).scope is Scope.ADMIN
     with pytest.raises(Unauthenticated, match="expired"):
         tokens.identify(ended)
-    limited = next(one for one in tokens.files.value.values() if one.name == "b")
+    limited = next(one for one in tokens.files.value.tokens.values() if one.name == "b")
     assert (limited.themes, limited.scope) == (Themes.of([(1, 9), (20, 20)]), Scope.OPERATE)
 
 

@@ -63,8 +63,10 @@ def test_the_defaults_are_those_of_the_classes() -> None:
     assert settings.warnings == ()
 
 
-# All settings except files, peers and `bind`, which `test_build` covers.
-SIMPLE = [one for one in TABLE if not one.is_file and one.name not in {"peers", "bind"}]
+# All settings except files, peers and `bind`, which `test_build` covers, and those that need
+# each other, which `test_login` covers.
+OTHERS = {"peers", "bind", "issuer", "audiences", "header"}
+SIMPLE = [one for one in TABLE if not one.is_file and one.name not in OTHERS]
 
 
 @pytest.mark.parametrize("setting", SIMPLE, ids=lambda one: one.full_name)

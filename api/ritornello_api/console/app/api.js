@@ -76,7 +76,9 @@ async function responseTo(method, where, { query, json, body, headers, signal } 
   learnTime(response.headers.get("Date"), sentMs);
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
-  if (response.status === 401) me.set({ wants_token: true, scope: null });
+  // The login has expired, and only the proxy can renew it.
+  if (response.status === 401 && me.value?.is_person) location.reload();
+  else if (response.status === 401) me.set({ wants_token: true, scope: null });
   throw new Problem({
     code: `http_${response.status}`,
     detail: `The server, or a proxy in front of it, answered with status ${response.status}.`,
@@ -159,7 +161,7 @@ export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 export async function learnWho() {
   const found = await get("v1/me");
   me.set(found);
-  if (found.wants_token && found.scope) await keepCookie();
+  if (found.wants_token && found.scope && !found.is_person) await keepCookie();
 }
 
 // The first themes, without those in which functions keep the values of their steps.

@@ -119,7 +119,7 @@ function Foot() {
       who?.wants_token &&
       who.scope &&
       html`<span>Signed in as <b>${who.name}</b> (${who.scope})</span>
-      <${Act} kind="quiet" act=${signOut}>Sign out<//>`
+      ${!who.is_person && html`<${Act} kind="quiet" act=${signOut}>Sign out<//>`}`
     }
   </footer>`;
 }
@@ -155,7 +155,7 @@ function Page() {
   return html`<${Head} place=${parts[0] ?? ""} isIn=${Boolean(who?.scope)} />
     <${Lost} />
     <main id="main" ref=${main} tabindex="-1">
-      ${who === undefined && error && html`<${Failure} error=${error} />`}
+      ${!who?.scope && error && html`<${Failure} error=${error} />`}
       ${
         who &&
         (who.scope

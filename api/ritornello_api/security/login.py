@@ -1,0 +1,154 @@
+"""Authenticates people by the signed tokens of an OIDC provider. Needs the extra `login`."""
+
+import contextlib
+import time
+from dataclasses import dataclass
+from typing import Any
+
+import jwt
+
+from ritornello_api.security.errors import Forbidden, Unauthenticated
+from ritornello_api.security.principals import Principal, Themes
+from ritornello_api.security.provider import Provider
+from ritornello_api.security.tickets import Use
+from ritornello_api.security.tokens import Tokens, is_signed
+from ritornello_api.security.tokens_file import is_name
+from ritornello_api.settings.table import LoginSettings
+from ritornello_api.words.problems import refusal
+
+# Only those with public keys. With HMAC, anybody who knows the published key could sign.
+_ALGORITHMS = (
+    *("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
+    *("ES256", "ES384", "ES512", "EdDSA"),
+)
+_CLOCK_S = 60  # how far the provider's clock may be ahead
+
+# Not PyJWT's own messages, because some of them quote the token.
+_WHY: dict[type, str] = {
+    jwt.ExpiredSignatureError: "has expired",
+    jwt.ImmatureSignatureError: "is not valid yet; check the clocks",
+    jwt.InvalidAlgorithmError: "is not signed with a supported algorithm, such as RS256",
+    jwt.InvalidAudienceError: "is for another application; check login.audiences",
+    jwt.InvalidIssuerError: "is from another provider; check login.issuer",
+    jwt.InvalidSignatureError: "has a wrong signature",
+    jwt.MissingRequiredClaimError: "lacks one of the claims iss, aud, sub and exp",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Person(Principal):
+    groups: tuple[str, ...] = ()
+    key_id: str | None = None
+
+
+class Login:
+    """Accepts the provider's tokens, and those of the file. The constructor blocks."""
+
+    def __init__(self, settings: LoginSettings, tokens: Tokens) -> None:
+        self.settings = settings
+        self.provider = Provider(settings.issuer or "", settings.authority_file)
+        self._tokens = tokens
+
+    async def find_key(self, token: str) -> None:
+        """Fetch the keys if a token names an unknown one, as it does after a rotation."""
+        with contextlib.suppress(jwt.PyJWTError, ValueError, RecursionError):  # see `_claims`
+            if _key_id(token) not in self.provider.keys and not self.provider.problem:
+                await self.provider.refresh()
+
+    def identify(self, token: str | None) -> Principal:
+        if token is None or not is_signed(token):
+            return self._tokens.identify(token)
+        claims = self._claims(token)
+        groups = _texts_at(claims, self.settings.groups_claim)
+        return self._person(self._name(claims), groups, _key_id(token), int(claims["exp"]))
+
+    def renew(self, principal: Principal) -> Principal:
+        if not isinstance(principal, Person):
+            return self._tokens.renew(principal)
+        if principal.key_id not in self.provider.keys:
+            raise Unauthenticated("the token's key is no longer valid")
+        try:
+            return self._person(
+                principal.name, principal.groups, principal.key_id, principal.expires_s
+            )
+        except Forbidden as error:
+            raise Unauthenticated(error.problem.detail) from error
+
+    def ticket(self, token: str, use: Use, lasts_ms: int, run: str = "") -> tuple[str, int]:
+        if is_signed(token):
+            raise Forbidden("a login gets no ticket or cookie; open the page through your proxy")
+        return self._tokens.ticket(token, use, lasts_ms, run)
+
+    def token_in(self, ticket: str, use: Use) -> str:
+        return self._tokens.token_in(ticket, use)
+
+    def _claims(self, token: str) -> dict[str, Any]:
+        """Check a token. Raises `Refusal`."""
+        try:
+            return jwt.decode(
+                token,
+                self._key(token),
+                algorithms=_ALGORITHMS,
+                issuer=self.provider.issuer,
+                audience=self.settings.audiences,
+                leeway=_CLOCK_S,
+                options={"require": ["iss", "aud", "sub", "exp"]},
+            )
+        # PyJWT raises TypeError if the algorithm does not fit the key.
+        except (jwt.PyJWTError, TypeError, ValueError, OverflowError, RecursionError) as error:
+            raise Unauthenticated(f"the token {_WHY.get(type(error), 'is invalid')}") from None
+
+    def _key(self, token: str) -> Any:  # noqa: ANN401 - of any algorithm
+        key = self.provider.keys.get(_key_id(token))
+        if key is not None:
+            return key
+        if self.provider.problem or not self.provider.keys:
+            detail = "the node cannot load the keys of the login provider; its log says why"
+            raise refusal(503, "loading", detail, retryable=True)
+        raise Unauthenticated("the token is not signed with a key of login.issuer")
+
+    def _name(self, claims: dict[str, Any]) -> str:
+        """The first usable name. A person must not pass for a token, or for another person."""
+        names = _texts_at(claims, self.settings.name_claim)
+        if self.settings.name_claim == "email" and claims.get("email_verified") in (False, "false"):
+            names = ()
+        for name in (*names, str(claims["sub"])):
+            if is_name(name) and name not in self._tokens.files.value.names:
+                return name
+        raise Unauthenticated("the token has no usable name; check login.name_claim")
+
+    def _person(
+        self, name: str, groups: tuple[str, ...], key_id: str | None, expires_s: float
+    ) -> Person:
+        if time.time() >= expires_s:
+            raise Unauthenticated("the token has expired")
+        known = self._tokens.files.value.groups
+        rights = [known[one] for one in groups if one in known]
+        if not rights:
+            raise Forbidden(
+                f"no group of {name} has access; the [[groups]] in the file of tokens must name "
+                f"one from the claim {self.settings.groups_claim!r}, which has {len(groups)}"
+            )
+        # The themes of a group with a lower scope must not get the higher scope.
+        scope = max(one.scope for one in rights)
+        themes = _union([one.themes for one in rights if one.scope is scope])
+        return Person(name, scope, themes, expires_s, groups=groups, key_id=key_id)
+
+
+def _key_id(token: str) -> str | None:
+    return jwt.get_unverified_header(token).get("kid")
+
+
+def _texts_at(claims: dict[str, Any], name: str) -> tuple[str, ...]:
+    """The text or texts of a claim. Its name may be a path, such as `realm_access.roles`."""
+    found: object = claims
+    for part in [name] if name in claims else name.split("."):
+        found = found.get(part) if isinstance(found, dict) else None
+    values = found if isinstance(found, list) else [found]
+    return tuple(one for one in values if isinstance(one, str))
+
+
+def _union(sets: list[Themes | None]) -> Themes | None:
+    if None in sets:
+        return None
+    return Themes.of((first, last) for one in sets if one for first, last in one.ranges)

@@ -1,0 +1,98 @@
+"""The public keys of an OIDC provider. One task fetches them, so requests only read a dict."""
+
+import asyncio
+import contextlib
+import ssl
+import time
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import jwt
+import msgspec
+
+from ritornello_api.settings.addresses import is_protected
+from ritornello_cluster.reasons import reason_of
+from ritornello_state.limits import MIB
+
+REFRESH_S = 300.0  # a key that the provider has withdrawn works for this long
+RETRY_S = 10.0
+PAUSE_S = 1.0  # between two fetches, because any stranger can name an unknown key
+TIMEOUT_S = 5.0
+OUTAGE_MAX_S = 24 * 3600.0  # keys that the provider has not confirmed for this long are dropped
+
+
+class _Discovery(msgspec.Struct):
+    issuer: str
+    jwks_uri: str
+
+
+class Provider:
+    """An OIDC provider. The constructor blocks, but does not use the network."""
+
+    def __init__(self, issuer: str, authority_file: Path | None) -> None:
+        self.issuer = issuer
+        self.keys: dict[str | None, Any] = {}  # by their ids
+        self.problem = ""  # why the last fetch failed
+        self._context = ssl.create_default_context(cafile=authority_file)
+        if authority_file is not None:  # accept the CAs that `openssl req -x509` makes
+            self._context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        self._fetched_s = time.monotonic()
+        self._is_wanted = asyncio.Event()
+        self._next_fetch = asyncio.Event()
+
+    async def refresh(self) -> None:
+        """Wait for the end of a fetch that begins after this call."""
+        self._is_wanted.set()
+        await self._next_fetch.wait()
+
+    async def run(self) -> None:
+        """Keep the keys up to date, until the task is cancelled."""
+        while True:
+            self._is_wanted.clear()
+            done, self._next_fetch = self._next_fetch, asyncio.Event()
+            await self._update()
+            done.set()
+            await asyncio.sleep(PAUSE_S)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(RETRY_S if self.problem else REFRESH_S):
+                    await self._is_wanted.wait()
+
+    async def _update(self) -> None:
+        try:
+            async with asyncio.timeout(TIMEOUT_S), aiohttp.ClientSession(trust_env=True) as client:
+                self.keys = await self._fetch(client)
+        except Exception as error:  # noqa: BLE001 - no answer of the provider may end the task
+            self.problem = reason_of(error)
+            if time.monotonic() > self._fetched_s + OUTAGE_MAX_S:
+                self.keys = {}
+        else:
+            self.problem, self._fetched_s = "", time.monotonic()
+
+    async def _fetch(self, client: aiohttp.ClientSession) -> dict[str | None, Any]:
+        base = self.issuer.rstrip("/")
+        document = await self._get(client, f"{base}/.well-known/openid-configuration")
+        found = msgspec.json.decode(document, type=_Discovery)
+        if found.issuer.rstrip("/") != base:
+            raise ValueError(f"it calls itself {found.issuer!a}; use that as login.issuer")
+        self.issuer = found.issuer  # tokens have exactly this form
+        listed = jwt.PyJWKSet.from_json(await self._get(client, found.jwks_uri)).keys
+        signing = [one for one in listed if one.public_key_use in {None, "sig"}]
+        keys = {one.key_id: one.key for one in signing}
+        if len(signing) == 1:  # then tokens need not name it (OpenID Connect Core, 10.1)
+            keys[None] = signing[0].key
+        return keys
+
+    async def _get(self, client: aiohttp.ClientSession, url: str) -> str:
+        if not is_protected(url):
+            raise ValueError(f"{url!a} does not use https")
+        async with client.get(url, ssl=self._context, allow_redirects=False) as response:
+            if response.status != HTTPStatus.OK:
+                raise ValueError(f"{url!a} responded with {response.status}")
+            body = b""
+            async for piece in response.content.iter_any():
+                body += piece
+                if len(body) > MIB:
+                    raise ValueError(f"{url!a} sent more than 1 MiB")
+            return body.decode()

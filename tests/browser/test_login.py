@@ -1,0 +1,109 @@
+"""The console behind oauth2-proxy, with a real provider and the values of the chart's README."""
+
+import base64
+import json
+import logging
+import re
+from contextlib import AsyncExitStack
+from dataclasses import replace
+
+import pytest
+from yarl import URL
+
+import ritornello
+from ritornello.testing.ports import free_ports
+from ritornello_api.settings.table import LoginSettings
+from tests.api.servers import HTTP, one_node, running, with_tokens
+from tests.browser.glewlwyd import SCOPES, SECRET, glewlwyd, listening
+from tests.helm.rendering import only, render
+from tests.kubernetes import readme
+from tests.sdk.functions.working import working
+
+pytestmark = pytest.mark.login
+
+VALUES = readme.values("Company login")
+
+
+def proxy(url, issuer, upstream):
+    flags = json.dumps(VALUES["extraContainers"][0]["args"])
+    for theirs, ours in {
+        "=:4180": f"={URL(url).authority}",
+        "http://127.0.0.1:7601": upstream,
+        "https://login.example.org": issuer,
+        "https://ritornello.example.org": url,
+    }.items():
+        flags = flags.replace(theirs, ours)
+    secrets = {"OAUTH2_PROXY_CLIENT_SECRET": SECRET, "OAUTH2_PROXY_COOKIE_SECRET": SECRET}
+    command = ["oauth2-proxy", *json.loads(flags), "--cookie-secure=false"]
+    return listening(URL(url).port, *command, **secrets)
+
+
+async def sign_in(page, provider, url, name):
+    """Open the console, and send the requests of the provider's form."""
+    await page.goto("about:blank")
+    await page.context.clear_cookies()
+    form = URL((await page.request.get(url)).url)
+    await page.request.post(f"{provider.api}/auth", data={"username": name, "password": SECRET})
+    await page.request.put(
+        f"{provider.api}/auth/grant/ritornello", data={"scope": " ".join(SCOPES)}
+    )
+    await page.goto(form.query["callback_url"] + "&g_continue")
+
+
+async def test_a_person_answers_a_question(page, tmp_path, caplog, monkeypatch):
+    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+
+    monkeypatch.setenv("no_proxy", "*")
+    caplog.set_level(logging.INFO, "ritornello_api.audit")
+    secret = only(render(VALUES), "Secret")["data"]
+    files = {name: base64.b64decode(one).decode() for name, one in secret.items()}
+    settings = one_node(tmp_path, http=with_tokens(HTTP, tmp_path, files["tokens.toml"]))
+    provider_port, proxy_port = free_ports(2)
+    url = f"http://127.0.0.1:{proxy_port}"
+    async with AsyncExitStack() as stack, AsyncExitStack() as company:
+        provider = await company.enter_async_context(
+            glewlwyd(tmp_path, provider_port, f"{url}/oauth2/callback")
+        )
+        await provider.add_user("ada", "support", "choir")
+        await provider.add_user("bob", "choir")
+        login = LoginSettings(provider.issuer, ("ritornello",))
+        [node] = await stack.enter_async_context(running([replace(settings, login=login)]))
+        await stack.enter_async_context(proxy(url, provider.issuer, node.url))
+        app = ritornello.App(node.url, token=files["admin-token"])
+
+        @app.function(name="ship")
+        async def ship() -> str:
+            return await app.ask("Ship it?", ["approve", "reject"])
+
+        await stack.enter_async_context(working(app))
+        run = await ship.start(key="order-1")
+
+        await sign_in(page, provider, url, "bob")
+        await expect(page.locator("main")).to_contain_text("No group of bob@example.org")
+
+        # When the proxy's session ends, the console leads to the provider again.
+        await sign_in(page, provider, url, "ada")
+        await expect(page.locator("footer")).to_contain_text("ada@example.org (operate)")
+        await page.context.clear_cookies()
+        await page.wait_for_url(re.compile("login.html"))
+
+        await provider.rotate()
+        await sign_in(page, provider, url, "ada")
+        await expect(page.locator("footer")).to_contain_text("ada@example.org (operate)")
+
+        # A page on another port is of the same site, so the browser sends the proxy's cookie.
+        await page.goto(f"{provider.issuer}/jwks")
+        target = f"{url}/v1/themes/ship/sessions"
+        options = {"method": "POST", "mode": "no-cors", "credentials": "include"}
+        async with page.expect_response(target) as sent:
+            await page.evaluate("given => fetch(...given).catch(() => {})", [target, options])
+        assert (await sent.value).status == 403
+
+        await company.aclose()  # the provider is down from here on
+        await page.goto(f"{url}/#/questions")
+        async with page.expect_response(re.compile("/answer$")) as sent:
+            await page.get_by_role("button", name="approve").click()
+        assert (await (await sent.value).json())["by"] == "ada@example.org"
+        assert await run.result() == "approve"
+        [line] = [one for one in caplog.records if one.message == "questions_answer"]
+        assert line.who == "ada@example.org"
