@@ -31,6 +31,7 @@ from ritornello_state.limits import (
     WORKER_ID_BYTES_MAX,
     WORKERS_MAX,
 )
+from ritornello_state.members import TURNS_LEVEL
 from ritornello_state.operations import NameTheme
 from ritornello_state.policy import History
 from ritornello_state.records import Declaration, Deletion, Function, Pulse, Worker
@@ -114,7 +115,7 @@ class Declaring:
         tables = self._tables
         if not (
             0 <= theme_id <= THEME_MAX
-            and 0 <= history <= History.FULL
+            and 0 <= history <= (History.MINIMAL if tables.level >= TURNS_LEVEL else History.FULL)
             and 0 <= keep_ms <= TIME_MAX_MS
         ):
             raise Refused(Malformed("theme, history or keep_ms is out of range"))

@@ -2,15 +2,19 @@
 
 Each node has its own history, outside the state. A node that was away, or that copies rows from a
 peer, would keep deleted runs. So a deletion stays in the state for as long as its rows can exist.
+
+The deletion with the id `ERASURE` never expires. It has the index of the last `Erase`.
 """
 
 from collections.abc import Iterator
 from itertools import chain
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.records import ID_BITS, ID_MASK, Deletion
 from ritornello_state.shards import Shards
+
+ERASURE: Final = 0  # no session has this id
 
 
 class Deleted(NamedTuple):

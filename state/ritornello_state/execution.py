@@ -14,6 +14,7 @@ from heapq import nsmallest
 from itertools import chain
 from typing import Any, Final, Never
 
+from ritornello_state.deletions import ERASURE
 from ritornello_state.ended import End, Ended
 from ritornello_state.errors import (
     KeyConflict,
@@ -32,6 +33,8 @@ from ritornello_state.events import EventKind, Move, RawEvent
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     COUNTER_MAX,
+    DELETION_BYTES,
+    ERASED_MAX,
     GROUP_OVERHEAD_BYTES,
     LINK_BYTES,
     LINK_TARGETS_MAX,
@@ -45,12 +48,13 @@ from ritornello_state.limits import (
     SESSION_OVERHEAD_BYTES,
     SESSION_VALUES_MAX,
     THEME_MAX,
+    TIME_MAX_MS,
     TRACE_BYTES_MAX,
     UNREAD_NOTICES_MAX,
 )
 from ritornello_state.links import NO_NOTICE, ON_END, ON_VALUE
 from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, LINKS_LEVEL
-from ritornello_state.operations import Cause, New, OnConflict
+from ritornello_state.operations import Cause, New, OnConflict, Remove
 from ritornello_state.policy import History
 from ritornello_state.records import (
     CANCEL,
@@ -556,6 +560,30 @@ class Executor:
         if self._tables.unused:
             self._tables.mark_used(session, epoch)
         return self._end(session)
+
+    def erase(self, operation: tuple[Any, ...]) -> None:
+        _, ids, keep_ms, schedules = operation
+        tables, index = self._tables, self._tables.applied_index
+        if max(len(ids), len(schedules)) > ERASED_MAX or not 0 < keep_ms <= TIME_MAX_MS:
+            raise Refused(Malformed("too many sessions, or keep_ms is out of range"))
+        if not all(type(one) is int for one in (*ids, *schedules)):
+            raise Refused(Malformed("an id or a theme is not an int"))
+        if not all(0 < one <= tables.last_session_id for one in ids):
+            raise Refused(SessionNotFound())
+        self._check_state(DELETION_BYTES * (len(ids) + 1))
+        for session_id in ids:
+            session = tables.session(session_id)
+            if session is not None:
+                epoch = session.epoch if session.phase is ACTIVE else None
+                self.remove((Remove.code, session_id, epoch, None))
+            tables.delete(Deletion(session_id, index, tables.now_ms + keep_ms, only_details=False))
+        for theme_id in schedules:
+            function = tables.functions.get(theme_id)
+            if function is not None and function.removal is not None:
+                if function.mark != self._ledger.mark:
+                    self._ledger.will_change(function)
+                function.removal = function.removal._replace(call=b"")
+        tables.delete(Deletion(ERASURE, index, HELD_MS, only_details=False))
 
     def expire_parked(self) -> None:
         """Remove a page of the sessions that have been parked for `keep_parked_ms`, for a Tick."""

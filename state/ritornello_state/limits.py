@@ -64,6 +64,7 @@ FUNCTION_BYTES: Final = 500 + REMOVED_CALL_BYTES_MAX
 DECLARATION_OVERHEAD_BYTES: Final = 400
 WORKER_OVERHEAD_BYTES: Final = 1000
 DECLARED_BYTES: Final = 200  # for each function of a worker
+ERASED_MAX: Final = 1000  # sessions in one Erase, which must not delay other batches for long
 DELETION_BYTES: Final = 400  # less than a session, so that removing one always frees room
 RECEIPT_OVERHEAD_BYTES: Final = 500  # for each result in the receipt
 

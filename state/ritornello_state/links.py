@@ -24,7 +24,7 @@ ON_END: Final = 1
 ON_VALUE: Final = 2
 
 # The key that a function makes for a child: its own id, a checksum, and perhaps a number.
-_GENERATED_KEY: Final = re.compile(rb"([0-9a-f]{1,16})-[0-9a-f]{20}(?:-[0-9]+)?")
+GENERATED_KEY: Final = re.compile(rb"([0-9a-f]{1,16})-[0-9a-f]{20}(?:-[0-9]+)?")
 
 
 class Links:
@@ -63,7 +63,7 @@ class Links:
 
     def holds_key(self, child_id: int, key: bytes | None) -> bool:
         """Whether a parent has generated this key, and its link to the child counts."""
-        found = None if key is None else _GENERATED_KEY.fullmatch(key)
+        found = None if key is None else GENERATED_KEY.fullmatch(key)
         link = None if found is None else self.get(child_id, int(found[1], 16))
         return link is not None and self.counts(link)
 

@@ -465,7 +465,7 @@ def _declaration(tables: Tables, fields: tuple[Any, ...]) -> Declaration:
         body_hash,
         checked_int(number, COUNTER_MAX),
         checked_int(first_ms, TIME_MAX_MS),
-        checked_int(history, History.FULL),
+        checked_int(history, History.MINIMAL),
         checked_int(keep_ms, TIME_MAX_MS),
         body,
     )

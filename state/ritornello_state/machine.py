@@ -15,7 +15,7 @@ from typing import Any, Final
 from ritornello_state import codec, layout
 from ritornello_state import operations as op
 from ritornello_state.declaring import Declaring
-from ritornello_state.deletions import Deleted
+from ritornello_state.deletions import ERASURE, Deleted
 from ritornello_state.ended import Ended
 from ritornello_state.errors import (
     Failure,
@@ -186,6 +186,7 @@ class StateMachine:
             op.ForgetProposer: upkeep.forget_proposer,
             op.Release: executor.release,
             op.Claim: executor.claim,
+            op.Erase: executor.erase,
             op.NameTheme: upkeep.name_theme,
         }
         self._by_type = everything, in_txn, repeatable
@@ -588,6 +589,12 @@ class StateMachine:
     def deletions_of(self, session_id: int) -> list[Deleted]:
         """The deletions from the history of one session."""
         return self._tables.deletions.of(session_id)
+
+    @property
+    def erased_index(self) -> int:
+        """The log index of the last `Erase`; 0 if there was none."""
+        found = self.deletions_of(ERASURE)
+        return found[0].log_index if found else 0
 
     def answered(self, proposer: str, incarnation: int, sequence: int) -> Applied | None:
         """The results of an applied batch, if they are still stored."""

@@ -18,7 +18,7 @@ DEFAULTS_LEVEL: Final = 5  # adds defaults of policies and pauses of groups; its
 LINKS_LEVEL: Final = 6  # adds links, published values, times of messages, and `in_order`
 DECLARATIONS_LEVEL: Final = 7  # adds workers, their declarations, and the history
 MARKERS_LEVEL: Final = 8  # adds `SetValues`; workers may write markers of format 9 of runs
-TURNS_LEVEL: Final = 9  # adds `take_turns` and `keep_parked_ms`
+TURNS_LEVEL: Final = 9  # adds `take_turns`, `keep_parked_ms`, `Erase` and `History.MINIMAL`
 
 _NAME: Final = "members"
 _PREFIX: Final = b"\x95\xa7members"

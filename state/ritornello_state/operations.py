@@ -516,6 +516,19 @@ class SetValues(Operation):
     values: tuple[tuple[str, bytes | None], ...] = ()
 
 
+@_operation(code=40, since=9)
+class Erase(Operation):
+    """Remove sessions in any phase, with their history, and let the nodes scrub their files.
+
+    The sessions need not exist. `keep_ms` is as in `DeleteHistory`. The functions with the themes
+    in `schedules` forget the call of their removed schedule. Returns None.
+    """
+
+    session_ids: tuple[int, ...]
+    keep_ms: int
+    schedules: tuple[int, ...] = ()
+
+
 OPERATIONS = tuple(OPERATION_BY_CODE.values())
 # Operations whose last field was added later. This field is encoded only if it is not empty.
 GROWN = frozenset((New, Replace))

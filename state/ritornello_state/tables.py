@@ -22,7 +22,7 @@ from itertools import chain
 from typing import Final
 
 from ritornello_state import packing
-from ritornello_state.deletions import Deletions
+from ritornello_state.deletions import ERASURE, Deletions
 from ritornello_state.errors import Failure, LimitExceeded, Malformed, Refused
 from ritornello_state.events import EventKind, RawEvent
 from ritornello_state.expiries import Expiries
@@ -690,6 +690,8 @@ class Tables:
         receipt, deletion = self.first_to_expire(), self.deletions.first_to_expire()
         worker = self.worker_expiries.first()
         found_ms = None if receipt is None else receipt.expires_ms
+        if deletion is not None and deletion.session_id == ERASURE:
+            deletion = None
         if deletion is not None and (found_ms is None or deletion.expires_ms < found_ms):
             found_ms = deletion.expires_ms
         if worker is not None and (found_ms is None or worker[0] < found_ms):

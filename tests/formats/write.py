@@ -28,6 +28,7 @@ from ritornello_state.operations import (
     Await,
     Declare,
     DeleteHistory,
+    Erase,
     Finish,
     Idempotent,
     Link,
@@ -121,6 +122,8 @@ async def live(directory: Path) -> None:
         await node.submit(Finish(read.session_id, read.epoch, b"result", HOUR_MS))
         await node.submit(Remove(read.session_id, None))
         await node.submit(SetPolicy(7, (("history", 2),)))
+        erased: Any = await node.submit(New(8))
+        await node.submit(Erase((erased.session_id,), HOUR_MS))
         await node.submit(SetPolicy(11, (("take_turns", 1), ("keep_parked_ms", 87_600 * HOUR_MS))))
         for group in ("large", "large", "small"):
             await node.submit(New(11, group=group, repeat_after_ms=0))

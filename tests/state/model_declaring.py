@@ -6,8 +6,8 @@ from typing import Any
 
 from ritornello_state import Act, Deleted, Limits, Operation, Phase, Result, limits, operations
 from ritornello_state.declaring import hash_of
-from ritornello_state.errors import NameConflict
-from ritornello_state.members import DECLARATIONS_LEVEL, MARKERS_LEVEL
+from ritornello_state.errors import NameConflict, SessionNotFound
+from ritornello_state.members import DECLARATIONS_LEVEL, MARKERS_LEVEL, TURNS_LEVEL
 from ritornello_state.policy import History
 from ritornello_state.records import (
     CANCEL,
@@ -49,6 +49,8 @@ class DeclaringModel(Model):
         self.workers: dict[bytes, ModelWorker] = {}
 
     def _is_known(self, operation: Operation) -> bool:
+        if operation.since >= TURNS_LEVEL:
+            return self.knows_turns
         if operation.since >= MARKERS_LEVEL:
             return self.knows_markers
         if operation.since >= DECLARATIONS_LEVEL:
@@ -86,7 +88,9 @@ class DeclaringModel(Model):
 
     def expiries(self) -> list[int]:
         """When workers and deletions expire."""
-        of_deletions = [expires_ms for _, expires_ms in self.state.deletions.values()]
+        of_deletions = [
+            expires_ms for _, expires_ms in self.state.deletions.values() if expires_ms < HELD_MS
+        ]
         return of_deletions + [one.expires_ms for one in self.workers.values()]
 
     def deleted(self, index: int | None = None) -> set[Deleted]:
@@ -155,7 +159,7 @@ class DeclaringModel(Model):
             if one not in self.state.functions.get(theme, ModelFunction("")).declarations:
                 raise Fail(MALFORMED)
         for theme, name, history, _, body in operation.new:
-            if not 0 <= theme <= limits.THEME_MAX or history not in list(History):
+            if not 0 <= theme <= limits.THEME_MAX or history not in range(4 + self.knows_turns):
                 raise Fail(MALFORMED)
             if not 0 < len(name) <= limits.NAME_CHARS_MAX:
                 _raise_exceeded("name_chars", len(name), limits.NAME_CHARS_MAX)
@@ -222,6 +226,29 @@ class DeclaringModel(Model):
         key = operation.session_id, False
         _, expires_ms = self.state.deletions.get(key, (0, 0))
         self.state.deletions[key] = self.index, max(expires_ms, self.now_ms + operation.keep_ms)
+        return None
+
+    def do_Erase(self, operation: operations.Erase) -> Result:  # noqa: N802
+        ids, state = operation.session_ids, self.state
+        if operation.keep_ms < 1:
+            raise Fail(MALFORMED)
+        if not all(0 < one <= state.last_session_id for one in ids):
+            raise Fail(SessionNotFound())
+        size_bytes = self.size_bytes + limits.DELETION_BYTES * (len(ids) + 1)
+        _check_limit("state_bytes", size_bytes, self.limits.state_bytes)
+        for one in ids:
+            if (session := self.find(one)) is not None:
+                epoch = session.epoch if session.phase is Phase.ACTIVE else None
+                self.do_Remove(operations.Remove(one, epoch))
+            _, expires_ms = state.deletions.get((one, False), (0, 0))
+            state.deletions[one, False] = (
+                self.index,
+                max(expires_ms, self.now_ms + operation.keep_ms),
+            )
+        for function in map(state.functions.get, operation.schedules):
+            if function is not None and function.removal is not None:
+                function.removal = (*function.removal[:3], b"")
+        state.deletions[0, False] = self.index, HELD_MS
         return None
 
     def do_Abandon(self, operation: operations.Abandon) -> Result:  # noqa: N802

@@ -214,6 +214,7 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     op.Leave: 2,
     op.ForgetFunction: 1,
     op.DeleteHistory: 1,
+    op.Erase: 1,
     op.Abandon: 3,
     Raw: 1,
 }
@@ -395,7 +396,7 @@ class Writer:
         random = self.random
         if kind in _ON_SESSION:
             return self._on_session(kind)
-        if kind in OF_LEVEL_7:
+        if kind in {*OF_LEVEL_7, op.Erase}:
             return self._of_level_7(kind)
         match kind.__name__:
             case "New":
@@ -460,6 +461,10 @@ class Writer:
                 return op.Leave(worker)
             case "ForgetFunction":
                 return op.ForgetFunction(self._theme())
+            case "Erase":
+                last = self.model.state.last_session_id
+                ids = [random.randint(last - 5, last + 1) for _ in range(random.randrange(4))]
+                return op.Erase(tuple(ids), random.choice((0, 300, 5000)), (self._theme(),))
             case "DeleteHistory":
                 return op.DeleteHistory(random.randrange(4), random.choice((0, 1, 300, 5000)))
             case _:

@@ -82,6 +82,7 @@ from ritornello_state.operations import (
     Claim,
     Declare,
     DeleteHistory,
+    Erase,
     Finish,
     ForgetFunction,
     ForgetProposer,
@@ -215,6 +216,8 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "SetValues-absent": SetValues(1, None),
     "SetValues-present": SetValues(1, 2, (("url", b"data"), ("gone", None))),
     "SetValues-by-key": SetValues(KEY, 2),
+    "Erase-absent": Erase((), 1),
+    "Erase-present": Erase((1, 2), 86_400_000, (7,)),
 }
 
 BATCH_SAMPLES: dict[str, tuple[str, int, int, int, tuple[Operation, ...]]] = {

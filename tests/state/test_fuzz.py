@@ -31,6 +31,7 @@ from ritornello_state.operations import (
     Claim,
     Declare,
     DeleteHistory,
+    Erase,
     Finish,
     ForgetFunction,
     ForgetProposer,
@@ -214,6 +215,7 @@ VALID: tuple[Operation, ...] = (
     ForgetFunction(RICH_THEME),
     DeleteHistory(REMOVED_ID, 1000),
     Abandon(ACTIVE_ID, 1, 1),
+    Erase((ACTIVE_ID, REMOVED_ID), 1000, (RICH_THEME,)),
     SetValues(CONSUMED_ID, 1, (("url", None), ("other", b"data"))),
 )
 

@@ -11,7 +11,7 @@ from ritornello_cluster.storage.state_reading import has_table, read_records, re
 from ritornello_cluster.storage.state_schema import TABLES
 from ritornello_state import Capture, Item, StateMachine, encode, encode_batch
 from ritornello_state.operations import Append, New, Operation, Remove, Replace, Store
-from ritornello_state.records import CHECK, SESSION
+from ritornello_state.records import CHECK, DELETION, SESSION
 
 CLUSTER = "cluster-1"
 SMALL_CACHE_BYTES = 256 << 10  # so small that SQLite writes pages before the commit
@@ -60,7 +60,12 @@ def created(path: str | Path, cache_bytes: int = SMALL_CACHE_BYTES) -> StateFile
 
 def listing(items: Iterable[Item]) -> list[str]:
     """The `repr`s of all items, sorted. Unlike `==`, `repr` tells 1 from True."""
-    return sorted(map(repr, items))
+    # The identity of a deletion has a bool in memory. It is only a key, and is stored as an int.
+    plain = (
+        one._replace(identity=tuple(map(int, one.identity))) if one.kind == DELETION else one
+        for one in items
+    )
+    return sorted(map(repr, plain))
 
 
 def listing_of(file: StateFile) -> list[str]:
