@@ -174,6 +174,7 @@ class Checkpoints:
         self.full_error: DiskFullError | None = None  # why the last checkpoint was not written
         self._attempt = 0  # rises when a checkpoint is abandoned: its callbacks are then ignored
         self.index = owner.machine.applied_index  # last entry in the checkpoint on disk
+        self.unwanted_index = 0  # entries up to here are not kept for members that are down
         self.written = 0  # checkpoints since the node started
         self.on_written: Callable[[], None] = lambda: None
         self.sync_history: Callable[[Callable[[], None]], None] = lambda then: then()
@@ -367,6 +368,7 @@ class Checkpoints:
         """
         base_index = member.log.base_index
         waits_for_absent = member.log.size_bytes < self._settings.log_bytes
+        waits_for_absent = waits_for_absent and base_index >= self.unwanted_index
         for peer, progress in member.replication.progress.items():
             snapshot_index = self._snapshot_index(peer)
             if snapshot_index is not None:

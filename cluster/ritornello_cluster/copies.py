@@ -42,7 +42,7 @@ class StateCopy:
         size_bytes = min(self._piece_bytes, self.size_bytes - offset)
         if size_bytes <= 0:
             return b""
-        piece: bytes = await _answer_of(partial(self._copy.read, offset, size_bytes))
+        piece: bytes = await answer_of(partial(self._copy.read, offset, size_bytes))
         return piece
 
 
@@ -56,7 +56,7 @@ async def copied(
     node stops, and `StorageError`.
     """
     await _write_checkpoint(replica, timeout_s)
-    copy: Copy = await _answer_of(store.copy, lambda unwanted: unwanted.release())
+    copy: Copy = await answer_of(store.copy, lambda unwanted: unwanted.release())
     try:
         yield StateCopy(copy, piece_bytes)
     finally:
@@ -76,7 +76,7 @@ async def _write_checkpoint(replica: Replica, timeout_s: float) -> None:
         await asyncio.sleep(_POLL_S)
 
 
-async def _answer_of(
+async def answer_of(
     ask: Callable[[Callable[[Any], None]], None], discard: Callable[[Any], None] | None = None
 ) -> Any:  # noqa: ANN401 - any result of the store
     """Wait for the store's answer, and return or raise it.

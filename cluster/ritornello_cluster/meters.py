@@ -121,6 +121,8 @@ class NodeMeters:
     transport: Mapping[str, int]
     peers: Mapping[str, PeerMeters]
 
+    has_erased_data: bool = False  # see `scrubbing`
+
 
 class ThemeMeters(NamedTuple):
     theme: int

@@ -53,6 +53,7 @@ from ritornello_cluster.reasons import reason_of
 from ritornello_cluster.recovery import align, check_presence
 from ritornello_cluster.replica import Replica
 from ritornello_cluster.reports import MemberStatus, Status
+from ritornello_cluster.scrubbing import Scrubber
 from ritornello_cluster.settings import NodeSettings
 from ritornello_cluster.storage.checkpoint import CheckpointThread
 from ritornello_cluster.storage.disk import OsDirectory, make_directory, sync_directory
@@ -114,6 +115,8 @@ class Node(Greeter):
         self._failed: asyncio.Future[Exception] | None = None
         self._start_task: asyncio.Task[None] | None = None
         self._stop_task: asyncio.Task[None] | None = None
+        self._scrubber: Scrubber | None = None
+        self._scrub_task: asyncio.Task[None] | None = None
         self._is_copying = False
         self._loading: StateFile | None = None
         self._collector: Collector | None = None
@@ -241,6 +244,10 @@ class Node(Greeter):
                 _log.warning("no other node can join %s: %s", settings.node_id, error)
         self._submit = replica.queue.submit
         replica.start()
+        self._scrubber = Scrubber(
+            settings.data_directory, replica, found.files, checkpoint, history
+        )
+        self._scrub_task = loop.create_task(self._scrubber.run())
         if on_started is not None and not self._is_given_up:
             on_started()
 
@@ -326,6 +333,8 @@ class Node(Greeter):
             await asyncio.wait([self._start_task])
             if not self._start_task.cancelled():
                 self._start_task.exception()  # mark as retrieved: `start` has already raised it
+        if self._scrub_task is not None:
+            self._scrub_task.cancel()
         try:
             await self._drain()
         finally:
@@ -642,7 +651,8 @@ class Node(Greeter):
 
     def meters(self) -> NodeMeters:
         """All metrics of this node. Cheap."""
-        return reports.meters(self.replica, self.journal, self._transport, self.members())
+        found = reports.meters(self.replica, self.journal, self._transport, self.members())
+        return replace(found, has_erased_data=bool(self._scrubber and self._scrubber.is_due))
 
     async def survey(self, *, busiest: int) -> Survey:
         """Count the sessions of all themes, and list the busiest themes."""

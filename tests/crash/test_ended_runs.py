@@ -10,7 +10,7 @@ from random import Random, SystemRandom
 import pytest
 
 from ritornello_state.limits import DAY_MS, MIB
-from ritornello_state.operations import DeleteHistory, New, Remove, SetPolicy, Txn
+from ritornello_state.operations import DeleteHistory, Erase, New, Remove, SetPolicy, Txn
 from ritornello_state.policy import History
 from ritornello_state.results import unpack_result
 from tests.crash.clients import _tupled
@@ -57,7 +57,8 @@ class Ends:
             if self.kept and self.random.random() < 0.1:
                 session_id = self.random.choice(list(self.kept))
                 self.kept.remove(session_id)
-                if "result" in await submit(server, DeleteHistory(session_id, DAY_MS)):
+                ways = DeleteHistory(session_id, DAY_MS), Erase((session_id,), DAY_MS)
+                if "result" in await submit(server, self.random.choice(ways)):
                     self.deleted.add(session_id)
             else:
                 await self.end(server)

@@ -17,7 +17,7 @@ from ritornello_cluster.storage.records import Record
 from ritornello_state import Applied, Result, encode
 from ritornello_state.limits import DAY_MS
 from ritornello_state.members import FUNCTIONS_LEVEL, LEVEL
-from ritornello_state.operations import DeleteHistory, SetPolicy
+from ritornello_state.operations import DeleteHistory, Erase, SetPolicy
 from ritornello_state.policy import History
 from tests.simulation.checks import Checks, ViolationError
 from tests.simulation.clients import WORK, Worker, Writer, active_sessions, policies
@@ -391,7 +391,10 @@ class Cluster:
             disk = node.history_disk
             if choice < 0.2 and self.histories.ends:
                 session_id = random.choice(list(self.histories.ends.values()))
-                client.ask(node, DeleteHistory(session_id, 30 * DAY_MS), lambda _: None)
+                deletion = DeleteHistory(session_id, 30 * DAY_MS)
+                if choice < 0.1 and session_id in self.histories.removed:
+                    deletion = Erase((session_id,), 30 * DAY_MS)
+                client.ask(node, deletion, lambda _: None)
             elif choice < 0.85 or not has_faults:
                 self.histories.check(node, self.violated)
             elif choice < 0.9:

@@ -91,6 +91,7 @@ class Histories:
 
     def __init__(self) -> None:
         self.ends: dict[int, int] = {}  # the ids of sessions
+        self.removed: set[int] = set()  # erasing these sessions does not disturb the clients
         self.rounds: set[int] = set()  # ends that need not have a row
         self.deleted: dict[int, set[int]] = {}  # by id: ends before which its rows are deleted
 
@@ -100,6 +101,8 @@ class Histories:
             assert self.ends.setdefault(end, one.session_id) == one.session_id, "the ends differ"
             if one.how is End.REPLACED:
                 self.rounds.add(end)
+            elif one.how is End.REMOVED:
+                self.removed.add(one.session_id)
         for one in applied.deleted:
             if not one.only_details:
                 self.deleted.setdefault(one.session_id, set()).add(end_of(one.log_index + 1))

@@ -220,6 +220,8 @@ class SimNode:
         assert self.host is not None
         assert self._journal is not None
         waiting, self._waiting = self._waiting, []
+        erased_index = self.replica.machine.erased_index  # as `Scrubber` does
+        self._journal.unwanted_index = self.replica.checkpoints.unwanted_index = erased_index
         try:
             self._journal.append([record for records, _ in waiting for record in records])
         except StorageError as error:

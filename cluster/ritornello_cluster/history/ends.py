@@ -74,6 +74,9 @@ def row_of(ended: Ended, end: int) -> Row | None:
             failures = max(failures + 1, min(last.failures, _FAILURES_MAX))
         elif note is not None:  # a long run's history may have lost its failures
             failures = max(failures, 1)
+    error = (
+        _type_of_error(ended.chunks) if ended.details == History.MINIMAL else last.error or error
+    )
     summary = Summary(
         end,
         ended.session_id,
@@ -85,7 +88,7 @@ def row_of(ended: Ended, end: int) -> Row | None:
         ended.ended_ms,
         outcome,
         failures,
-        (last.error or error).partition("\n")[0][:_ERROR_CHARS],
+        error.partition("\n")[0][:_ERROR_CHARS],
         next_call is not None,
         planned_ms,
     )
@@ -97,6 +100,12 @@ def row_of(ended: Ended, end: int) -> Row | None:
         return Row(summary)
     details = Details(ended.chunks, ended.messages, ended.values, ended.history, result, next_call)
     return Row(summary, packed(details), until_ms)
+
+
+def _type_of_error(chunks: Sequence[bytes]) -> str:
+    """The type of the last exception. Other reasons, such as that of a `Park`, are only text."""
+    note = _trouble_in(chunks)
+    return note.trouble.error.partition(":")[0] if note and note.trouble else ""
 
 
 def _trouble_in(chunks: Sequence[bytes]) -> Record | None:

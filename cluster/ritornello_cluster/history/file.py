@@ -4,7 +4,8 @@ Rows and their span are written in one transaction. So whatever a crash loses is
 that come again are recognized. Commits do not wait for the disk; `sync` does.
 
 The file shrinks with each commit that frees pages (`auto_vacuum`), and deleted rows are
-overwritten. Their last copy is in SQLite's log, until `tidy` empties it.
+overwritten. Their last copy is in SQLite's log, until `tidy` empties it. Only `scrub` also
+removes what a row has left in a page from which SQLite had moved it.
 """
 
 import contextlib
@@ -50,10 +51,17 @@ from ritornello_cluster.history.schema import (
 from ritornello_cluster.history.search import Search, counts_of, first_end_at
 from ritornello_cluster.history.spans import Span, joined, missing
 from ritornello_cluster.storage.errors import ClosedError, DamagedError, OtherVersionError
-from ritornello_cluster.storage.state_file import create_private, execute_many, remove_all
+from ritornello_cluster.storage.state_file import (
+    create_private,
+    execute_many,
+    put_in_place,
+    remove_all,
+    write_compact,
+)
 from ritornello_cluster.storage.state_reading import connect, sqlite_errors
 from ritornello_cluster.storage.state_schema import signed
 
+_SCRUBBED = ".scrubbed"  # ends the name of the next file
 _PAGE_BYTES = 4096
 _LOG_BYTES = 4 << 20  # SQLite moves its log into the file at this size
 _STEP_ROWS = 2048  # the most that `tidy` deletes or `copy` reads at a time
@@ -184,6 +192,20 @@ class HistoryFile:
         with self._using("sync") as connection:
             connection.execute("PRAGMA wal_checkpoint(FULL)").fetchall()
 
+    def scrub(self) -> None:
+        """Replace the file with a copy of its rows. A crash leaves the old or the new one."""
+        if (path := self._path) is None:
+            return
+        with self._using("rewrite") as connection:
+            self.sync()  # the old file must be complete without its log
+            try:
+                write_compact(connection, path + _SCRUBBED)
+                self.close()
+                put_in_place(path + _SCRUBBED, path)
+            finally:
+                self.close()
+                self._open()
+
     def tidy(self, now_ms: int, keep_ms: int, budget_bytes: int) -> bool:
         """Drop a few things that have expired or exceed the budget. False if there were none.
 
@@ -271,6 +293,8 @@ class HistoryFile:
 
     def _open(self) -> None:
         path = self._path
+        if path is not None:
+            remove_all(path + _SCRUBBED)
         if path is not None and not Path(path).exists():
             remove_history(path)  # SQLite would apply the log of an earlier file
             create_private(path)

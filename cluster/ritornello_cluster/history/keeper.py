@@ -9,6 +9,7 @@ applied again before the next read.
 
 import asyncio
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
@@ -19,7 +20,7 @@ from typing import Any, Generic, Literal, NamedTuple, TypeVar
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.failures import ClusterError
 from ritornello_cluster.history.file import HistoryFile
-from ritornello_cluster.history.rows import Copy, Deletion, end_of
+from ritornello_cluster.history.rows import END_MAX, Copy, Deletion, Summary, end_of
 from ritornello_cluster.history.spans import Span
 from ritornello_cluster.history.writer import Call, Outcome, Part, Run, Work, Writer
 from ritornello_cluster.storage.errors import StorageError
@@ -334,7 +335,7 @@ class Keeper:
 
     # Reading
 
-    def ask(self, call: Call, then: Callable[[Any], None]) -> None:
+    def ask(self, call: Call, then: Callable[[Any], None], within_s: float = _STALLED_S) -> None:
         """Run `call` with the file, after all ends and deletions so far.
 
         `then` gets the result, an exception of the call, or `HistoryUnavailableError`.
@@ -342,10 +343,12 @@ class Keeper:
         if self._is_stopped or self._busy_s > _STALLED_S or len(self._jobs) >= _READS_MAX:
             then(HistoryUnavailableError("the history of this node does not respond"))
             return
-        self._jobs.append(_Job(call, then, self._host.time() + _STALLED_S))
+        self._jobs.append(_Job(call, then, self._host.time() + within_s))
         self._next()
 
-    async def read(self, call: Callable[[HistoryFile], T]) -> Found[T]:
+    async def read(
+        self, call: Callable[[HistoryFile], T], within_s: float = _STALLED_S
+    ) -> Found[T]:
         """Like `ask`, with the gaps. Raises `HistoryUnavailableError`, and what `call` raises."""
         answer: asyncio.Future[Found[T] | Exception] = asyncio.get_running_loop().create_future()
         stop, now_ms = self._now
@@ -354,11 +357,23 @@ class Keeper:
                 call(file), (*self._dropped(file, now_ms), *_times(file.gaps(stop, now_ms)))
             ),
             lambda found: None if answer.done() else answer.set_result(found),
+            within_s,
         )
         found = await answer
         if isinstance(found, Exception):
             raise found
         return found
+
+    async def scrub(self) -> None:
+        """Remove the bytes of all deleted and expired rows. Raises `HistoryUnavailableError`."""
+        now_ms = self.now_ms
+
+        def work(file: HistoryFile) -> None:
+            while file.tidy(now_ms, self.keep_ms, END_MAX):  # their deletions may have expired
+                pass
+            file.scrub()
+
+        await self.read(work, math.inf)
 
     def _dropped(self, file: HistoryFile, now_ms: int) -> tuple[Gap, ...]:
         """The gap before the oldest row, if rows were dropped."""
@@ -384,7 +399,13 @@ class Keeper:
                 self._deletions += _deletions(self._machine.deletions_of(session_id))
             then(error)
 
-        self.ask(lambda file: file.write(copy.rows, copy.span), written)
+        # An erased row must not reach a file that is scrubbed already.
+        rows = [one for one in copy.rows if not self._is_deleted(one.summary)]
+        self.ask(lambda file: file.write(rows, copy.span), written)
+
+    def _is_deleted(self, row: Summary) -> bool:
+        found = _deletions(self._machine.deletions_of(row.id))
+        return any(row.end <= one.last and not one.only_details for one in found)
 
     def status(self) -> HistoryStatus:
         file, problem = self._writer.file, self._problem

@@ -107,6 +107,7 @@ class Query(Struct, frozen=True, kw_only=True):
     key: bytes | None = None
     group: str | None = None
     parent: int | None = None
+    parents: frozenset[int] | None = None  # one of these
     text: str | None = None  # the key or the group
     outcomes: frozenset[Outcome] | None = None
     failed: bool | None = None  # whether the run had a failure
@@ -121,6 +122,13 @@ class Page(Struct, frozen=True):
 
     runs: list[Summary]
     cursor: int | None
+
+    @classmethod
+    def merged(cls, pages: "list[Page]") -> "Page":
+        """Join pages that begin at the same place. Below the highest cursor, one is incomplete."""
+        cursor = max(one.cursor or 0 for one in pages)
+        by_end = {one.end: one for page in pages for one in page.runs if one.end >= cursor}
+        return cls([by_end[one] for one in sorted(by_end, reverse=True)], cursor or None)
 
 
 class Count(Struct):

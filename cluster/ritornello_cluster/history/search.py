@@ -24,7 +24,7 @@ _BLOCKS_MAX = 512  # the time limit discards the work of a statement
 _RANGES_MAX = 24  # of classes; each costs a seek in each block
 _STEPS = 100_000  # of SQLite between two looks at the clock: a few milliseconds
 
-_Term = tuple[str, int]  # a column and its value
+_Term = tuple[str, int | str]  # a column and its value, or a list of values
 _Condition = tuple[_Term, ...]  # holds if one of its terms does
 
 
@@ -81,7 +81,7 @@ class Search:
     def _summaries(self, low: int, top: int, limit: int) -> list[Summary]:
         """The newest rows between two ends."""
         rest = f"ending >= {low} AND ending < {top}" + "".join(
-            " AND (" + " OR ".join(f"+runs.{column} = {value}" for column, value in one) + ")"
+            " AND (" + " OR ".join(f"+runs.{column} IN ({value})" for column, value in one) + ")"
             for one in self._conditions[1:]
         )
         classes = f"class IN ({listed(self._classes)}) AND {rest} ORDER BY ending DESC"
@@ -136,7 +136,7 @@ def _exist(conditions: Sequence[_Condition], more: str) -> str:
 def _rows_with(term: _Term) -> str:
     """The rows with a term in the block `start`."""
     column, value = term
-    return f"runs INDEXED BY by_{column} WHERE block = start AND {column} = {value}"
+    return f"runs INDEXED BY by_{column} WHERE block = start AND {column} IN ({value})"
 
 
 def first_end_at(connection: sqlite3.Connection, blocks: Sequence[Block], at_ms: int) -> int:
@@ -189,6 +189,8 @@ def _conditions_of(query: Query) -> list[_Condition]:
         found.append((("key_hash", hash_of(query.key)),))
     if query.parent is not None:
         found.append((("parent", signed(query.parent)),))
+    if query.parents is not None:
+        found.append((("parent", listed(map(signed, query.parents))),))
     if query.text is not None:
         text = hash_of(_encoded(query.text))
         found.append((("key_hash", text), ("group_hash", text)))

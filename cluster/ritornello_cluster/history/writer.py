@@ -20,7 +20,7 @@ from ritornello_cluster.history.file import HistoryFile, remove_history
 from ritornello_cluster.history.rows import Deletion, end_of
 from ritornello_cluster.history.spans import Span
 from ritornello_cluster.reasons import reason_of
-from ritornello_cluster.storage.errors import DamagedError, DiskFullError, StorageError
+from ritornello_cluster.storage.errors import ClosedError, DamagedError, DiskFullError, StorageError
 from ritornello_state import Ended
 from ritornello_state.limits import MIB
 
@@ -90,6 +90,9 @@ class Writer:
 
     def _with_file(self, call: Call) -> Any:  # noqa: ANN401 - the result of the call
         try:
+            return call(self._open())
+        except ClosedError:  # `scrub` could not open its new file
+            self.close()
             return call(self._open())
         except DamagedError as error:
             _log.error("%s; the node begins a new one, and copies what its peers have", error)

@@ -93,6 +93,20 @@ class CheckpointThread:
         path = f"{self.path}{_COPY}{self._number}"
         self.ask(lambda: self._copy(path), then, is_copy=True)
 
+    def scrub(self, then: Done) -> None:
+        """Replace the checkpoint with a copy, which has no erased data."""
+        path = f"{self.path}{_COPY}scrubbed"
+
+        def work() -> None:
+            self._file.copy(path)
+            try:
+                self._file.replace(path)
+            except StorageError:
+                self._file.close()  # the new name may not be durable, so no checkpoint may follow
+                raise
+
+        self.ask(work, then, is_copy=True)
+
     def receive_verify(
         self, path: str, then: Callable[[tuple[StateMachine, Summary] | StorageError], None]
     ) -> None:

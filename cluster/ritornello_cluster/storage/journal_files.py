@@ -150,6 +150,7 @@ class Recovered(NamedTuple):
 class _Spare(NamedTuple):
     name: str
     size_bytes: int
+    is_used: bool = True  # it may have old frames
 
 
 class _Old(NamedTuple):
@@ -192,6 +193,11 @@ class JournalFiles:
         self._current: SegmentWriter = replay.writer()
         # Called when there is no space for a new segment. If this callback returns True, try again.
         self.wait_for_space: Callable[[DiskFullError], bool] = lambda _: False
+        # To remove all copies of the entries up to an index, set `unwanted_index`. Then keep
+        # writing, and raising the base, until `scrubbed_index` has reached it.
+        self.unwanted_index = 0
+        self.scrubbed_index = 0
+        self._clean = 0, 0  # an unwanted index, and the first segment that is free of its entries
         self.frames = 0
         """Number of frames written since the journal was opened."""
         self.written_bytes = 0
@@ -266,7 +272,11 @@ class JournalFiles:
         """Whether `reclaim` would do something."""
         with self._lock:
             has_old = bool(self._old) and self._is_reclaimable()
-            return has_old or len(self._spares) < self._settings.spares_max
+            return has_old or len(self._spares) < self._settings.spares_max or self._is_scrubbing
+
+    @property
+    def _is_scrubbing(self) -> bool:
+        return self.scrubbed_index < self.unwanted_index
 
     def append(self, records: Sequence[Record]) -> None:
         """Write one frame, which `sync` makes durable. A crash keeps a whole frame or nothing."""
@@ -309,6 +319,8 @@ class JournalFiles:
         try:
             while (old := self._take_reclaimable()) is not None:
                 self._recycle(old)
+            if self._is_scrubbing:
+                self._scrub()
             while refused is None and len(self._spares) < self._settings.spares_max:
                 refused = self._prepare_spare()
         except StorageError as error:
@@ -350,7 +362,11 @@ class JournalFiles:
         if FRAME_BYTES + size_bytes > self._settings.frame_max_bytes:
             raise TooLargeError("a frame", FRAME_BYTES + size_bytes, self._settings.frame_max_bytes)
         room_bytes = frame_room(size_bytes)
-        if room_bytes > self._current.free_bytes or version != self._current.header.version:
+        unwanted_index = self.unwanted_index
+        if self._clean[0] < unwanted_index <= state.commit_index:  # so all are written by now
+            self._rotate(state, room_bytes, version)
+            self._clean = unwanted_index, self._current.header.number
+        elif room_bytes > self._current.free_bytes or version != self._current.header.version:
             self._rotate(state, room_bytes, version)
         self.written_bytes += self._current.write(self._next_frame, buffers, size_bytes)
         self._is_durable = False
@@ -382,11 +398,13 @@ class JournalFiles:
 
         If the disk is full, a small file may still fit, or a spare segment may become free.
         """
-        size_bytes = max(self.spare_bytes, needed_bytes)
+        # Scrubbing drops the spares, and writes would have to wait for a large file.
+        usual_bytes = self._settings.small_bytes if self._is_scrubbing else self.spare_bytes
+        size_bytes = max(usual_bytes, needed_bytes)
         while True:
             spare = self._take_spare(needed_bytes)
             if spare is not None:
-                return *spare, self._directory.open(spare.name)
+                return spare.name, spare.size_bytes, self._directory.open(spare.name)
             try:
                 return name, size_bytes, self._directory.create(name, size_bytes)
             except DiskFullError as error:
@@ -402,7 +420,9 @@ class JournalFiles:
         while True:
             with self._lock:
                 spare = self._spares.popleft() if self._spares else None
-            if spare is None or spare.size_bytes >= needed_bytes:
+            if spare is None:
+                return None
+            if spare.size_bytes >= needed_bytes and not (spare.is_used and self._is_scrubbing):
                 return spare
             self._directory.remove(spare.name)
 
@@ -413,11 +433,24 @@ class JournalFiles:
         with self._lock:
             return self._old.popleft() if self._old and self._is_reclaimable() else None
 
+    def _scrub(self) -> None:
+        """Remove the spares with old frames, and note if no segment has unwanted entries."""
+        index, number = self._clean
+        with self._lock:
+            used = [one for one in self._spares if one.is_used]
+            self._spares = deque([one for one in self._spares if not one.is_used])
+            is_clean = self._current.header.number - len(self._old) >= number
+        for one in used:
+            self._directory.remove(one.name)
+        if is_clean and index > self.scrubbed_index:
+            self._directory.sync()
+            self.scrubbed_index = index
+
     def _recycle(self, old: _Old) -> None:
         is_wanted = (
             old.size_bytes == self.spare_bytes and len(self._spares) < self._settings.kept_max
         )
-        if not is_wanted:
+        if not is_wanted or self._is_scrubbing:
             self._directory.remove(old.name)
             self._directory.sync()
             return
@@ -439,7 +472,7 @@ class JournalFiles:
             return error
         self._directory.rename(prepared, name)
         with self._lock:
-            self._spares.append(_Spare(name, size_bytes))
+            self._spares.append(_Spare(name, size_bytes, is_used=False))
         return None
 
     def _new_spare_name(self) -> str:

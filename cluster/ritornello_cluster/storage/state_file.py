@@ -68,6 +68,7 @@ from ritornello_cluster.storage.state_schema import (
     with_time,
 )
 from ritornello_state import Item, StateMachine
+from ritornello_state.deletions import ERASURE
 from ritornello_state.records import CHECK, MESSAGE, META, SESSION
 
 _log = logging.getLogger(__name__)
@@ -331,7 +332,8 @@ class StateFile:
         remove_all(part)
         try:
             with self._guard("copy") as connection:
-                _back_up(connection, part)
+                write = write_compact if _has_erased(connection) else _back_up
+                write(connection, part)
             put_in_place(part, path)
         except BaseException:
             with contextlib.suppress(StorageError):  # the first error matters more
@@ -710,6 +712,22 @@ def remove_all(path: str) -> None:
     with disk_errors(path, "remove"):
         for one in _with_siblings(path):
             one.unlink(missing_ok=True)
+
+
+def _has_erased(connection: sqlite3.Connection) -> bool:
+    sql = "SELECT 1 FROM deletions WHERE session_id = ?"
+    return has_table(connection, "deletions") and any([*connection.execute(sql, (ERASURE,))])
+
+
+def write_compact(connection: sqlite3.Connection, path: str) -> None:
+    """Copy only the rows of a database, without the deleted data in its pages."""
+    if sqlite3.sqlite_version_info >= (3, 27):
+        create_private(path)
+        connection.execute("VACUUM INTO ?", (path,))
+    else:
+        _back_up(connection, path)
+        with contextlib.closing(connect(path, "mode=rw")) as target:
+            target.execute("VACUUM")
 
 
 def _back_up(connection: sqlite3.Connection, path: str) -> None:

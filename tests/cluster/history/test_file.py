@@ -1,10 +1,12 @@
 """The file of the history, compared with a list of rows."""
 
+import errno
 import random
 import shutil
 import sqlite3
 from collections import Counter
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -29,6 +31,7 @@ from ritornello_cluster.history.spans import Span
 from ritornello_cluster.storage.errors import (
     ClosedError,
     DamagedError,
+    DiskError,
     DiskFullError,
     OtherVersionError,
 )
@@ -345,3 +348,19 @@ def test_the_file_of_a_later_release_is_refused(file, path):
         connection.execute("PRAGMA user_version = 2")
     with pytest.raises(OtherVersionError):
         HistoryFile(str(path), "c")
+
+
+def test_a_scrub_that_fails_leaves_the_file_usable(file, path, monkeypatch):
+    def fail(*_):
+        raise DiskError.of(str(path), "replace", OSError(errno.EIO, "broken"))
+
+    fill(file, 1, 9)
+    with monkeypatch.context() as patch:
+        patch.setattr("ritornello_cluster.history.file.put_in_place", fail)
+        with pytest.raises(DiskError):
+            file.scrub()
+    assert not [*Path(path).parent.glob("*scrubbed*")]
+    fill(file, 10, 12)
+    before = ids(file)
+    file.scrub()
+    assert (ids(file), len(before)) == (before, 12)

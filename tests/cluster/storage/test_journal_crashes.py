@@ -8,6 +8,7 @@ last durable frame, or after a later frame.
 import errno
 import random
 import re
+from contextlib import closing
 from itertools import count
 from random import Random
 
@@ -59,7 +60,8 @@ class Run:
                     self.append(files)
                 case 1:
                     files.reclaim()
-                    assert not files.wants_reclaim
+                    assert files.wants_reclaim == (files.scrubbed_index < files.unwanted_index)
+                    self.scrub(files)
                 case 2:
                     files.close()
                     self.durable = len(self.models) - 1
@@ -73,6 +75,19 @@ class Run:
                     self.fail(files)
         except Crashed:
             self.end("crashed")
+
+    def scrub(self, files: JournalFiles) -> None:
+        """Check that no file has a scrubbed entry. Sometimes, begin to scrub."""
+        entries = {one for model in self.models for one in model.entries}
+        gone = [data for data, index, _ in entries if index <= files.scrubbed_index and data[16:]]
+        for name in self.directory.names() if gone else ():
+            with closing(self.directory.open(name)) as file:
+                stored = file.read(0, file.size_bytes)
+            assert not any(one[:16] in stored for one in gone), name
+            self.seen.add("scrubbed")
+        if self.random.random() < 0.3:  # a follower may apply entries before it has written them
+            ahead = self.models[-1].commit_index + self.random.choice((0, 0, 3))
+            files.unwanted_index = max(files.unwanted_index, ahead)
 
     def append(self, files: JournalFiles) -> None:
         records = self.writer.frame(self.models[-1])
@@ -188,6 +203,7 @@ def test_the_runs_cover_all_events() -> None:
         "no room for a spare segment",
         "power lost",
         "rotation",
+        "scrubbed",
         "snapshot beyond the last entry",
         "snapshot over uncommitted entries",
         "spare segments after recovery",

@@ -1,0 +1,110 @@
+"""Removes the bytes of erased sessions from a node's files.
+
+Deleted data stays in old frames of the journal, and in unused parts of SQLite's pages, even with
+`secure_delete`. So after an `Erase`, the node replaces all these files. The state has the index of
+the last erasure, and `journal/scrubbed` says how far this node has come. So a node that
+was down, or has crashed in between, knows that it has work.
+"""
+
+import asyncio
+import logging
+import shutil
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from ritornello_cluster.copies import answer_of
+from ritornello_cluster.history.keeper import Keeper
+from ritornello_cluster.reasons import reason_of
+from ritornello_cluster.replica import Replica
+from ritornello_cluster.storage.checkpoint import CheckpointThread
+from ritornello_cluster.storage.errors import StorageError
+from ritornello_cluster.storage.journal_files import JournalFiles
+from ritornello_state.limits import MIB
+
+_log = logging.getLogger(__name__)
+
+_POLL_S = 0.5
+_QUIET_S = 3.0  # for the next page of an erasure, and for the last writes of its workers
+_QUIET_TRIES = 10
+_RETRY_S = 30.0
+_REST_FACTOR = 10  # a node spends at most a tenth of its time on rewriting files
+_BYTES_PER_S = 20 * MIB  # of a slow node that rewrites its history
+
+
+@dataclass(slots=True)
+class Scrubber:
+    """Scrubs the files in the data `directory`."""
+
+    directory: Path
+    replica: Replica
+    journal: JournalFiles
+    checkpoint: CheckpointThread
+    history: Keeper
+    done_index: int = 0
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the files may have erased data."""
+        return self.replica.machine.erased_index not in {0, self.done_index}
+
+    async def run(self) -> None:
+        """Scrub after each erasure, until this is cancelled."""
+        note = self.directory / "journal" / "scrubbed"
+        with suppress(OSError, ValueError):  # without the note, the work is only done again
+            self.done_index = int(await asyncio.to_thread(note.read_text))
+        while not self.replica.is_stopped:
+            pause_s = _POLL_S
+            if self.is_due:
+                index = await self._last_erasure()
+                try:
+                    await self._scrub_journal()
+                    pause_s = _REST_FACTOR * await self._scrub_databases()
+                    await asyncio.to_thread(note.write_text, f"{index}\n")
+                except Exception as error:  # noqa: BLE001 - the node can go on, and tries again
+                    _log.error("this node's files still have erased runs: %s", reason_of(error))
+                    pause_s = _RETRY_S
+                else:
+                    self.done_index = index
+                    _log.info("this node's files have no runs that were erased up to %d", index)
+            await asyncio.sleep(pause_s)
+
+    async def _last_erasure(self) -> int:
+        """Wait for a pause between erasures. Returns the index of the last one before it."""
+        index = 0
+        for _ in range(_QUIET_TRIES):
+            index = self.replica.machine.erased_index
+            await asyncio.sleep(_QUIET_S)
+            if index == self.replica.machine.erased_index:
+                break
+        return index
+
+    async def _scrub_journal(self) -> None:
+        """Get rid of all applied entries. The checkpoint then has their changes."""
+        replica, checkpoints = self.replica, self.replica.checkpoints
+        index = checkpoints.unwanted_index = self.journal.unwanted_index = replica.applied_index
+        while self.journal.scrubbed_index < index or checkpoints.index < index:
+            # A segment goes only when a checkpoint is beyond it. A read moves an idle log on.
+            replica.queue.read(lambda _: None, _RETRY_S)
+            await asyncio.sleep(_POLL_S)
+            if replica.machine.applied_index > checkpoints.index and not checkpoints.full_error:
+                checkpoints.begin()
+                checkpoints.unwanted_index = replica.applied_index
+
+    async def _scrub_databases(self) -> float:
+        """Returns how long the work has taken."""
+        # A node cannot use its history meanwhile, so the nodes take turns.
+        rank = sum(one < self.replica.node_id for one in self.replica.member.others)
+        await asyncio.sleep(rank * self.history.status().size_bytes / _BYTES_PER_S)
+        await asyncio.to_thread(self._check_space)
+        begin_s = time.monotonic()
+        await answer_of(self.checkpoint.scrub)
+        await self.history.scrub()
+        return time.monotonic() - begin_s
+
+    def _check_space(self) -> None:
+        """A copy must not fill the disk, or the journal would have to wait."""
+        needed_bytes = 2 * max(one.stat().st_size for one in self.directory.glob("*.db"))
+        if shutil.disk_usage(self.directory).free < needed_bytes:
+            raise StorageError(f"rewriting them needs {needed_bytes // MIB + 1} MiB of free space")
