@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from ritornello_api.gateway import Gateway
+from ritornello_api.histories import Histories
 from ritornello_api.holding.budget import ErrorBudget
 from ritornello_api.holding.consumers import Consumers
 from ritornello_api.holding.endings import Endings
@@ -75,6 +76,7 @@ class FrontEnd:
         self.endings = Endings(gateway, loop)
         self.following = Following(gateway, loop)
         self.questions = Questions(gateway)
+        self.histories = Histories(gateway)
         self.history = History(gateway, events_max=events_max)
         idle_period_s = settings.ping_ms / 1000
         self.consumers = Consumers(gateway, loop, budget=budget, idle_period_s=idle_period_s)

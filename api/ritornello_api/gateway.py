@@ -389,6 +389,20 @@ class Gateway:
         """The last renewal of a live worker."""
         return self._machine.pulse(worker_id)
 
+    def any_session(self, target: Target) -> Session | None:
+        """A session in any phase. Use it before the next `await`."""
+        return self._machine.session(target)
+
+    def is_deleted(self, session_id: int) -> bool:
+        """Whether a session is gone with its history, as after an erasure."""
+        found = self._machine.deletions_of(session_id)
+        return any(not one.only_details for one in found) and not self.session_id(session_id)
+
+    @property
+    def last_session_id(self) -> int:
+        """The highest id of any session so far."""
+        return self._machine.last_session_id
+
     def open_session(self, target: Target) -> Session | None:
         """A session that is not done. Use it before the next `await`."""
         session = self._machine.session(target)
@@ -710,7 +724,8 @@ class Gateway:
     def on_applied(self, applied: Applied) -> None:
         for one in self.watchers:
             one.on_applied(applied)
-        if applied.awake or applied.moved or not _WRITES.issuperset(map(_kind, applied.raw_events)):
+        has_work = applied.awake or applied.moved or applied.deleted
+        if has_work or not _WRITES.issuperset(map(_kind, applied.raw_events)):
             for one in self.work_watchers:
                 one.on_applied(applied)
 

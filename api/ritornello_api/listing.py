@@ -10,7 +10,7 @@ match, the page ends after `PAGE_IDS` ids, perhaps empty, and the next page cont
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from dataclasses import dataclass
 from heapq import heapify, heappop, heapreplace
 from typing import NamedTuple
@@ -137,6 +137,17 @@ def ids_of(gateway: Gateway, theme_id: int, query: Query) -> Iterator[list[int]]
         if not (ids := theme.roll.after(ids[-1], TURN_IDS)):
             return
         yield ids
+
+
+async def named_after(gateway: Gateway, after: int) -> AsyncIterator[Session]:
+    """The sessions with a higher id, of all themes with a name."""
+    for theme in filter(gateway.theme_name, gateway.some_theme_ids(THEME_MAX)):
+        place: int | None = after
+        while place is not None:
+            sessions, place = _machine_of(gateway).listed(theme, place, TURN_IDS)
+            for one in sessions:
+                yield one
+            await asyncio.sleep(0)
 
 
 class _Found:

@@ -147,6 +147,18 @@ async def test_removing_runs_leads_to_cancelling_them_with_undo(shop: Shop, page
     await until(lambda: sorted(shop.charged) == [17, 18, 19])
 
 
+async def test_erasing_the_open_runs_leaves_the_ended_ones(shop: Shop, page: "Page") -> None:
+    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+
+    app, dialog = ritornello.App(shop.url), page.get_by_role("dialog")
+    await app.change_runs("cancel", "pay", reason="blocked", force=True)
+    await page.goto(f"{shop.url}/#/runs?function=pay")
+    await page.get_by_role("button", name="Erase these 17").click()
+    await dialog.get_by_role("button", name="Erase 17").click()
+    await expect(dialog).to_contain_text("17 of 17 erased")
+    assert [one.phase async for one in app.runs("pay")] == ["cancelled"] * 3
+
+
 async def test_a_run_that_waits_for_a_full_worker_leads_to_the_step_that_hangs(
     tmp_path: Path, page: "Page", monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -19,6 +19,7 @@ _BUTTONS = {
     "bring_forward": "Bring forward…",
     "cancel": "Cancel the run…",
     "delete": "Delete the run…",
+    "erase": "Erase the run…",
 }
 
 

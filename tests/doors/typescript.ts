@@ -23,6 +23,7 @@ for await (const line of createInterface({ input: process.stdin })) {
     rewind: () => run.rewind(to),
     cancel: () => run.cancel(),
     delete: () => run.delete(),
+    erase: () => run.erase(),
   };
   try {
     console.log(JSON.stringify({ answer: await verbs[verb]() }));

@@ -44,7 +44,8 @@ class Declaration(Struct, frozen=True, kw_only=True):
 
     `attempts` is null if there is no limit. With `undo`, a cancelled run undoes its steps.
     `history` says how long the details of ended runs are kept: not at all (`summary`), for
-    `keep_ms` (`keep`), or as long as the summary (`full`). `schema` is a JSON Schema of the
+    `keep_ms` (`keep`), or as long as the summary (`full`). `minimal` is like `summary`,
+    but keeps only the types of errors. `schema` is a JSON Schema of the
     arguments, for forms and checks. The runs of a `sealed` function cannot be started over HTTP.
     """
 
@@ -53,7 +54,7 @@ class Declaration(Struct, frozen=True, kw_only=True):
     attempts: Annotated[int, Meta(ge=1, le=2**53)] | None
     undo: bool = False
     keep_ms: Annotated[int, Meta(ge=0, le=TIME_MAX_MS)]
-    history: Literal["summary", "keep", "full"] = "keep"
+    history: Literal["summary", "keep", "full", "minimal"] = "keep"
     schedule: Schedule | None = None
     schema: dict[str, Any] | None = None
     sealed: bool | UnsetType = UNSET  # left out, so that other declarations keep their hashes

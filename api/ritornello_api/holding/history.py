@@ -14,10 +14,12 @@ import asyncio
 import re
 from bisect import bisect_left
 from collections import deque
+from itertools import chain
 from typing import NamedTuple, Self
 
 from ritornello_api.gateway import Gateway
 from ritornello_state import Applied
+from ritornello_state.deletions import ERASURE
 from ritornello_state.events import RawEvent
 
 # The most memory that an event takes if keys have up to 256 bytes, the default limit.
@@ -139,6 +141,11 @@ class History:
     def on_applied(self, applied: Applied) -> None:
         self._log_index = applied.index
         events = applied.raw_events
+        if applied.deleted and any(one.session_id == ERASURE for one in applied.deleted):
+            seen = chain(events, *(one.events for one in self._batches))
+            ids = {*filter(self._gateway.is_deleted, {one[1] for one in seen if one[3]})}
+            self._batches = deque(_Batch(at, _without_keys(old, ids)) for at, old in self._batches)
+            events = _without_keys(events, ids)
         if not events:
             return
         batches = self._batches
@@ -157,6 +164,10 @@ class History:
         self._log_index = self._gateway.applied_index
         self._floor = Place(self._log_index)
         self._tell()
+
+
+def _without_keys(events: tuple[RawEvent, ...], ids: set[int]) -> tuple[RawEvent, ...]:
+    return tuple((*one[:3], None, one[4]) if one[1] in ids else one for one in events)
 
 
 def _log_index_of(batch: _Batch) -> int:

@@ -23,7 +23,7 @@ from ritornello_api.words.problems import Refusal, refusal
 from ritornello_state import encode
 from ritornello_state.operations import ForgetFunction
 
-HistoryKept = Literal["off", "summary", "keep", "full"]  # in the order of `History`
+HistoryKept = Literal["off", "summary", "keep", "full", "minimal"]  # in the order of `History`
 
 _AT_ONCE = 20  # functions to read before the event loop can do other work
 

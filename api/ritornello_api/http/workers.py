@@ -17,6 +17,7 @@ from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_state import encode
 from ritornello_state.declaring import hash_of
 from ritornello_state.limits import WORKER_CHARS_MAX, WORKER_RENEWS_MS
+from ritornello_state.members import TURNS_LEVEL
 from ritornello_state.operations import Declare, Leave, Renew
 from ritornello_state.policy import History
 from ritornello_state.records import Worker
@@ -149,6 +150,9 @@ async def declare(call: Call) -> web.Response:
     ]
     await _require_level(call)
     gateway = call.front.gateway
+    if gateway.level < TURNS_LEVEL and any(one[2] == History.MINIMAL for one in new):
+        detail = 'history="minimal" needs level 9; try again a minute after all nodes are upgraded'
+        raise refusal(503, "unknown_operation", detail, retryable=True)
     before = {one[0]: (found := declared(gateway, one[0])) and found.last_schedule for one in new}
     for operation in filter(None, [bring_back(gateway, theme) for theme in before]):
         gateway.submit(encode(operation), call.front.budget.record)

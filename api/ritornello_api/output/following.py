@@ -104,6 +104,8 @@ class Following:
         self._add(relayed)
 
     def _add(self, one: _Relayed) -> None:
+        if self._gateway.is_deleted(one.session_id):
+            return
         self._recent.add(one.session_id, one.theme, one.first, one.chunks, has_more=one.has_more)
         self._look_at(one.session_id)
 
@@ -234,6 +236,8 @@ class Following:
         outputs = self._recent.outputs
         if not outputs and not self._waiting:
             return
+        if applied.deleted:
+            self._drop_deleted([one.session_id for one in applied.deleted])
         now_s = self._loop.time()
         for kind, session_id, _, _, _ in applied.raw_events:
             if kind in _ENDS:
@@ -244,8 +248,13 @@ class Following:
         while self._ended and self._ended[0][0] <= now_s:
             self._recent.drop(self._ended.popleft()[1])
 
+    def _drop_deleted(self, ids: list[int]) -> None:
+        for session_id in filter(self._gateway.is_deleted, ids):
+            self._recent.drop(session_id)
+
     def on_installed(self) -> None:
         """Look at all sessions: they may have ended in events before the snapshot."""
+        self._drop_deleted([*self._recent.outputs])
         for session_id in list(self._waiting):
             self._look_at(session_id)
 

@@ -10,6 +10,7 @@ import secrets
 from collections.abc import Awaitable, Callable
 from functools import partial
 from hashlib import sha256
+from typing import get_args
 
 import msgspec
 from aiohttp import web
@@ -17,13 +18,14 @@ from aiohttp import web
 from ritornello_api.http.calls import Call, flag_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.runs import changing, history, lists
+from ritornello_api.runs.erasing import Erasure
 from ritornello_api.runs.requests import ActionFields, fields_of
 from ritornello_api.security.audit import DONE
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import key_text
 from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_runs import records, repairs
-from ritornello_runs.answers import Effects, Run, RunChanges
+from ritornello_runs.answers import Effects, EndedPhase, Run, RunChanges
 from ritornello_runs.records import CANCEL, SCHEDULE, call_of
 from ritornello_runs.repairs import RefusedError
 from ritornello_runs.status import OpenRun
@@ -31,11 +33,12 @@ from ritornello_runs.status import OpenRun
 Change = tuple[Callable[[], Awaitable[bool]], Effects]  # the call returns whether it was done
 
 _CHANGED = "the run has changed since this action began"
+_PERSONAL = ("key", "group", "search", "cause", "reason")  # an erasure does not log these filters
 _REMEMBERED_S = 7 * 86_400  # the maximum
 
 
 async def act(call: Call) -> web.Response:
-    """Unpark, bring forward, cancel, rewind or start again one page of the runs that pass a filter.
+    """Apply an action, such as `unpark` or `erase`, to one page of the runs that pass a filter.
 
     Begin with a `dry_run`, which changes nothing and gives you an `id`. Send that id with each
     later request. A request that you repeat with the same id changes no run twice.
@@ -46,18 +49,22 @@ async def act(call: Call) -> web.Response:
     is_ended = fields.action == "start_again"
     if not wanted.keys() - {"ended"}:
         raise bad_request("say which runs to change, for example with a `function`")
-    if flag_in(given, "ended") not in {None, is_ended}:
+    if fields.action != "erase" and flag_in(given, "ended") not in {None, is_ended}:
         raise bad_request(f"{fields.action} is for {'ended' if is_ended else 'open'} runs")
     if fields.id is None and ("cursor" in given or not fields.dry_run):
         raise bad_request("begin with a `dry_run`, and send the `id` of its answer from then on")
-    (before,) = cursor_in(given, 0)
     await call.catch_up()
     gateway = call.front.gateway
     answer = RunChanges(fields.id or f"{gateway.now_ms}-{gateway.time_ms}-{secrets.token_hex(4)}")
     *times_ms, _ = answer.id.split("-")
     began_ms = int(times_ms[0])
     # Times such as `2h` count from the dry run. Otherwise more runs would pass than it has shown.
-    filters = lists.filters_in(call, given, is_ended=is_ended, now_ms=int(times_ms[-1]))
+    now_ms = int(times_ms[-1])
+    if fields.action == "erase":
+        await _erase(call, fields, given, answer, began_ms, now_ms)
+        return call.answer(answer)
+    (before,) = cursor_in(given, 0)
+    filters = lists.filters_in(call, given, is_ended=is_ended, now_ms=now_ms)
     runs: list[Run] | list[OpenRun]
     if is_ended:
         page, before = await lists.ended_page(call, filters, before)
@@ -84,6 +91,32 @@ async def act(call: Call) -> web.Response:
         else:
             answer.add(count=1, effects=effects)
     return call.answer(answer)
+
+
+async def _erase(
+    call: Call,
+    fields: ActionFields,
+    given: dict[str, str],
+    answer: RunChanges,
+    began_ms: int,
+    now_ms: int,
+) -> None:
+    """Erase a page. Unless the filter says otherwise, it is for open and for ended runs."""
+    erasure, ended = Erasure(call, answer), flag_in(given, "ended")
+    if ended is None and given.keys() & {"phase", *lists.ONLY_OPEN}:
+        ended = given.get("phase") in get_args(EndedPhase)
+    filters = lists.filters_in(call, given, is_ended=bool(ended), now_ms=now_ms)
+    names = [one for one in lists.FILTERS if one in given]
+    if names == ["id"]:
+        await erasure.select_id(filters.id or 0)
+    else:
+        place = await erasure.select_page(filters, cursor_in(given, 0, 0), began_ms, ended=ended)
+        answer.cursor = cursor_text(*place) if place else None
+    await erasure.add_descendants()
+    if not fields.dry_run:
+        wanted = {one: "(erased)" if one in _PERSONAL else given[one] for one in names}
+        await _log_once(call, fields, wanted)
+        await erasure.submit()
 
 
 async def _do(change: Callable[[], Awaitable[bool]], *, dry_run: bool) -> str:

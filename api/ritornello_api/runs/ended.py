@@ -42,18 +42,7 @@ class EndedRun:
     @classmethod
     def of_session(cls, session: SessionView) -> "EndedRun | None":
         """The run of a session that is done; None if its data is not the result of a run."""
-        run = Run(
-            id=session.id,
-            function=session.theme_name or str(session.theme),
-            key=session.key or UNSET,
-            group=session.group,
-            phase="returned",
-            summary=_SUMMARIES[Outcome.RETURNED],
-            created_ms=session.created_ms,
-            updated_ms=session.updated_ms,
-            ended_ms=session.updated_ms,
-            failures=all_failures(last_round(session.history, None)[1]),
-        )
+        run = returned(session)
         add_result(run, b"".join(session.chunks or ()))
         is_run = run.result_base64 is UNSET and not run.function.startswith(KEPT_STEPS)
         return cls(run) if is_run else None
@@ -77,6 +66,22 @@ class EndedRun:
 
     def view(self, *, with_details: bool) -> Run:  # noqa: ARG002 - as for open runs
         return self.run
+
+
+def returned(session: SessionView) -> Run:
+    """The run of a session that is done, without its result."""
+    return Run(
+        id=session.id,
+        function=session.theme_name or str(session.theme),
+        key=session.key or UNSET,
+        group=session.group,
+        phase="returned",
+        summary=_SUMMARIES[Outcome.RETURNED],
+        created_ms=session.created_ms,
+        updated_ms=session.updated_ms,
+        ended_ms=session.updated_ms,
+        failures=all_failures(last_round(session.history, None)[1]),
+    )
 
 
 def summary_of(row: rows.Summary, function: str) -> Run:

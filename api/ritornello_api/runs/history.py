@@ -1,7 +1,7 @@
 """Reads the history of this node for a request. A caller gets only rows of its own functions."""
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
 from msgspec import UNSET, UnsetType
@@ -16,6 +16,7 @@ from ritornello_runs.answers import Gap
 from ritornello_state.operations import Target
 
 T = TypeVar("T")
+Search = Callable[[Call, rows.Query], Awaitable[Found[rows.Page]]]
 
 _THEMES_MAX = 256  # a token for more is not named in the query
 
@@ -108,6 +109,20 @@ async def _newest(
 
 async def search(call: Call, query: rows.Query) -> Found[rows.Page]:
     """A page of rows. Raises `Refusal`."""
-    found = await read(call, lambda file: file.search(query))
+    return _own(call, await read(call, lambda file: file.search(query)))
+
+
+async def search_all(
+    call: Call, query: rows.Query, *, of_all_functions: bool = False
+) -> Found[rows.Page]:
+    """Like `search`, with the rows that only other nodes have."""
+    try:
+        found = await call.front.histories.search(query)
+    except HistoryUnavailableError as error:
+        raise _unavailable(str(error)) from error
+    return found if of_all_functions else _own(call, found)
+
+
+def _own(call: Call, found: Found[rows.Page]) -> Found[rows.Page]:
     own = [one for one in found.value.runs if call.principal.may_theme(one.theme)]
     return Found(replace(found.value, runs=own), found.gaps)

@@ -10,12 +10,13 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from ritornello_api import listing
+from ritornello_api.gateway import Gateway
 from ritornello_api.http.calls import Call, flag_in, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.runs import history
 from ritornello_api.runs.answers import RunsAnswer
 from ritornello_api.runs.causes import cause_of_session, is_run
-from ritornello_api.runs.ended import summary_of
+from ritornello_api.runs.ended import returned, summary_of
 from ritornello_api.runs.finding import session_of, theme_of
 from ritornello_api.runs.journals import Turns, open_run
 from ritornello_api.runs.reading import PAGE, PAGE_MAX
@@ -38,6 +39,7 @@ from ritornello_state.operations import CAUSE_NAMES
 
 _TEXTS = ("id", "function", "key", "group", "search", "parent", "cause", "step", "reason")
 FILTERS = ("ended", *_TEXTS, "phase", "failed", "since", "until", "older_than")
+ONLY_OPEN = frozenset(("step", "reason", "older_than"))
 _TEXT_CHARS_MAX = 4096
 _CANDIDATES = 2000  # sessions whose journals a page reads at most
 _READ_BYTES = 8 * MIB  # and their size
@@ -131,7 +133,7 @@ def filters_in(call: Call, given: dict[str, str], *, is_ended: bool, now_ms: int
     if phase is not None and phase not in phases:
         which = "ended runs" if is_ended else "open runs (for others, add ended=true)"
         raise bad_request(f"phase is {phase[:40]!a}; for {which}, write {', '.join(phases)}")
-    if is_ended and (only_open := given.keys() & {"step", "reason", "older_than"}):
+    if is_ended and (only_open := given.keys() & ONLY_OPEN):
         raise bad_request(f"{min(only_open)} selects only open runs; for ended ones, use cause")
     age_ms = duration_ms(age := given.get("older_than", "0"))
     if age_ms is None:
@@ -156,7 +158,9 @@ def filters_in(call: Call, given: dict[str, str], *, is_ended: bool, now_ms: int
     )
 
 
-async def ended_page(call: Call, filters: Filters, before: int) -> tuple[RunsAnswer, int]:
+async def ended_page(
+    call: Call, filters: Filters, before: int, search: history.Search = history.search
+) -> tuple[RunsAnswer, int]:
     """A page of the history, and the `before` of the next page; 0 at the end."""
     history.require_history(call)
     gateway = call.front.gateway
@@ -175,22 +179,18 @@ async def ended_page(call: Call, filters: Filters, before: int) -> tuple[RunsAns
         before=min(before, rows.END_MAX) or None,
         limit=filters.limit,
     )
-    found = await history.search(call, replace(query, text=filters.search))
+    found = await search(call, replace(query, text=filters.search))
     pages = [found.value]
     run_id = session_number(filters.search or "")
     if run_id and filters.id in {None, run_id} and not gateway.is_unused_id(run_id):
-        pages.append((await history.search(call, replace(query, id=run_id))).value)
-    # Below the highest cursor, one of the pages is incomplete.
-    cursor = max(one.cursor or 0 for one in pages)
-    by_end = {one.end: one for page in pages for one in page.runs if one.end >= cursor}
-    ends = sorted(by_end, reverse=True)
-    if len(ends) > filters.limit:
-        del ends[filters.limit :]
-        cursor = ends[-1]
+        pages.append((await search(call, replace(query, id=run_id))).value)
+    page = rows.Page.merged(pages)
+    runs = page.runs[: filters.limit]
+    cursor = runs[-1].end if len(page.runs) > filters.limit else page.cursor or 0
     if filters.cause:
-        ends = [one for one in ends if is_cause(filters.cause, cause_in(by_end[one].error))]
+        runs = [one for one in runs if is_cause(filters.cause, cause_in(one.error))]
     return RunsAnswer(
-        runs=[summary_of(by_end[one], str(gateway.theme_label(by_end[one].theme))) for one in ends],
+        runs=[summary_of(one, str(gateway.theme_label(one.theme))) for one in runs],
         cursor=cursor_text(cursor, 0) if cursor else None,
         gaps=history.gaps_of(found.gaps, filters.since_ms, filters.until_ms),
         kept_since_ms=next((one.to_ms for one in found.gaps if one.cause != "missed"), UNSET),
@@ -216,6 +216,36 @@ async def open_page(call: Call, filters: Filters, before: int) -> tuple[list[Ope
         if run := await passing(call, filters, id_of(one.id), turns):
             runs.append(run)
     return runs, page.place.after if page.place else 0
+
+
+async def kept_page(call: Call, filters: Filters, before: int) -> tuple[list[Run], int]:
+    """Like `open_page`, for the runs whose result is kept."""
+    gateway = call.front.gateway
+    query = listing.Query(
+        start=listing.Place(0, before),
+        is_newest_first=True,
+        limit=filters.limit,
+        phases=phases_of("done"),
+        key=filters.key or b"",
+        accepts=partial(is_kept, gateway, filters),
+    )
+    page = await listing.page_of_all(gateway, query, call.principal.may_theme)
+    return [*map(returned, page.sessions)], page.place.after if page.place else 0
+
+
+def is_kept(gateway: Gateway, filters: Filters, done: Session) -> bool:
+    """Whether a session that is done is a run, and passes without a look at the history."""
+    theme = done.theme.theme_id
+    return (
+        (gateway.is_declared(theme) if filters.theme is None else filters.theme == theme)
+        and {filters.id, filters.parent, filters.failed, filters.cause} == {None}
+        and filters.phase in {None, "returned"}
+        and filters.key in {None, done.key}
+        and filters.group in {None, done.group}
+        and filters.search in {None, done.group, key_text(done.key or b"")}
+        and (filters.since_ms or 0) <= done.updated_ms
+        and (filters.until_ms is None or done.updated_ms < filters.until_ms)
+    )
 
 
 def query_of(filters: Filters, before: int = 0) -> listing.Query:

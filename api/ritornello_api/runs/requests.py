@@ -74,6 +74,7 @@ class ActionFields(CancelFields, kw_only=True, omit_defaults=True):
 
     `bring_forward` retries failing runs. It ends sleeps and delays only if the filter has that
     `phase`. `start_again` starts a new run with the arguments, key and group of an ended one.
+    `erase` needs the scope `admin`. It takes open and ended runs, with their descendants.
     """
 
     action: RunAction

@@ -11,6 +11,7 @@ from ritornello_api.runs import (
     calling,
     changing,
     counts,
+    erasing,
     lists,
     reading,
     remembered,
@@ -167,6 +168,13 @@ RUN_ROUTES = (
         options=(*_FILTERS, _LIMIT, _CURSOR),
     ),
     *_of_a_run("/v1/runs/{id}"),
+    _post(
+        "/v1/runs/{id}/erase",
+        erasing.erase,
+        requests.NoFields,
+        Reply(200, RunChanges),
+        scope=Scope.ADMIN,
+    ),
     *_of_a_run("/v1/functions/{function}/keys/{key}"),
     _post("/v1/functions/{function}/run_now", changing.run_now, requests.NoFields, _RUN),
     _get(

@@ -5,7 +5,7 @@ It contains:
 * HTTP requests that require the scope `admin`;
 * changed defaults of policies, and answers to questions;
 * parked sessions that are made due or removed, and repairs of runs, over HTTP and WebSocket;
-* actions on the runs that pass a filter, each as one line;
+* actions on the runs that pass a filter, each as one line, and the ids of erased runs;
 * refused tokens, and tokens without the required scope or theme.
 
 The logger `ritornello_api.audit` writes one line for each of these, with a constant message. Values

@@ -397,6 +397,7 @@ METRICS: tuple[Declared, ...] = (
         "Times from which this node may lack ended runs. It copies them from its peers.",
         lambda r: len(r.history.gaps),
     ),
+    _gauge("has_erased_data", "1 from an erasure until this node has rewritten its files."),
     # The state
     _gauge("state_bytes", "Size of the state, to compare with ritornello_state_limit_bytes."),
     _gauge("state_limit_bytes", "The size of the state above which new data is refused."),

@@ -13,7 +13,7 @@ from ritornello.core.requests import Slot
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.base import AppBase
-from ritornello.functions.calling.actions import change_runs
+from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.calling.function import Function
 from ritornello.functions.calling.lists import RunFilter, RunSummary, checked_queries, list_runs
 from ritornello.functions.calling.results import Ends, results_of
@@ -243,13 +243,15 @@ class App(AppBase):
         progress: Callable[[RunChanges], object] | None = None,
         **filters: Unpack[RunFilter],
     ) -> RunChanges:
-        """Unpark, bring forward, cancel, rewind or start again all runs that pass the filters.
+        """Unpark, bring forward, cancel, rewind, start again or erase the runs of a filter.
 
         A `dry_run` only says what would happen. Pass the `id` of its answer to leave out the runs
         that have changed since. With that id, you can also repeat the call after an interruption.
         `to` is as in `Run.rewind`, and `force` as in `Run.cancel`. `progress` gets the sums so far.
         """
-        query = checked_queries(function, filters)[-1 if action == "start_again" else 0]
+        if action == "erase" and (unset := [name for name, one in filters.items() if one is None]):
+            raise ValueError(f"{unset[0]} is None; to erase runs with any {unset[0]}, leave it out")
+        query = query_for(action, checked_queries(function, filters))
         place = "step" if isinstance(to, str) else "to"
         fields = {"action": action, place: to, "force": force, "dry_run": dry_run, "id": id}
         return await change_runs(Routes(self._access.client), query, fields, per_second, progress)

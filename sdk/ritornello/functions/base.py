@@ -170,7 +170,8 @@ class AppBase:
 
         The cluster's history has a summary of each run that has ended. It keeps the arguments,
         steps and result for `keep`. `history="summary"` leaves out these details.
-        `"full"` keeps them as long as the summary.
+        `"full"` keeps them as long as the summary. `"minimal"` leaves out the details, and the
+        texts of errors.
 
         With `sealed`, nodes get the values and errors of new runs only in encrypted form.
 

@@ -22,7 +22,7 @@ from ritornello.origins import Origin
 from ritornello.runs.records import Call
 from ritornello.times import duration_of
 
-History = Literal["summary", "keep", "full"]
+History = Literal["summary", "keep", "full", "minimal"]
 
 _MANY = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
@@ -105,7 +105,7 @@ class Definition:
                 "would leave its steps as they are"
             )
         if history not in get_args(History):
-            raise ValueError(f"history is {history!r}; it must be summary, keep or full")
+            raise ValueError(f"history is {history!r}; it must be minimal, summary, keep or full")
         self.history = history
         self.is_sealed = sealed
         self.deadline_s = None if deadline is None else duration_of(deadline, "deadline")

@@ -65,6 +65,7 @@ class Run(RunBase, Generic[R]):
     unpark = operation(waiting.Run.unpark)
     bring_forward = operation(waiting.Run.bring_forward)
     delete = operation(waiting.Run.delete)
+    erase = operation(waiting.Run.erase)
 
 
 class Starter(StarterBase[P], Generic[P, R]):

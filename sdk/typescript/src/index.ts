@@ -97,6 +97,10 @@ export class Client {
     { perSecond = Infinity, onProgress, signal }: ActionOptions = {},
   ): Promise<types.RunChanges> {
     if (!(perSecond > 0)) throw new TypeError(`perSecond is ${perSecond}, but must be above 0`);
+    const [unset] = Object.entries(filter).find(([, one]) => (one ?? "") === "") ?? [];
+    if (unset && fields.action === "erase") {
+      throw new TypeError(`${unset} has no value; to erase runs with any ${unset}, leave it out`);
+    }
     const rate = fields.dry_run ? Infinity : perSecond;
     const query = { ...filter, limit: Math.max(Math.floor(Math.min(rate, ACTION_PAGE)), 1) };
     const [path, dry] = ["/v1/run_actions", { query, signal, body: { ...fields, dry_run: true } }];
@@ -194,6 +198,11 @@ class Run<Result = unknown> {
   /** Delete a run that has ended, with its result, its steps and its history. */
   async delete(options: CallOptions = {}): Promise<void> {
     await this.#nodes.call(this.#path, { ...options, method: "DELETE" });
+  }
+
+  /** Erase the run with all its descendants. Open runs end at once, without undo steps. */
+  erase(options: CallOptions = {}): Promise<types.RunChanges> {
+    return this.#nodes.call(`${this.#path}/erase`, { ...options, body: {} });
   }
 
   /** The steps, sleeps and messages so far. */

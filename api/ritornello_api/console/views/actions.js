@@ -53,6 +53,7 @@ export function Actions({ run, reload }) {
       may("operate") &&
       html`<button type="button" class="danger" onClick=${() => setDialog("cancel")}>Cancel the run…</button>`
     }
+    ${may("admin") && html`<${Erase} run=${run} reload=${reload} />`}
     ${dialog === "send" && html`<${Send} to=${name} awaited=${awaited} send=${send} close=${close} />`}
     ${dialog === "cancel" && html`<${Cancel} run=${run} isSchedule=${isSchedule} close=${close} />`}
   </div>`;
@@ -72,7 +73,16 @@ function Delete({ run, reload }) {
       text=${`${text}, on all nodes. It cannot be undone.`}
       act=${() => change("DELETE", isRound ? `${where}/history` : where)}
       >Delete ${isRound ? "its history" : "the run"}…<//>
+    <${Erase} run=${run} reload=${reload} />
   </div>`;
+}
+
+/** @param {{ run: Api.Run, reload: () => void }} props */
+function Erase({ run, reload }) {
+  return html`<${Confirm} kind="danger" verb="Erase" done="Erased" after=${reload}
+    question=${`Erase ${titleOf(run)}?`}
+    text="This erases the run with all its rounds and descendants, also from the files of the nodes. Open runs end at once, without undo steps. It cannot be undone."
+    act=${() => change("POST", path`v1/runs/${run.id}/erase`)}>Erase the run…<//>`;
 }
 
 /** @param {{ run: Api.Run, isSchedule: boolean, close: () => void }} props */

@@ -19,6 +19,7 @@ const ROUNDS = 30;
 const BUCKETS = { "1h": 12, "1d": 48, "7d": 56, "30d": 60 };
 const HISTORIES = {
   off: "none",
+  minimal: "summaries without the texts of errors",
   summary: "summaries only",
   keep: "details for as long as results",
   full: "details for as long as summaries",

@@ -20,6 +20,7 @@ const ACTS = {
   rewind: { verb: "Rewind", done: "rewound", text: "They forget that step and all later ones, and continue at once.", isDangerous: true },
   cancel: { verb: "Cancel", done: "cancelled", text: "A function with undo steps does them first. Cancelled runs cannot be resumed.", isDangerous: true },
   start_again: { verb: "Start again", done: "started again", text: "Each gets a new run with the same arguments." },
+  erase: { verb: "Erase", done: "erased", text: "They are erased with all their descendants, also from the files of the nodes. It cannot be undone.", isDangerous: true },
 };
 
 // The total and the counts by cause. Without `query`, nothing is counted.
@@ -107,7 +108,7 @@ function Actions({ query, counted: { total, counts, is_complete }, after }) {
       ${title.replace("#", is_complete ? (size > 1 ? `these ${number(size)}` : "this run") : "all")}…
     </button>`;
   const page = ({ cursor, id }, limit, dry_run) =>
-    change("POST", "v1/run_actions", { query: { ...query, cursor, limit }, json: { ...chosen, dry_run, id } });
+    change("POST", "v1/run_actions", { query: { ...query, ended: Boolean(query.ended), cursor, limit }, json: { ...chosen, dry_run, id } });
   const open = query.ended ? 0 : total;
   return html`<div class="buttons">
     ${button("unpark", "Unpark #", sum("parked"), query.cause && "primary")}
@@ -116,6 +117,7 @@ function Actions({ query, counted: { total, counts, is_complete }, after }) {
     ${button("rewind", "Rewind #", open)}
     ${button("cancel", "Cancel #", open, "danger")}
     ${button("start_again", "Start # again", total - open)}
+    ${may("admin") && button("erase", "Erase #", total, "danger")}
     ${
       chosen?.action === "rewind" && !chosen.step
         ? html`<${WhichStep} choose=${(step) => choose({ ...chosen, step })} close=${close} />`

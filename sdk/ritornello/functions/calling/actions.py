@@ -14,6 +14,13 @@ from ritornello.runs.answers import RunChanges
 _PAGE = 200
 
 
+def query_for(action: str, queries: list[dict[str, str]]) -> dict[str, str]:
+    """Choose between the queries for open and for ended runs. An erasure takes both at once."""
+    if action == "erase" and len(queries) > 1:
+        return {name: one for name, one in queries[0].items() if name != "ended"}
+    return queries[-1 if action == "start_again" else 0]
+
+
 async def change_runs(
     routes: Routes,
     query: Mapping[str, str],

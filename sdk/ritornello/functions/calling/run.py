@@ -394,6 +394,14 @@ class Run(RunBase, Generic[R]):
 
         await self._change("delete", delete)
 
+    @awaited
+    async def erase(self) -> None:
+        """Erase the run with all its descendants, also from the files of the nodes.
+
+        Open runs end at once, without undo steps. The token needs the scope `admin`.
+        """
+        await self._change("erase", lambda: Routes(self.access.client).erase(self.id))
+
 
 def refuse_plain_caller(called: Definition) -> None:
     """Park a run that is not sealed before it records the values of a sealed function."""

@@ -96,6 +96,11 @@ class Routes:
         """Delete a run that has ended."""
         await self._ask(Ask("DELETE", path_of(id), is_json=True), Raw)
 
+    async def erase(self, id: str) -> None:
+        """Erase a run with its descendants."""
+        for gap in (await self.post(f"{path_of(id)}/erase", answers.RunChanges)).gaps:
+            self._tell(f"descendants of run {id} may be left: {_lacking(gap)}")
+
     async def _ask(self, ask: Ask, kind: type[T], wait_s: float = 0) -> T:
         core = self.client.core
         return await self.client.front.wait(core.rest(ask, kind, core.options.timeout_s + wait_s))

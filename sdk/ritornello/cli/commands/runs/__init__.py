@@ -2,7 +2,7 @@
 
 import click
 
-from ritornello.cli.commands.runs import calls, lists, repairs, show
+from ritornello.cli.commands.runs import calls, erasing, lists, repairs, show
 
 
 @click.group()
@@ -24,5 +24,5 @@ for _command in (calls.start, calls.result, calls.send, show.show, show.follow):
     runs.add_command(_command)
 for _command in (repairs.unpark, repairs.bring_forward, repairs.rewind, repairs.forget):
     runs.add_command(_command)
-for _command in (repairs.cancel, repairs.start_again, repairs.delete):
+for _command in (repairs.cancel, repairs.start_again, repairs.delete, erasing.erase):
     runs.add_command(_command)

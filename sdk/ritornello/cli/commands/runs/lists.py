@@ -60,7 +60,7 @@ def with_filters(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-def _queries(filters: dict[str, Any], **more: object) -> dict[str, dict[str, str]]:
+def queries_in(filters: dict[str, Any], **more: object) -> dict[str, dict[str, str]]:
     try:
         unset = {name: None for name in ("failed", "reason") if not filters[name]}
         if filters["older_than"] is not None:
@@ -72,7 +72,7 @@ def _queries(filters: dict[str, Any], **more: object) -> dict[str, dict[str, str
 
 def query_in(filters: dict[str, Any], *, ended: bool | None) -> dict[str, str]:
     """The query for the options of `with_filters`. In doubt, it is for open runs."""
-    return next(iter(_queries(filters, ended=ended).values()))
+    return next(iter(queries_in(filters, ended=ended).values()))
 
 
 @click.command("list")
@@ -106,7 +106,7 @@ def list_runs(
     """
     ended = None if is_open == is_ended else is_ended
     page = str(min(limit + 1, _PAGE_MAX))
-    found = _newest(routes, _queries(filters, ended=ended, limit=page), limit)
+    found = _newest(routes, queries_in(filters, ended=ended, limit=page), limit)
     if is_json:
         for one in found:
             output.say_json(in_one_line(one))

@@ -10,11 +10,11 @@ import msgspec
 
 from ritornello.cli import output
 from ritornello.cli.calling import confirm, function_name
-from ritornello.cli.commands.runs.lists import query_in, with_filters
+from ritornello.cli.commands.runs.lists import queries_in, with_filters
 from ritornello.cli.routes import tell
 from ritornello.fields import theme_of
 from ritornello.front import run
-from ritornello.functions.calling.actions import change_runs
+from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.world.routes import Routes
 from ritornello.runs.answers import Effects, RunChanges
 from ritornello.runs.repairs import LEFT_RUNNING
@@ -26,6 +26,7 @@ DONE = {
     "cancel": "cancelled",
     "rewind": "rewound",
     "start_again": "started again",
+    "erase": "erased",
 }
 
 
@@ -69,13 +70,15 @@ def change_many(
     is_sure: bool,
     is_json: bool,
     **filters: Any,  # noqa: ANN401 - click's
-) -> None:
-    """Do an action with these `fields`, after its dry run."""
+) -> RunChanges:
+    """Do an action with these `fields`, after its dry run. Returns the sums of the dry run."""
     if parked is not None:
         if filters["function"] or filters["phase"]:
             raise click.UsageError("--parked already says the --function and the --phase")
         filters |= {"function": parked, "phase": "parked"}
-    query, done = query_in(filters, ended=fields["action"] == "start_again"), DONE[fields["action"]]
+    action = fields["action"]
+    ended = filters["ended"] or None if action == "erase" else action == "start_again"
+    query, done = query_for(action, [*queries_in(filters, ended=ended).values()]), DONE[action]
     plan = run(change_runs(routes, query, {**fields, "id": resume, "dry_run": True}))
     function, phase = filters["function"], filters["phase"]
     many = f"{plan.found} {f'{phase} ' if phase else ''}run{'s' * (plan.found != 1)}"
@@ -85,7 +88,8 @@ def change_many(
     say_effects(plan.effects)
     if plan.gaps:
         tell("this node's history lacks some runs: see `ritornello runs list --ended`")
-    total, is_over = RunChanges(plan.id), dry_run or not plan.count
+    # An erasure that finds nothing still removes deleted runs from the files.
+    total, is_over = RunChanges(plan.id), dry_run or not (plan.count or action == "erase")
     if not is_over:
         confirm("Continue?", is_sure=is_sure)
     bar = click.progressbar(
@@ -112,6 +116,7 @@ def change_many(
             output.say_json({**found, "theme": function and theme_of(function), "done": done})
         elif not dry_run:
             output.say(f"{total.count} of {many} {done}")
+    return plan
 
 
 def _say_skipped(skipped: dict[str, int]) -> None:

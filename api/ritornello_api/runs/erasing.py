@@ -1,0 +1,212 @@
+"""Erases runs with their descendants and kept steps. Each node then scrubs its own files."""
+
+from collections import defaultdict
+from typing import NamedTuple
+
+from aiohttp import web
+from msgspec.structs import replace
+
+from ritornello_api import listing
+from ritornello_api.http.calls import Call
+from ritornello_api.runs import history, lists
+from ritornello_api.runs.causes import is_run
+from ritornello_api.runs.finding import not_found
+from ritornello_api.runs.requests import NoFields, fields_of
+from ritornello_api.security import Scope
+from ritornello_api.security.audit import DONE
+from ritornello_api.security.errors import Forbidden
+from ritornello_api.words.identifiers import key_text, session_number, session_text, theme_number
+from ritornello_api.words.problems import refusal
+from ritornello_api.words.requests import session_of as id_of
+from ritornello_cluster.history.rows import Query
+from ritornello_runs.answers import RunChanges
+from ritornello_runs.records import KEPT_STEPS, SCHEDULE, call_of
+from ritornello_state import Phase, Session, encode
+from ritornello_state.limits import ERASED_MAX
+from ritornello_state.links import GENERATED_KEY
+from ritornello_state.operations import Erase
+from ritornello_state.records import SCHEDULE_KEY
+
+_PAGE = 500  # of rows, and of parents in a search
+
+
+class _Run(NamedTuple):
+    theme: int | None  # None: only the id is known
+    is_schedule: bool = False
+    is_guess: bool = False  # only its key says that it is a child, and a user may have chosen that
+
+
+Runs = dict[int, _Run]  # by id
+
+
+async def erase(call: Call) -> web.Response:
+    """Erase a run, open or ended, with all its descendants.
+
+    Open runs end at once, without undo steps. A repeated request succeeds, with a `count` of 0.
+    """
+    await fields_of(call, NoFields)
+    await call.catch_up()
+    erasure = Erasure(call, RunChanges(call.parameters["id"]))
+    await erasure.select_id(session_number(call.parameters["id"]) or 0)
+    await erasure.add_descendants()
+    await erasure.submit()
+    return call.answer(erasure.answer)
+
+
+class Erasure:
+    """Collects runs, counts them in `answer`, and erases them. All methods raise `Refusal`."""
+
+    def __init__(self, call: Call, answer: RunChanges) -> None:
+        call.principal.require(Scope.ADMIN)
+        if call.front.gateway.level < Erase.since:
+            detail = f"erasing needs level {Erase.since}: upgrade all nodes, and hold no level"
+            raise refusal(409, "no_history", detail)
+        self.answer = answer
+        self._call = call
+        self._gateway = call.front.gateway
+        self._runs: Runs = {}
+        self._seen_id = 0  # sessions up to this id were searched for descendants
+
+    async def select_id(self, id: int) -> None:
+        """Select a run, even if only files have it."""
+        gateway, principal = self._gateway, self._call.principal
+        if not id or gateway.is_unused_id(id):
+            raise not_found()
+        session = gateway.open_session(id)
+        if session is not None and not is_run(session):
+            raise not_found()
+        if (kept := gateway.outline(id)) is not None:
+            run = _Run(kept.theme, kept.key == SCHEDULE_KEY)
+        else:
+            run = (await self._rows(Query(id=id, limit=_PAGE))).get(id, _Run(None))
+        if not (principal.may_all_themes if run.theme is None else principal.may_theme(run.theme)):
+            raise not_found()
+        self._select(id, run)
+
+    async def select_page(
+        self, filters: lists.Filters, place: tuple[int, ...], began_ms: int, *, ended: bool | None
+    ) -> tuple[int, int] | None:
+        """Select a page of open runs, results or the history. Returns the next place."""
+        call, (source, before) = self._call, place
+        if source == 0 and not ended:
+            opened, before = await lists.open_page(call, filters, before)
+            runs = [one.view(with_details=False) for one in opened]
+        elif source <= 1:  # a result can stay longer than its row
+            source, (runs, before) = 1, await lists.kept_page(call, filters, before)
+        else:
+            page, before = await lists.ended_page(call, filters, before, history.search_all)
+            self.answer.gaps = page.gaps
+            runs = [one for one in page.runs if not self._was_listed(one.id, filters, ended=ended)]
+        for run in {one.id: one for one in runs}.values():
+            is_open = self._gateway.open_session(id_of(run.id)) is not None
+            if (run.updated_ms if ended else run.created_ms) > began_ms:
+                self._skip("the run is newer than this action")
+            elif is_open and source:
+                self._skip("only an earlier round of the open run passes the filter")
+            elif is_open and run.key == SCHEDULE and filters.key is None:
+                self._skip("the run is a schedule, which is erased only by its key or id")
+            else:
+                self._select(id_of(run.id), _Run(theme_number(run.function), run.key == SCHEDULE))
+        if before:
+            return source, before
+        return None if source > 1 or ended is False else (source + 1, 0)
+
+    def _was_listed(self, id: str, filters: lists.Filters, *, ended: bool | None) -> bool:
+        """Whether a page before those of the history has had this run."""
+        session = self._gateway.any_session(id_of(id))
+        if session is None or session.phase is not Phase.DONE:
+            return bool(session and not ended and lists.may_pass(filters, session))
+        return lists.is_kept(self._gateway, filters, session)
+
+    def _skip(self, why: str) -> None:
+        self.answer.found += 1
+        self.answer.add(skipped={why: 1})
+
+    def _select(self, id: int, run: _Run) -> None:
+        self._add(id, run)
+        self.answer.found += run.theme is not None
+        self.answer.count += run.theme is not None
+
+    def _add(self, id: int, run: _Run, *effects: str) -> None:
+        self._runs[id] = run
+        if run.theme is None:
+            return
+        function = str(self._gateway.theme_label(run.theme))
+        if function.startswith(KEPT_STEPS):
+            return
+        if not self._call.principal.may_theme(run.theme):
+            raise Forbidden("a run has a descendant whose function this token may not use")
+        if self._gateway.open_session(id) is not None:
+            effects += ("runs that end at once, without undo steps",)
+        self.answer.add(effects={one: {function: 1} for one in effects})
+
+    async def add_descendants(self) -> list[int]:
+        """Returns the ids that it has added."""
+        gateway, parents, known = self._gateway, [*self._runs], len(self._runs)
+        # A child has a higher id than its parent. If it ends meanwhile, the history has it.
+        after = self._seen_id or min(parents, default=gateway.last_session_id)
+        self._seen_id = gateway.last_session_id
+        children: defaultdict[int, Runs] = defaultdict(dict)
+        async for session in listing.named_after(gateway, after):
+            name = gateway.theme_name(theme := session.theme.theme_id)
+            if parent := session_number(_parent_of(session, name)):
+                is_guess = session.phase is Phase.DONE and not name.startswith(KEPT_STEPS)
+                children[parent][session.session_id] = _Run(theme, is_guess=is_guess)
+        while parents:
+            some, parents = parents[:_PAGE], parents[_PAGE:]
+            found = await self._rows(Query(parents=frozenset(some), limit=_PAGE))
+            for one in some:
+                for id, run in children[one].items():
+                    if id not in found and not (run.is_guess and await self._rows(Query(id=id))):
+                        found[id] = run
+            for id in found.keys() - self._runs.keys():
+                self._add(id, found[id], "descendants that are erased too")
+                parents.append(id)
+        return [*self._runs][known:]
+
+    async def _rows(self, query: Query) -> Runs:
+        runs: Runs = {}
+        while True:
+            found = await history.search_all(self._call, query, of_all_functions=True)
+            self.answer.gaps = history.gaps_of(found.gaps, None, None)
+            runs |= {one.id: _Run(one.theme, one.key == SCHEDULE_KEY) for one in found.value.runs}
+            if found.value.cursor is None:
+                return runs
+            query = replace(query, before=found.value.cursor)
+
+    async def submit(self) -> None:
+        """Erase the runs, and then the children that they have started meanwhile.
+
+        Children go first, so that a repeated request finds what an interrupted one has left. Even
+        without runs, the nodes scrub their files, which may have deleted and expired ones.
+        """
+        ids = sorted(self._runs)
+        while True:
+            await self._erase(ids[-ERASED_MAX:])
+            ids = ids[:-ERASED_MAX] or sorted(await self.add_descendants())
+            if not ids:
+                return
+
+    async def _erase(self, ids: list[int]) -> None:
+        call, outcome = self._call, "unknown"
+        schedules = tuple(self._runs[one].theme or 0 for one in ids if self._runs[one].is_schedule)
+        operation = Erase(tuple(ids), self._gateway.history.keep_ms, schedules)
+        try:
+            await call.submit(encode(operation), weight=len(ids) or 1)
+            outcome = DONE
+        finally:
+            if ids:
+                details = {"ids": [*map(session_text, ids)]}
+                call.front.audit.write(call.actor, "runs_erased", outcome, details)
+
+
+def _parent_of(session: Session, name: str) -> str:
+    """The id of the run that a session belongs to; empty if the session does not say."""
+    if name.startswith(KEPT_STEPS):
+        return key_text(session.key or b"").partition(".")[0]
+    if session.phase is Phase.DONE:
+        key = GENERATED_KEY.fullmatch(session.key or b"")
+        return key[1].decode() if key else ""
+    chunk = session.chunks[0] if session.chunks else b""
+    call = call_of(chunk) if b'"parent"' in chunk else None
+    return call.parent if call else ""

@@ -1,0 +1,219 @@
+"""An erasure takes the selected runs and their descendants, and nothing else."""
+
+import asyncio
+import json
+import logging
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+import ritornello
+from ritornello.testing import LocalServer
+from ritornello_api.gateway import Gateway
+from ritornello_api.runs import erasing
+from ritornello_api.security.tokens import new_token
+from ritornello_cluster.history.rows import END_MAX
+from tests.api.http.client import Client, client
+from tests.api.runs.test_actions import act
+from tests.api.runs.test_ended import declaration, declare
+from tests.api.security.files import entry
+from tests.api.servers import cluster_of_three, server, until
+from tests.sdk.cli.commands import Shell
+
+ENDS = ("", "finish?keep=1h", "finish?keep=0")  # open; with a result; only in the history
+
+
+async def made(
+    http: Client, end: str = "", parent: str = "", query: str = "", of: str = "ship"
+) -> str:
+    call = json.dumps({"function": of, "parent": parent}).encode()
+    new = (await http.post(f"/v1/themes/{of}/sessions?{query}", call)).json
+    if end:
+        done = await http.post(f"/v1/sessions/{new['id']}/{end}", b"7", epoch=new["epoch"])
+        assert done.status == 200
+    return new["id"]
+
+
+async def left(http: Client) -> set[str]:
+    sessions = (await http.get("/v1/sessions?limit=1000")).json["sessions"]
+    ended = (await http.get("/v1/runs?ended=true&limit=1000")).json["runs"]
+    return {one["id"] for one in (*sessions, *ended)}
+
+
+async def erase(http: Client, query: str, **fields: Any) -> int:
+    page = await act(http, query, "erase", **fields)
+    count = page["count"]
+    while page["cursor"]:
+        fields["id"] = page["id"]
+        page = await act(http, f"{query}&cursor={page['cursor']}", "erase", **fields)
+        count += page["count"]
+    return count
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (1, 2))])
+async def test_exactly_the_selected_runs_and_their_descendants_go(
+    http: Client, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    monkeypatch.setattr(erasing, "_PAGE", 2)
+    monkeypatch.setattr(erasing, "ERASED_MAX", 3)
+    await declare(http, "w", declaration())
+    random, ids, selected, doomed = Random(seed), [], 0, set()
+    ended = (None, True, False)[seed % 3]
+    for _ in range(30):
+        parent, group = random.choice(["", "", *ids[-6:]]), random.choice("abcde")
+        ids.append(await made(http, end := random.choice(ENDS), parent, f"group={group}"))
+        is_selected = group == "a" and ended in {None, bool(end)}
+        selected += is_selected
+        if is_selected or parent in doomed:
+            doomed.add(ids[-1])
+    query = "group=a&limit=2" + ("" if ended is None else f"&ended={json.dumps(ended)}")
+    assert (await erase(http, query, dry_run=True), await left(http)) == (selected, {*ids})
+    await erase(http, query)
+    assert await left(http) == {*ids} - doomed
+
+
+async def test_a_key_that_looks_generated_counts_only_without_a_history(http: Client) -> None:
+    await declare(http, "w", declaration())
+    parent = await made(http)
+    query = f"key={parent}-{'a' * 20}"
+    stranger = await made(http, ENDS[1], query=query)
+    await made(http, ENDS[1], parent, query, of="undeclared")
+    for count in (1, 0):
+        assert (await http.post(f"/v1/runs/{parent}/erase")).json["count"] == count
+    assert await left(http) == {stranger}
+
+
+async def test_a_child_that_starts_meanwhile_goes_too(
+    http: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    parent, submit = await made(http), erasing.Erasure.submit
+    loop = asyncio.get_running_loop()  # the server has another one
+
+    async def late(self: erasing.Erasure) -> None:
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(made(http, parent=parent), loop))
+        await submit(self)
+
+    monkeypatch.setattr(erasing.Erasure, "submit", late)
+    answer = await http.post(f"/v1/runs/{parent}/erase")
+    assert answer.status == 200, answer.json
+    assert await left(http) == set()
+
+
+async def test_a_filter_spares_schedules_and_runs_after_the_dry_run(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    await made(http)
+    schedule = await made(http, query="key=schedule")
+    plan = await act(http, "function=ship", "erase", dry_run=True)
+    ritornello_server.clock.advance(1)
+    later = await made(http)
+    assert await erase(http, "function=ship", id=plan["id"]) == 1
+    assert await left(http) == {schedule, later}
+
+
+async def test_the_command_takes_all_runs_that_have_had_a_key(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    await declare(http, "w", declaration())
+    *ended, opened = [await made(http, one, query="key=k") for one in (ENDS[2], ENDS[2], "")]
+    for words, status, rest in (
+        ("", 2, {*ended, opened}),
+        ("--ended", 2, {*ended, opened}),
+        ("ship/", 2, {*ended, opened}),
+        ("ship/k --dry-run", 0, {*ended, opened}),
+        ("--key k --ended", 0, {opened}),
+        (opened, 0, set()),
+        (opened, 3, set()),
+    ):
+        found = await asyncio.to_thread(
+            Shell(ritornello_server.url), "runs", "erase", *words.split()
+        )
+        assert (found.status, await left(http)) == (status, rest), words
+
+
+async def test_an_erasure_is_refused_before_any_effect(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.INFO, "ritornello_api.audit")
+    tokens = [new_token() for _ in range(3)]
+    text = entry(tokens[0], "anna", '["admin"]') + entry(tokens[1], "operator", '["operate"]')
+    text += entry(tokens[2], "shipper", '["admin"]', 'themes = ["ship"]')
+    async with (
+        server(tmp_path, tokens=text) as node,
+        client(node, token=tokens[0]) as anna,
+        client(node, token=tokens[1]) as operator,
+        client(node, token=tokens[2]) as shipper,
+    ):
+        await until(lambda: node.front.gateway.knows_declarations)
+        parent = await made(anna, query="key=k")
+        child = await made(anna, parent=parent, of="bill")
+        body = {"action": "erase", "id": "9999999999999-0000abcd"}
+        for http in (operator, shipper):
+            assert (await http.post(f"/v1/runs/{parent}/erase")).status == 403
+            assert (await http.post("/v1/run_actions?key=k", json=body)).status == 403
+        assert (await shipper.post(f"/v1/runs/{child}/erase")).status == 404
+        for query in ("", "key=", "ended=true"):
+            assert (await anna.post(f"/v1/run_actions?{query}", json=body)).status == 400
+        with pytest.raises(ValueError, match="key is None"):
+            await ritornello.App(node.url).change_runs("erase", "ship", key=None)
+        with monkeypatch.context() as patch:
+            patch.setattr(Gateway, "level", 8)
+            assert "needs level 9" in (await anna.post(f"/v1/runs/{parent}/erase")).json["detail"]
+        assert await left(anna) == {parent, child}
+        caplog.clear()
+        await erase(anna, "key=k", id=body["id"])
+        assert [(one.message, one.who, one.details) for one in caplog.records] == [
+            ("runs_erase_all", "anna", {"id": body["id"], "filter": {"key": "(erased)"}}),
+            ("runs_erased", "anna", {"ids": [parent, child]}),
+        ]
+
+
+@pytest.mark.slow
+async def test_a_node_whose_history_lacks_the_runs_asks_the_others(tmp_path: Path) -> None:
+    async with (
+        cluster_of_three(tmp_path) as nodes,
+        client(nodes[0]) as small,
+        client(nodes[1]) as other,
+    ):
+        await until(lambda: all(one.front.gateway.knows_declarations for one in nodes))
+        await declare(small, "w", declaration())
+        by_id, by_key, kept = [await made(small, ENDS[2], query=f"key={one}") for one in "abc"]
+        for parent in (by_id, by_key):
+            await made(small, ENDS[2], await made(small, ENDS[2], parent))
+        while await left(small):  # as if it had no room
+            await nodes[0].front.gateway.history.read(lambda file: file.tidy(0, END_MAX, 0))
+        answer = (await small.post(f"/v1/runs/{by_id}/erase")).json
+        assert (answer["count"], answer["gaps"], await erase(small, "key=b")) == (1, [], 1)
+        assert await left(other) == {kept}
+        for one in nodes * 3:
+            await one.front.gateway.history.read(lambda file: file.tidy(0, END_MAX, 0))
+        assert (await small.post(f"/v1/runs/{kept}/erase")).json["gaps"]
+
+
+async def test_a_minimal_history_has_only_the_types_of_errors(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    app = ritornello.App()
+
+    @app.function(history="minimal", attempts=1)
+    async def greet(name: str) -> int:
+        if name == "Anna":
+            raise ritornello.Park(name)
+        return int(name)
+
+    @app.function(history="minimal", attempts=1, every="1d")
+    async def report() -> int:
+        return int("Anna")
+
+    async with ritornello_server.run(app) as running:
+        runs = [await greet.start(one) for one in ("Anna", "Anna@example.org")]
+        await running.advance("1d")
+        for one in runs:
+            await one.cancel()
+            assert "Anna" not in str((await http.get(f"/v1/runs/{one.id}")).json)
+        assert [one.error async for one in greet.runs()] == ["ValueError", ""]
+        assert {one.error async for one in report.runs(ended=True)} == {"ValueError"}
+        await runs[0].erase()
+        await running.advance("90d")  # the record of the erasure must not disturb a test's clock
