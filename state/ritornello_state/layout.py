@@ -63,6 +63,14 @@ DEFAULTS_VERSION: Final = 6  # from level 5 on; adds defaults of policies, and a
 LINKS_VERSION: Final = 7  # from level 6 on; adds links, values, times of messages, and `in_order`
 DECLARATIONS_VERSION: Final = 8  # from level 7 on; adds functions, workers, deletions and `history`
 TURNS_VERSION: Final = 9  # from level 9 on; adds turns, `take_turns` and `keep_parked_ms`
+# The first level that writes each of the later versions.
+LEVEL_BY_VERSION: Final = {
+    FUNCTIONS_VERSION: FUNCTIONS_LEVEL,
+    DEFAULTS_VERSION: DEFAULTS_LEVEL,
+    LINKS_VERSION: LINKS_LEVEL,
+    DECLARATIONS_VERSION: DECLARATIONS_LEVEL,
+    TURNS_VERSION: TURNS_LEVEL,
+}
 # The settings that follow the defaults in a stored policy, up to the last set value.
 LATER_SETTINGS: Final = ("in_order", "history", "take_turns", "keep_parked_ms")
 POLICY_LENGTHS: Final = (
@@ -162,13 +170,8 @@ class Item(NamedTuple):
 
 def version_at(level: int) -> int:
     """The version of the layout for a state with the rules of this level."""
-    if level >= DECLARATIONS_LEVEL:
-        return TURNS_VERSION if level >= TURNS_LEVEL else DECLARATIONS_VERSION
-    if level >= LINKS_LEVEL:
-        return LINKS_VERSION
-    if level >= DEFAULTS_LEVEL:
-        return DEFAULTS_VERSION
-    return FUNCTIONS_VERSION if level >= FUNCTIONS_LEVEL else LAYOUT_VERSION
+    reached = [version for version, first in LEVEL_BY_VERSION.items() if first <= level]
+    return max(reached, default=LAYOUT_VERSION)
 
 
 def level_with_declarations(members: Members | None) -> int:

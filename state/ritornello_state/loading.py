@@ -12,20 +12,17 @@ from itertools import compress, groupby
 from operator import attrgetter
 from typing import Any
 
-from ritornello_state import codec, layout
+from ritornello_state import codec, layout, records
 from ritornello_state.damage import checked_int, damaged, require
 from ritornello_state.declaring import hash_of
 from ritornello_state.errors import DamagedStateError, Failure
 from ritornello_state.layout import (
     DECLARATIONS_VERSION,
-    DEFAULTS_VERSION,
     FIELDS,
     FUNCTIONS_VERSION,
     LATER_SETTINGS,
     LAYOUT_VERSION,
-    LINKS_VERSION,
     POLICY_LENGTHS,
-    TURNS_VERSION,
     Item,
 )
 from ritornello_state.limits import (
@@ -39,14 +36,7 @@ from ritornello_state.limits import (
 )
 from ritornello_state.links import ON_VALUE
 from ritornello_state.machine import StateMachine
-from ritornello_state.members import (
-    DEFAULTS_LEVEL,
-    FUNCTIONS_LEVEL,
-    LIMITS_LEVEL,
-    LINKS_LEVEL,
-    TURNS_LEVEL,
-    members_of,
-)
+from ritornello_state.members import FUNCTIONS_LEVEL, LIMITS_LEVEL, members_of
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.packing import PACKED_MAX_BYTES, session_of
 from ritornello_state.policy import (
@@ -59,29 +49,13 @@ from ritornello_state.policy import (
 )
 from ritornello_state.preparing import DUE_MAX_MS, Bounds, Packed, Prepared, prepare
 from ritornello_state.records import (
-    ANSWERS,
     CHECK,
-    CONSUMER,
-    DECLARATION,
-    DELETION,
-    FUNCTION,
-    GROUP,
     ID_BITS,
     ID_MASK,
-    LINK,
     MESSAGE,
     META,
-    NAME,
     NEVER,
-    PARENT,
-    PULSE,
-    RECEIPT,
     SESSION,
-    THEME,
-    TURN,
-    VALUE,
-    WINDOW,
-    WORKER,
     Answers,
     Consumer,
     Declaration,
@@ -133,23 +107,23 @@ class Loader:
         self._digest: int | None = None
         self._meta: Item | None = None
         self._take: dict[int, Callable[[Tables, Any], Record]] = {
-            THEME: _theme,
-            CONSUMER: _consumer,
-            WINDOW: _window,
-            ANSWERS: _answers,
-            RECEIPT: _receipt,
-            MESSAGE: _message,
-            NAME: _name,
-            GROUP: _group,
-            VALUE: _value,
-            PARENT: _parent,
-            LINK: _link,
-            FUNCTION: _function,
-            DECLARATION: _declaration,
-            WORKER: _worker,
-            PULSE: _pulse,
-            DELETION: _deletion,
-            TURN: _turn,
+            records.THEME: _theme,
+            records.CONSUMER: _consumer,
+            records.WINDOW: _window,
+            records.ANSWERS: _answers,
+            records.RECEIPT: _receipt,
+            records.MESSAGE: _message,
+            records.NAME: _name,
+            records.GROUP: _group,
+            records.VALUE: _value,
+            records.PARENT: _parent,
+            records.LINK: _link,
+            records.FUNCTION: _function,
+            records.DECLARATION: _declaration,
+            records.WORKER: _worker,
+            records.PULSE: _pulse,
+            records.DELETION: _deletion,
+            records.TURN: _turn,
         }
 
     def feed(self, items: Iterable[Item]) -> None:
@@ -230,14 +204,10 @@ class Loader:
             self._tables = found = _tables(fields)
             if fields[0] == FUNCTIONS_VERSION:
                 found.level = self._functions_level
-            elif fields[0] == DEFAULTS_VERSION:
-                found.level = DEFAULTS_LEVEL
-            elif fields[0] == LINKS_VERSION:
-                found.level = LINKS_LEVEL
             elif fields[0] == DECLARATIONS_VERSION:
                 found.level = layout.level_with_declarations(found.members)
-            elif fields[0] == TURNS_VERSION:
-                found.level = TURNS_LEVEL
+            elif fields[0] != LAYOUT_VERSION:
+                found.level = layout.LEVEL_BY_VERSION[fields[0]]
             self._meta = item
             return
         tables = self._tables
@@ -266,7 +236,7 @@ def _is_session(item: object) -> bool:
 
 def _tables(fields: tuple[Any, ...]) -> Tables:
     version, applied_index, term, now_ms, horizon, *counters = fields[: len(FIELDS[META])]
-    if version not in range(LAYOUT_VERSION, TURNS_VERSION + 1):
+    if version not in (LAYOUT_VERSION, *layout.LEVEL_BY_VERSION):
         raise ValueError(f"layout version {version} is not supported")
     last_session_id, key_epoch, turn, limits = counters
     settings = {}

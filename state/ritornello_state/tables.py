@@ -21,7 +21,7 @@ from dataclasses import replace
 from itertools import chain
 from typing import Final
 
-from ritornello_state import packing
+from ritornello_state import packing, records
 from ritornello_state.deletions import ERASURE, Deletions
 from ritornello_state.errors import Failure, LimitExceeded, Malformed, Refused
 from ritornello_state.events import EventKind, RawEvent
@@ -42,31 +42,12 @@ from ritornello_state.members import LIMITS_LEVEL, LINKS_LEVEL, MARKERS_LEVEL, M
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, POLICY_RANGES, Policy
 from ritornello_state.records import (
-    ANSWERS,
-    CHECK,
-    CONSUMER,
-    DECLARATION,
-    DELETION,
-    FUNCTION,
-    GROUP,
     HELD_MS,
     ID_BITS,
     ID_MASK,
-    LINK,
-    MESSAGE,
-    NAME,
     NEVER,
-    PARENT,
     PRIORITY_SHIFT,
-    PULSE,
-    RECEIPT,
     SCHEDULE_KEY,
-    SESSION,
-    THEME,
-    TURN,
-    VALUE,
-    WINDOW,
-    WORKER,
     Answers,
     Consumer,
     Declaration,
@@ -1063,26 +1044,32 @@ class Tables:
         themes = dict(self.themes)
         copies = (packing.unpack(one, themes) for one in list(self.packed.values()))
         by_kind: dict[int, Iterable[Record]] = {
-            THEME: list(self.themes.values()),
-            CONSUMER: list(self.consumers.values()),
-            WINDOW: list(self.windows.values()),
-            ANSWERS: chain.from_iterable(answers),
-            RECEIPT: list(self.receipts.values()),
-            SESSION: chain(list(self.unpacked.values()), copies),
-            MESSAGE: list(chain.from_iterable(self.messages.values())),
-            NAME: list(self.names.values()),
-            GROUP: [one for theme in self.themes.values() for one in theme.grouped.values()],
-            VALUE: [one for values in self.values.values() for one in values.values()],
-            PARENT: list(self.links.parents.values()),
-            LINK: [one for links in self.links.by_child.values() for one in links.values()],
-            FUNCTION: list(self.functions.values()),
-            DECLARATION: [one for each in self.functions.values() for one in each.declarations],
-            WORKER: list(self.workers.values()),
-            PULSE: list(self.pulses.values()),
-            DELETION: list(self.deletions.by_key.values()),
-            TURN: [one for theme in self.themes.values() for one in theme.groups.turns.values()],
+            records.THEME: list(self.themes.values()),
+            records.CONSUMER: list(self.consumers.values()),
+            records.WINDOW: list(self.windows.values()),
+            records.ANSWERS: chain.from_iterable(answers),
+            records.RECEIPT: list(self.receipts.values()),
+            records.SESSION: chain(list(self.unpacked.values()), copies),
+            records.MESSAGE: list(chain.from_iterable(self.messages.values())),
+            records.NAME: list(self.names.values()),
+            records.GROUP: [
+                one for theme in self.themes.values() for one in theme.grouped.values()
+            ],
+            records.VALUE: [one for values in self.values.values() for one in values.values()],
+            records.PARENT: list(self.links.parents.values()),
+            records.LINK: [one for links in self.links.by_child.values() for one in links.values()],
+            records.FUNCTION: list(self.functions.values()),
+            records.DECLARATION: [
+                one for each in self.functions.values() for one in each.declarations
+            ],
+            records.WORKER: list(self.workers.values()),
+            records.PULSE: list(self.pulses.values()),
+            records.DELETION: list(self.deletions.by_key.values()),
+            records.TURN: [
+                one for theme in self.themes.values() for one in theme.groups.turns.values()
+            ],
         }
-        return [by_kind.get(kind, ()) for kind in range(CHECK)]
+        return [by_kind.get(kind, ()) for kind in range(records.CHECK)]
 
     def dismantle(self) -> list[object]:
         """Break all cycles. Returns small parts with nearly all objects of the state.
