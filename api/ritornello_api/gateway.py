@@ -28,7 +28,7 @@ from ritornello_api.words.answers import (
 )
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.requests import Part
-from ritornello_api.words.views import answer_of, cause_name, linked_view, message_view, view_of
+from ritornello_api.words.views import answer_of, linked_view, message_view, view_of
 from ritornello_cluster import Node, NodeSettings
 from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.network.tls import TlsSource
@@ -46,7 +46,7 @@ from ritornello_state import (
 )
 from ritornello_state.errors import LeaseLost, SessionNotFound
 from ritornello_state.limits import MIB, TIME_MAX_MS, Limits
-from ritornello_state.operations import Target
+from ritornello_state.operations import CAUSE_NAMES, Target
 from ritornello_state.policy import DEFAULT_POLICY
 from ritornello_state.records import SCHEDULE_KEY, Function, Message, Pulse, Theme, Worker
 from ritornello_state.results import Acquired, Created, Done, Linked
@@ -512,7 +512,7 @@ class Gateway:
         session = self._machine.session(session_id)
         if session is None:
             return REMOVED
-        return cause_name(session.history[-1].cause) if session.history else "requested"
+        return CAUSE_NAMES[session.history[-1].cause] if session.history else "requested"
 
     def session_in(self, session_id: int, phases: Collection[Phase] | None) -> Session | None:
         """A session, if it is in one of these phases. Use it before the next `await`."""

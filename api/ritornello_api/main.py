@@ -4,8 +4,8 @@ Each subcommand has its own module, which is loaded only when needed. To add a s
 module with a click command, and list it in `COMMANDS`.
 """
 
-import importlib
 import logging
+import pkgutil
 import sys
 from collections.abc import Mapping
 from typing import Any
@@ -59,11 +59,7 @@ class LazyGroup(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:  # noqa: ARG002
         place = COMMANDS.get(cmd_name)
-        if place is None:
-            return None
-        module, _, name = place.partition(":")
-        command: click.Command = getattr(importlib.import_module(module), name)
-        return command
+        return None if place is None else pkgutil.resolve_name(place)
 
 
 @click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})

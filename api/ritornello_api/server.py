@@ -36,8 +36,9 @@ from ritornello_api.security import Authenticator, FileWatch, NoTokens, ServerTl
 from ritornello_api.settings.build import ServerSettings
 from ritornello_api.telemetry import logs
 from ritornello_api.telemetry.health import Health
+from ritornello_api.telemetry.meters import HttpMeter
 from ritornello_api.telemetry.tracing import Tracing
-from ritornello_cluster import MisalignedError, RemovedError
+from ritornello_cluster import Address, MisalignedError, RemovedError
 from ritornello_cluster.network.errors import NetworkError
 from ritornello_cluster.network.settings import Bind
 from ritornello_cluster.reasons import reason_of
@@ -175,7 +176,7 @@ class Server:
         if operation.tracing == "otlp":
             endpoint, node_id = operation.tracing_endpoint, self.settings.node.node_id
             self._front.tracing = Tracing.to_otlp(endpoint, node_id)
-        meter = metrics.count_routes((route.method, route.path) for route in ROUTES)
+        meter = metrics.http = HttpMeter((route.method, route.path) for route in ROUTES)
         self._http = serving = Http(self._front, meter=meter, tracer=self._front.tracing)
         metrics.connection_count = lambda: serving.connections
         self._listener = serving.listener(None if tls is None else tls.context)
@@ -192,8 +193,7 @@ class Server:
             self._tasks.append(asyncio.create_task(backup.watch(directory, age_max_ms)))
         for host, port in self.addresses:
             scheme = "http" if tls is None else "https"
-            written = f"[{host}]" if ":" in host else host
-            _log.info("%s serves %s://%s:%d", self.settings.node.node_id, scheme, written, port)
+            _log.info("%s serves %s://%s", self.settings.node.node_id, scheme, Address(host, port))
 
     async def _start_login(self, tokens: Tokens) -> None:
         from ritornello_api.security.login import Login  # noqa: PLC0415 - needs an extra

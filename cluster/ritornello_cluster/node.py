@@ -350,7 +350,7 @@ class Node(Greeter):
             if replica.member.others and replica.member.is_leader:
                 done: asyncio.Future[bool] = self._loop.create_future()
                 remaining_s = max(deadline_s - self._loop.time(), 0.0) / 2
-                replica.transfer(remaining_s, partial(_set_once, done))
+                replica.transfer(remaining_s, partial(set_once, done))
                 await done
             if not is_alone:
                 await self._answer_all(replica, deadline_s)
@@ -394,7 +394,7 @@ class Node(Greeter):
             closing["its journal"] = self._journal.close()
         if self._checkpoint is not None:
             closed: asyncio.Future[Any] = self._loop.create_future()
-            self._checkpoint.close(partial(_set_once, closed))
+            self._checkpoint.close(partial(set_once, closed))
             closing["its checkpoint"] = closed
         history = None if self._history_thread is None else self._history_thread.close()
         late = await self._close_all(closing)
@@ -440,7 +440,7 @@ class Node(Greeter):
         future: asyncio.Future[Result] = self._loop.create_future()
         self.submit_encoded(
             encode(operation),
-            partial(_set_once, future),
+            partial(set_once, future),
             timeout_ms=timeout_ms,
             weight=_weight(operation),
             is_ending=_is_ending(operation),
@@ -509,7 +509,7 @@ class Node(Greeter):
         """
         future: asyncio.Future[Result] = self._loop.create_future()
         timeout_s = self._timeout_s if timeout_ms is None else timeout_ms / 1000
-        self.replica.queue.read(partial(_set_once, future), timeout_s)
+        self.replica.queue.read(partial(set_once, future), timeout_s)
         result = await future
         if isinstance(result, Failure):
             raise OperationError(result)
@@ -526,7 +526,7 @@ class Node(Greeter):
             return True
         future: asyncio.Future[bool] = self._loop.create_future()
         timeout_s = (timeout_ms or self.settings.timeout_ms) / 1000
-        self.replica.transfer(timeout_s, partial(_set_once, future), to)
+        self.replica.transfer(timeout_s, partial(set_once, future), to)
         return await future
 
     async def add_member(
@@ -563,7 +563,7 @@ class Node(Greeter):
         async with asyncio.timeout((timeout_ms or self.settings.timeout_ms) / 1000):
             while True:
                 answer: asyncio.Future[Any] = self._loop.create_future()
-                membership.ask(change, partial(_set_once, answer))
+                membership.ask(change, partial(set_once, answer))
                 for _ in range(_POLLS_PER_REQUEST):
                     members = membership.committed
                     if members is not None and change.is_in(members):
@@ -813,7 +813,7 @@ class _NoNetwork:
         return False
 
 
-def _set_once(future: "asyncio.Future[Any]", result: object) -> None:
+def set_once(future: "asyncio.Future[Any]", result: object) -> None:
     if not future.done():
         future.set_result(result)
 

@@ -15,6 +15,7 @@ import re
 from bisect import bisect_left
 from collections import deque
 from itertools import chain
+from operator import itemgetter
 from typing import NamedTuple, Self
 
 from ritornello_api.gateway import Gateway
@@ -78,8 +79,8 @@ class History:
         self._gateway = gateway
         self._events_max = min(max(events_max, EVENTS_MIN), HISTORY_BYTES // EVENT_BYTES)
         self._batches: deque[_Batch] = deque()
-        self._floor = Place(gateway.applied_index)  # all events after this place are kept
-        self._log_index = self._floor.log_index
+        self.start = Place(gateway.applied_index)  # all events after this place are kept
+        self._log_index = self.start.log_index
         self._changed: asyncio.Future[None] | None = None
         self.turns = Turns()
         self.event_count = 0
@@ -88,18 +89,13 @@ class History:
         gateway.watchers.append(self)
 
     @property
-    def start(self) -> Place:
-        """The place before the oldest event."""
-        return self._floor
-
-    @property
     def end(self) -> Place:
         """The place after the newest event."""
         return Place(self._log_index)
 
     def after(self, place: Place, count: int) -> list[Passage]:
         """Up to `count` events after a place. Raises `GoneError`."""
-        if place < self._floor:
+        if place < self.start:
             self.resyncs += 1
             raise GoneError
         found: list[Passage] = []
@@ -123,7 +119,7 @@ class History:
         step = 1
         while step < len(batches) and batches[-step].log_index >= log_index:
             step *= 2
-        return bisect_left(batches, log_index, max(len(batches) - step, 0), key=_log_index_of)
+        return bisect_left(batches, log_index, max(len(batches) - step, 0), key=itemgetter(0))
 
     def changed(self) -> "asyncio.Future[None]":
         """A future that is done when there are new events; all streams share it."""
@@ -154,7 +150,7 @@ class History:
         while self.event_count > self._events_max and len(batches) > 1:
             log_index, events = batches.popleft()
             self.event_count -= len(events)
-            self._floor = Place(log_index, len(events) - 1)
+            self.start = Place(log_index, len(events) - 1)
         if self._changed is not None:
             self._tell()
 
@@ -162,16 +158,12 @@ class History:
         self._batches.clear()
         self.event_count = 0
         self._log_index = self._gateway.applied_index
-        self._floor = Place(self._log_index)
+        self.start = Place(self._log_index)
         self._tell()
 
 
 def _without_keys(events: tuple[RawEvent, ...], ids: set[int]) -> tuple[RawEvent, ...]:
     return tuple((*one[:3], None, one[4]) if one[1] in ids else one for one in events)
-
-
-def _log_index_of(batch: _Batch) -> int:
-    return batch.log_index
 
 
 class Turns:

@@ -5,7 +5,7 @@ module formats such responses itself, and writes them at once. aiohttp sends all
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 from http import HTTPStatus
 from typing import Any
 
@@ -46,6 +46,11 @@ class HttpRequest(web.BaseRequest):
         """Close the connection as soon as the client closes its side. See `Protocol`."""
         protocol: Any = self.protocol  # of `ritornello_api.http.protocol`
         protocol.need_client()
+
+    def abort(self) -> None:
+        """Close the connection at once."""
+        if self.transport is not None:
+            self.transport.abort()
 
     async def _prepare_hook(self, response: web.StreamResponse) -> None:
         headers = response.headers
@@ -92,32 +97,22 @@ class Answer(web.Response):
         transport.write("".join(head).encode() + body)
         self._eof_sent = True
         if request.protocol.writing_paused:
-            await self._read_in_time(request)
+            await _in_time(request, request.writer.drain())  # of earlier responses
         return None
-
-    async def _read_in_time(self, request: HttpRequest) -> None:
-        """Wait until the client has read earlier responses."""
-        try:
-            async with asyncio.timeout(request.timeout_s):
-                await request.writer.drain()
-        except TimeoutError:
-            _abandon(request)
 
     async def write_eof(self, data: bytes = b"") -> None:
         request = self._req
-        if request is None or not isinstance(request, HttpRequest):
+        if isinstance(request, HttpRequest):
+            await _in_time(request, super().write_eof(data))
+        else:
             await super().write_eof(data)
-            return
-        try:
-            async with asyncio.timeout(request.timeout_s):
-                await super().write_eof(data)
-        except TimeoutError:
-            _abandon(request)
 
 
-def _abandon(request: HttpRequest) -> None:
-    """Close the connection of a client that does not read, to free the memory of its responses."""
-    transport = request.transport
-    if transport is not None:
-        transport.abort()
-    raise ConnectionResetError("the client does not read its response")
+async def _in_time(request: HttpRequest, writing: Awaitable[None]) -> None:
+    """Wait for a write. Disconnect a client that does not read, to free the memory that it uses."""
+    try:
+        async with asyncio.timeout(request.timeout_s):
+            await writing
+    except TimeoutError as error:
+        request.abort()
+        raise ConnectionResetError("the client does not read its response") from error

@@ -410,6 +410,10 @@ class Call:
         read = partial(self.front.gateway.read, timeout_ms=self.timeout_ms)
         checked(await self.wait_for(read))
 
+    async def catch_up_unless_stale(self) -> None:
+        if not self.accepts_stale:
+            await self.catch_up()
+
     def give_back(self, result: object) -> None:
         """Store the sessions that a result handed out to a client that had left."""
         self.front.consumers.give_back(handed_out(result), self.consumer)

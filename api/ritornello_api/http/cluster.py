@@ -126,8 +126,7 @@ async def transfer(call: Call) -> web.Response:
 async def show_limits(call: Call) -> web.Response:
     """Read the limits of the replicated state."""
     call.options("consistency")
-    if not call.accepts_stale:
-        await call.catch_up()
+    await call.catch_up_unless_stale()
     return _limits(call)
 
 

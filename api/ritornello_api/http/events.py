@@ -20,7 +20,6 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, Struct, UnsetType
 
-from ritornello_api.frontend import FrontEnd
 from ritornello_api.holding.history import GoneError, History, Place
 from ritornello_api.http.answering import Answer
 from ritornello_api.http.calls import APPLIED_INDEX, Call
@@ -104,7 +103,7 @@ async def follow(call: Call) -> web.StreamResponse:
         return response
     call.request.need_client()
     await response.prepare(call.request)
-    stream = _Stream(front, call, response, _Filter(themes, kinds), place or history.end)
+    stream = _Stream(call, response, _Filter(themes, kinds), place or history.end)
     await stream.run()
     return response
 
@@ -171,14 +170,9 @@ class _Stream:
     """The stream of one client. When the node stops, the client is told to use another node."""
 
     def __init__(
-        self,
-        front: FrontEnd,
-        call: Call,
-        response: web.StreamResponse,
-        wants: _Filter,
-        place: Place,
+        self, call: Call, response: web.StreamResponse, wants: _Filter, place: Place
     ) -> None:
-        self._front = front
+        self._front = front = call.front
         self._history: History = front.history
         self._request = call.request
         self._principal = call.principal
@@ -200,11 +194,9 @@ class _Stream:
                 await self._send(self._beginning())
                 while not self._ending.done():
                     await self._send_next()
-                await self._send(
-                    self._frame("draining", PlaceData(log_index=self._place.log_index))
-                )
+                await self._send(self._frame("draining"))
         except TimeoutError:
-            self._abort()  # the client does not read
+            self._request.abort()  # the client does not read
         except Refusal as error:
             if isinstance(error, Unauthenticated):
                 actor = Actor.of(self._principal, self._request.remote)
@@ -227,11 +219,7 @@ class _Stream:
 
     def shut_down(self) -> None:
         """Close the connection at once."""
-        self._abort()
-
-    def _abort(self) -> None:
-        if self._request.transport is not None:
-            self._request.transport.abort()
+        self._request.abort()
 
     # Sending
 
@@ -269,10 +257,8 @@ class _Stream:
             passages = history.after(self._place, PAGE_EVENTS)
         except GoneError:
             # A client that began at 0 continues with the oldest kept event, others with new events.
-            place = history.end if self._place.log_index else history.start
-            self._place = place
-            frame = self._frame("resync", PlaceData(log_index=place.log_index))
-            return f"id: {place}\n".encode() + frame, False, True
+            self._place = history.end if self._place.log_index else history.start
+            return f"id: {self._place}\n".encode() + self._frame("resync"), False, True
         frames: list[bytes] = []
         size_bytes = looked = 0
         for index, first, events in passages:
@@ -291,7 +277,8 @@ class _Stream:
             self._place = Place(index, first + len(events) - 1)
         return b"".join(frames), looked == PAGE_EVENTS, looked > 0
 
-    def _frame(self, name: Literal["resync", "draining"], data: PlaceData) -> bytes:
+    def _frame(self, name: Literal["resync", "draining"]) -> bytes:
+        data = PlaceData(log_index=self._place.log_index)
         return f"event: {name}\ndata: ".encode() + _encode(data) + b"\n\n"
 
     def _written(self, index: int, position: int, event: RawEvent) -> bytes:

@@ -135,8 +135,7 @@ async def show_all(call: Call) -> web.Response:
     """List the functions that workers have declared."""
     query = call.options("limit", "cursor", "consistency")
     limit, after = number_in(query, "limit", PAGE, 1, PAGE_MAX), query.get("cursor", "")
-    if not call.accepts_stale:
-        await call.catch_up()
+    await call.catch_up_unless_stale()
     gateway = call.front.gateway
     themes = filter(call.principal.may_theme, gateway.declared_themes())
     named = [(name, one) for one in themes if (name := gateway.theme_name(one)) > after]
@@ -153,8 +152,7 @@ async def show_all(call: Call) -> web.Response:
 async def show(call: Call) -> web.Response:
     """Read a function, with all its declarations and its workers."""
     call.options("consistency")
-    if not call.accepts_stale:
-        await call.catch_up()
+    await call.catch_up_unless_stale()
     gateway, theme = call.front.gateway, function_theme(call, call.parameters["function"])
     workers = await workers_of(call, theme, "", PAGE)
     answer, function = _answer(gateway, theme), gateway.function(theme)

@@ -44,8 +44,7 @@ async def show_all(call: Call) -> web.Response:
     theme = call.allowed_theme()
     (after,) = cursor_in(given, 0)
     query = _query(call, given, listing.Place(theme, after))
-    if not call.accepts_stale:
-        await call.catch_up()
+    await call.catch_up_unless_stale()
     page = await listing.page(call.front.gateway, query)
     cursor = None if page.place is None else cursor_text(page.place.after)
     return _answer(call, page, cursor)
@@ -55,8 +54,7 @@ async def find(call: Call) -> web.Response:
     """List the sessions of all themes that the caller may see."""
     given = call.options(*_OPTIONS)
     query = _query(call, given, listing.Place(*cursor_in(given, 0, 0)))
-    if not call.accepts_stale:
-        await call.catch_up()
+    await call.catch_up_unless_stale()
     page = await listing.page_of_all(call.front.gateway, query, call.principal.may_theme)
     cursor = None if page.place is None else cursor_text(*page.place)
     return _answer(call, page, cursor)

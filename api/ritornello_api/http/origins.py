@@ -13,13 +13,13 @@ browsers.
   same machine must also send a name of this machine as `Host`, or the server needs tokens.
 """
 
-import ipaddress
 from collections.abc import Mapping
 from functools import lru_cache
 
 from ritornello_api.settings.addresses import is_loopback
 from ritornello_api.settings.build import HttpSettings
 from ritornello_api.words.problems import refusal
+from ritornello_cluster import Address
 
 _ALL = "*"
 _PREFLIGHT_S = 600
@@ -111,9 +111,4 @@ def is_own_name(host: str) -> bool:
     """Whether a `Host` is a loopback address or `localhost`."""
     name = host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0]
     name = name.rstrip(".").lower()
-    if name == "localhost" or name.endswith(".localhost"):
-        return True
-    try:
-        return ipaddress.ip_address(name).is_loopback
-    except ValueError:
-        return False
+    return name.endswith(".localhost") or Address(name, 0).is_loopback

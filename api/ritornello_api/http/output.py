@@ -50,8 +50,7 @@ async def output(call: Call) -> web.StreamResponse:
         with contextlib.suppress(ConnectionError):  # the client has left
             await _stream(call, response, found)
     except TimeoutError:  # the client does not read
-        if call.request.transport is not None:
-            call.request.transport.abort()
+        call.request.abort()
     return response
 
 

@@ -19,6 +19,7 @@ from ritornello_api.http import (
     consumers,
     document,
     events,
+    functions,
     health,
     listing,
     members,
@@ -29,11 +30,11 @@ from ritornello_api.http import (
     sessions,
     snapshots,
     themes,
+    workers,
 )
 from ritornello_api.http.bodies import JSON, SESSION
 from ritornello_api.http.calls import APPLIED_INDEX, EPOCH
 from ritornello_api.http.calls import SESSION as SESSION_HEADER
-from ritornello_api.http.function_routes import function_routes
 from ritornello_api.http.route import Handler, Option, Reply, Route
 from ritornello_api.runs.routes import RUN_ROUTES
 from ritornello_api.security import Scope
@@ -51,9 +52,10 @@ from ritornello_api.words.answers import (
     TxnAnswer,
 )
 
-# Error statuses of routes that wait for the cluster, of routes for a single session, and of routes
-# that store data.
-_CLUSTER = (422, 429, 503, 504)
+# Error statuses of routes that read from the cluster, that change it, that change a single session,
+# and that store data.
+_READING = (429, 503, 504)
+_CLUSTER = (422, *_READING)
 _SESSION = (404, 409, 412, *_CLUSTER)
 _STORING = (*_SESSION, 507)
 
@@ -94,6 +96,7 @@ _LISTING = (
     _CONSISTENCY,
 )
 
+_RENEWED = (Reply(200, workers.RenewedAnswer, "The schedules of the worker's functions."),)
 _REVISED = ("ETag",)
 _SHOWN = ("ETag", EPOCH, SESSION_HEADER, APPLIED_INDEX)
 
@@ -145,7 +148,7 @@ def _of_a_session(path: str) -> list[Route]:
                 Reply(200, SessionView, "The session.", _SHOWN),
                 Reply(304, text="The session has not changed.", headers=_SHOWN),
             ),
-            problems=(404, 429, 503, 504),
+            problems=(404, *_READING),
             gives=SESSION,
         ),
         Route(
@@ -166,7 +169,7 @@ def _of_a_session(path: str) -> list[Route]:
                 Reply(200, str, "A stream of events."),
                 Reply(204, text="`Last-Event-ID` is the id of `ended`, the last event."),
             ),
-            problems=(404, 429, 503, 504),
+            problems=(404, *_READING),
             gives=(events.TYPE,),
             run_in="id" if "{id}" in path else "",
         ),
@@ -256,7 +259,7 @@ ROUTES: tuple[Route, ...] = (
         "sessions",
         options=_LISTING,
         replies=(Reply(200, listing.SessionListAnswer, "A page.", (APPLIED_INDEX,)),),
-        problems=(404, 429, 503, 504),
+        problems=(404, *_READING),
     ),
     Route(
         "GET /v1/sessions",
@@ -265,7 +268,7 @@ ROUTES: tuple[Route, ...] = (
         "sessions",
         options=_LISTING,
         replies=(Reply(200, listing.SessionListAnswer, "A page.", (APPLIED_INDEX,)),),
-        problems=(429, 503, 504),
+        problems=_READING,
     ),
     Route(
         "POST /v1/acquire",
@@ -305,7 +308,7 @@ ROUTES: tuple[Route, ...] = (
             *_PAGING,
         ),
         replies=(Reply(200, questions.QuestionsAnswer, "A page."),),
-        problems=(429, 503, 504),
+        problems=_READING,
         run_in="session",
     ),
     Route(
@@ -349,7 +352,7 @@ ROUTES: tuple[Route, ...] = (
         "access",
         fields=access.TicketFields,
         replies=(Reply(200, access.TicketAnswer, "The ticket, or the expiry of the cookie."),),
-        problems=(404, 429, 503, 504),
+        problems=(404, *_READING),
     ),
     Route(
         "DELETE /v1/ticket",
@@ -379,7 +382,7 @@ ROUTES: tuple[Route, ...] = (
             _CONSISTENCY,
         ),
         replies=(Reply(200, themes.ThemesAnswer, "A page."),),
-        problems=(429, 503, 504),
+        problems=_READING,
     ),
     Route(
         "GET /v1/themes/{theme}",
@@ -388,14 +391,79 @@ ROUTES: tuple[Route, ...] = (
         "themes",
         options=(_CONSISTENCY,),
         replies=(Reply(200, themes.ThemeAnswer, "The theme."),),
-        problems=(404, 429, 503, 504),
+        problems=(404, *_READING),
     ),
     _theme_change("PATCH", "policy", themes.set_policy, Scope.ADMIN, themes.PolicyFields),
     _theme_change("DELETE", "policy/{setting}", themes.reset_policy, Scope.ADMIN),
     _theme_change("PUT", "defaults", themes.set_defaults, Scope.OPERATE, themes.PolicyFields),
     _theme_change("POST", "pause", themes.pause, Scope.ADMIN),
     _theme_change("POST", "resume", themes.resume, Scope.ADMIN),
-    *function_routes(_CONSISTENCY, _PAGING),
+    Route(
+        "GET /v1/functions",
+        functions.show_all,
+        Scope.READ,
+        "functions",
+        options=(*_PAGING, _CONSISTENCY),
+        replies=(Reply(200, functions.FunctionsAnswer, "A page."),),
+        problems=_READING,
+    ),
+    Route(
+        "GET /v1/functions/{function}",
+        functions.show,
+        Scope.READ,
+        "functions",
+        options=(_CONSISTENCY,),
+        replies=(Reply(200, functions.FunctionAnswer, "The function."),),
+        problems=(404, 409, *_READING),
+        gives=(JSON,),  # a schema can have numbers that are too large for msgpack
+    ),
+    Route(
+        "DELETE /v1/functions/{function}",
+        functions.forget,
+        Scope.ADMIN,
+        "functions",
+        replies=(Reply(200, functions.ForgottenAnswer),),
+        problems=(404, 409, *_READING),
+    ),
+    Route(
+        "GET /v1/workers",
+        workers.show_all,
+        Scope.READ,
+        "workers",
+        options=(
+            Option("function", str, "Only workers that have this function."),
+            *_PAGING,
+            _CONSISTENCY,
+        ),
+        replies=(Reply(200, workers.WorkersAnswer, "A page."),),
+        problems=(409, *_READING),
+    ),
+    Route(
+        "PUT /v1/workers/{worker}",
+        workers.declare,
+        Scope.OPERATE,
+        "workers",
+        fields=workers.WorkerFields,
+        replies=_RENEWED,
+        problems=(404, 409, *_CLUSTER, 507),
+    ),
+    Route(
+        "POST /v1/workers/{worker}/renew",
+        workers.renew,
+        Scope.OPERATE,
+        "workers",
+        fields=workers.RenewFields,
+        replies=_RENEWED,
+        problems=(404, *_CLUSTER),
+    ),
+    Route(
+        "DELETE /v1/workers/{worker}",
+        workers.leave,
+        Scope.OPERATE,
+        "workers",
+        replies=(Reply(200, workers.LeftAnswer),),
+        problems=_READING,
+    ),
     Route(
         "GET /v1/cluster",
         cluster.show,
@@ -418,7 +486,7 @@ ROUTES: tuple[Route, ...] = (
         "cluster",
         options=(_CONSISTENCY,),
         replies=(Reply(200, cluster.LimitsAnswer),),
-        problems=(429, 503, 504),
+        problems=_READING,
     ),
     Route(
         "PATCH /v1/cluster/limits",
@@ -435,7 +503,7 @@ ROUTES: tuple[Route, ...] = (
         Scope.ADMIN,
         "cluster",
         replies=(Reply(200, bytes, "The SQLite file.", (APPLIED_INDEX,)),),
-        problems=(429, 503, 504, 507),
+        problems=(*_READING, 507),
         gives=(snapshots.TYPE,),
     ),
     Route(
@@ -470,7 +538,7 @@ ROUTES: tuple[Route, ...] = (
         "members",
         fields=members.MemberFields,
         replies=(Reply(200, members.ListedMember, "The member, after the change."),),
-        problems=(409, 429, 503, 504),
+        problems=(409, *_READING),
     ),
     Route(
         "DELETE /v1/members/{id}",
@@ -485,7 +553,7 @@ ROUTES: tuple[Route, ...] = (
             ),
         ),
         replies=(Reply(200, members.MembersAnswer, "The remaining members."),),
-        problems=(404, 409, 429, 503, 504),
+        problems=(404, 409, *_READING),
     ),
     Route(
         "GET /v1/events",
@@ -504,7 +572,7 @@ ROUTES: tuple[Route, ...] = (
         ),
         headers=("Last-Event-ID",),
         replies=(Reply(200, str, "A stream of events.", (APPLIED_INDEX,), events.EVENTS),),
-        problems=(429, 503, 504),
+        problems=_READING,
         gives=(events.TYPE,),
     ),
     *(

@@ -83,8 +83,7 @@ async def _send(call: Call, copy: StateCopy) -> web.StreamResponse:
     except (TimeoutError, ConnectionError, StorageError) as error:
         # The response has begun, so only a closed connection can tell the client of the error.
         _log.warning("a download of the state was interrupted: %r", error)
-        if call.request.transport is not None:
-            call.request.transport.abort()
+        call.request.abort()
     finally:  # also if the client leaves, which cancels this task
         is_whole = offset == copy.size_bytes
         call.front.warnings.backup_ended("" if is_whole else "the download was interrupted")

@@ -129,8 +129,7 @@ async def show_all(call: Call) -> web.Response:
     limit = number_in(query, "limit", _PAGE, 1, _PAGE_MAX)
     after = number_in(query, "cursor", -1, 0, THEME_MAX) if order is None else -1
     place = (0, 0) if order is None else cursor_in(query, 0, 0)
-    if not call.accepts_stale:
-        await call.catch_up()
+    await call.catch_up_unless_stale()
     gateway = call.front.gateway
 
     def is_wanted(theme: int) -> bool:
@@ -158,8 +157,7 @@ async def show(call: Call) -> web.Response:
     theme = call.theme
     call.options("consistency")
     call.principal.require_themes(theme)
-    if not call.accepts_stale:
-        await call.catch_up()
+    await call.catch_up_unless_stale()
     has_name = not call.parameters["theme"].isdigit()
     found = call.front.gateway.theme(theme, has_name=has_name)
     return call.answer(_answer(call, found))

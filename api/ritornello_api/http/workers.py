@@ -234,8 +234,7 @@ async def show_all(call: Call) -> web.Response:
     query = call.options("function", "limit", "cursor", "consistency")
     theme = function_theme(call, query["function"]) if "function" in query else None
     limit = number_in(query, "limit", PAGE, 1, PAGE_MAX)
-    if not call.accepts_stale:
-        await call.catch_up()
+    await call.catch_up_unless_stale()
     return call.answer(await workers_of(call, theme, query.get("cursor", ""), limit))
 
 

@@ -10,6 +10,7 @@ import logging
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import fields
+from functools import partial
 from typing import Any, NoReturn
 
 from ritornello_api.memory.time import MovableClock
@@ -27,7 +28,7 @@ from ritornello_cluster.meters import (
     Survey,
     survey,
 )
-from ritornello_cluster.node import Listener
+from ritornello_cluster.node import Listener, set_once
 from ritornello_cluster.queues import Batch, Callback, DoubleQueue, QueueSettings, Waiting
 from ritornello_cluster.reaper import Reaper
 from ritornello_cluster.reasons import reason_of
@@ -281,7 +282,7 @@ class MemoryNode:
         done: asyncio.Future[Result] = self._loop.create_future()
         for one in operations[:-1]:
             self._submit_ending(one, lambda _: None)
-        self._submit_ending(operations[-1], lambda result: _set_once(done, result))
+        self._submit_ending(operations[-1], partial(set_once, done))
         result = await done
         if isinstance(result, Failure):
             raise OperationError(result)
@@ -360,8 +361,3 @@ class MemoryNode:
             "peers": {},
         }
         return NodeMeters(**{one.name: counted.get(one.name, 0) for one in fields(NodeMeters)})
-
-
-def _set_once(future: "asyncio.Future[Result]", result: Result) -> None:
-    if not future.done():
-        future.set_result(result)

@@ -28,7 +28,7 @@ def parse_address(text: str) -> Address | None:
 
 def is_loopback(bind: Bind) -> bool:
     """Whether only this machine can connect. No name except `localhost` counts as loopback."""
-    return all(map(_is_loopback, addresses_in(bind)))
+    return all(one.is_loopback for one in addresses_in(bind))
 
 
 def is_protected(url: str) -> bool:
@@ -37,16 +37,7 @@ def is_protected(url: str) -> bool:
         parts = urlsplit(url)
     except ValueError:
         return False
-    return parts.scheme == "https" or _is_loopback(Address(parts.hostname or "", 0))
-
-
-def _is_loopback(address: Address) -> bool:
-    if address.host.lower() == "localhost":
-        return True
-    try:
-        return ipaddress.ip_address(address.host).is_loopback
-    except ValueError:
-        return False
+    return parts.scheme == "https" or Address(parts.hostname or "", 0).is_loopback
 
 
 def _is_host(text: str) -> bool:

@@ -15,9 +15,10 @@ and a lookup of labels. This module uses only the library's custom collectors an
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, get_args
 
 from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
@@ -113,7 +114,7 @@ class Declared:
         for labels, value in values:
             texts = [str(one) for one in (labels if isinstance(labels, tuple) else (labels,))]
             if isinstance(value, HistogramValues):
-                family.add_metric(texts, list(_cumulative(value)), value.total)
+                family.add_metric(texts, _cumulative(value), value.total)
             else:
                 family.add_metric(texts, value)
         made: Metric = family
@@ -127,12 +128,10 @@ _FAMILIES: dict[Kind, Any] = {
 }
 
 
-def _cumulative(values: HistogramValues) -> Iterator[tuple[str, int]]:
+def _cumulative(values: HistogramValues) -> list[tuple[str, int]]:
     """Buckets in Prometheus's form: the number of values up to each upper bound."""
-    count = 0
-    for bound, more in zip((*values.bounds, None), values.buckets, strict=True):
-        count += more
-        yield ("+Inf" if bound is None else str(float(bound))), count
+    bounds = [*(str(float(one)) for one in values.bounds), "+Inf"]
+    return list(zip(bounds, accumulate(values.buckets), strict=True))
 
 
 def _of(kind: Kind) -> Callable[..., Declared]:
@@ -626,11 +625,6 @@ class Metrics:
         self._process = CollectorRegistry()  # memory, CPU and more, measured by prometheus-client
         for kind in (ProcessCollector, PlatformCollector, GCCollector):
             kind(registry=self._process)
-
-    def count_routes(self, routes: Iterable[tuple[str, str]]) -> HttpMeter:
-        """Count requests of these routes: methods and paths, in order."""
-        self.http = HttpMeter(routes)
-        return self.http
 
     async def scrape(self) -> bytes:
         """All metrics as text. Takes a few ms, and lets other tasks run in between."""

@@ -84,11 +84,6 @@ def phases_of(name: str) -> frozenset[Phase]:
     return frozenset(phase for phase, known in _PHASES.items() if known == name)
 
 
-def cause_name(cause: int) -> str:
-    """A cause as clients see it."""
-    return CAUSE_NAMES[cause]
-
-
 def message_view(message: Message) -> MessageView:
     """A message as clients see it."""
     at_ms = UNSET if message.at_ms == NEVER else message.at_ms
@@ -139,7 +134,7 @@ def view_of(
         tracestate=tracestate or UNSET,
         history=[
             CauseView(
-                cause=cause_name(one.cause),
+                cause=CAUSE_NAMES[one.cause],
                 reason=one.reason,
                 times=one.times,
                 first_ms=one.first_ms,

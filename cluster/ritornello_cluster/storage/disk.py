@@ -18,7 +18,7 @@ import fcntl
 import os
 import stat
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Protocol, Self
 
@@ -35,7 +35,6 @@ _BUFFERS_MAX = min(os.sysconf("SC_IOV_MAX"), 1024)
 # files on the same disk.
 _ZEROS = bytes(1 << 20)
 _ZEROS_A_SYNC = 8
-_ZEROS_A_SYNC_GENTLY = 1
 # Pause for twice the duration of a piece, so that other writes get two thirds of the disk's time.
 # On a slow disk, pause for less, or the spare segment would be ready too late.
 _GENTLE_PAUSE_FACTOR = 2.0
@@ -187,10 +186,7 @@ class OsDirectory:
             descriptor = os.open(name, flags, 0o600, dir_fd=self._descriptor)
         try:
             os.posix_fallocate(descriptor, 0, size_bytes)
-            if gently:
-                self._fill_gently(descriptor, size_bytes)
-            else:
-                _fill_with_zeros(descriptor, size_bytes)
+            self._fill(descriptor, size_bytes, gently=gently)
             os.fsync(descriptor)  # not fdatasync, because the size and the blocks have changed
         except (OSError, ClosedError) as error:
             os.close(descriptor)
@@ -241,14 +237,22 @@ class OsDirectory:
     def _path(self, name: str) -> str:
         return f"{self.path}/{name}"
 
-    def _fill_gently(self, descriptor: int, size_bytes: int) -> None:
-        begin_s = time.monotonic()
-        for _ in _zeros(descriptor, size_bytes, _ZEROS_A_SYNC_GENTLY):
-            if self._aborts_gentle_create:
-                raise ClosedError(self.path)
-            took_s = time.monotonic() - begin_s
-            time.sleep(min(took_s * _GENTLE_PAUSE_FACTOR, _GENTLE_PAUSE_MAX_S))
+    def _fill(self, descriptor: int, size_bytes: int, *, gently: bool) -> None:
+        """Fill a file with zeros.
+
+        Allocating the blocks is not enough: later, each fdatasync of the journal would also have to
+        mark blocks as written.
+        """
+        for number, offset in enumerate(range(0, size_bytes, len(_ZEROS)), 1):
             begin_s = time.monotonic()
+            _write(descriptor, offset, [memoryview(_ZEROS)[: size_bytes - offset]])
+            if gently or number % _ZEROS_A_SYNC == 0:
+                os.fdatasync(descriptor)
+            if gently:
+                if self._aborts_gentle_create:
+                    raise ClosedError(self.path)
+                took_s = time.monotonic() - begin_s
+                time.sleep(min(took_s * _GENTLE_PAUSE_FACTOR, _GENTLE_PAUSE_MAX_S))
 
     def _take_lock(self) -> int:
         path = self._path(LOCK_NAME)
@@ -309,21 +313,3 @@ def _write(descriptor: int, offset: int, buffers: Sequence[Buffer]) -> None:
             done += 1
         if written:
             buffers, done = [memoryview(buffers[done])[written:], *buffers[done + 1 :]], 0
-
-
-def _fill_with_zeros(descriptor: int, size_bytes: int) -> None:
-    for _ in _zeros(descriptor, size_bytes, _ZEROS_A_SYNC):
-        pass
-
-
-def _zeros(descriptor: int, size_bytes: int, pieces_a_sync: int) -> Iterator[None]:
-    """Fill a file with zeros, and yield after each sync.
-
-    Allocating the blocks is not enough: later, each fdatasync of the journal would also have to
-    mark blocks as written.
-    """
-    for number, offset in enumerate(range(0, size_bytes, len(_ZEROS)), 1):
-        _write(descriptor, offset, [memoryview(_ZEROS)[: size_bytes - offset]])
-        if number % pieces_a_sync == 0:
-            os.fdatasync(descriptor)
-            yield
