@@ -1,4 +1,4 @@
-"""Sealed functions behave like plain ones, for those who have the secret."""
+"""Sealed functions behave like plain ones, in programs that have the secret."""
 
 import json
 import random

@@ -61,7 +61,7 @@ class Seal(NamedTuple):
         return self.secret.seal(self.function, kind, data, self.once)
 
     def hashed(self, *parts: object) -> bytes:
-        """A hash from which nobody can guess the parts without the secret."""
+        """A keyed hash. Testing a guess of the parts needs the secret."""
         return self.secret.mac("run", self.run, *parts)
 
     def call(self, call: Call) -> Call:
