@@ -18,18 +18,30 @@ from ritornello.client import Client, Txn
 from ritornello.core.core import Token
 from ritornello.errors import Outcome, RitornelloError
 from ritornello.fields import Data, OnConflict, Seconds, StoreCause, Target, Theme
-from ritornello.functions.app import App, FunctionWorker
-from ritornello.functions.calling.function import Function
-from ritornello.functions.calling.lists import RunFilter, RunSummary
-from ritornello.functions.calling.run import Run
-from ritornello.functions.calling.starter import Starter
-from ritornello.functions.core.interruptions import Cancelled, Later
-from ritornello.functions.execution.current import CurrentRun, current_run, step_key
-from ritornello.functions.hooks import Hooks
-from ritornello.functions.messages import Message
-from ritornello.functions.steps import Step
-from ritornello.functions.views import GivenUp, RunView, StepView
-from ritornello.functions.world.large import Cleaned
+from ritornello.functions import (
+    App,
+    Cancelled,
+    Cleaned,
+    CurrentRun,
+    Function,
+    FunctionWorker,
+    GivenUp,
+    Hooks,
+    Later,
+    Message,
+    Run,
+    RunChanges,
+    RunCount,
+    RunCounts,
+    RunFilter,
+    RunSummary,
+    RunView,
+    Starter,
+    Step,
+    StepView,
+    current_run,
+    step_key,
+)
 from ritornello.handlers import Handled, Hook, TooManyFailures, WorkerOptions
 from ritornello.held import NoVerdictWarning
 from ritornello.limits import Options, Preference
@@ -55,7 +67,6 @@ from ritornello.models import (
     Transferred,
 )
 from ritornello.names import theme_number
-from ritornello.runs.answers import RunChanges, RunCount, RunCounts
 from ritornello.session import Opening, Session
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 from ritornello.worker import Handle, Handler, Middleware, Worker

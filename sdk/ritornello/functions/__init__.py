@@ -1,8 +1,40 @@
 """Durable functions, which finish even if workers or nodes crash."""
 
-from ritornello.functions.app import App
+from ritornello.functions.app import App, FunctionWorker
 from ritornello.functions.calling.function import Function
+from ritornello.functions.calling.lists import RunFilter, RunSummary
 from ritornello.functions.calling.run import Run
 from ritornello.functions.calling.starter import Starter
+from ritornello.functions.core.interruptions import Cancelled, Later
+from ritornello.functions.execution.current import CurrentRun, current_run, step_key
+from ritornello.functions.hooks import Hooks
+from ritornello.functions.messages import Message
+from ritornello.functions.steps import Step
+from ritornello.functions.views import GivenUp, RunView, StepView
+from ritornello.functions.world.large import Cleaned
+from ritornello.runs.answers import RunChanges, RunCount, RunCounts
 
-__all__ = ["App", "Function", "Run", "Starter"]  # `ritornello.sync` converts their methods
+__all__ = [
+    "App",
+    "Cancelled",
+    "Cleaned",
+    "CurrentRun",
+    "Function",
+    "FunctionWorker",
+    "GivenUp",
+    "Hooks",
+    "Later",
+    "Message",
+    "Run",
+    "RunChanges",
+    "RunCount",
+    "RunCounts",
+    "RunFilter",
+    "RunSummary",
+    "RunView",
+    "Starter",
+    "Step",
+    "StepView",
+    "current_run",
+    "step_key",
+]
