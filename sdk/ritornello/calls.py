@@ -6,7 +6,7 @@ from ritornello import fields as say
 from ritornello import limits
 from ritornello.core.core import Core
 from ritornello.core.frames import Message, Result
-from ritornello.core.requests import Held, Request, Way, new_key
+from ritornello.core.requests import Held, Request, new_key
 from ritornello.errors import (
     Outcome,
     ProtocolError,
@@ -47,7 +47,7 @@ class Calls:
         key is remembered only for as long as the client may retry.
         """
         now_s, timeout_s = Core.now_s(), self.timeout_s(timeout)
-        remember_s, way = limits.REMEMBER_S, Way.AGAIN
+        remember_s, is_once = limits.REMEMBER_S, False
         if key is not None:
             fields["idempotency_key"] = key
             remember_s = fields.get("remember_for", remember_s)
@@ -58,9 +58,9 @@ class Calls:
             if fields["op"] == "new":
                 fields["until_used"] = True
         else:
-            way = Way.ONCE
+            is_once = True
         known_until_s = now_s + remember_s - limits.LATE_S
-        return Request(fields, now_s + timeout_s, way=way, known_until_s=known_until_s)
+        return Request(fields, now_s + timeout_s, is_once=is_once, known_until_s=known_until_s)
 
     def acquire(
         self,

@@ -24,7 +24,7 @@ from ritornello.core import frames, levels, naming
 from ritornello.core.credit import Credit
 from ritornello.core.frames import Message, Result
 from ritornello.core.leases import Leases
-from ritornello.core.requests import FOREVER, Held, Request, Slot, Stage, Way, ignore, own_error
+from ritornello.core.requests import FOREVER, Held, Request, Slot, Stage, ignore, own_error
 from ritornello.core.turns import Turns, count_failure, is_asked_again
 from ritornello.errors import (
     ClientClosed,
@@ -342,11 +342,11 @@ class Conversation:
             request.is_sent = False
             request.doubts += 1
             self._note_claims(request)
-            if request.held and request.way is Way.ONCE:
+            if request.held and request.is_once:
                 self._turns.fail(request, _not_answered(why))
             if request.held or request.is_over or request.is_own:
                 continue
-            if request.way is Way.AGAIN and self.options.retries:
+            if not request.is_once and self.options.retries:
                 request.is_queued = True
                 again.append(request)
             else:
@@ -600,7 +600,7 @@ class Conversation:
             return False
         if not request.waits_for_room and error.code in ("txn_aborted", "limit_exceeded"):
             return False
-        return error.outcome is Outcome.NOT_APPLIED or request.way is Way.AGAIN
+        return error.outcome is Outcome.NOT_APPLIED or not request.is_once
 
     def try_later(self, request: Request, error: RequestError | None = None) -> None:
         """Repeat a request after a pause: exponential backoff with full jitter."""

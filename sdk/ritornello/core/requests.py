@@ -55,13 +55,6 @@ class Home(Protocol):
         """Set time limits for the work on a session."""
 
 
-class Way(Enum):
-    """Whether to repeat a request whose answer was lost."""
-
-    AGAIN = auto()  # repeat: a second execution is harmless, or is detected
-    ONCE = auto()  # do not repeat: the request may have been done
-
-
 @dataclass(slots=True, eq=False, repr=False)
 class Request:
     """One request, until its caller gets the answer. Times are those of `ritornello.core.clock`."""
@@ -71,7 +64,7 @@ class Request:
     done: Done = ignore
     _: KW_ONLY
     op: str = field(init=False)
-    way: Way = Way.AGAIN
+    is_once: bool = False  # if its answer is lost, a repeat could do it twice
     held: "tuple[Held, ...]" = ()  # the request's sessions; several only for a transaction
     is_verdict: bool = False
     waits_for_room: bool = True  # whether to repeat it while a temporary limit refuses it

@@ -18,7 +18,7 @@ from typing import Any, Protocol
 
 from ritornello import limits
 from ritornello.core.frames import Message, Result
-from ritornello.core.requests import Held, Request, Stage, Way, own_error
+from ritornello.core.requests import Held, Request, Stage, own_error
 from ritornello.errors import (
     LeaseLost,
     Outcome,
@@ -455,7 +455,7 @@ def _goes_ahead(request: Request | None) -> bool:
     return (
         request is not None
         and request.changes == 1
-        and request.way is Way.AGAIN
+        and not request.is_once
         and not (request.doubts or request.mismatches or request.is_over)
     )
 
@@ -475,7 +475,7 @@ def is_asked_again(request: Request) -> bool:
 
     This is the case for a transaction, because the cluster remembers its idempotency key.
     """
-    return request.op == "txn" and request.doubts > 0 and request.way is Way.AGAIN
+    return request.op == "txn" and request.doubts > 0 and not request.is_once
 
 
 def count_failure(request: Request) -> None:

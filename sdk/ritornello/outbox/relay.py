@@ -24,7 +24,7 @@ import msgspec
 
 from ritornello import fields as say
 from ritornello.core.clock import now_s
-from ritornello.core.requests import Request, Way
+from ritornello.core.requests import Request
 from ritornello.errors import (
     BadRequest,
     Forbidden,
@@ -174,7 +174,7 @@ class Relay:
         note = say.change("replace", receipt.id, listed, receipt.revision)
         fields = {"op": "txn", "operations": [note, *(one for _, one in page)]}
         try:
-            request = Request(fields, now_s() + _TIMEOUT_S, way=Way.ONCE, waits_for_room=False)
+            request = Request(fields, now_s() + _TIMEOUT_S, is_once=True, waits_for_room=False)
             run(client.front.ask(request))
         except TxnAborted as error:
             cause, position = error.cause or error, error.position

@@ -15,7 +15,7 @@ import pytest
 
 from ritornello.core.conversation import Conversation
 from ritornello.core.frames import Message
-from ritornello.core.requests import Held, Request, Stage, Way, new_key
+from ritornello.core.requests import Held, Request, Stage, new_key
 from ritornello.errors import LeaseLost, RitornelloError, Skipped
 from ritornello.limits import Options
 from tests.profiles import IS_LONG
@@ -76,7 +76,7 @@ class History:
             fields = {**fields, "idempotency_key": new_key(), "remember_for": remember_s}
             how["known_until_s"] = self.now_s + remember_s - LATE_S
         elif is_keyed:
-            how["way"] = Way.ONCE
+            how["is_once"] = True
         asked = Asked(Request(dict(fields), deadline_s, lambda _: None, **how))  # type: ignore[arg-type]
         asked.data = fields.get("data", b"")
         asked.held = held[0] if len(held) == 1 else None
@@ -125,7 +125,7 @@ class History:
                 self.ask(fields, gives=True, until_s=until_s)
             case 2:
                 fields = {"op": "new", "theme": 9, "data": self.token(), "repeat_after": 0.0}
-                self.ask(fields, way=Way.ONCE)
+                self.ask(fields, is_once=True)
             case 3 if self.asked:
                 asked = self.chance.choice(self.asked)
                 if not (asked.answers or asked.is_cancelled):
@@ -368,7 +368,7 @@ def test_only_the_first_copy_of_a_new_has_until_used() -> None:
     conversation = Conversation(
         Options(), now=lambda: 0.0, chance=random.Random(0), wake=lambda: None
     )
-    conversation.ask(Request(fields, 60.0, responses.append, way=Way.AGAIN))
+    conversation.ask(Request(fields, 60.0, responses.append))
 
     def sent() -> Fields:
         conversation.connected()

@@ -8,7 +8,7 @@ import pytest
 
 from ritornello.core import frames
 from ritornello.core.conversation import Conversation
-from ritornello.core.requests import Held, Request, Stage, Way
+from ritornello.core.requests import Held, Request, Stage
 from ritornello.errors import LeaseLost, Outcome, RitornelloError
 from ritornello.limits import CLAIM_S, HEARTBEAT_IDLE_S, Options
 
@@ -344,9 +344,9 @@ def test_an_unknown_outcome_stays_unknown_if_the_next_transaction_changes_nothin
     """A revision of 2 may come from the first transaction, so the append's outcome is unknown."""
     talk, responses = Talk(), list[Any]()
     held = talk.take(lease_ms=60_000)
-    ask(talk, {"op": "txn", "operations": [APPEND]}, [], held, way=Way.ONCE)
+    ask(talk, {"op": "txn", "operations": [APPEND]}, [], held, is_once=True)
     answer_resume(talk, resume_in(reconnect(talk)))
-    sent = ask(talk, {"op": "txn", "operations": [operation]}, [], held, way=Way.ONCE)
+    sent = ask(talk, {"op": "txn", "operations": [operation]}, [], held, is_once=True)
     talk.answer({"seq": sent["seq"], "results": [{"revision": 1}]})
     ask(talk, APPEND, responses, held, changes=1)
     asked = resume_in(reconnect(talk))
