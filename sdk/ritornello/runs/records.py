@@ -1,88 +1,8 @@
-"""The format of a run's journal: the call, and records of the operations of its function.
+"""The records of a run's journal. `docs/journal.md` describes the format, with examples.
 
 An *operation* is a step, a sleep, the receipt of a message, or a patch. A wait for another run is
-recorded as a step.
-
-    {"function": "ship", "args": ["order-1"], "kwargs": {}}
-    {"n": 1, "step": "label_for", "args": {"0": 2913447585}, "value": "L-17", "at": 1790000000000}
-    {"n": 1, "step": "charge", "error": {"types": ["bank.Declined", ...], "text": "no funds"}}
-    {"n": 2, "sleep": 1790000000000}
-    {"n": 3, "wait": "paid", "until": 1790000000000}
-    {"n": 3, "receive": "paid", "message": 0}
-
-`n` numbers the operations of a task, from 1. Tasks run concurrently, so each has its own numbers.
-The `task` "2.1" is the first task that the function's second task has started. Records of the main
-task have no `task`. An operation can have several records, and the last one counts: a second
-`sleep` means that the sleep is over. A function with one task needs no second one.
-
-Steps with a name, patches and repairs have no `n`. So workers of releases that do not know these
-records refuse the run.
-
-    {"step": "charge", "name": "charge-anna", "value": "paid"}
-    {"patch": "fraud-check"}
-    {"rewind": 3}                               drop all but the first three records
-    {"forget": 0}                               drop message 0
-
-Records with `"n": 0` are notes:
-
-    {"n": 0, "name": "charge-anna", "of": 1}    operation 1 is this step, recorded without its name
-    {"n": 0, "message": 0, "of": 3}             the function cancelled operation 3 before it got the
-                                                message, which an earlier release had recorded
-    {"n": 0, "of": 4, "failed": true}           the function went on after operation 4 had failed
-    {"n": 0, "unpatched": "fraud-check"}        `app.patched` was false
-    {"n": 0, "begun": "charge"}                 this slow step is in progress
-    {"n": 0, "line": "shop.py:12"}              a task waits here, for a lock or for I/O
-    {"n": 0, "failures": [2, 5]}                attempt 5 waits again after two failures in a row
-
-The timers of asyncio are fields of other records, so they need no room in the journal. "3 sleep"
-is `asyncio.sleep` after operation 3 of its task, and the numbers count these calls.
-
-    {..., "timers": [["2", "3 sleep", 1, 4, 0]]}    four of them fired before this record
-    {..., "deadlines": [["2", "3 timeout", 1, 1790000000000]]}
-
-A timer for an absolute time counts from a reading of the loop's clock, such as "3 clock", or from
-an earlier timer. `deadlines` has the time of that too.
-
-A step names the arguments and variables that it has changed, so that later keys ignore them.
-
-    {"n": 1, "step": "add_tax", "changed": {"0": 2768625435}, "value": null}
-
-A step that uses runs also names its `cluster`, because ids repeat between clusters. The text is
-empty for the run's own cluster, and missing in records of earlier releases.
-
-    {"n": 4, "step": "ship.start", "cluster": "http://b1:7601,http://b2:7601", "value": "5"}
-
-Workers of earlier releases cannot decode the next three records, so they refuse the run. The first
-says that an operation raised `Cancelled`, and the second that later ones must. The third comes
-before records that they would misread.
-
-    {"n": 5, "step": "hand_over", "cancelled": "run"}
-    {"n": 0, "cancelled": "run"}
-    {"n":"format 6"}
-
-The marker of format 9 comes before these. In the first, a cancellation has interrupted a wait that
-is no operation. In the second, a step has caught its own cancellation, and returned. After the
-third, `asyncio.wait` raises the `Cancelled` of its tasks.
-
-    {"n": 5, "step": "asyncio.Event.wait", "outside": true, "cancelled": "run"}
-    {"n": 5, "step": "collect", "caught": true, "value": [1, 2]}
-    {"n": 0, "overlooked": true}
-
-A large result of a step, or a call with large arguments, is a reference: see
-`ritornello.functions.world.large`.
-
-    {"function": "ship", "args": "ritornello:large:sha256:9f86…"}
-    {"n": 6, "step": "render", "large": "ritornello:large:sha256:2c26…"}
-
-The `context` of a call is no argument: it stays out of large values, and no step depends on it.
-
-    {"function": "ship", "args": ["order-1"], "context": {"tenant": "acme"}}
-
-When a run restarts, a new call replaces the journal. It lists the messages that were already
-received. A schedule does the same for its next time. So such a session has many *rounds*, and each
-call says how the round before it has ended. A rewind to 0 keeps `at` and `anew`, and ends no round.
-
-    {"function": "report", "at": 1790000000000, "last": {"outcome": "returned", "result": 3}}
+recorded as a step. Steps with a name, patches and repairs have no `n`, so that workers of releases
+without these records refuse the run.
 """
 
 import re
@@ -218,7 +138,8 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     error: Raised | None = None  # a final error of the step, instead of `value`
     lost: str = ""  # why the value cannot be stored or read back
     kind: str = ""  # the annotated type, if the value is lost
-    changed: dict[str, int] = {}  # arguments and variables, with checksums from before the step
+    # What the step has changed, with checksums from before it, so that later keys ignore the change
+    changed: dict[str, int] = {}
     existed: tuple[str, ...] = ()  # runs that the step was to start, but which existed already
     # The values that the step has published, for rewinds: the name, and the JSON unless it is long
     published: tuple[tuple[str, str | None], ...] = ()
