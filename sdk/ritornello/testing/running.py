@@ -143,7 +143,7 @@ class RunningBase(Generic[A]):
         self._app = app
         self._server = server
         self._client: ClientBase[Any]
-        self.shell: WorkerShell[A] | None = None  # the app's worker. Not for users
+        self._shell: WorkerShell[A] | None = None
         self._renewed_ms = 0
         self._clock_driver = server.clock_driver
         self._sessions: WeakSet[HeldSession] = WeakSet()
@@ -238,11 +238,15 @@ class RunningBase(Generic[A]):
         if self.now_ms - self._renewed_ms >= _RENEW_MS:
             await self._renew()
 
+    def renew(self) -> Future[bool] | None:
+        """Renew the record of this app's worker, if it runs. Not for users."""
+        return None if self._shell is None else self._shell.renew()
+
     async def _renew(self) -> None:
         """Renew the records of all workers. They have no timer, because the clock jumps."""
         self._renewed_ms = self.now_ms
         for app in [*self._clock_driver.apps]:
-            if app.shell is not None and (renewal := app.shell.renew()) is not None:
+            if (renewal := app.renew()) is not None:
                 await self._client.front.wait(renewal)
 
     async def _meet_others(self) -> None:
@@ -299,7 +303,7 @@ class RunningApp(RunningBase[App]):
         self._begin(self._own)
         await self._meet_others()
         begun = asyncio.get_running_loop().create_future()
-        self.shell = self._worker = self._app.worker(options=_OPTIONS)
+        self._shell = self._worker = self._app.worker(options=_OPTIONS)
         self._worker.prepare = lambda _: begun.set_result(None)
         self._task = asyncio.ensure_future(self._worker.run())
         try:
@@ -352,7 +356,7 @@ class RunningSyncApp(RunningBase[ritornello.sync.App]):
         self._begin(self._own)
         run(self._meet_others())
         begun = threading.Event()
-        self.shell = self._worker = self._app.worker(options=_OPTIONS)
+        self._shell = self._worker = self._app.worker(options=_OPTIONS)
         self._worker.prepare = lambda _: begun.set()
         self._task: Future[None] = Future()
 
