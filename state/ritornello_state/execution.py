@@ -403,8 +403,6 @@ class Executor:
     def reset_failures(self, operation: tuple[Any, ...]) -> int:
         _, target, epoch = operation
         session = self._find(target, epoch, _RESET_FAILURES, None)
-        if session.mark != self._ledger.mark:
-            self._ledger.will_change(session)
         self._renew(session)
         if session.failures > 1:
             self._add_history(session, Cause.REPEATED, "it has made progress")
@@ -450,13 +448,7 @@ class Executor:
             )
         if repeat_after_ms is None:
             repeat_after_ms = session.theme.policy.delay_ms(session.session_id, session.attempts)
-        source = session.phase
-        self._revise(session)
-        self._tables.leave(session)
-        session.due_ms = self._tables.now_ms + repeat_after_ms
-        self._tables.enter(session)
-        _STORE.check(source, session.phase)
-        self._emit_stored(session)
+        self._reschedule(session, _STORE, session.phase, repeat_after_ms)
         return Stored(session.session_id, session.revision, session.due_ms, parked=False)
 
     def _reap(self, operation: tuple[Any, ...]) -> Stored:
@@ -533,14 +525,8 @@ class Executor:
     def unpark(self, operation: tuple[Any, ...]) -> Stored:
         _, target, if_revision = operation
         session = self._find(target, None, _UNPARK, if_revision)
-        self._revise(session)
-        self._tables.leave(session)
-        session.phase = STORED
+        self._reschedule(session, _UNPARK, STORED, 0)
         session.attempts = 0
-        session.due_ms = self._tables.now_ms
-        self._tables.enter(session)
-        _UNPARK.check(PARKED, session.phase)
-        self._emit_stored(session)
         return Stored(session.session_id, session.revision, session.due_ms, parked=False)
 
     def abandon(self, operation: tuple[Any, ...]) -> int:
@@ -698,13 +684,7 @@ class Executor:
         number = self._tables.add_message(session, name, data)
         self._emit(_MESSAGE, session)
         if session.phase is WAITING:
-            self._revise(session)
-            self._tables.leave(session)
-            session.phase = STORED
-            session.due_ms = self._tables.now_ms
-            self._tables.enter(session)
-            _SEND.check(WAITING, session.phase)
-            self._emit_stored(session)
+            self._reschedule(session, _SEND, STORED, 0)
         return number
 
     def _check_message(
@@ -1025,6 +1005,17 @@ class Executor:
         if session.mark != self._ledger.mark:
             self._ledger.will_change(session)
         session.touched_ms = self._tables.now_ms
+
+    def _reschedule(self, session: Session, rule: Rule, phase: Phase, after_ms: int) -> None:
+        """Give a new due time to a session that is not active."""
+        source = session.phase
+        self._revise(session)
+        self._tables.leave(session)
+        session.phase = phase
+        session.due_ms = self._tables.now_ms + after_ms
+        self._tables.enter(session)
+        rule.check(source, session.phase)
+        self._emit_stored(session)
 
     def _activate(self, session: Session, rule: Rule, consumer: Consumer | None) -> Acquired:
         rule.check(session.phase, ACTIVE)

@@ -50,7 +50,6 @@ class Upkeep:
         # Reset for each batch:
         self.events: list[RawEvent] = []
         self.term = 0
-        self.index = 0
         self.proposer = ""
 
     def tick(self, operation: tuple[Any, ...]) -> int:
@@ -80,7 +79,7 @@ class Upkeep:
         return consumer.population
 
     def barrier(self, _operation: tuple[Any, ...]) -> int:
-        return self.index
+        return self._tables.applied_index
 
     def set_policy(self, operation: tuple[Any, ...]) -> None:
         _, theme_id, settings = operation
