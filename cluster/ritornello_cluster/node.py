@@ -290,18 +290,8 @@ class Node(Greeter):
             journal = settings.journal.for_disk(space.total_bytes)
             files, kept = JournalFiles.open(directory, identity, journal)
             opened.callback(files.close)
-            aligned, records = align(
-                Recovered(
-                    kept.base_index,
-                    kept.base_term,
-                    kept.entries,
-                    kept.term,
-                    kept.voted_for,
-                    kept.commit_index,
-                    machine.members,
-                ),
-                checkpoint,
-            )
+            recovered = Recovered(*kept[:-1], machine.members)  # without the incarnation
+            aligned, records = align(recovered, checkpoint)
             log = Log(aligned)
             members = log.members
             level = settings.replica.level

@@ -54,6 +54,7 @@ from ritornello_cluster.storage.errors import ClosedError, DamagedError, OtherVe
 from ritornello_cluster.storage.state_file import (
     create_private,
     execute_many,
+    placeholders,
     put_in_place,
     remove_all,
     write_compact,
@@ -102,7 +103,7 @@ class Contents(Struct, frozen=True, array_like=True):
 class HistoryFile:
     """Any thread may call the methods, which block. The properties and `gaps` never block.
 
-    Methods raise `StorageError`, and have then changed nothing. After `DamagedError`, call `reset`.
+    Methods raise `StorageError`, and have then changed nothing. A damaged file must be removed.
     """
 
     def __init__(self, path: str | None, owner: str) -> None:
@@ -119,8 +120,11 @@ class HistoryFile:
         self._purge_ms = 0  # when `tidy` must empty SQLite's log, which has deleted data
         self._open()
         if self._contents.owner != owner:
+            self.close()
             self._contents = Contents(owner)
-            self.reset()
+            if path is not None:
+                remove_all(path)
+            self._open()
 
     @property
     def covered(self) -> tuple[Span, ...]:
@@ -154,19 +158,10 @@ class HistoryFile:
             if connection is not None:
                 connection.close()
 
-    def reset(self) -> None:
-        """Begin again with an empty file."""
-        with self._lock:
-            self.close()
-            self._contents = Contents(self._contents.owner)
-            if self._path is not None:
-                remove_history(self._path)
-            self._open()
-
     # Writing
 
-    def write(self, rows: Sequence[Row], span: Span, deletions: Iterable[Deletion] = ()) -> None:
-        """Add all rows of a span, and then apply deletions. Skips what is covered already.
+    def write(self, rows: Sequence[Row], span: Span) -> None:
+        """Add all rows of a span. Skips what is covered already.
 
         Raises `ValueError` unless the rows ascend, and are in the span.
         """
@@ -180,12 +175,22 @@ class HistoryFile:
                     self._insert(change.connection, new[start : start + BLOCK_ROWS], part.start)
                 change.rows += len(new)
                 change.covered = joined(change.covered, part)
-            self._delete(change, deletions)
 
-    def delete(self, deletions: Iterable[Deletion]) -> int:
+    def delete(self, deletions: Sequence[Deletion]) -> int:
         """Returns the number of deleted runs. They stay a part of `counts`."""
         with self._transaction() as change:
-            return self._delete(change, deletions)
+            connection = change.connection
+            before = connection.total_changes
+            whole = [(signed(one.id), one.last) for one in deletions if not one.only_details]
+            every = [(signed(one.id), one.last) for one in deletions]
+            execute_many(connection, _deletion, ("details",), every)
+            between = connection.total_changes
+            execute_many(connection, _deletion, ("runs",), whole)
+            count = connection.total_changes - between
+            change.rows -= count
+            if connection.total_changes > before:
+                self._purge_ms = 0
+            return count
 
     def sync(self) -> None:
         """Make all writes survive a power cut."""
@@ -296,7 +301,7 @@ class HistoryFile:
         if path is not None:
             remove_all(path + _SCRUBBED)
         if path is not None and not Path(path).exists():
-            remove_history(path)  # SQLite would apply the log of an earlier file
+            remove_all(path)  # SQLite would apply the log of an earlier file
             create_private(path)
         with sqlite_errors(self._name, "open"):
             self._connection = connect(path or "history", "mode=rw" if path else "mode=memory")
@@ -399,22 +404,6 @@ class HistoryFile:
         execute_many(connection, _insertion, ("details", 3), details)
         execute_many(connection, _addition, (), sums)
 
-    def _delete(self, change: "_Change", deletions: Iterable[Deletion]) -> int:
-        connection, deletions = change.connection, list(deletions)
-        if not deletions:
-            return 0
-        before = connection.total_changes
-        whole = [(signed(one.id), one.last) for one in deletions if not one.only_details]
-        every = [(signed(one.id), one.last) for one in deletions]
-        execute_many(connection, _deletion, ("details",), every)
-        between = connection.total_changes
-        execute_many(connection, _deletion, ("runs",), whole)
-        count = connection.total_changes - between
-        change.rows -= count
-        if connection.total_changes > before:
-            self._purge_ms = 0
-        return count
-
     def _expire(self, change: "_Change", old_ms: int) -> None:
         """Hide the runs that have ended before a time, and give up the gaps before it."""
         for gap in self.gaps():
@@ -453,11 +442,6 @@ class _Change(Struct):
     covered: tuple[Span, ...]
     dropped: Span
     rows: int
-
-
-def remove_history(path: str) -> None:
-    """Remove a file that is not open, if it exists."""
-    remove_all(path)
 
 
 def _size_of(connection: sqlite3.Connection) -> int:
@@ -506,24 +490,20 @@ def _row_of(columns: Sequence[str]) -> Row:
 # Statements for `execute_many`
 
 
-def _values(width: int, count: int) -> str:
-    return "VALUES " + ", ".join([f"({', '.join('?' * width)})"] * count)
-
-
 def _insertion(table: str, width: int, count: int) -> str:
     # With OR ROLLBACK, SQLite need not save each page to undo only this statement.
-    return f"INSERT OR ROLLBACK INTO {table} {_values(width, count)}"
+    return f"INSERT OR ROLLBACK INTO {table} {placeholders(width, count)}"
 
 
 def _addition(count: int) -> str:
     return f"""INSERT OR REPLACE INTO counts
         SELECT column1, column2, column3 + coalesce(runs, 0), column4 + coalesce(total_ms, 0),
             max(column5, coalesce(longest_ms, 0))
-        FROM ({_values(5, count)}) LEFT JOIN counts ON class = column1 AND slot_ms = column2"""
+        FROM ({placeholders(5, count)}) LEFT JOIN counts ON class = column1 AND slot_ms = column2"""
 
 
 def _deletion(table: str, count: int) -> str:
     return f"""DELETE FROM {table} WHERE ending IN (
-        SELECT ending FROM ({_values(2, count)}) CROSS JOIN runs INDEXED BY by_id
+        SELECT ending FROM ({placeholders(2, count)}) CROSS JOIN runs INDEXED BY by_id
         WHERE id = column1 AND ending <= column2
     )"""

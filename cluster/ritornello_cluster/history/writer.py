@@ -16,11 +16,12 @@ from queue import SimpleQueue
 from typing import Any, NamedTuple
 
 from ritornello_cluster.history.ends import row_of
-from ritornello_cluster.history.file import HistoryFile, remove_history
+from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.rows import Deletion, end_of
 from ritornello_cluster.history.spans import Span
 from ritornello_cluster.reasons import reason_of
 from ritornello_cluster.storage.errors import ClosedError, DamagedError, DiskFullError, StorageError
+from ritornello_cluster.storage.state_file import remove_all
 from ritornello_state import Ended
 from ritornello_state.limits import MIB
 
@@ -108,7 +109,7 @@ class Writer:
         with contextlib.suppress(StorageError):
             self.close()
         if self._path is not None:
-            remove_history(str(self._path))
+            remove_all(str(self._path))
 
     def close(self) -> None:
         """Close the file. The next job opens it again."""

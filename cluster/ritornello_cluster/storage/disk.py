@@ -102,13 +102,11 @@ class OsFile:
         if self._descriptor < 0:
             raise ClosedError(self.path)
         pieces: list[bytes] = []
-        try:
+        with disk_errors(self.path, "read"):
             while size_bytes and (piece := os.pread(self._descriptor, size_bytes, offset)):
                 pieces.append(piece)
                 offset += len(piece)
                 size_bytes -= len(piece)
-        except OSError as error:
-            raise DiskError.of(self.path, "read", error) from error
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     def write(self, offset: int, buffers: Sequence[Buffer]) -> None:

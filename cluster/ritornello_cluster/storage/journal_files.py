@@ -271,7 +271,7 @@ class JournalFiles:
     def wants_reclaim(self) -> bool:
         """Whether `reclaim` would do something."""
         with self._lock:
-            has_old = bool(self._old) and self._is_reclaimable()
+            has_old = self._is_reclaimable()
             return has_old or len(self._spares) < self._settings.spares_max or self._is_scrubbing
 
     @property
@@ -377,7 +377,8 @@ class JournalFiles:
     def _rotate(self, state: State, room_bytes: int, version: int) -> None:
         """Start a segment with room for a frame. The current segment must be durable."""
         number = self._current.header.number + 1
-        needed_bytes = pages(SECTOR_BYTES + _state_room(state) + room_bytes)
+        _, state_bytes = encode([state])
+        needed_bytes = pages(SECTOR_BYTES + frame_room(state_bytes) + room_bytes)
         with self._lock:
             if self._old:  # the log grows faster than checkpoints truncate it
                 self.spare_bytes = min(2 * self.spare_bytes, self._settings.segment_bytes)
@@ -427,11 +428,11 @@ class JournalFiles:
             self._directory.remove(spare.name)
 
     def _is_reclaimable(self) -> bool:
-        return self._old[0].max_index <= self._durable_base_index
+        return bool(self._old) and self._old[0].max_index <= self._durable_base_index
 
     def _take_reclaimable(self) -> _Old | None:
         with self._lock:
-            return self._old.popleft() if self._old and self._is_reclaimable() else None
+            return self._old.popleft() if self._is_reclaimable() else None
 
     def _scrub(self) -> None:
         """Remove the spares with old frames, and note if no segment has unwanted entries."""
@@ -482,11 +483,9 @@ class JournalFiles:
 
     def _adopt_spares(self, names: Sequence[str]) -> None:
         for name in names:
-            if not name.startswith(_SPARE):
-                continue
             numbered = _NUMBERED.fullmatch(name)
-            if numbered is None:
-                continue  # not a file of the journal
+            if numbered is None or not name.startswith(_SPARE):
+                continue
             self._next_spare = max(self._next_spare, int(numbered[1]) + 1)
             file = self._directory.open(name)
             size_bytes = file.size_bytes
@@ -542,10 +541,8 @@ class _Replay:
             )
 
     def _segment(self, number: int) -> None:
-        before, path = self._reader, None
-        if self._file is not None:
-            path = self._file.path
-            self._file.close()
+        before = self._reader
+        self.close()
         if before is not None:
             self.old.append(
                 _Old(_segment_name(before.header.number), before.header.size_bytes, self._max_index)
@@ -555,9 +552,9 @@ class _Replay:
         header = reader.header
         if header.number != number:
             raise DamagedError(reader.path, f"its header belongs to segment {header.number}")
-        if path is not None and header.first_frame != self.next_frame:
+        if before is not None and header.first_frame != self.next_frame:
             raise DamagedError(
-                path,
+                before.path,
                 f"it ends with frame {self.next_frame - 1}, but the next segment begins with "
                 f"frame {header.first_frame}",
                 self._end_offset,
@@ -678,10 +675,6 @@ def _remove_prepared(directory: Directory, names: Sequence[str]) -> None:
     for name in names:
         if name.startswith(_PREPARING):
             directory.remove(name)
-
-
-def _state_room(state: State) -> int:
-    return frame_room(encode([state])[1])
 
 
 def _begin(directory: Directory, identity: Identity, settings: JournalSettings, tag: bytes) -> None:

@@ -195,22 +195,9 @@ def _vote(voted_for: str | None) -> bytes:
 
 
 def _state(state: State) -> bytes:
-    return b"".join(
-        (
-            bytes((STATE,)),
-            _text(state.identity.cluster_id),
-            _text(state.identity.node_id),
-            _NUMBERS.pack(state.incarnation, state.term),
-            _vote(state.voted_for),
-            _LAST.pack(
-                state.commit_index,
-                state.base_index,
-                state.base_term,
-                state.last_index,
-                state.last_term,
-            ),
-        )
-    )
+    (cluster_id, node_id), incarnation, term, voted_for, *last = state
+    head = bytes((STATE,)) + _text(cluster_id) + _text(node_id)
+    return head + _NUMBERS.pack(incarnation, term) + _vote(voted_for) + _LAST.pack(*last)
 
 
 class _Reader:

@@ -584,24 +584,26 @@ def file_digest(path: str) -> bytes:
 # statements.
 
 
+def placeholders(column_count: int, row_count: int) -> str:
+    return "VALUES " + ", ".join([f"({', '.join('?' * column_count)})"] * row_count)
+
+
 @cache
 def _insert(table: str, column_count: int, row_count: int) -> str:
-    row = f"({', '.join('?' * column_count)})"
-    return f"INSERT OR REPLACE INTO {table} VALUES {', '.join([row] * row_count)}"  # noqa: S608
+    return f"INSERT OR REPLACE INTO {table} {placeholders(column_count, row_count)}"
 
 
 @cache
 def _remove(table: str, key: tuple[str, ...], row_count: int) -> str:
-    row = f"({', '.join('?' * len(key))})"
     # Without the SELECT, SQLite 3.40 reads the whole table if the key has two columns.
-    keys = f"({', '.join(key)}) IN (SELECT * FROM (VALUES {', '.join([row] * row_count)}))"  # noqa: S608
+    keys = f"({', '.join(key)}) IN (SELECT * FROM ({placeholders(len(key), row_count)}))"  # noqa: S608
     return f"DELETE FROM {table} WHERE {keys}"  # noqa: S608
 
 
 @cache
 def _remove_from(table: str, row_count: int) -> str:
     return (
-        f"WITH cut (session_id, first) AS (VALUES {', '.join(['(?, ?)'] * row_count)}) "  # noqa: S608
+        f"WITH cut (session_id, first) AS ({placeholders(2, row_count)}) "  # noqa: S608
         f"DELETE FROM {table} WHERE (session_id, position) IN ("
         f"SELECT old.session_id, old.position FROM cut CROSS JOIN {table} AS old "
         "ON old.session_id = cut.session_id AND old.position >= cut.first)"

@@ -295,18 +295,14 @@ def seal_of(row: Row) -> int:
     return crc32c.crc32c(repr(row).encode())
 
 
-def _unchanged(row: Row) -> Row:
-    return row
-
-
 class Table(NamedTuple):
     """The table for a kind of records."""
 
     kind: int
     name: str
-    row_of: Callable[[Row], Row] = _unchanged
+    row_of: Callable[[Row], Row] = tuple
     """Converts fields to columns."""
-    fields_of: Callable[[Row], Row] = _unchanged
+    fields_of: Callable[[Row], Row] = tuple
     """Converts columns to fields. Can raise any exception if the row is damaged."""
 
     @property
@@ -316,14 +312,9 @@ class Table(NamedTuple):
 
     def identity(self, fields: Row) -> Identity:
         """Return the `identity` of a record in `state.Item`."""
-        match self.key:
-            case ():
-                return 0
-            case (_,):
-                one: Identity = fields[0]
-                return one
-            case _:
-                return fields[0], fields[1]
+        if not (key := self.key):
+            return 0
+        return fields[0] if len(key) == 1 else fields[:2]
 
     def key_of(self, identity: Identity) -> Row:
         """Return the primary key of a record."""

@@ -223,7 +223,8 @@ def test_a_peer_copies_what_is_covered_and_deleted_runs_do_not_return(file, size
         deletions = [Deletion(20), Deletion(21, only_details=True)]
         while copies := [one for gap in peer.gaps() if (one := file.copy(gap, size_bytes))]:
             copy = unpacked(packed(copies[-1]), Copy)
-            peer.write(copy.rows, copy.span, deletions)
+            peer.write(copy.rows, copy.span)
+            peer.delete(deletions)
         assert ids(peer) == [*range(6, 20), *range(21, 41), *range(46, 61)]
         assert peer.gaps() == [Span(0, end_of(5) + 1, 0, 5 * STEP_MS), span(41, 45)]
         assert peer.read(21, now_ms=0).details is None
