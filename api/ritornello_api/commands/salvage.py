@@ -26,6 +26,9 @@ _CHANGED = (
     "the whole checkpoint can be read, but its digest is wrong: some of the data was changed, and "
     "it is unknown which"
 )
+_NO_BEGINNING = (
+    "does not go back to the first entry: without the first entries, the later ones are useless"
+)
 
 UNKNOWN = "unknown"  # stands for the cluster id if the disk no longer has it
 
@@ -75,17 +78,9 @@ def salvage(directory: Path) -> Salvaged:
     if len(scan.log) > 1 and (path is None or scan.log[-1].index >= needed_index):
         return _replayed(StateMachine(), cluster_id, scan)
     if path is None:
-        raise NothingLeftError(_why_nothing(scan, directory))
+        why = _NO_BEGINNING if scan.frames else "is unreadable"
+        raise NothingLeftError(f"{directory} has no checkpoint, and its journal {why}")
     return _of_rows(rows, cluster_id, scan)
-
-
-def _why_nothing(scan: JournalScan, directory: Path) -> str:
-    if not scan.frames:
-        return f"{directory} has no checkpoint, and its journal is unreadable"
-    return (
-        f"{directory} has no checkpoint, and its journal does not go back to the first entry: "
-        "without the first entries, the later ones are useless"
-    )
 
 
 def _replayed(machine: StateMachine, cluster_id: str, scan: JournalScan) -> Salvaged:

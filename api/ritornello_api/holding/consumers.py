@@ -108,15 +108,7 @@ class _DepartedCaller:
 class Consumer:
     """A connection that holds sessions."""
 
-    def __init__(
-        self,
-        name: bytes,
-        listener: ConsumerListener,
-        consumers: "Consumers",
-        *,
-        idle_period_s: float,
-    ) -> None:
-        """`idle_period_s` is the time between pings while the consumer holds no session."""
+    def __init__(self, name: bytes, listener: ConsumerListener, consumers: "Consumers") -> None:
         self.name = name
         self.held: dict[int, int] = {}  # epochs, by session
         self.was_heard = True  # whether the consumer sent anything in this period
@@ -130,8 +122,7 @@ class Consumer:
         # By session: the newest unanswered request, and the number of failed requests.
         self._last: dict[Target, Waiting] = {}
         self._failed: dict[Target, int] = {}
-        self._idle_period_s = idle_period_s
-        self._period_s = idle_period_s
+        self._period_s = consumers.idle_period_s
         self._silent_periods = 0
         self._heartbeat = encode(Heartbeat(name))
         self._unknown: set[Held] = set()
@@ -302,7 +293,7 @@ class Consumer:
         if not self.held and not self._silent_periods:
             # Ping less often. But after a missed ping, keep the short period, or it would take
             # longer to close a dead connection.
-            self._period_s = self._idle_period_s
+            self._period_s = self._consumers.idle_period_s
         self._timer = self._loop.call_later(self._period_s, self._beat)
         match Liveness.ALIVE if self.was_heard else self._listener.liveness():
             case Liveness.ALIVE:
@@ -338,7 +329,7 @@ class Consumers:
         self.holders: dict[int, Consumer] = {}  # by session
         self.releasing = 0  # consumers that have left, but whose sessions are not all stored yet
         self.lost = 0  # sessions that connected consumers have lost since the start
-        self._idle_period_s = idle_period_s
+        self.idle_period_s = idle_period_s  # between pings of a consumer that holds no session
         self._count = 0
         gateway.work_watchers.append(self)
 
@@ -346,7 +337,7 @@ class Consumers:
         """Create the consumer of a new connection, with a name that is never used again."""
         self._count += 1
         name = self.gateway.consumer(b"%d" % self._count)
-        return Consumer(name, listener, self, idle_period_s=self._idle_period_s)
+        return Consumer(name, listener, self)
 
     def store(self, session: Held, holder: bytes | None, cause: Cause, reason: str) -> None:
         """Store a session that no client will work on, if this holder still has it."""

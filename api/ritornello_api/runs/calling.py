@@ -160,7 +160,8 @@ async def send(call: Call) -> web.Response:
     if found is not None and not call.principal.may_theme(found.theme):
         raise not_found()
     if found is None or found.phase is Phase.DONE:
-        is_fine = is_repeated(call, asked.idempotency_key) and not _is_unused(call, target)
+        is_unused = isinstance(target, int) and gateway.is_unused_id(target)
+        is_fine = is_repeated(call, asked.idempotency_key) and not is_unused
     else:
         is_fine = records.call_of(gateway.first_chunk(found.session_id)) is not None
     if not is_fine:
@@ -191,7 +192,3 @@ async def _message_of(call: Call) -> bytes:
             if not is_json and not isinstance(value, dict | list | str):
                 return msgspec.json.encode(data.decode("utf-8-sig"))
     return data
-
-
-def _is_unused(call: Call, target: Target) -> bool:
-    return isinstance(target, int) and call.front.gateway.is_unused_id(target)

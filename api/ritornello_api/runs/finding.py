@@ -94,7 +94,7 @@ async def run_of(session: SessionView) -> OpenRun | EndedRun | None:
 async def find(call: Call, target: Target, wait_ms: int = 0) -> OpenRun | EndedRun:
     """Find a run, in the history too. Raises `Refusal`."""
     await call.catch_up()
-    target = _pinned(call, target)
+    target = call.front.gateway.session_id(target) or target  # another run may get the key
     session = await session_of(call, target, wait_ms)
     found = None if session is None else await run_of(session)
     if session is None or (found is None and session.phase == "done"):
@@ -104,11 +104,6 @@ async def find(call: Call, target: Target, wait_ms: int = 0) -> OpenRun | EndedR
     if isinstance(found, OpenRun) or wait_ms:  # a wait is answered without details
         return found
     return await _with_details(call, found, session)
-
-
-def _pinned(call: Call, target: Target) -> Target:
-    """The id of the session that has a key now, since another one may get the key."""
-    return call.front.gateway.session_id(target) or target
 
 
 async def _with_details(call: Call, found: EndedRun, session: SessionView) -> EndedRun:

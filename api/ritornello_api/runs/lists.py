@@ -284,9 +284,7 @@ def may_pass(filters: Filters, session: Session) -> bool:
         return False
     if filters.phase == "failing" and not is_failing(session):
         return False
-    if filters.reason and not any(
-        filters.reason in one.reason.casefold() for one in session.history[-1:]
-    ):
+    if filters.reason and filters.reason not in session.last_reason.casefold():
         return False
     if filters.cause or filters.step:
         cause, _, step = cause_of_session(session)
@@ -314,12 +312,7 @@ async def passing(call: Call, filters: Filters, id: int, turns: Turns) -> OpenRu
         return None
     await turns.spend(2048)  # for its view
     run = await open_run(session, turns)
-    return run if run is not None and _passes(filters, run) else None
-
-
-def _passes(filters: Filters, run: OpenRun) -> bool:
-    return (
-        (filters.phase is None or filters.phase == run.phase)
-        and filters.failed in {None, run.has_failed}
-        and filters.parent in {None, session_number(run.timeline.call.parent) or 0}
-    )
+    if run is None or (filters.phase is not None and filters.phase != run.phase):
+        return None
+    has_parent = filters.parent in {None, session_number(run.timeline.call.parent) or 0}
+    return run if has_parent and filters.failed in {None, run.has_failed} else None

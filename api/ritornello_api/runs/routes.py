@@ -1,6 +1,7 @@
 """The rows for runs in the table of routes."""
 
 from dataclasses import replace
+from functools import partial
 from typing import Any, Literal
 
 from ritornello_api.http.bodies import JSON
@@ -22,7 +23,8 @@ from ritornello_api.words import requests as ask
 from ritornello_runs.answers import Run, RunChanges, RunCounts, RunPhase
 
 _READING = (404, 409, 429, 503, 504)
-_WRITING = (*_READING, 412, 422, 507)
+_reading = partial(Route, problems=_READING, gives=(JSON,))
+_writing = partial(_reading, problems=(*_READING, 412, 422, 507))
 _TIME = "`90m`, `1d`, `yesterday`, or a date such as `2030-01-31 09:00`, by default in UTC."
 
 _END = Option("end", str, "The `end` of an earlier round.")
@@ -54,16 +56,7 @@ _RUN = Reply(200, Run, "The run.")
 
 
 def _get(path: str, handler: Handler, reply: Reply, *options: Option) -> Route:
-    return Route(
-        f"GET {path}",
-        handler,
-        Scope.READ,
-        "runs",
-        options=options,
-        replies=(reply,),
-        problems=_READING,
-        gives=(JSON,),
-    )
+    return _reading(f"GET {path}", handler, Scope.READ, "runs", options=options, replies=(reply,))
 
 
 def _post(
@@ -74,29 +67,15 @@ def _post(
     scope: Scope = Scope.OPERATE,
 ) -> Route:
     traced = ("traceparent", "tracestate") if handler is calling.start else ()
-    return Route(
-        f"POST {path}",
-        handler,
-        scope,
-        "runs",
-        fields=fields,
-        headers=("Idempotency-Key", *traced),
-        replies=replies,
-        problems=_WRITING,
-        gives=(JSON,),
+    headers = ("Idempotency-Key", *traced)
+    return _writing(
+        f"POST {path}", handler, scope, "runs", fields=fields, headers=headers, replies=replies
     )
 
 
 def _delete(path: str, handler: Handler, done: str) -> Route:
-    return Route(
-        f"DELETE {path}",
-        handler,
-        Scope.ADMIN,
-        "runs",
-        replies=(Reply(200, answers.RunDeletedAnswer, done),),
-        problems=_WRITING,
-        gives=(JSON,),
-    )
+    reply = Reply(200, answers.RunDeletedAnswer, done)
+    return _writing(f"DELETE {path}", handler, Scope.ADMIN, "runs", replies=(reply,))
 
 
 def _of_a_run(path: str) -> tuple[Route, ...]:

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import click
 
-from ritornello_api.security.errors import TokensError
+from ritornello_api.security.errors import FileError
 from ritornello_api.security.principals import Scope
 from ritornello_api.security.tokens import hash_token, new_token
 from ritornello_api.security.tokens_file import parse_tokens
@@ -73,7 +73,7 @@ def new_token_command(
     entry = "\n".join(lines) + "\n"
     try:
         parse_tokens("the entry", entry.encode())
-    except TokensError as error:
+    except FileError as error:
         raise click.UsageError("; ".join(error.problems)) from error
     click.echo(entry)
     click.echo(f"The token, which is not shown again: {token}", err=True)

@@ -5,8 +5,6 @@ Refusal (of ritornello_api.words.problems)
 └── Forbidden           forbidden         403   a known token that does not allow the request
 
 FileError               a file is invalid or unreadable
-├── TokensError
-└── CertificateError
 
 With an invalid file, the server does not start. A server that is already running continues with the
 previous content.
@@ -47,11 +45,3 @@ class FileError(Exception):
         super().__init__(f"{path} cannot be used: {'; '.join(problems)}")
         self.path = path
         self.problems = problems
-
-
-class TokensError(FileError):
-    pass
-
-
-class CertificateError(FileError):
-    pass

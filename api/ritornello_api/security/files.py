@@ -94,10 +94,7 @@ class Watched(Generic[Value]):
 
     def _read(self) -> tuple[tuple[bytes, ...], bytes]:
         contents = tuple(map(read_file, self._paths))
-        digest = hashlib.sha256()
-        for content in contents:
-            digest.update(hashlib.sha256(content).digest())
-        return contents, digest.digest()
+        return contents, b"".join(hashlib.sha256(one).digest() for one in contents)
 
     def _warn_if_exposed(self) -> None:
         """Warn if other users can read the private file, or can write it and thereby add tokens."""

@@ -12,7 +12,7 @@ Clients need no certificates; they have tokens.
 import ssl
 from pathlib import Path
 
-from ritornello_api.security.errors import CertificateError
+from ritornello_api.security.errors import FileError
 from ritornello_api.security.files import Watched
 from ritornello_cluster.network.certificates import Validity, chain_validity
 
@@ -32,19 +32,14 @@ class ServerTls:
         self.context = self.files.value
         self.context.sni_callback = self._choose
 
-    def _choose(
-        self,
-        connection: ssl.SSLObject | ssl.SSLSocket,
-        _name: str | None,
-        _context: ssl.SSLContext,
-    ) -> None:
+    def _choose(self, connection: ssl.SSLObject | ssl.SSLSocket, *_: object) -> None:
         newest = self.files.value
         if newest is not self.context:
             connection.context = newest
 
 
 def load_context(certificate: Path, key: Path) -> ssl.SSLContext:
-    """Make a server's context from PEM files. Raises `CertificateError`. Blocks."""
+    """Make a server's context from PEM files. Raises `FileError`. Blocks."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2  # the minimum; 1.3 is preferred
     context.options |= ssl.OP_NO_RENEGOTIATION  # it costs the server more than the client
@@ -57,7 +52,7 @@ def load_context(certificate: Path, key: Path) -> ssl.SSLContext:
     try:
         context.load_cert_chain(certificate, key, password=_no_passphrase)
     except (OSError, ValueError) as error:
-        raise CertificateError(f"{certificate} with {key}", str(error)) from error
+        raise FileError(f"{certificate} with {key}", str(error)) from error
     return context
 
 

@@ -16,7 +16,6 @@ Both unknown and expired tokens get status 401. The message says whether the tok
 expired, which reveals nothing new to its owner.
 """
 
-import base64
 import hashlib
 import hmac
 import re
@@ -46,8 +45,7 @@ _NO_TICKET = "the ticket is invalid or has expired: request a new one"
 
 def new_token() -> str:
     """Make a token with 256 random bits."""
-    random = base64.urlsafe_b64encode(secrets.token_bytes(_RANDOM_BYTES))
-    return TOKEN_PREFIX + random.rstrip(b"=").decode()
+    return TOKEN_PREFIX + secrets.token_urlsafe(_RANDOM_BYTES)
 
 
 def is_signed(token: str) -> bool:

@@ -24,7 +24,7 @@ from collections.abc import Callable
 from datetime import date
 from typing import Any, NamedTuple
 
-from ritornello_api.security.errors import TokensError
+from ritornello_api.security.errors import FileError
 from ritornello_api.security.principals import Principal, Scope, Themes, theme_of_steps
 from ritornello_api.words.files import text_in
 from ritornello_api.words.identifiers import A_THEME, theme_number
@@ -56,36 +56,36 @@ class TokensFile(NamedTuple):
 
 
 def parse_tokens(path: str, content: bytes) -> dict[bytes, Principal]:
-    """Parse a file into clients by their tokens' digests. Raises `TokensError`."""
+    """Parse a file into clients by their tokens' digests. Raises `FileError`."""
     return parse_file(path, content).tokens
 
 
 def parse_file(path: str, content: bytes) -> TokensFile:
-    """Raises `TokensError`."""
+    """Raises `FileError`."""
     try:
         document = tomllib.loads(text_in(content))
     except UnicodeDecodeError:
-        raise TokensError(path, "it is not valid UTF-8") from None
+        raise FileError(path, "it is not valid UTF-8") from None
     except (ValueError, RecursionError) as error:
         said = " (at ".join(_shown(one, quoted=False) for one in str(error).rsplit(" (at ", 1))
-        raise TokensError(path, f"it is not valid TOML: {said}") from error
+        raise FileError(path, f"it is not valid TOML: {said}") from error
     groups = _groups(path, document.pop("groups", []))
     if groups and not document:
         return TokensFile({}, frozenset(), groups)
     entries = document.get("tokens")
     if set(document) - {"tokens"} or not isinstance(entries, list):
-        raise TokensError(
+        raise FileError(
             path, "it must contain a list of [[tokens]], and nothing else but [[groups]]"
         )
     if not 1 <= len(entries) <= TOKENS_MAX:
-        raise TokensError(path, f"it has {len(entries)} tokens; write 1 to {TOKENS_MAX}")
+        raise FileError(path, f"it has {len(entries)} tokens; write 1 to {TOKENS_MAX}")
     tokens = _principals(path, entries)
     return TokensFile(tokens, frozenset(one.name for one in tokens.values()), groups)
 
 
 def _groups(path: str, entries: object) -> dict[str, Principal]:
     if not isinstance(entries, list) or not all(isinstance(one, dict) for one in entries):
-        raise TokensError(path, "begin each group with [[groups]]")
+        raise FileError(path, "begin each group with [[groups]]")
     found: dict[str, Principal] = {}
     for number, entry in enumerate(entries, 1):
         problems: list[str] = []
@@ -98,7 +98,7 @@ def _groups(path: str, entries: object) -> dict[str, Principal]:
         scope = _scope(entry.get("scopes"), say)
         themes = _themes(entry["themes"], say) if "themes" in entry else None
         if problems or scope is None:
-            raise TokensError(path, *(f"group {number} {one}" for one in problems))
+            raise FileError(path, *(f"group {number} {one}" for one in problems))
         found[name] = Principal(name, scope, themes)
     return found
 
@@ -124,7 +124,7 @@ def _principals(path: str, entries: list[Any]) -> dict[bytes, Principal]:
     if problems:
         rest = len(problems) - _PROBLEMS_SHOWN
         more = (f"and {rest} more problems",) if rest > 0 else ()
-        raise TokensError(path, *problems[:_PROBLEMS_SHOWN], *more)
+        raise FileError(path, *problems[:_PROBLEMS_SHOWN], *more)
     return found
 
 

@@ -13,7 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from ritornello_api.security import FileWatch, ServerTls
-from ritornello_api.security.errors import CertificateError, FileError
+from ritornello_api.security.errors import FileError
 from tests.api.security.files import swap, until, write_pair
 
 BOTH_VERSIONS = pytest.mark.parametrize(
@@ -262,7 +262,7 @@ def test_an_invalid_key_is_refused_at_the_start(
 ) -> None:
     certificate, key = write_pair(tmp_path, authority, "localhost")
     swap(key, damage(key.read_bytes()))
-    with pytest.raises(CertificateError, match=says):
+    with pytest.raises(FileError, match=says):
         ServerTls(certificate, key)
     key.unlink()
     with pytest.raises(FileError, match=r"front\.key cannot be used: No such file"):

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ritornello_api.security import hash_token, new_token
-from ritornello_api.security.errors import TokensError
+from ritornello_api.security.errors import FileError
 from ritornello_api.security.principals import Principal
 from ritornello_api.security.tokens_file import TOKENS_MAX, parse_tokens
 from tests.api.security.files import entry
@@ -22,7 +22,7 @@ def parse(content: str | bytes) -> list[Principal]:
 
 
 def problems(content: str | bytes) -> tuple[str, ...]:
-    with pytest.raises(TokensError) as caught:
+    with pytest.raises(FileError) as caught:
         parse(content)
     assert str(caught.value).startswith("tokens.toml cannot be used: ")
     assert TOKEN not in str(caught.value)
@@ -136,7 +136,7 @@ def test_the_number_of_tokens_is_limited() -> None:
 
 @given(st.one_of(st.binary(max_size=200), st.text(max_size=200).map(str.encode)))
 def test_any_bytes_are_tokens_or_refused(content: bytes) -> None:
-    with contextlib.suppress(TokensError):
+    with contextlib.suppress(FileError):
         parse(content)
 
 

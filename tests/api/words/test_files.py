@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ritornello_api.security.errors import TokensError
+from ritornello_api.security.errors import FileError
 from ritornello_api.security.tokens_file import parse_tokens
 from tests.api.security.files import entry
 from tests.api.settings.reading import read
@@ -35,5 +35,5 @@ def test_a_tilde_is_the_home_directory_unless_data_is_there_already(
 
 
 def test_a_long_error_in_the_tokens_file_keeps_its_place() -> None:
-    with pytest.raises(TokensError, match=r"at line 1, column 12\)"):
+    with pytest.raises(FileError, match=r"at line 1, column 12\)"):
         parse_tokens("file", b"[[tokens]] name = 'anna'")

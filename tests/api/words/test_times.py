@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from ritornello.times import seconds_of
 from ritornello_api.security.command import new_token_command
-from ritornello_api.security.errors import TokensError
+from ritornello_api.security.errors import FileError
 from ritornello_api.security.tokens_file import parse_tokens
 from ritornello_api.words.times import duration_ms, until_ms
 from tests.api.security.files import entry
@@ -115,5 +115,5 @@ def test_dates_of_toml_need_no_quotes(value: str) -> None:
     ],
 )
 def test_an_invalid_expiry_is_refused_with_the_valid_forms(value: str) -> None:
-    with pytest.raises(TokensError, match="not a date; write a date such as 2030-01-31 or 2030-"):
+    with pytest.raises(FileError, match="not a date; write a date such as 2030-01-31 or 2030-"):
         expiry(value)
