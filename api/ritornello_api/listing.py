@@ -80,7 +80,9 @@ class Query:
             session.consumer is None or session.consumer.consumer_id != self.consumer
         ):
             return False
-        return not self.reason or self.reason in session.last_reason.casefold()
+        if not self.reason:
+            return True
+        return bool(session.history) and self.reason in session.history[-1].reason.casefold()
 
 
 class Page(NamedTuple):
@@ -191,9 +193,11 @@ class _Found:
                 await asyncio.sleep(0)
             self._count(1)
             newest = -heap[0]
-            session = self._gateway.session_in(newest, self._query.phases)
+            machine = _machine_of(self._gateway)
+            session = machine.session_in(newest, self._query.phases)
             if session is not None and self._query.matches(session):
-                self._add(session)
+                name = machine.theme_name(session.theme.theme_id)
+                self._add(view_of(session, name, with_chunks=False))
             theme_id = themes.pop(newest)
             if theme_id not in following:
                 following[theme_id] = self._all_below(theme_id, newest)
@@ -221,7 +225,7 @@ class _Found:
         if self._query.key:
             found = self._gateway.session_id((theme_id, self._query.key))
             return [found] if 0 < found < before else []
-        return theme.roll.before(before, count)
+        return machine.newest_ids(theme_id, before, count)
 
     def _read_turn(self, machine: StateMachine, place: Place) -> Place | None:
         """Check the next ids of a theme, for at most one turn. Returns the next place."""
@@ -230,30 +234,31 @@ class _Found:
         theme = machine.theme(place.theme)
         if theme is None or not query.may_match(theme):
             return None
+        name = machine.theme_name(place.theme)
         if query.key:
             session = machine.session((place.theme, query.key))
             if session is not None and query.matches(session):
-                self._add(session)
+                self._add(view_of(session, name, with_chunks=False))
             return None
         if query.consumer:
-            return self._read_held(machine, place)
+            return self._read_held(machine, place, name)
         sessions, after = machine.listed(place.theme, place.after, TURN_IDS, query.phases)
         for number, session in enumerate(sessions, 1):
             if query.matches(session):
-                self._add(session)
+                self._add(view_of(session, name, with_chunks=False))
                 if self.is_full:
                     is_last = after is None and number == len(sessions)
                     return None if is_last else Place(place.theme, session.session_id)
         self._count(min(len(theme.roll), TURN_IDS))
         return None if after is None else Place(place.theme, after)
 
-    def _read_held(self, machine: StateMachine, place: Place) -> Place | None:
+    def _read_held(self, machine: StateMachine, place: Place, name: str) -> Place | None:
         """Check only those sessions of a theme that are held by the consumer of the query."""
         held = sorted(one for one, _ in machine.held_by(self._query.consumer) if one > place.after)
         self._count(min(len(held), TURN_IDS))
         for session in filter(None, map(machine.session, held)):
             if session.theme.theme_id == place.theme and self._query.matches(session):
-                self._add(session)
+                self._add(view_of(session, name, with_chunks=False))
                 if self.is_full:
                     return Place(place.theme, session.session_id)
         return None
@@ -262,8 +267,7 @@ class _Found:
         self._left_ids -= ids
         self._turn_ids -= ids
 
-    def _add(self, session: Session) -> None:
-        view = view_of(session, self._gateway.theme_name(session.theme.theme_id), with_chunks=False)
+    def _add(self, view: SessionView) -> None:
         self.views.append(view)
         self._left_bytes -= _VIEW_BYTES + len(view.key or "")
         self._left_bytes -= sum(_ENTRY_BYTES + len(entry.reason) for entry in view.history)

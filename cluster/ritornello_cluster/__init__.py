@@ -25,27 +25,38 @@ from ritornello_cluster.failures import (
     ClusterError,
     MembersError,
     MisalignedError,
+    NoLeader,
     OperationError,
+    Overloaded,
     RemovedError,
     SettingsError,
+    Stopping,
+    TimedOut,
+    TooLarge,
 )
 from ritornello_cluster.network.settings import Address, Security, TlsFiles
-from ritornello_cluster.node import Node
+from ritornello_cluster.node import Listener, Node
 from ritornello_cluster.reports import MemberStatus, Status
 from ritornello_cluster.settings import NodeSettings
 
 __all__ = [
     "Address",
     "ClusterError",
+    "Listener",
     "MemberStatus",
     "MembersError",
     "MisalignedError",
+    "NoLeader",
     "Node",
     "NodeSettings",
     "OperationError",
+    "Overloaded",
     "RemovedError",
     "Security",
     "SettingsError",
     "Status",
+    "Stopping",
+    "TimedOut",
     "TlsFiles",
+    "TooLarge",
 ]

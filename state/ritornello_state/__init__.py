@@ -48,7 +48,7 @@ from ritornello_state.codec import (
 from ritornello_state.deletions import Deleted
 from ritornello_state.ended import End, Ended
 from ritornello_state.errors import DamagedStateError, Failure, Outcome
-from ritornello_state.events import EventKind
+from ritornello_state.events import Event, EventKind
 from ritornello_state.layout import FIELDS, LAYOUT_VERSION, Item
 from ritornello_state.ledger import Capture
 from ritornello_state.limits import LIMITS, Limits, NodeLimits
@@ -79,6 +79,7 @@ __all__ = [
     "Done",
     "End",
     "Ended",
+    "Event",
     "EventKind",
     "Failure",
     "HistoryEntry",

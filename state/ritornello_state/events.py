@@ -1,6 +1,7 @@
 """Events: what a batch changed, in order, for watching clients."""
 
 from enum import IntEnum
+from typing import NamedTuple
 
 from ritornello_state.transitions import Phase
 
@@ -22,7 +23,18 @@ class EventKind(IntEnum):
     PUBLISHED = 12  # the session has published a value; its revision stays the same
 
 
-# One change: its kind, and the session's id, theme, key and revision.
+class Event(NamedTuple):
+    """One change. `log_index` is the index of the event's batch in the log."""
+
+    kind: EventKind
+    session_id: int
+    theme: int
+    key: bytes | None
+    revision: int
+    log_index: int
+
+
+# The fields of an Event, except `log_index`, which is the same for all events of a batch.
 RawEvent = tuple[EventKind, int, int, bytes | None, int]
 # A run was taken by a worker, or has left it without ending: the session's id, its theme, its new
 # phase, the `Cause` for leaving, how long it was due, the current time, and its group.

@@ -29,7 +29,7 @@ from ritornello_state.errors import (
     TxnAborted,
     UnknownOperation,
 )
-from ritornello_state.events import Move, RawEvent
+from ritornello_state.events import Event, Move, RawEvent
 from ritornello_state.execution import Executor
 from ritornello_state.ledger import Capture
 from ritornello_state.limits import LIMIT_RANGES, LIMITS, RECEIPT_OVERHEAD_BYTES, Limits
@@ -126,6 +126,11 @@ class Applied:
         self.deleted = deleted
         self.runs = runs
         self.proposer = proposer
+
+    def events(self) -> Iterator[Event]:
+        """The changes, in order."""
+        for raw in self.raw_events:
+            yield Event(*raw, self.index)
 
 
 class StateMachine:
@@ -542,6 +547,14 @@ class StateMachine:
         sessions = [session for session in found if session is not None]
         return sessions, ids[-1] if len(ids) == count else None
 
+    def newest_ids(self, theme_id: int, before: int, count: int) -> list[int]:
+        """The last `count` ids below `before` of a theme's sessions, newest first.
+
+        Some may belong to removed sessions. At the end of the list, there are fewer than `count`.
+        """
+        theme = self._tables.themes.get(theme_id)
+        return [] if theme is None else theme.roll.before(before, count)
+
     def theme(self, theme_id: int) -> Theme | None:
         """The theme with this id, if it has sessions or its own policy."""
         return self._tables.themes.get(theme_id)
@@ -608,6 +621,11 @@ class StateMachine:
             for group in consumer.groups.values():
                 for session_id in group:
                     yield session_id, self._tables.unpacked[session_id].epoch
+
+    def ready_ids(self, theme_id: int) -> Iterator[int]:
+        """The ids of a theme's ready sessions, ordered by priority, due time and id."""
+        theme = self._tables.themes.get(theme_id)
+        return iter(()) if theme is None else self._tables.ready_ids(theme)
 
     def stale(self, count: int) -> list[tuple[int, int]]:
         """Find up to `count` active sessions with an expired lease, as (id, epoch), for the reaper.
@@ -688,6 +706,11 @@ class StateMachine:
         Call this until it returns False. It does nothing while a capture is open.
         """
         return self._tables.pack(count)
+
+    @property
+    def packed_count(self) -> int:
+        """The number of packed sessions."""
+        return self._tables.packed.size
 
     def dismantle(self) -> list[object]:
         """Prepare to free a machine that will apply no more batches.

@@ -16,7 +16,7 @@ for both. Use `open_session` for a session that may change, and `session` to rea
 Call `Ledger.will_change` before methods that change a session or theme, such as `add_chunk`.
 """
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain
 from typing import Final
@@ -509,6 +509,11 @@ class Tables:
         session.size_bytes += by_bytes
         session.theme.size_bytes += by_bytes
         self.size_bytes += by_bytes
+
+    def ready_ids(self, theme: Theme) -> Iterator[int]:
+        """The ids of a theme's ready sessions, ordered by priority, due time and id."""
+        ranks = set(theme.ready).union(*theme.groups.queues())
+        return (rank & ID_MASK for rank in sorted(ranks))
 
     # Values, links, deletions and turns
 

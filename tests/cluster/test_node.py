@@ -53,7 +53,6 @@ from ritornello_state.operations import (
 )
 from tests.cluster.storage.test_journal import slow_upkeep
 from tests.state.driver import add_defect
-from tests.state.views import packed_count
 
 JOURNAL = JournalSettings(segment_bytes=64 * 1024)
 FAST = ReplicaSettings(
@@ -520,7 +519,7 @@ async def test_stored_sessions_are_packed_after_a_checkpoint(tmp_path: Path) -> 
     async with Node(single_node(tmp_path)) as node:
         await node.wait_until_ready()
         await asyncio.gather(*(node.submit(New(7, repeat_after_ms=0)) for _ in range(1000)))
-        await until(lambda: packed_count(node.machine) == 1000)
+        await until(lambda: node.machine.packed_count == 1000)
 
 
 async def test_a_node_that_was_away_for_a_moment_needs_no_snapshot(tmp_path: Path) -> None:

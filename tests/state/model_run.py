@@ -73,7 +73,6 @@ from tests.state.model import (
     without_texts,
 )
 from tests.state.model_declaring import DeclaringModel
-from tests.state.views import events_of, ready_ids
 
 T = TypeVar("T")
 
@@ -493,7 +492,7 @@ class Run:
         assert applied.duplicate == expected.duplicate
         assert applied.raw_events == expected.events
         assert set(applied.deleted) == model.deleted(self.index)
-        for event in events_of(applied):
+        for event in applied.events():
             assert event.log_index == self.index
         assert self.machine.now_ms >= now_ms, "time went back"
         self.compare_state()
@@ -554,7 +553,7 @@ class Run:
             counts = Counter(model.phase(one) for one in sessions)
             assert theme.counts == [counts[phase] for phase in Phase]
             assert theme.size_bytes == sum(one.size_bytes for one in sessions)
-            assert list(ready_ids(machine, theme_id)) == model.ready_ids(theme_id)
+            assert list(machine.ready_ids(theme_id)) == model.ready_ids(theme_id)
             assert theme.keys.size == sum(one.key is not None for one in sessions)
         for one in machine.sessions():
             assert _show(machine.session(one.session_id)) == shown[one.session_id]
@@ -635,7 +634,7 @@ class Run:
         machine = self.machine
         newest = {session_id: one.revision for session_id, one in before.items()}
         phases = {session_id: _reported_phase(one.phase) for session_id, one in before.items()}
-        for event in events_of(applied):
+        for event in applied.events():
             session_id = event.session_id
             match event.kind:
                 case EventKind.CREATED:

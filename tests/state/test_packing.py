@@ -13,7 +13,6 @@ from ritornello_state.operations import Acquire, Append, New, Remove, Send
 from tests.state.disk import Disk, whole
 from tests.state.driver import LEVEL_5, Driver, contents, everything, replay, rich_batches
 from tests.state.model_steps import random_batches
-from tests.state.views import packed_count
 
 RICH_BATCHES = rich_batches()
 
@@ -52,7 +51,7 @@ def compare(seed: int, batches: int) -> set[Phase]:
         phases |= {
             one.phase for one in always.sessions() if one is not always.session(one.session_id)
         }
-    assert packed_count(never) == 0
+    assert never.packed_count == 0
     assert contents(always) == contents(never) == contents(load(disk)), seed
     return phases
 
@@ -96,7 +95,7 @@ def test_packing_frees_the_objects(new_objects: Callable[[], int]) -> None:
     driver = filled(100)
     assert new_objects() == 101
     store_and_pack(driver.machine, Disk())
-    assert (packed_count(driver.machine), new_objects()) == (100, 1)
+    assert (driver.machine.packed_count, new_objects()) == (100, 1)
 
 
 def test_only_an_operation_unpacks_a_session_and_only_until_the_next_checkpoint() -> None:
@@ -105,11 +104,11 @@ def test_only_an_operation_unpacks_a_session_and_only_until_the_next_checkpoint(
     store_and_pack(machine, disk)
     driver.advance(1000)
     assert [one.phase for one in machine.listed(7, 0, 10)[0]] == [Phase.READY] * 3
-    assert packed_count(machine) == 3
+    assert machine.packed_count == 3
     driver.apply(Acquire((7,)), Append(2, None, b"more"), Append(3, None, b"", if_revision=9))
-    assert packed_count(machine) == 0
+    assert machine.packed_count == 0
     store_and_pack(machine, disk)
-    assert packed_count(machine) == 2  # the first one is active
+    assert machine.packed_count == 2  # the first one is active
 
 
 def test_packing_ends_although_operations_keep_unpacking_sessions() -> None:
@@ -127,7 +126,7 @@ def test_packing_ends_although_operations_keep_unpacking_sessions() -> None:
 def test_large_sessions_are_not_packed() -> None:
     machine = filled(1, bytes(4096)).machine
     store_and_pack(machine, Disk())
-    assert packed_count(machine) == packed_count(load(whole(machine))) == 0
+    assert machine.packed_count == load(whole(machine)).packed_count == 0
 
 
 def test_a_capture_of_the_whole_state_has_a_packed_session_as_it_was() -> None:
@@ -148,7 +147,7 @@ def test_tables_that_are_split_find_all_their_entries() -> None:
         driver.apply(*(New(7, b"%d" % one, repeat_after_ms=0, group=str(one)) for one in ids))
         driver.apply(*(Send(one, "paid", b"") for one in ids))
     driver.machine = machine = load(everything(driver.machine))
-    assert packed_count(machine) == count
+    assert machine.packed_count == count
     assert sorted(machine.with_messages()) == [*range(1, count + 1)]
     assert all(machine.session((7, b"%d" % one)).group == str(one) for one in range(1, count + 1))
     for first in range(0, count, 1000):
@@ -160,7 +159,7 @@ def test_a_session_with_many_messages_is_not_packed() -> None:
     driver = filled(1)
     driver.apply(*[Send(1, "paid", b"")] * 100)
     loaded = load(whole(driver.machine))
-    assert (packed_count(loaded), shown(loaded)) == (0, shown(driver.machine))
+    assert (loaded.packed_count, shown(loaded)) == (0, shown(driver.machine))
 
 
 @pytest.mark.slow

@@ -97,7 +97,6 @@ from ritornello_state.records import (
 )
 from tests.state.disk import Disk
 from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9
-from tests.state.views import events_of, ready_ids
 from tests.state.words import (
     START_MS,
     Arguments,
@@ -482,7 +481,7 @@ class Runner:
         arguments.finish()
         lines = self._propose([Tick(self._machine.now_ms + by_ms)], sender)
         found: dict[EventKind, list[str]] = {}
-        for event in events_of(self._last[1]):
+        for event in self._last[1].events():
             found.setdefault(event.kind, []).append(f"s{event.session_id}")
         return [*lines, *(f"{kind.name.lower()} {' '.join(ids)}" for kind, ids in found.items())]
 
@@ -650,7 +649,7 @@ class Runner:
 
     def _show_queue(self, command: Command) -> list[str]:
         theme = to_int(_only_word(command, "theme"))
-        return [" ".join(f"s{one}" for one in ready_ids(self._machine, theme)) or "empty"]
+        return [" ".join(f"s{one}" for one in self._machine.ready_ids(theme)) or "empty"]
 
     def _show_stale(self, command: Command) -> list[str]:
         arguments = Arguments(command.childless().rest)
@@ -661,7 +660,7 @@ class Runner:
 
     def _show_events(self, command: Command) -> list[str]:
         _no_arguments(command)
-        return [event_line(event) for event in events_of(self._last[1])] or ["none"]
+        return [event_line(event) for event in self._last[1].events()] or ["none"]
 
     def _show_awake(self, command: Command) -> list[str]:
         _no_arguments(command)

@@ -13,6 +13,7 @@ from ritornello_state import (
     Cause,
     Created,
     Done,
+    Event,
     Failure,
     HistoryEntry,
     Item,
@@ -74,7 +75,6 @@ from ritornello_state.records import (
     WINDOW,
     WORKER,
 )
-from tests.state.views import Event
 
 # The start time of a scenario. It is not 0, so that confusing times and durations fails a test.
 START_MS = 1_700_000_000_000
