@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 from aiohttp import web
@@ -14,6 +15,14 @@ from ritornello_api.words import requests as ask
 Handler = Callable[[Call], Awaitable[web.StreamResponse]]
 
 NO_BODY = type(None)
+
+# The modules whose routes are listed under another name in the OpenAPI document.
+_TAGS = {
+    **dict.fromkeys(("listing", "operate", "output"), "sessions"),
+    **dict.fromkeys(("activity", "snapshots"), "cluster"),
+    "document": "about",
+    "metrics": "health",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,14 +45,13 @@ class Reply:
     events: tuple[tuple[str, Any], ...] = ()  # of a stream: names, and the types of their data
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Route:
     """One method of one path."""
 
     request: str  # method and path: `GET /v1/cluster`
     handler: Handler
     scope: Scope | None  # the required scope, or None if no token is needed
-    tag: str
     asks: type[ask.Request] | None = None  # the request whose fields are in the body or the query
     fields: Any = None  # the structure of a body whose fields cannot be in the query
     options: tuple[Option, ...] = ()
@@ -60,6 +68,12 @@ class Route:
     @property
     def path(self) -> str:
         return self.request.partition(" ")[2]
+
+    @cached_property
+    def tag(self) -> str:
+        """The section of the OpenAPI document, which follows from the handler's module."""
+        *_, package, module = self.handler.__module__.split(".")
+        return _TAGS.get(module, module) if package == "http" else package
 
     @property
     def name(self) -> str:

@@ -2,7 +2,7 @@
 
 To add a route, write a handler, and add a row. In the document, the first line of the handler's
 docstring becomes the summary, and the rest becomes the description. Most fields of a row only
-describe the route in the document. The server itself uses method, path, handler, scope, tag and
+describe the route in the document. The server itself uses method, path, handler, scope and
 `run_in`, and checks `Accept` against the media types.
 """
 
@@ -123,7 +123,6 @@ def _of_a_session(path: str) -> list[Route]:
             f"GET {path}",
             sessions.show,
             Scope.READ,
-            "sessions",
             options=(
                 _CONSISTENCY,
                 Option(
@@ -155,7 +154,6 @@ def _of_a_session(path: str) -> list[Route]:
             f"GET {path}/output",
             output.output,
             Scope.READ,
-            "sessions",
             options=(
                 Option(
                     "from",
@@ -177,7 +175,6 @@ def _of_a_session(path: str) -> list[Route]:
             f"DELETE {path}",
             sessions.remove,
             Scope.OPERATE,
-            "sessions",
             asks=ask.Remove,
             replies=(Reply(200, RevisionAnswer, "The session was removed.", _REVISED),),
             problems=_SESSION,
@@ -186,7 +183,6 @@ def _of_a_session(path: str) -> list[Route]:
             f"POST {path}/acquire",
             sessions.take,
             Scope.OPERATE,
-            "sessions",
             asks=ask.Take,
             headers=("Ritornello-Consumer",),
             replies=(Reply(200, SessionView, "The acquired session.", _SHOWN),),
@@ -198,7 +194,6 @@ def _of_a_session(path: str) -> list[Route]:
                 f"POST {path}/{verb}",
                 handler,
                 Scope.OPERATE,
-                "sessions",
                 asks=asks,
                 headers=("Ritornello-Consumer",) if asks is ask.Touch else (),
                 replies=(
@@ -218,7 +213,6 @@ def _theme_change(
         f"{method} /v1/themes/{{theme}}/{path}",
         handler,
         scope,
-        "themes",
         fields=fields,
         replies=(Reply(200, themes.ThemeAnswer, "The theme, after the change."),),
         problems=(404, *_CLUSTER, 507),
@@ -230,7 +224,6 @@ def _health(path: str, handler: Handler) -> Route:
         f"GET {path}",
         handler,
         None,
-        "health",
         replies=(
             Reply(200, health.HealthAnswer, "All checks succeed."),
             Reply(503, health.HealthAnswer, "Some checks fail; `checks` says why."),
@@ -243,7 +236,6 @@ ROUTES: tuple[Route, ...] = (
         "POST /v1/themes/{theme}/sessions",
         sessions.create,
         Scope.OPERATE,
-        "sessions",
         asks=ask.New,
         headers=("Ritornello-Consumer",),
         replies=(
@@ -256,7 +248,6 @@ ROUTES: tuple[Route, ...] = (
         "GET /v1/themes/{theme}/sessions",
         listing.show_all,
         Scope.READ,
-        "sessions",
         options=_LISTING,
         replies=(Reply(200, listing.SessionListAnswer, "A page.", (APPLIED_INDEX,)),),
         problems=(404, *_READING),
@@ -265,7 +256,6 @@ ROUTES: tuple[Route, ...] = (
         "GET /v1/sessions",
         listing.find,
         Scope.READ,
-        "sessions",
         options=_LISTING,
         replies=(Reply(200, listing.SessionListAnswer, "A page.", (APPLIED_INDEX,)),),
         problems=_READING,
@@ -274,7 +264,6 @@ ROUTES: tuple[Route, ...] = (
         "POST /v1/acquire",
         sessions.acquire,
         Scope.OPERATE,
-        "sessions",
         asks=ask.Acquire,
         headers=("Ritornello-Consumer",),
         replies=(
@@ -290,7 +279,6 @@ ROUTES: tuple[Route, ...] = (
         "POST /v1/txn",
         sessions.transact,
         Scope.OPERATE,
-        "sessions",
         asks=ask.Txn,
         headers=("Ritornello-Consumer",),
         replies=(Reply(200, TxnAnswer, "All operations were done."),),
@@ -301,7 +289,6 @@ ROUTES: tuple[Route, ...] = (
         "GET /v1/questions",
         questions.show_all,
         Scope.READ,
-        "questions",
         options=(
             Option("theme", str, "Only questions of this function."),
             Option("session", str, "Only questions of the run with this id."),
@@ -315,7 +302,6 @@ ROUTES: tuple[Route, ...] = (
         "POST /v1/questions/{question}/answer",
         questions.answer,
         Scope.OPERATE,
-        "questions",
         fields=questions.ChoiceFields,
         replies=(Reply(200, questions.ChoiceAnswer, "Your answer counts."),),
         problems=(404, 409, *_CLUSTER, 507),
@@ -324,7 +310,6 @@ ROUTES: tuple[Route, ...] = (
         "POST /v1/consumers/{name}/heartbeat",
         consumers.heartbeat,
         Scope.OPERATE,
-        "consumers",
         replies=(Reply(200, HeldAnswer),),
         problems=_CLUSTER,
     ),
@@ -332,7 +317,6 @@ ROUTES: tuple[Route, ...] = (
         "GET /v1/operate",
         operate.operate,
         Scope.READ,
-        "sessions",
         gives=(JSON,),
         replies=(Reply(101, text="The WebSocket."),),
         problems=(426, 503),
@@ -341,7 +325,6 @@ ROUTES: tuple[Route, ...] = (
         "GET /v1/me",
         access.me,
         None,  # callers without a token learn here whether a token is required
-        "access",
         replies=(Reply(200, access.MeAnswer, "Your name and rights."),),
         problems=(401,),
     ),
@@ -349,7 +332,6 @@ ROUTES: tuple[Route, ...] = (
         "POST /v1/ticket",
         access.ticket,
         Scope.READ,
-        "access",
         fields=access.TicketFields,
         replies=(Reply(200, access.TicketAnswer, "The ticket, or the expiry of the cookie."),),
         problems=(404, *_READING),
@@ -358,14 +340,12 @@ ROUTES: tuple[Route, ...] = (
         "DELETE /v1/ticket",
         access.sign_out,
         None,  # must also work if the cookie has expired
-        "access",
         replies=(Reply(204, text="The cookie was deleted."),),
     ),
     Route(
         "GET /v1/themes",
         themes.show_all,
         Scope.READ,
-        "themes",
         options=(
             Option(
                 "sort",
@@ -388,7 +368,6 @@ ROUTES: tuple[Route, ...] = (
         "GET /v1/themes/{theme}",
         themes.show,
         Scope.READ,
-        "themes",
         options=(_CONSISTENCY,),
         replies=(Reply(200, themes.ThemeAnswer, "The theme."),),
         problems=(404, *_READING),
@@ -402,7 +381,6 @@ ROUTES: tuple[Route, ...] = (
         "GET /v1/functions",
         functions.show_all,
         Scope.READ,
-        "functions",
         options=(*_PAGING, _CONSISTENCY),
         replies=(Reply(200, functions.FunctionsAnswer, "A page."),),
         problems=_READING,
@@ -411,7 +389,6 @@ ROUTES: tuple[Route, ...] = (
         "GET /v1/functions/{function}",
         functions.show,
         Scope.READ,
-        "functions",
         options=(_CONSISTENCY,),
         replies=(Reply(200, functions.FunctionAnswer, "The function."),),
         problems=(404, 409, *_READING),
@@ -421,7 +398,6 @@ ROUTES: tuple[Route, ...] = (
         "DELETE /v1/functions/{function}",
         functions.forget,
         Scope.ADMIN,
-        "functions",
         replies=(Reply(200, functions.ForgottenAnswer),),
         problems=(404, 409, *_READING),
     ),
@@ -429,7 +405,6 @@ ROUTES: tuple[Route, ...] = (
         "GET /v1/workers",
         workers.show_all,
         Scope.READ,
-        "workers",
         options=(
             Option("function", str, "Only workers that have this function."),
             *_PAGING,
@@ -442,7 +417,6 @@ ROUTES: tuple[Route, ...] = (
         "PUT /v1/workers/{worker}",
         workers.declare,
         Scope.OPERATE,
-        "workers",
         fields=workers.WorkerFields,
         replies=_RENEWED,
         problems=(404, 409, *_CLUSTER, 507),
@@ -451,7 +425,6 @@ ROUTES: tuple[Route, ...] = (
         "POST /v1/workers/{worker}/renew",
         workers.renew,
         Scope.OPERATE,
-        "workers",
         fields=workers.RenewFields,
         replies=_RENEWED,
         problems=(404, *_CLUSTER),
@@ -460,7 +433,6 @@ ROUTES: tuple[Route, ...] = (
         "DELETE /v1/workers/{worker}",
         workers.leave,
         Scope.OPERATE,
-        "workers",
         replies=(Reply(200, workers.LeftAnswer),),
         problems=_READING,
     ),
@@ -468,14 +440,12 @@ ROUTES: tuple[Route, ...] = (
         "GET /v1/cluster",
         cluster.show,
         Scope.READ,
-        "cluster",
         replies=(Reply(200, cluster.ClusterAnswer, "The status."),),
     ),
     Route(
         "POST /v1/cluster/transfer",
         cluster.transfer,
         Scope.ADMIN,
-        "cluster",
         fields=cluster.TransferFields,
         replies=(Reply(200, cluster.TransferAnswer),),
     ),
@@ -483,7 +453,6 @@ ROUTES: tuple[Route, ...] = (
         "GET /v1/cluster/limits",
         cluster.show_limits,
         Scope.READ,
-        "cluster",
         options=(_CONSISTENCY,),
         replies=(Reply(200, cluster.LimitsAnswer),),
         problems=_READING,
@@ -492,7 +461,6 @@ ROUTES: tuple[Route, ...] = (
         "PATCH /v1/cluster/limits",
         cluster.set_limits,
         Scope.ADMIN,
-        "cluster",
         fields=cluster.LimitsFields,
         replies=(Reply(200, cluster.LimitsAnswer, "All limits, after the change."),),
         problems=_CLUSTER,
@@ -501,7 +469,6 @@ ROUTES: tuple[Route, ...] = (
         "GET /v1/cluster/snapshot",
         snapshots.download,
         Scope.ADMIN,
-        "cluster",
         replies=(Reply(200, bytes, "The SQLite file.", (APPLIED_INDEX,)),),
         problems=(*_READING, 507),
         gives=(snapshots.TYPE,),
@@ -510,14 +477,12 @@ ROUTES: tuple[Route, ...] = (
         "POST /v1/cluster/backups",
         snapshots.report_backup,
         Scope.ADMIN,
-        "cluster",
         replies=(Reply(204),),
     ),
     Route(
         "GET /v1/activity",
         activity.show_activity,
         Scope.READ,
-        "cluster",
         options=(
             Option("theme", ask.Theme, "Only the activity of this theme."),
             Option("task", ask.Group, "Only the attempts of this Django task in the theme."),
@@ -528,14 +493,12 @@ ROUTES: tuple[Route, ...] = (
         "GET /v1/members",
         members.show_all,
         Scope.READ,
-        "members",
         replies=(Reply(200, members.MembersAnswer, "The members."),),
     ),
     Route(
         "PUT /v1/members/{id}",
         members.put,
         Scope.ADMIN,
-        "members",
         fields=members.MemberFields,
         replies=(Reply(200, members.ListedMember, "The member, after the change."),),
         problems=(409, *_READING),
@@ -544,7 +507,6 @@ ROUTES: tuple[Route, ...] = (
         "DELETE /v1/members/{id}",
         members.remove,
         Scope.ADMIN,
-        "members",
         options=(
             Option(
                 "force",
@@ -559,7 +521,6 @@ ROUTES: tuple[Route, ...] = (
         "GET /v1/events",
         events.follow,
         Scope.READ,
-        "events",
         options=(
             Option(
                 "from",
@@ -580,7 +541,6 @@ ROUTES: tuple[Route, ...] = (
             f"GET {path}",
             handler,
             None,
-            "console",
             replies=(Reply(200, str, text), Reply(304, text="The browser's copy is up to date.")),
             problems=(404,),
             gives=gives,
@@ -596,7 +556,6 @@ ROUTES: tuple[Route, ...] = (
         "GET /metrics",
         metrics.show,
         None,  # the handler requires the scope read, unless the server listens on loopback
-        "health",
         replies=(Reply(200, str, "The metrics, in the text format of Prometheus."),),
         problems=(401,),
         gives=("text/plain",),
@@ -605,7 +564,6 @@ ROUTES: tuple[Route, ...] = (
         "GET /openapi.json",
         document.document_of(lambda: ROUTES),
         None,
-        "about",
         replies=(Reply(200, dict[str, Any], "This document."),),
         gives=(JSON,),
     ),

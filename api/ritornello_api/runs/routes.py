@@ -56,7 +56,7 @@ _RUN = Reply(200, Run, "The run.")
 
 
 def _get(path: str, handler: Handler, reply: Reply, *options: Option) -> Route:
-    return _reading(f"GET {path}", handler, Scope.READ, "runs", options=options, replies=(reply,))
+    return _reading(f"GET {path}", handler, Scope.READ, options=options, replies=(reply,))
 
 
 def _post(
@@ -68,14 +68,12 @@ def _post(
 ) -> Route:
     traced = ("traceparent", "tracestate") if handler is calling.start else ()
     headers = ("Idempotency-Key", *traced)
-    return _writing(
-        f"POST {path}", handler, scope, "runs", fields=fields, headers=headers, replies=replies
-    )
+    return _writing(f"POST {path}", handler, scope, fields=fields, headers=headers, replies=replies)
 
 
 def _delete(path: str, handler: Handler, done: str) -> Route:
     reply = Reply(200, answers.RunDeletedAnswer, done)
-    return _writing(f"DELETE {path}", handler, Scope.ADMIN, "runs", replies=(reply,))
+    return _writing(f"DELETE {path}", handler, Scope.ADMIN, replies=(reply,))
 
 
 def _of_a_run(path: str) -> tuple[Route, ...]:
