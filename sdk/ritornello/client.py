@@ -8,7 +8,6 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from dataclasses import replace
 from functools import partial
-from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 from urllib.parse import quote
 
@@ -291,12 +290,7 @@ class Client(ClientBase[Session]):
     async def __aenter__(self) -> Self:
         return self._enter()
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         await self.close()
 
     async def close(self) -> None:
@@ -755,12 +749,7 @@ class Txn(Operations):
         self._is_used = True
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if error is None and not self._is_committed:
             await self.commit()
 

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine, Generator
-from types import TracebackType
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
 from ritornello import fields as say
@@ -103,12 +102,7 @@ class Session(HeldSession):
             self._was_cancelled = True
             self._task.cancel()
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         task, self._task = self._task, None
         if self._watching is not None:
             self.core_held.unwatch(self._watching)
@@ -160,12 +154,7 @@ class Opening(LazyBase, Generic[S]):
         self._session = session
         return session
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         session, self._session = self._session, None
         if session is not None:
             await session.__aexit__(kind, error, trace)

@@ -2,7 +2,6 @@
 
 import builtins
 from collections.abc import Iterable
-from types import TracebackType
 from typing import Self, overload
 
 from ritornello import client as waiting
@@ -33,12 +32,7 @@ class Client(ClientBase[Session]):
     def __enter__(self) -> Self:
         return self._enter()
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self.close()
 
     def close(self) -> None:
@@ -213,12 +207,7 @@ class Txn(Operations):
         self._is_used = True
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if error is None and not self._is_committed:
             self.commit()
 

@@ -1,6 +1,5 @@
 """Held sessions, without an event loop."""
 
-from types import TracebackType
 from typing import Self
 
 from ritornello import session as waiting
@@ -33,11 +32,6 @@ class Session(HeldSession):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if run(self._leave(error)):
             self._warn()
