@@ -1,15 +1,14 @@
 """The only interface between the front end and its node.
 
 Operations go in as bytes, and queries as plain values. Results and views come out through
-callbacks, and contain no references to the state, so the front end could run in another process.
-Only this module and `listing` access the state machine.
+callbacks. Code that reads `state` itself must be done with a record before its next `await`.
 
 Each callback is called once, with the current state, perhaps before the method returns.
 """
 
 import asyncio
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from heapq import nsmallest
 from itertools import islice
 from operator import attrgetter, itemgetter
@@ -45,10 +44,10 @@ from ritornello_state import (
     StateMachine,
 )
 from ritornello_state.errors import LeaseLost, SessionNotFound
-from ritornello_state.limits import MIB, TIME_MAX_MS, Limits
+from ritornello_state.limits import MIB, TIME_MAX_MS
 from ritornello_state.operations import CAUSE_NAMES, Target
 from ritornello_state.policy import DEFAULT_POLICY
-from ritornello_state.records import SCHEDULE_KEY, Function, Message, Pulse, Theme, Worker
+from ritornello_state.records import SCHEDULE_KEY, Function, Message, Theme
 from ritornello_state.results import Acquired, Created, Done, Linked
 from ritornello_state.transitions import ACTIVE
 
@@ -189,7 +188,7 @@ class Gateway:
         self.submit(encoded, answered, timeout_ms=timeout_ms, late=late)
 
     def _handed_out(self, acquired: Acquired) -> SessionView | Failure:
-        session = self._machine.session(acquired.session_id)
+        session = self.state.session(acquired.session_id)
         if session is None:
             return SessionNotFound()
         if session.phase is not ACTIVE or session.epoch != acquired.epoch:
@@ -249,19 +248,19 @@ class Gateway:
 
     def outline(self, target: Target) -> Outline | None:
         """A session without its data; None if this node knows no such session."""
-        found = self._machine.session(target)
+        found = self.state.session(target)
         if found is None:
             return None
         return Outline(found.session_id, found.theme.theme_id, found.key, found.phase, found.epoch)
 
     def _view(self, target: Target, part: Part | None) -> SessionView | None:
-        session = self._machine.session(target)
+        session = self.state.session(target)
         if session is None:
             return None
         return self._view_of(session) if part is None else self._part_of(session, part)
 
     def _part_of(self, session: Session, part: Part) -> SessionView:
-        machine, session_id = self._machine, session.session_id
+        machine, session_id = self.state, session.session_id
         messages: Sequence[Message] = ()
         if part.messages_from is not None:
             messages = machine.messages(session_id)
@@ -273,13 +272,13 @@ class Gateway:
         return view
 
     def _view_of(self, session: Session) -> SessionView:
-        machine = self._machine
+        machine = self.state
         name = machine.theme_name(session.theme.theme_id)
         return view_of(session, name, machine.messages(session.session_id))
 
     def _linked(self, result: Linked, *, with_data: bool) -> list[LinkedView]:
         """The sessions of a Link. With data, only as many as fit into one answer."""
-        machine, room_bytes = self._machine, _LINKED_BYTES
+        machine, room_bytes = self.state, _LINKED_BYTES
         found: list[LinkedView] = []
         for child_id in result.ids:
             child = machine.session(child_id)
@@ -300,112 +299,77 @@ class Gateway:
 
     def first_chunk(self, session_id: int) -> bytes:
         """The first chunk of a session; empty if it has none, or does not exist."""
-        session = self._machine.session(session_id)
+        session = self.state.session(session_id)
         return session.chunks[0] if session is not None and session.chunks else b""
 
     def has_value(self, session_id: int, name: str) -> bool:
         """Whether a session has published a value with this name."""
-        return self._machine.value(session_id, name) is not None
+        return self.state.value(session_id, name) is not None
 
     def messages(self, session_id: int) -> Sequence[Message]:
         """The messages of a session, oldest first."""
-        return self._machine.messages(session_id)
-
-    def with_messages(self) -> Iterator[int]:
-        """The ids of the sessions that have messages. The caller may wait between two ids."""
-        return self._machine.with_messages()
+        return self.state.messages(session_id)
 
     def last_messages(self, session_id: int, count: int) -> list[MessageView]:
         """The last `count` messages of a session."""
-        return [message_view(one) for one in self._machine.messages(session_id)[-count:]]
-
-    def theme_name(self, theme: int) -> str:
-        """The name of a theme; empty if this node knows no name."""
-        return self._machine.theme_name(theme)
+        return [message_view(one) for one in self.state.messages(session_id)[-count:]]
 
     def theme_label(self, theme: int) -> str | int:
         """The name of a theme, or the number of a theme without a name."""
-        return self.theme_name(theme) or theme
+        return self.state.theme_name(theme) or theme
 
     @property
-    def _machine(self) -> StateMachine:
+    def state(self) -> StateMachine:
+        """The state, only for reading. A snapshot replaces it, so do not keep it."""
         return self._node.machine
 
     @property
     def level(self) -> int:
         """The level that the cluster has reached, as far as this node knows."""
-        return self._machine.level
+        return self.state.level
 
     @property
     def knows_claims(self) -> bool:
         """Whether all nodes of the cluster know the operations `Claim` and `Behind`."""
-        return self._machine.members is not None  # a cluster has a list of them from level 2 on
-
-    @property
-    def knows_functions(self) -> bool:
-        """Whether all nodes of the cluster know messages, results and names of themes."""
-        return self._machine.knows_functions
-
-    @property
-    def knows_links(self) -> bool:
-        """Whether all nodes of the cluster know links, values and times of messages."""
-        return self._machine.knows_links
+        return self.state.members is not None  # a cluster has a list of them from level 2 on
 
     @property
     def knows_declarations(self) -> bool:
         """Whether all nodes of the cluster know workers, their declarations, and the history."""
-        return self._machine.knows_declarations
+        return self.state.knows_declarations
 
     def is_declared(self, theme_id: int) -> bool:
         """Whether workers have declared a function with this theme."""
-        return theme_id in self._machine.functions
+        return theme_id in self.state.functions
 
     def declared_themes(self) -> Collection[int]:
         """The themes of all declared functions. Use them before the next `await`."""
-        return self._machine.functions
+        return self.state.functions
 
     def function(self, theme_id: int) -> Function | None:
         """A declared function. Use it before the next `await`."""
-        return self._machine.functions.get(theme_id)
+        return self.state.functions.get(theme_id)
 
     def has_declaration(self, theme_id: int, body_hash: str) -> bool:
         """Whether a function has the declaration with this hash."""
         function = self.function(theme_id)
         return function is not None and function.find(body_hash) is not None
 
-    @property
-    def workers(self) -> Mapping[bytes, Worker]:
-        """The live workers, by id."""
-        return self._machine.workers
-
     def workers_of(self, theme_id: int) -> dict[bytes, bytes]:
         """The live workers of a function: the bodies of their declarations, by id."""
         function = self.function(theme_id)
         live = [((theme_id, one.body_hash), one.body) for one in function.live] if function else []
-        workers = self.workers.items()
+        workers = self.state.workers.items()
         return {id: body for id, one in workers for pair, body in live if pair in one.declared}
-
-    def pulse(self, worker_id: bytes) -> Pulse:
-        """The last renewal of a live worker."""
-        return self._machine.pulse(worker_id)
-
-    def any_session(self, target: Target) -> Session | None:
-        """A session in any phase. Use it before the next `await`."""
-        return self._machine.session(target)
 
     def is_deleted(self, session_id: int) -> bool:
         """Whether a session is gone with its history, as after an erasure."""
-        found = self._machine.deletions_of(session_id)
+        found = self.state.deletions_of(session_id)
         return any(not one.only_details for one in found) and not self.session_id(session_id)
-
-    @property
-    def last_session_id(self) -> int:
-        """The highest id of any session so far."""
-        return self._machine.last_session_id
 
     def open_session(self, target: Target) -> Session | None:
         """A session that is not done. Use it before the next `await`."""
-        session = self._machine.session(target)
+        session = self.state.session(target)
         return None if session is None or session.phase is Phase.DONE else session
 
     def schedule(self, theme_id: int) -> Session | None:
@@ -414,25 +378,21 @@ class Gateway:
 
     def is_schedule(self, session_id: int) -> bool:
         """Whether a session is the schedule of a declared function."""
-        machine = self._machine
+        machine = self.state
         session = machine.session(session_id) if machine.functions else None
         if session is None or session.key != SCHEDULE_KEY:
             return False
         return session.theme.theme_id in machine.functions
 
-    def history_of(self, theme_id: int) -> int:
-        """The `History` of a theme, even if it has no sessions."""
-        return self._machine.history_of(theme_id)
-
     @property
     def applied_index(self) -> int:
         """Last applied index; 0 before the start."""
-        return self._machine.applied_index if self.is_started else 0
+        return self.state.applied_index if self.is_started else 0
 
     @property
     def now_ms(self) -> int:
         """The replicated time. It may stand still until the next session becomes due."""
-        return self._machine.now_ms
+        return self.state.now_ms
 
     @property
     def time_ms(self) -> int:
@@ -442,47 +402,43 @@ class Gateway:
     @property
     def cluster_id(self) -> str:
         """The random id of the cluster; empty if this node does not know it."""
-        members = self._machine.members if self.is_started else None
+        members = self.state.members if self.is_started else None
         return "" if members is None else members.cluster
 
     def epoch(self, session_id: int) -> int:
         """The epoch of a session; 0 if it is not active."""
-        session = self._machine.session(session_id)
+        session = self.state.session(session_id)
         is_active = session is not None and session.phase is ACTIVE
         return session.epoch if is_active and session is not None else 0
 
     def session_id(self, target: Target) -> int:
         """The id of a session; 0 if this node knows no such session."""
-        session = self._machine.session(target)
+        session = self.state.session(target)
         return 0 if session is None else session.session_id
-
-    def has_receipt(self, idempotency_key: bytes) -> bool:
-        """Whether the answer to a request with this idempotency key is remembered."""
-        return self._machine.has_receipt(idempotency_key)
 
     def holder(self, session_id: int, epoch: int) -> bytes | None:
         """The consumer that holds a session in this epoch; None if no consumer does."""
-        session = self._machine.session(session_id)
+        session = self.state.session(session_id)
         if session is None or session.phase is not ACTIVE or session.epoch != epoch:
             return None
         return None if session.consumer is None else session.consumer.consumer_id
 
     def is_held(self, session_id: int, epoch: int, consumer: bytes | None) -> bool:
         """Whether a session is active in this epoch, and held by this consumer, or by none."""
-        return _is_held(self._machine.session(session_id), epoch, consumer)
+        return _is_held(self.state.session(session_id), epoch, consumer)
 
     def theme_of(self, session_id: int) -> int | None:
         """The theme of a session; None if the session does not exist."""
-        session = self._machine.session(session_id)
+        session = self.state.session(session_id)
         return None if session is None else session.theme.theme_id
 
     def is_unused_id(self, session_id: int) -> bool:
         """Whether a new session can still get this id, as far as this node knows."""
-        return session_id > self._machine.last_session_id
+        return session_id > self.state.last_session_id
 
     def held_ms(self, session_id: int, epoch: int, consumer: bytes | None) -> int:
         """The lease of a session, if `is_held`; otherwise 0."""
-        session = self._machine.session(session_id)
+        session = self.state.session(session_id)
         return session.lease_ms if session and _is_held(session, epoch, consumer) else 0
 
     def answer(self, result: Result, consumer: bytes | None, seq: Seq = UNSET) -> Answer:
@@ -504,23 +460,19 @@ class Gateway:
 
     def lease_ms(self, session_id: int) -> int:
         """The lease of an active session; 0 if the session does not exist."""
-        session = self._machine.session(session_id)
+        session = self.state.session(session_id)
         return 0 if session is None else session.lease_ms
 
     def cause(self, session_id: int) -> str:
         """Why a session was last stored or parked; `removed` if it no longer exists."""
-        session = self._machine.session(session_id)
+        session = self.state.session(session_id)
         if session is None:
             return REMOVED
         return CAUSE_NAMES[session.history[-1].cause] if session.history else "requested"
 
-    def session_in(self, session_id: int, phases: Collection[Phase] | None) -> Session | None:
-        """A session, if it is in one of these phases. Use it before the next `await`."""
-        return self._machine.session_in(session_id, phases)
-
     def has_failed(self, session_id: int) -> bool:
         """Whether the last change of a session was a failed attempt."""
-        session = self._machine.session(session_id)
+        session = self.state.session(session_id)
         if session is None or not session.history:
             return False
         last = session.history[-1]
@@ -528,11 +480,11 @@ class Gateway:
 
     def held_by(self, consumer: bytes) -> list[tuple[int, int]]:
         """The active sessions of a consumer, as (id, epoch)."""
-        return list(self._machine.held_by(consumer))
+        return list(self.state.held_by(consumer))
 
     def held_data(self, themes: Collection[int]) -> Iterator[tuple[int, Sequence[bytes]]]:
         """The theme and the chunks of each session that a consumer holds in these themes."""
-        machine = self._machine
+        machine = self.state
         for consumer in machine.consumers():
             for session_id, _ in machine.held_by(consumer):
                 session = machine.session(session_id)
@@ -541,12 +493,12 @@ class Gateway:
 
     def ready_count(self, theme_id: int) -> int:
         """Estimate how many sessions of a theme an Acquire would find."""
-        theme = self._machine.theme(theme_id)
+        theme = self.state.theme(theme_id)
         return 0 if theme is None else theme.available_count
 
     def ready_by_turn(self, theme_ids: Iterable[int]) -> list[int]:
         """Those themes in which an Acquire would find sessions, least recently served first."""
-        known = filter(None, map(self._machine.theme, theme_ids))
+        known = filter(None, map(self.state.theme, theme_ids))
         turns = sorted((one.served, one.theme_id) for one in known if one.can_serve)
         return [theme_id for _, theme_id in turns]
 
@@ -558,20 +510,20 @@ class Gateway:
         found = next(self.themes([theme_id]), None)
         if found is not None:
             return found
-        policy = self._machine.default_policy(theme_id, has_name=has_name)
-        return ThemeView(theme_id, self.theme_name(theme_id), policy)
+        policy = self.state.default_policy(theme_id, has_name=has_name)
+        return ThemeView(theme_id, self.state.theme_name(theme_id), policy)
 
     def theme_ids(
         self, after: int, limit: int, may_see: Callable[[int], bool] = lambda _: True
     ) -> list[int]:
         """Up to `limit` themes that `may_see` allows, with numbers above `after`, sorted."""
-        themes = (one.theme_id for one in self._machine.themes())
+        themes = (one.theme_id for one in self.state.themes())
         # A list, not a generator: `nsmallest` is faster with a list if `limit` includes all themes.
         return nsmallest(limit, [one for one in themes if one > after and may_see(one)])
 
     def some_theme_ids(self, limit: int) -> list[int]:
         """Up to `limit` themes, in any order."""
-        return [one.theme_id for one in islice(self._machine.themes(), limit)]
+        return [one.theme_id for one in islice(self.state.themes(), limit)]
 
     async def worst_themes(
         self, order: str, after: tuple[int, ...], limit: int, may_see: Callable[[int], bool]
@@ -582,7 +534,7 @@ class Gateway:
         """
         rank = _RANKS[order]
         found: list[tuple[int, int]] = []
-        for number, theme in enumerate(list(self._machine.themes()), 1):
+        for number, theme in enumerate(list(self.state.themes()), 1):
             place = rank(theme), theme.theme_id
             if place > after and may_see(theme.theme_id):
                 found.append(place)
@@ -600,7 +552,7 @@ class Gateway:
         late: dict[int, int | None] = {}
         parked: dict[int, int | None] = {}
         paused: dict[int, int | None] = {}
-        for number, theme in enumerate(list(self._machine.themes()), 1):
+        for number, theme in enumerate(list(self.state.themes()), 1):
             oldest_ms = None if theme.paused else theme.oldest_due_ms
             if oldest_ms is not None and oldest_ms < due_ms:
                 late[theme.theme_id] = oldest_ms
@@ -614,12 +566,12 @@ class Gateway:
 
     def is_paused(self, theme_id: int) -> bool:
         """Whether a theme is paused, so that its sessions are not handed out."""
-        theme = self._machine.theme(theme_id)
+        theme = self.state.theme(theme_id)
         return theme is not None and theme.paused
 
     def themes(self, theme_ids: Iterable[int]) -> Iterator[ThemeView]:
         """Read these themes, and skip missing ones."""
-        machine = self._machine
+        machine = self.state
         for theme_id in theme_ids:
             theme = machine.theme(theme_id)
             if theme is None:
@@ -640,15 +592,6 @@ class Gateway:
                 () if theme.defaults is None else theme.defaults.settings,
                 machine.manual_settings(theme),
             )
-
-    @property
-    def state_bytes(self) -> int:
-        """The size of the state, to which the limit `state_bytes` applies."""
-        return self._machine.size_bytes
-
-    def limits(self) -> Limits:
-        """The limits in the replicated state."""
-        return self._machine.limits
 
     # The node itself
 

@@ -1,4 +1,4 @@
-"""Lists of sessions, page by page. Like the gateway, this module reads the state machine.
+"""Lists of sessions, page by page.
 
 A list is ordered by theme and id, and a cursor is the place after which the next page begins. A
 list with the newest sessions first is ordered by id alone, because new sessions have higher ids. So
@@ -133,7 +133,7 @@ def ids_of(gateway: Gateway, theme_id: int, query: Query) -> Iterator[list[int]]
         yield [gateway.session_id((theme_id, query.key))]
         return
     ids = [0]
-    while (theme := _machine_of(gateway).theme(theme_id)) is not None and query.may_match(theme):
+    while (theme := gateway.state.theme(theme_id)) is not None and query.may_match(theme):
         if not (ids := theme.roll.after(ids[-1], TURN_IDS)):
             return
         yield ids
@@ -141,10 +141,10 @@ def ids_of(gateway: Gateway, theme_id: int, query: Query) -> Iterator[list[int]]
 
 async def named_after(gateway: Gateway, after: int) -> AsyncIterator[Session]:
     """The sessions with a higher id, of all themes with a name."""
-    for theme in filter(gateway.theme_name, gateway.some_theme_ids(THEME_MAX)):
+    for theme in filter(gateway.state.theme_name, gateway.some_theme_ids(THEME_MAX)):
         place: int | None = after
         while place is not None:
-            sessions, place = _machine_of(gateway).listed(theme, place, TURN_IDS)
+            sessions, place = gateway.state.listed(theme, place, TURN_IDS)
             for one in sessions:
                 yield one
             await asyncio.sleep(0)
@@ -172,7 +172,7 @@ class _Found:
             if self._turn_ids <= 0:
                 self._turn_ids = TURN_IDS
                 await asyncio.sleep(0)
-            left = self._read_turn(_machine_of(self._gateway), left)
+            left = self._read_turn(self._gateway.state, left)
         return left
 
     async def gather_newest(self, theme_ids: Iterable[int]) -> Place | None:
@@ -193,7 +193,7 @@ class _Found:
                 await asyncio.sleep(0)
             self._count(1)
             newest = -heap[0]
-            machine = _machine_of(self._gateway)
+            machine = self._gateway.state
             session = machine.session_in(newest, self._query.phases)
             if session is not None and self._query.matches(session):
                 name = machine.theme_name(session.theme.theme_id)
@@ -219,7 +219,7 @@ class _Found:
 
         Some may be removed. The list is empty only at the end.
         """
-        machine = _machine_of(self._gateway)
+        machine = self._gateway.state
         if (theme := machine.theme(theme_id)) is None or not self._query.may_match(theme):
             return []
         if self._query.key:
@@ -271,7 +271,3 @@ class _Found:
         self.views.append(view)
         self._left_bytes -= _VIEW_BYTES + len(view.key or "")
         self._left_bytes -= sum(_ENTRY_BYTES + len(entry.reason) for entry in view.history)
-
-
-def _machine_of(gateway: Gateway) -> StateMachine:
-    return gateway._node.machine  # noqa: SLF001 - this module is a part of the gateway

@@ -45,8 +45,8 @@ class Names:
         number = theme_number(text)
         if number is None:
             raise bad_request(f"{text[:80]!a} is not a theme: {A_THEME}")
-        if not text.isdigit() and self._gateway.knows_functions:
-            known = self._gateway.theme_name(number)
+        if not text.isdigit() and self._gateway.state.knows_functions:
+            known = self._gateway.state.theme_name(number)
             if known and known != text:
                 conflict = NameConflict(number, known)
                 self._report(text, conflict)

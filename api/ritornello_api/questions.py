@@ -96,7 +96,7 @@ class Questions:
             while self._candidates is None or not self._is_complete:
                 found: set[int] = set()
                 self._candidates, self._is_complete = found, False
-                for count, session_id in enumerate(self._gateway.with_messages(), 1):
+                for count, session_id in enumerate(self._gateway.state.with_messages(), 1):
                     if _has_question(self._gateway.messages(session_id)):
                         found.add(session_id)
                     if not count % _AT_ONCE:

@@ -98,7 +98,7 @@ class FakeGateway(Gateway):
         self.on_logged = None  # set by `watch_log`
 
     @property
-    def _machine(self) -> StateMachine:
+    def state(self) -> StateMachine:
         return self.cluster.machine
 
     @property

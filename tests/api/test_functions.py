@@ -117,7 +117,7 @@ async def test_the_name_of_a_theme_is_shown_after_its_first_use(
 ) -> None:
     await caller.get("/v1/themes/look")  # a read does not count as a use
     await caller.new("ship")  # type: ignore[arg-type]
-    await until(lambda: node.front.gateway.theme_name(SHIP) == "ship")
+    await until(lambda: node.front.gateway.state.theme_name(SHIP) == "ship")
     (theme,) = (await caller.get("/v1/themes")).json["themes"]
     assert (theme["theme"], theme["theme_name"]) == (SHIP, "ship")
     (session,) = (await caller.get("/v1/themes/ship/sessions")).json["sessions"]

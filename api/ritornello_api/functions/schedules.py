@@ -77,7 +77,7 @@ async def failing_schedules(gateway: Gateway) -> list[int]:
 def end_unserved(gateway: Gateway, worker: Worker) -> Iterator[Abandon]:
     """End the schedules that have waited for long, while only other functions had workers."""
     since_ms = gateway.now_ms - _UNSERVED_MS
-    if worker.started_ms > since_ms or worker.worker_id != min(gateway.workers):
+    if worker.started_ms > since_ms or worker.worker_id != min(gateway.state.workers):
         return  # the renewals of one worker are enough
     for theme in list(gateway.declared_themes()):
         session, function = gateway.schedule(theme), gateway.function(theme)

@@ -121,7 +121,7 @@ class Waiters:
     @property
     def count_max(self) -> int:
         """The most sessions that one request may ask for."""
-        return self._gateway.limits().acquire_count
+        return self._gateway.state.limits.acquire_count
 
     def ask(
         self, themes: Iterable[int], count: int, consumer: bytes | None, found: Found
@@ -264,7 +264,7 @@ class Waiters:
             line = self._lines[theme]
             del line.idle[waiter]
             line.asked += waiter.count
-        named, bound = waiter.themes, self._gateway.limits().acquire_themes
+        named, bound = waiter.themes, self._gateway.state.limits.acquire_themes
         if len(named) > bound:
             named = (*self._gateway.ready_by_turn(named), cause)[:bound]
         encoded = encode(Acquire(named, waiter.count, waiter.consumer))

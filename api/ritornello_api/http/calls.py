@@ -278,7 +278,7 @@ class Call:
             return payload.read_nowait()  # the common case: a small body has arrived already
         settings = self.front.settings
         bound = Bound(settings.request_bytes, "http.request_bytes")
-        batch_bytes = self.front.gateway.limits().batch_bytes
+        batch_bytes = self.front.gateway.state.limits.batch_bytes
         if batch_bytes < bound.size_bytes and self.content_type not in bodies.STRUCTURED:
             bound = Bound(batch_bytes, "batch_bytes of /v1/cluster/limits")
         return await receive(request, bound, settings.request_timeout_ms)
@@ -371,7 +371,7 @@ class Call:
     def _is_repeated(self, asked: Targeted) -> bool:
         """Whether the cluster has already done a request with the same idempotency key."""
         key = asked.idempotency_key
-        return key is not None and self.front.gateway.has_receipt(key_of(key))
+        return key is not None and self.front.gateway.state.has_receipt(key_of(key))
 
     async def submit(
         self,

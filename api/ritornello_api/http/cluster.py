@@ -91,8 +91,8 @@ async def show(call: Call) -> web.Response:
             applied_index=status.applied_index,
             checkpoint_index=status.checkpoint_index,
             sessions=status.sessions,
-            state_bytes=front.gateway.state_bytes,
-            state_limit_bytes=front.gateway.limits().state_bytes,
+            state_bytes=front.gateway.state.size_bytes,
+            state_limit_bytes=front.gateway.state.limits.state_bytes,
             operators=len(front.consumers.holders),
             waiting_operations=status.waiting_operations,
             waiting_consumers=len(front.waiters),
@@ -139,5 +139,5 @@ async def set_limits(call: Call) -> web.Response:
 
 
 def _limits(call: Call) -> web.Response:
-    limits = call.front.gateway.limits()
+    limits = call.front.gateway.state.limits
     return call.answer(LimitsAnswer(limits={name: getattr(limits, name) for name in LIMIT_RANGES}))

@@ -286,7 +286,7 @@ class _Stream:
         data = EventData(
             id=session_text(session_id) if session_id else None,
             theme=theme,
-            theme_name=self._front.gateway.theme_name(theme) or UNSET,
+            theme_name=self._front.gateway.state.theme_name(theme) or UNSET,
             key=None if key is None else key_text(key),
             revision=revision or None,
             log_index=index,

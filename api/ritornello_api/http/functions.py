@@ -118,7 +118,7 @@ def _answer(gateway: Gateway, theme: int) -> FunctionAnswer | None:
         declaration=found.deciding,
         worker_count=function.worker_count,
         paused=view.paused,
-        history=get_args(HistoryKept)[gateway.history_of(theme)],
+        history=get_args(HistoryKept)[gateway.state.history_of(theme)],
         counts=SessionCounts(
             stored=view.stored,
             ready=view.ready,
@@ -138,7 +138,7 @@ async def show_all(call: Call) -> web.Response:
     await call.catch_up_unless_stale()
     gateway = call.front.gateway
     themes = filter(call.principal.may_theme, gateway.declared_themes())
-    named = [(name, one) for one in themes if (name := gateway.theme_name(one)) > after]
+    named = [(name, one) for one in themes if (name := gateway.state.theme_name(one)) > after]
     page = nsmallest(limit + 1, named)
     found: list[FunctionAnswer] = []
     for start in range(0, min(limit, len(page)), _AT_ONCE):

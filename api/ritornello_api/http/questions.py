@@ -145,7 +145,7 @@ def _view(call: Call, question: Question) -> QuestionView:
         until_ms=asked.until,
         session=session_text(session.session_id),
         theme=session.theme,
-        theme_name=call.front.gateway.theme_name(session.theme) or UNSET,
+        theme_name=call.front.gateway.state.theme_name(session.theme) or UNSET,
         key=None if session.key is None else key_text(session.key),
     )
 

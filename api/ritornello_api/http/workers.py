@@ -179,7 +179,7 @@ async def renew(call: Call) -> web.Response:
     worker_id = _worker_id(call)
     fields = await call.fields(RenewFields)
     await _require_level(call)
-    worker = call.front.gateway.workers.get(worker_id)
+    worker = call.front.gateway.state.workers.get(worker_id)
     if worker is not None:  # the token may have lost a theme
         call.principal.require_themes(*(theme for theme, _ in worker.declared))
     await call.submit(encode(Renew(worker_id, fields.active)), is_ending=True)
@@ -188,7 +188,7 @@ async def renew(call: Call) -> web.Response:
 
 def _renewed(call: Call, worker_id: bytes, before: dict[int, Schedule | None]) -> web.Response:
     gateway = call.front.gateway
-    worker = gateway.workers.get(worker_id)
+    worker = gateway.state.workers.get(worker_id)
     if worker is None:
         detail = "the worker has expired or left: declare its functions again"
         raise refusal(404, "worker_not_found", detail)
@@ -199,7 +199,7 @@ def _renewed(call: Call, worker_id: bytes, before: dict[int, Schedule | None]) -
         found = declared(gateway, theme)
         if found is not None and found.schedule is not None and call.principal.may_theme(theme):
             plan = plan_of(gateway, theme)
-            schedules[gateway.theme_name(theme)] = PlanView(
+            schedules[gateway.state.theme_name(theme)] = PlanView(
                 schedule=found.schedule,
                 changed=before.get(theme, found.schedule) != found.schedule,
                 planned=bool(plan.session_id),
@@ -208,11 +208,11 @@ def _renewed(call: Call, worker_id: bytes, before: dict[int, Schedule | None]) -
                 removed_by=plan.removed_by,
                 removed_ms=plan.removed_ms,
             )
-    check_ms = max(_CHECK_MS, len(gateway.workers) * 1000 // _CHECKS_PER_S)
+    check_ms = max(_CHECK_MS, len(gateway.state.workers) * 1000 // _CHECKS_PER_S)
     answer = RenewedAnswer(
         now_ms=gateway.now_ms,
         renew_ms=min(check_ms, WORKER_RENEWS_MS) if schedules else WORKER_RENEWS_MS,
-        expires_ms=gateway.pulse(worker_id).expires_ms,
+        expires_ms=gateway.state.pulse(worker_id).expires_ms,
         schedules=schedules,
     )
     return call.answer(answer)
@@ -223,7 +223,7 @@ async def leave(call: Call) -> web.Response:
     worker_id = _worker_id(call)
     await call.no_body()
     await _require_level(call)
-    worker = call.front.gateway.workers.get(worker_id)
+    worker = call.front.gateway.state.workers.get(worker_id)
     weight = 1 if worker is None else 1 + len(worker.declared)
     await call.submit(encode(Leave(worker_id)), weight=weight, is_ending=True)
     return call.answer(LeftAnswer())
@@ -243,8 +243,8 @@ async def workers_of(call: Call, theme: int | None, after: str, limit: int) -> W
     gateway, start = call.front.gateway, after.encode()
     found: list[WorkerView] = []
     last, work = b"", 0
-    for worker_id in sorted(one for one in gateway.workers if one > start):
-        worker = gateway.workers.get(worker_id)
+    for worker_id in sorted(one for one in gateway.state.workers if one > start):
+        worker = gateway.state.workers.get(worker_id)
         if worker is None:
             continue
         if _is_wanted(call, worker, theme):
@@ -271,7 +271,7 @@ def _is_wanted(call: Call, worker: Worker, theme: int | None) -> bool:
 
 def _view_of(call: Call, worker: Worker) -> WorkerView:
     gateway = call.front.gateway
-    pulse = gateway.pulse(worker.worker_id)
+    pulse = gateway.state.pulse(worker.worker_id)
     return WorkerView(
         id=worker.worker_id.rpartition(b"/")[2].decode(),
         name=worker.name,
@@ -281,5 +281,5 @@ def _view_of(call: Call, worker: Worker) -> WorkerView:
         active=pulse.active,
         started_ms=worker.started_ms,
         seen_ms=pulse.seen_ms,
-        functions={gateway.theme_name(theme): one for theme, one in _visible(call, worker)},
+        functions={gateway.state.theme_name(theme): one for theme, one in _visible(call, worker)},
     )

@@ -137,7 +137,7 @@ async def _log_once(call: Call, fields: ActionFields, wanted: dict[str, str]) ->
     details = {**given, "filter": wanted}
     named = ascii((call.principal.name, fields.action, details))
     key = f"runs.action:{sha256(named.encode()).hexdigest()}"
-    if not call.front.gateway.has_receipt(key.encode()):
+    if not call.front.gateway.state.has_receipt(key.encode()):
         call.front.audit.write(call.actor, f"runs_{fields.action}_all", DONE, details)
         await call.submit(ask.Txn(operations=[], idempotency_key=key).encoded(None))
 
@@ -209,7 +209,7 @@ async def _starting(call: Call, filters: lists.Filters, run: Run, began_ms: int)
     if holder == row.summary.id:
         raise RefusedError("the run has its key as long as its result is kept")
     is_replaced = newest is not None and newest.summary.id != row.summary.id
-    if holder or is_replaced or gateway.has_receipt(once.encode()):
+    if holder or is_replaced or gateway.state.has_receipt(once.encode()):
         raise RefusedError("the run was started again already, or a newer run has its key")
     data = records.Call(first.function, first.args, first.kwargs, context=first.context)
     new = ask.New(

@@ -74,17 +74,17 @@ class _Counts:
         uses_notes &= front.activity.is_counting
         themes = gateway.theme_ids(-1, THEME_MAX, call.principal.may_theme)
         for theme in (
-            filter(gateway.theme_name, themes) if filters.theme is None else [filters.theme]
+            filter(gateway.state.theme_name, themes) if filters.theme is None else [filters.theme]
         ):
-            function = gateway.theme_name(theme)
+            function = gateway.state.theme_name(theme)
             for ids in listing.ids_of(gateway, theme, query):
                 if time.monotonic() >= self._end_s:
                     return False
                 for id in self._add_noted(function, ids) if uses_notes else ids:
-                    if (session := gateway.session_in(id, query.phases)) is None:
+                    if (session := gateway.state.session_in(id, query.phases)) is None:
                         continue
                     if uses_notes:
-                        causes.note(front.activity.notes, session, gateway.theme_name)
+                        causes.note(front.activity.notes, session, gateway.state.theme_name)
                     if query.matches(session) and (
                         not filters.needs_journal or await lists.passing(call, filters, id, turns)
                     ):

@@ -113,7 +113,7 @@ class Erasure:
 
     def _was_listed(self, id: str, filters: lists.Filters, *, ended: bool | None) -> bool:
         """Whether a page before those of the history has had this run."""
-        session = self._gateway.any_session(id_of(id))
+        session = self._gateway.state.session(id_of(id))
         if session is None or session.phase is not Phase.DONE:
             return bool(session and not ended and lists.may_pass(filters, session))
         return lists.is_kept(self._gateway, filters, session)
@@ -144,11 +144,11 @@ class Erasure:
         """Returns the ids that it has added."""
         gateway, parents, known = self._gateway, [*self._runs], len(self._runs)
         # A child has a higher id than its parent. If it ends meanwhile, the history has it.
-        after = self._seen_id or min(parents, default=gateway.last_session_id)
-        self._seen_id = gateway.last_session_id
+        after = self._seen_id or min(parents, default=gateway.state.last_session_id)
+        self._seen_id = gateway.state.last_session_id
         children: defaultdict[int, Runs] = defaultdict(dict)
         async for session in listing.named_after(gateway, after):
-            name = gateway.theme_name(theme := session.theme.theme_id)
+            name = gateway.state.theme_name(theme := session.theme.theme_id)
             if parent := session_number(_parent_of(session, name)):
                 is_guess = session.phase is Phase.DONE and not name.startswith(KEPT_STEPS)
                 children[parent][session.session_id] = _Run(theme, is_guess=is_guess)

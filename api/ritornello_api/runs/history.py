@@ -30,7 +30,7 @@ def require_history(call: Call) -> None:
 
 def note_on(call: Call, theme: int | None) -> str | UnsetType:
     """A hint if a function has no history, since an empty answer would look like good news."""
-    if theme is None or call.front.gateway.history_of(theme):
+    if theme is None or call.front.gateway.state.history_of(theme):
         return UNSET
     return "this function has no history: no worker has declared it, or its policy turns it off"
 

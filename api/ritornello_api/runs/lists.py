@@ -206,7 +206,7 @@ async def open_page(call: Call, filters: Filters, before: int) -> tuple[list[Ope
         page = await listing.page(gateway, query)
     else:
         page = await listing.page_of_all(  # a function has a name
-            gateway, query, lambda one: may_theme(one) and bool(gateway.theme_name(one))
+            gateway, query, lambda one: may_theme(one) and bool(gateway.state.theme_name(one))
         )
     runs: list[OpenRun] = []
     turns = Turns()

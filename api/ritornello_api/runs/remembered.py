@@ -50,7 +50,7 @@ async def stats(call: Call) -> web.Response:
     counts = {one.start_ms: one for one in found.value}
     return call.answer(
         StatsAnswer(
-            function=str(gateway.theme_name(theme) or call.parameters["function"]),
+            function=str(gateway.state.theme_name(theme) or call.parameters["function"]),
             bucket_ms=step_ms,
             buckets=[_bucket(counts.get(one) or Count(one)) for one in starts],
             gaps=history.gaps_of(found.gaps, since_ms, stop_ms),

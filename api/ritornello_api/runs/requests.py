@@ -115,7 +115,7 @@ async def fields_of(call: Call, kind: type[S], *options: str) -> S:
     elif call.content_type == bodies.MSGPACK:
         raise refusal(415, "unsupported_media", f"send the fields as {bodies.JSON}")
     # The call must fit into a chunk. The rest is for indentation.
-    if len(data) > (most := 2 * call.front.gateway.limits().chunk_bytes + 4096):
+    if len(data) > (most := 2 * call.front.gateway.state.limits.chunk_bytes + 4096):
         raise refusal(413, "too_large", f"the body has more than {most} bytes")
     if _FORM.match(data):
         raise bad_request("the body is a form; send its fields as a JSON object")
@@ -168,7 +168,7 @@ def context_of(call: Call) -> dict[str, str]:
 
 def is_repeated(call: Call, key: str | None) -> bool:
     """Whether this node knows that the cluster has done a request with this idempotency key."""
-    return key is not None and call.front.gateway.has_receipt(key.encode())
+    return key is not None and call.front.gateway.state.has_receipt(key.encode())
 
 
 def span_in(given: dict[str, str], now_ms: int) -> tuple[int | None, int | None]:

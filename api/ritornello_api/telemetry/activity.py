@@ -140,9 +140,9 @@ class Activity:
                 self._failed[theme] += 1
             if notes.size and (kind is _STORED or kind is _REMOVED):  # the ways out of parking
                 notes.pop(session_id)
-            if kind is _PARKED and self._gateway.theme_name(theme):  # a function has a name
-                session = self._gateway.session_in(session_id, None)
-                causes.note(notes, session, self._gateway.theme_name)
+            if kind is _PARKED and self._gateway.state.theme_name(theme):  # a function has a name
+                session = self._gateway.state.session_in(session_id, None)
+                causes.note(notes, session, self._gateway.state.theme_name)
 
     def on_installed(self) -> None:
         """Forget the notes: a snapshot has the resulting state, but not the events."""

@@ -14,10 +14,10 @@ _RUNS_MAX = 1000  # running runs to read
 async def full_workers(gateway: Gateway, late: set[int]) -> tuple[set[int], ClusterWarning | None]:
     """Find the late themes that have only full workers, and the step that fills these."""
     full: dict[str, set[int]] = {}  # the themes of each worker
-    for worker in list(gateway.workers.values()):
-        if late and worker.worker_id in gateway.workers:
+    for worker in list(gateway.state.workers.values()):
+        if late and worker.worker_id in gateway.state.workers:
             themes = {theme for theme, _ in worker.declared}
-            if not 0 < worker.slots <= gateway.pulse(worker.worker_id).active:
+            if not 0 < worker.slots <= gateway.state.pulse(worker.worker_id).active:
                 late = late - themes
             # The record of a dead worker stays for a while, but its runs are no longer active.
             elif (
@@ -34,5 +34,5 @@ async def full_workers(gateway: Gateway, late: set[int]) -> tuple[set[int], Clus
         timeline = await read(chunks, turns)
         if timeline and timeline.slow and timeline.worker in names:
             since_ms, step = min(timeline.slow.values())
-            steps[gateway.theme_name(theme), step].append(since_ms)
+            steps[gateway.state.theme_name(theme), step].append(since_ms)
     return late & served, of_workers(names, steps, gateway.time_ms)

@@ -60,7 +60,7 @@ class FunctionMeters:
 
     def by_label(self) -> dict[str, FunctionMeter]:
         """Choose the functions that have a label: the first by name, so that all nodes agree."""
-        name_of, declared = self._gateway.theme_name, self._gateway.declared_themes()
+        name_of, declared = self._gateway.state.theme_name, self._gateway.declared_themes()
         chosen, self._declared = sorted(declared, key=name_of)[:FUNCTIONS_MAX], len(declared)
         self._meters = {theme: self._meters.get(theme) or FunctionMeter() for theme in chosen}
         others = {_OTHERS: self._others} if self._declared > FUNCTIONS_MAX else {}
@@ -68,7 +68,10 @@ class FunctionMeters:
 
     def counts_task(self, theme: int, task: str) -> bool:
         """Whether a task has its own counts, or would get them."""
-        return len(self.tasks) < TASKS_MAX or (self._gateway.theme_name(theme), task) in self.tasks
+        return (
+            len(self.tasks) < TASKS_MAX
+            or (self._gateway.state.theme_name(theme), task) in self.tasks
+        )
 
     def on_applied(self, applied: Applied) -> None:
         is_own = bool(applied.runs) and self._gateway.has_proposed(applied)
@@ -93,7 +96,7 @@ class FunctionMeters:
     def _counters(self, theme: int, group: str, *, is_own: bool) -> _Counters:
         """A task gets its label on all nodes, with its first event."""
         meters = (self._meters.get(theme, self._others),) if is_own else ()
-        function = group and self._gateway.theme_name(theme)
+        function = group and self._gateway.state.theme_name(theme)
         task = group and task_of(function, group)
         if not task:
             return _Counters(theme, "", meters)

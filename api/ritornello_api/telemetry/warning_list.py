@@ -118,7 +118,9 @@ class WarningList:
             *self._of_this_node(members, max((one.backup_ms for one in notes), default=0)),
             *warnings.of_members(members),
             *warnings.of_last_backup(backup.time_ms, backup.age_max_ms, wall_ms()),
-            *warnings.of_state(self._gateway.state_bytes, self._gateway.limits().state_bytes),
+            *warnings.of_state(
+                self._gateway.state.size_bytes, self._gateway.state.limits.state_bytes
+            ),
             *self._of_themes(may_theme),
         ]
         dated = [*map(self._dated, found), *(one for told in notes for one in told.warnings)]

@@ -144,9 +144,9 @@ class Connection:
     def _known(self) -> list[str]:
         gateway = self._front.gateway
         found = ["heard", "was"] if gateway.knows_claims else []
-        if gateway.knows_functions:
+        if gateway.state.knows_functions:
             found.append("functions")
-        return [*found, "links"] if gateway.knows_links else found
+        return [*found, "links"] if gateway.state.knows_links else found
 
     # Reading
 

@@ -75,7 +75,7 @@ class Node(Gateway):
         return self.queue.submit(*arguments, (timeout_ms or TIMEOUT_MS) / 1000, **given)
 
     @property
-    def _machine(self) -> StateMachine:
+    def state(self) -> StateMachine:
         return self.copy
 
     @property

@@ -78,7 +78,7 @@ async def test_over_a_websocket_a_caller_only_reads(guarded: Running) -> None:
             assert (await caller.answer(asked["seq"]))["error"]["code"] == "forbidden", op
         await caller.ask("name", themes=["fresh"])
         await worker.ask("new", theme=7)  # a name would be in the log before this
-        assert not guarded.front.gateway.theme_name(theme_number("fresh"))
+        assert not guarded.front.gateway.state.theme_name(theme_number("fresh"))
         assert "error" not in await caller.ask("get", id="1")
 
 

@@ -36,7 +36,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Running]:
 
 
 def session(node: Running, session_id: str) -> Session | None:
-    return node.front.gateway._machine.session(int(session_id, 16))  # noqa: SLF001 - local state
+    return node.front.gateway.state.session(int(session_id, 16))
 
 
 def is_active(node: Running, session_id: str) -> bool:

@@ -42,7 +42,7 @@ async def ws(node: Running) -> AsyncIterator[Client]:
 
 
 def phase(node: Running, session_id: str) -> Phase | None:
-    session = node.front.gateway._machine.session(int(session_id, 16))  # noqa: SLF001 - local state
+    session = node.front.gateway.state.session(int(session_id, 16))
     return None if session is None else session.phase
 
 
