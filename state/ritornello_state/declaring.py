@@ -13,24 +13,8 @@ As in `execution`, each method makes all its checks before it changes anything.
 from hashlib import blake2b
 from typing import Any
 
+from ritornello_state import limits
 from ritornello_state.errors import LimitExceeded, Malformed, NameConflict, Refused
-from ritornello_state.limits import (
-    COUNTER_MAX,
-    DECLARATION_BYTES_MAX,
-    DELETION_BYTES,
-    EARLIER_DECLARATIONS,
-    FUNCTION_BYTES,
-    LIVE_DECLARATIONS_MAX,
-    NAME_CHARS_MAX,
-    THEME_MAX,
-    TIME_MAX_MS,
-    WORKER_CHARS_MAX,
-    WORKER_EXPIRES_MS,
-    WORKER_FUNCTIONS_MAX,
-    WORKER_GRACE_MS,
-    WORKER_ID_BYTES_MAX,
-    WORKERS_MAX,
-)
 from ritornello_state.members import TURNS_LEVEL
 from ritornello_state.operations import NameTheme
 from ritornello_state.policy import History
@@ -53,7 +37,7 @@ def _check(limit: str, value: int, bound: int, least: int = 0) -> None:
 
 
 def _check_counts(*counts: int) -> None:
-    if not all(0 <= one <= COUNTER_MAX for one in counts):
+    if not all(0 <= one <= limits.COUNTER_MAX for one in counts):
         raise Refused(Malformed("slots or active is out of range"))
 
 
@@ -73,9 +57,9 @@ class Declaring:
         _, worker_id, name, host, release, slots, active, known, new = operation
         tables = self._tables
         _check_counts(slots, active)
-        _check("worker_bytes", len(worker_id), WORKER_ID_BYTES_MAX, 1)
-        _check("worker_chars", max(map(len, (name, host, release))), WORKER_CHARS_MAX)
-        _check("worker_functions", len(known) + len(new), WORKER_FUNCTIONS_MAX)
+        _check("worker_bytes", len(worker_id), limits.WORKER_ID_BYTES_MAX, 1)
+        _check("worker_chars", max(map(len, (name, host, release))), limits.WORKER_CHARS_MAX)
+        _check("worker_functions", len(known) + len(new), limits.WORKER_FUNCTIONS_MAX)
         if not (_has_types(known, _KNOWN) and _has_types(new, _NEW)):
             raise Refused(Malformed("a declaration has the wrong fields"))
         if len({one[0] for one in (*known, *new)}) < len(known) + len(new):
@@ -95,7 +79,7 @@ class Declaring:
                 self._add(one)
         if before is not None:
             self._drop(before)
-        pulse = Pulse(worker_id, active, tables.now_ms, tables.now_ms + WORKER_EXPIRES_MS)
+        pulse = Pulse(worker_id, active, tables.now_ms, tables.now_ms + limits.WORKER_EXPIRES_MS)
         tables.keep_worker(worker)
         tables.keep_pulse(pulse)
         self._ledger.created(worker)
@@ -114,13 +98,13 @@ class Declaring:
         """The stored declaration with this body, or else a new declaration."""
         tables = self._tables
         if not (
-            0 <= theme_id <= THEME_MAX
+            0 <= theme_id <= limits.THEME_MAX
             and 0 <= history <= (History.MINIMAL if tables.level >= TURNS_LEVEL else History.FULL)
-            and 0 <= keep_ms <= TIME_MAX_MS
+            and 0 <= keep_ms <= limits.TIME_MAX_MS
         ):
             raise Refused(Malformed("theme, history or keep_ms is out of range"))
-        _check("name_chars", len(name), NAME_CHARS_MAX, 1)
-        _check("declaration_bytes", len(body), DECLARATION_BYTES_MAX)
+        _check("name_chars", len(name), limits.NAME_CHARS_MAX, 1)
+        _check("declaration_bytes", len(body), limits.DECLARATION_BYTES_MAX)
         given = tables.names.get(theme_id)
         if given is not None and given.name != name:
             raise Refused(NameConflict(theme_id, given.name))
@@ -135,16 +119,16 @@ class Declaring:
     ) -> None:
         tables = self._tables
         if before is None:
-            _check("workers", len(tables.workers) + 1, WORKERS_MAX)
+            _check("workers", len(tables.workers) + 1, limits.WORKERS_MAX)
         if name_count:
             _check("themes", len(tables.names) + name_count, tables.limits.themes)
         growth_bytes = worker.size_bytes - (0 if before is None else before.size_bytes)
         for one in found:
             function = tables.functions.get(one.theme_id)
             if function is None:
-                growth_bytes += FUNCTION_BYTES
+                growth_bytes += limits.FUNCTION_BYTES
             elif not one.worker_count:
-                _check("live_declarations", len(function.live) + 1, LIVE_DECLARATIONS_MAX)
+                _check("live_declarations", len(function.live) + 1, limits.LIVE_DECLARATIONS_MAX)
             if tables.declaration(*one.identity) is None:
                 growth_bytes += one.size_bytes
         if growth_bytes > 0:
@@ -165,7 +149,7 @@ class Declaring:
         pulse = self._tables.pulses.get(worker_id)
         if pulse is None:
             return 0
-        self._extend(pulse, WORKER_EXPIRES_MS)
+        self._extend(pulse, limits.WORKER_EXPIRES_MS)
         pulse.seen_ms, pulse.active = self._tables.now_ms, active
         return 1
 
@@ -193,16 +177,16 @@ class Declaring:
             self._forget(function, one)
         self._ledger.removed(function)
         del tables.functions[function.theme_id]
-        tables.size_bytes -= FUNCTION_BYTES
+        tables.size_bytes -= limits.FUNCTION_BYTES
         tables.follow_declaration(function.theme_id)
         return 0
 
     def delete_history(self, operation: tuple[Any, ...]) -> None:
         _, session_id, keep_ms = operation
         tables = self._tables
-        if not (0 < session_id <= COUNTER_MAX and 0 < keep_ms <= TIME_MAX_MS):
+        if not (0 < session_id <= limits.COUNTER_MAX and 0 < keep_ms <= limits.TIME_MAX_MS):
             raise Refused(Malformed("session_id or keep_ms is out of range"))
-        _check("state_bytes", tables.size_bytes + DELETION_BYTES, tables.limits.state_bytes)
+        _check("state_bytes", tables.size_bytes + limits.DELETION_BYTES, tables.limits.state_bytes)
         expires_ms = tables.now_ms + keep_ms
         tables.delete(Deletion(session_id, tables.applied_index, expires_ms, only_details=False))
 
@@ -213,8 +197,8 @@ class Declaring:
         now_ms = self._upkeep.tick(operation)
         if tables.workers:
             if tables.term > term:  # nobody could renew without a leader
-                while (pulse := self._expiring(now_ms + WORKER_GRACE_MS - 1)) is not None:
-                    self._extend(pulse, WORKER_GRACE_MS)
+                while (pulse := self._expiring(now_ms + limits.WORKER_GRACE_MS - 1)) is not None:
+                    self._extend(pulse, limits.WORKER_GRACE_MS)
             self._expire_workers(tables.limits.tick_page)
         if tables.deletions.by_key.size:
             tables.expire_deletions(tables.limits.tick_page)
@@ -255,7 +239,7 @@ class Declaring:
             self._tables.follow_declaration(theme_id)
             earlier = [one for one in function.declarations if not one.worker_count]
             others = [one for one in earlier if one.body_hash != function.deciding_hash]
-            for one in others[: max(len(earlier) - EARLIER_DECLARATIONS, 0)]:
+            for one in others[: max(len(earlier) - limits.EARLIER_DECLARATIONS, 0)]:
                 self._forget(function, one)
 
     def _forget(self, function: Function, declaration: Declaration) -> None:

@@ -9,7 +9,7 @@ from hashlib import blake2b
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from ritornello_state import codec
+from ritornello_state import codec, records
 from ritornello_state.members import (
     DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
@@ -20,40 +20,6 @@ from ritornello_state.members import (
     Members,
 )
 from ritornello_state.policy import OLDER_RANGES, UNORDERED_RANGES, Defaults, Policy
-from ritornello_state.records import (
-    ANSWERS,
-    CHECK,
-    CONSUMER,
-    DECLARATION,
-    DELETION,
-    FUNCTION,
-    GROUP,
-    ID_BITS,
-    LINK,
-    MESSAGE,
-    META,
-    NAME,
-    NEVER,
-    PARENT,
-    PULSE,
-    RECEIPT,
-    SESSION,
-    THEME,
-    TURN,
-    VALUE,
-    WINDOW,
-    WORKER,
-    Answers,
-    Deletion,
-    Function,
-    Message,
-    Receipt,
-    Record,
-    Session,
-    SessionLink,
-    Theme,
-    Worker,
-)
 from ritornello_state.results import pack_result
 from ritornello_state.transitions import READY, STORED
 
@@ -82,7 +48,7 @@ POLICY_LENGTHS: Final = (
 DIGEST_MASK: Final = 2**60 - 1
 
 FIELDS: Final[dict[int, tuple[str, ...]]] = {
-    META: (
+    records.META: (
         "version",
         "applied_index",
         "term",
@@ -93,12 +59,12 @@ FIELDS: Final[dict[int, tuple[str, ...]]] = {
         "turn",
         "limits",
     ),
-    THEME: ("theme_id", "policy", "paused", "served"),
-    CONSUMER: ("consumer_id", "seen_ms"),
-    WINDOW: ("proposer", "incarnation", "floor"),
-    ANSWERS: ("proposer", "sequence", "results", "failure"),
-    RECEIPT: ("key", "fingerprint", "expires_ms", "result", "unused_id"),
-    SESSION: (
+    records.THEME: ("theme_id", "policy", "paused", "served"),
+    records.CONSUMER: ("consumer_id", "seen_ms"),
+    records.WINDOW: ("proposer", "incarnation", "floor"),
+    records.ANSWERS: ("proposer", "sequence", "results", "failure"),
+    records.RECEIPT: ("key", "fingerprint", "expires_ms", "result", "unused_id"),
+    records.SESSION: (
         "session_id",
         "theme_id",
         "key",
@@ -118,33 +84,59 @@ FIELDS: Final[dict[int, tuple[str, ...]]] = {
         "history",
         "chunk_count",
     ),
-    MESSAGE: ("session_id", "number", "name", "data"),  # and `at_ms`, if it is known
-    NAME: ("theme_id", "name"),
-    GROUP: ("session_id", "name"),
-    VALUE: ("session_id", "name", "at_ms", "data"),
-    PARENT: ("session_id", "generation"),
-    LINK: ("session_id", "parent_id", "generation", "notify", "is_own"),
-    FUNCTION: ("theme_id", "deciding_hash", "removal"),
-    DECLARATION: ("theme_id", "body_hash", "number", "first_ms", "history", "keep_ms", "body"),
-    WORKER: ("worker_id", "name", "host", "version", "slots", "started_ms", "declared"),
-    PULSE: ("worker_id", "active", "seen_ms", "expires_ms"),
-    DELETION: ("session_id", "only_details", "log_index", "expires_ms"),
-    TURN: ("theme_id", "name", "at_ms", "number"),
-    CHECK: ("digest", "applied_index"),
+    records.MESSAGE: ("session_id", "number", "name", "data"),  # and `at_ms`, if it is known
+    records.NAME: ("theme_id", "name"),
+    records.GROUP: ("session_id", "name"),
+    records.VALUE: ("session_id", "name", "at_ms", "data"),
+    records.PARENT: ("session_id", "generation"),
+    records.LINK: ("session_id", "parent_id", "generation", "notify", "is_own"),
+    records.FUNCTION: ("theme_id", "deciding_hash", "removal"),
+    records.DECLARATION: (
+        "theme_id",
+        "body_hash",
+        "number",
+        "first_ms",
+        "history",
+        "keep_ms",
+        "body",
+    ),
+    records.WORKER: ("worker_id", "name", "host", "version", "slots", "started_ms", "declared"),
+    records.PULSE: ("worker_id", "active", "seen_ms", "expires_ms"),
+    records.DELETION: ("session_id", "only_details", "log_index", "expires_ms"),
+    records.TURN: ("theme_id", "name", "at_ms", "number"),
+    records.CHECK: ("digest", "applied_index"),
 }
 
 # The first fields of a record identify it among those of its kind: one field, or two.
-_PAIRS: Final = (ANSWERS, MESSAGE, VALUE, LINK, DECLARATION, DELETION, TURN)
+_PAIRS: Final = (
+    records.ANSWERS,
+    records.MESSAGE,
+    records.VALUE,
+    records.LINK,
+    records.DECLARATION,
+    records.DELETION,
+    records.TURN,
+)
 KEYS: Final = {kind: names[: 2 if kind in _PAIRS else 1] for kind, names in FIELDS.items()}
 Identity = int | bytes | str | tuple[str, int] | tuple[int, int] | tuple[int, str]
 
 # Without the annotation, compiled code would expect a tuple from each getter.
-_IDENTITY_OF: Final[dict[int, Callable[[Record], Any]]] = {
+_IDENTITY_OF: Final[dict[int, Callable[[records.Record], Any]]] = {
     kind: attrgetter(*names) for kind, names in KEYS.items()
 }
 # Records whose fields are their attributes with the same names, unchanged.
-_PLAIN: Final = (CONSUMER, WINDOW, NAME, GROUP, VALUE, PARENT, DECLARATION, PULSE, TURN)
-_FIELDS_OF: Final[dict[int, Callable[[Record], tuple[Any, ...]]]] = {
+_PLAIN: Final = (
+    records.CONSUMER,
+    records.WINDOW,
+    records.NAME,
+    records.GROUP,
+    records.VALUE,
+    records.PARENT,
+    records.DECLARATION,
+    records.PULSE,
+    records.TURN,
+)
+_FIELDS_OF: Final[dict[int, Callable[[records.Record], tuple[Any, ...]]]] = {
     kind: attrgetter(*FIELDS[kind]) for kind in _PLAIN
 }
 
@@ -182,31 +174,31 @@ def level_with_declarations(members: Members | None) -> int:
 
 def meta(values: tuple[Any, ...]) -> Item:
     """The item with the fields of the state that are not in a record."""
-    return Item(META, 0, values)
+    return Item(records.META, 0, values)
 
 
 def check(digest: int, header: Item) -> Item:
     """The last item of a capture. It proves that the capture is complete."""
     _, applied_index, *_ = header.fields or ()
-    return Item(CHECK, 0, (digest, applied_index))
+    return Item(records.CHECK, 0, (digest, applied_index))
 
 
-def identity_of(record: Record) -> Identity:
+def identity_of(record: records.Record) -> Identity:
     """The values of a record's `KEYS`."""
     identity: Identity = _IDENTITY_OF[record.kind](record)
     return identity
 
 
-def deletion(record: Record) -> Item:
+def deletion(record: records.Record) -> Item:
     """The item that deletes a record."""
     return Item(record.kind, identity_of(record), None)
 
 
-def item(record: Record, fields: tuple[Any, ...], first_chunk: int) -> Item:
+def item(record: records.Record, fields: tuple[Any, ...], first_chunk: int) -> Item:
     """The item that writes a record. `fields` is what `fields_of` returns for the record."""
-    if isinstance(record, Session):
+    if isinstance(record, records.Session):
         chunks = tuple(record.chunks[first_chunk:] if first_chunk else record.chunks)
-        return Item(SESSION, record.session_id, fields, first_chunk, chunks)
+        return Item(records.SESSION, record.session_id, fields, first_chunk, chunks)
     return Item(record.kind, identity_of(record), fields, 0, ())
 
 
@@ -216,43 +208,43 @@ def item_bytes(one: Item) -> int:
     size_bytes = _ITEM_BYTES
     for chunk in chunks:
         size_bytes += len(chunk)
-    if kind == ANSWERS and fields is not None:
+    if kind == records.ANSWERS and fields is not None:
         size_bytes += len(fields[2])
-    elif kind in (MESSAGE, VALUE) and fields is not None:
+    elif kind in (records.MESSAGE, records.VALUE) and fields is not None:
         size_bytes += len(fields[3])
-    elif kind in (DECLARATION, WORKER) and fields is not None:
-        size_bytes += len(fields[-1]) * (1 if kind == DECLARATION else _DECLARED_BYTES)
+    elif kind in (records.DECLARATION, records.WORKER) and fields is not None:
+        size_bytes += len(fields[-1]) * (1 if kind == records.DECLARATION else _DECLARED_BYTES)
     return size_bytes
 
 
-def fields_of(record: Record) -> tuple[Any, ...]:
+def fields_of(record: records.Record) -> tuple[Any, ...]:
     """The fields of a record in the order of `FIELDS`."""
-    if isinstance(record, Session):  # the most frequent; `match` is slower
+    if isinstance(record, records.Session):  # the most frequent; `match` is slower
         return _session_fields(record)
     match record:
-        case Theme():
+        case records.Theme():
             policy = policy_fields(record.policy, record.started_us, record.defaults)
             return (record.theme_id, policy, record.paused, record.served)
-        case Answers():
+        case records.Answers():
             results = codec.encode_values(map(pack_result, record.results))
             return (record.proposer, record.sequence, results, pack_result(record.failure))
-        case Receipt():
+        case records.Receipt():
             result = pack_result(record.result)
             fields = (record.key, record.fingerprint, record.expires_ms, result)
             return (*fields, record.unused_id)
-        case Message():
+        case records.Message():
             untimed = (record.session_id, record.number, record.name, record.data)
-            return untimed if record.at_ms == NEVER else (*untimed, record.at_ms)
-        case SessionLink():
+            return untimed if record.at_ms == records.NEVER else (*untimed, record.at_ms)
+        case records.SessionLink():
             ids = (record.session_id, record.parent_id)
             return (*ids, record.generation, record.notify, int(record.is_own))
-        case Deletion():
+        case records.Deletion():
             only_details = int(record.only_details)
             return (record.session_id, only_details, record.log_index, record.expires_ms)
-        case Worker():
+        case records.Worker():
             texts = (record.name, record.host, record.release)
             return (record.worker_id, *texts, record.slots, record.started_ms, record.declared)
-        case Function():
+        case records.Function():
             removal = None if record.removal is None else tuple(record.removal)
             return (record.theme_id, record.deciding_hash, removal)
         case _:
@@ -277,10 +269,10 @@ def policy_fields(
 _new_hash: Final = blake2b(digest_size=8).copy  # faster than calling blake2b each time
 _STORED: Final = int(STORED)
 _int_of: Final = int.from_bytes
-_SESSION_HEAD: Final = codec.array_header(3) + codec.encode_value(SESSION)
+_SESSION_HEAD: Final = codec.array_header(3) + codec.encode_value(records.SESSION)
 
 
-def _session_fields(session: Session) -> tuple[Any, ...]:
+def _session_fields(session: records.Session) -> tuple[Any, ...]:
     return (
         session.session_id,
         session.theme.theme_id,
@@ -293,7 +285,7 @@ def _session_fields(session: Session) -> tuple[Any, ...]:
         session.attempts,
         session.created_ms,
         session.updated_ms,
-        session.place >> ID_BITS,  # `due_ms`
+        session.place >> records.ID_BITS,  # `due_ms`
         session.touched_ms,
         session.lease_ms,
         session.progress_ms,
@@ -307,7 +299,7 @@ def _session_fields(session: Session) -> tuple[Any, ...]:
 def digest_of(one: Item) -> int:
     """The digest of META, without the applied index."""
     version, _, *values = one.fields or ()
-    return _hash(codec.encode_values((META, version, *values)))
+    return _hash(codec.encode_values((records.META, version, *values)))
 
 
 def digest_of_fields(kind: int, fields: tuple[Any, ...]) -> int:
@@ -315,12 +307,12 @@ def digest_of_fields(kind: int, fields: tuple[Any, ...]) -> int:
     return _hash(codec.encode_values((kind, fields)))
 
 
-def digest(record: Record, fields: tuple[Any, ...]) -> int:
+def digest(record: records.Record, fields: tuple[Any, ...]) -> int:
     """The digest of a record. `fields` is what `fields_of` returns for the record.
 
     For large sessions, hashes only the chunks that are new.
     """
-    if not isinstance(record, Session):
+    if not isinstance(record, records.Session):
         return digest_of_fields(record.kind, fields)
     data_digest, digested = record.data_digest, record.digested_chunks
     for chunk in record.chunks[digested:] if digested else record.chunks:
@@ -328,7 +320,7 @@ def digest(record: Record, fields: tuple[Any, ...]) -> int:
     if record.size_bytes > _REHASH_MAX_BYTES:
         record.data_digest = data_digest
         record.digested_chunks = len(record.chunks)
-    return _hash(codec.encode_value((SESSION, fields, data_digest)))
+    return _hash(codec.encode_value((records.SESSION, fields, data_digest)))
 
 
 def digest_of_session(encoded_fields: bytes, chunks: tuple[bytes, ...]) -> int:

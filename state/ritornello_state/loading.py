@@ -16,15 +16,6 @@ from ritornello_state import codec, layout, records
 from ritornello_state.damage import checked_int, damaged, require
 from ritornello_state.declaring import hash_of
 from ritornello_state.errors import DamagedStateError, Failure
-from ritornello_state.layout import (
-    DECLARATIONS_VERSION,
-    FIELDS,
-    FUNCTIONS_VERSION,
-    LATER_SETTINGS,
-    LAYOUT_VERSION,
-    POLICY_LENGTHS,
-    Item,
-)
 from ritornello_state.limits import (
     COUNTER_MAX,
     LIMIT_RANGES,
@@ -48,46 +39,17 @@ from ritornello_state.policy import (
     Policy,
 )
 from ritornello_state.preparing import DUE_MAX_MS, Bounds, Packed, Prepared, prepare
-from ritornello_state.records import (
-    CHECK,
-    ID_BITS,
-    ID_MASK,
-    MESSAGE,
-    META,
-    NEVER,
-    SESSION,
-    Answers,
-    Consumer,
-    Declaration,
-    Deletion,
-    Function,
-    Message,
-    Parent,
-    Pulse,
-    Receipt,
-    Record,
-    Removal,
-    Session,
-    SessionGroup,
-    SessionLink,
-    Theme,
-    ThemeName,
-    Turn,
-    Value,
-    Window,
-    Worker,
-)
 from ritornello_state.results import unpack_result
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import DONE
 
 _number = attrgetter("number")
 _STARTED_MAX_US = 2 * TIME_MAX_MS * 1000
-_CONSUMER_ID = FIELDS[SESSION].index("consumer_id")
+_CONSUMER_ID = layout.FIELDS[records.SESSION].index("consumer_id")
 _SAME_KEY = "another session has the same key"
 
 
-def load(items: Iterable[Item]) -> StateMachine:
+def load(items: Iterable[layout.Item]) -> StateMachine:
     """Load a state from the items of a whole capture. Raises `DamagedStateError`."""
     loader = Loader()
     loader.feed(items)
@@ -103,10 +65,10 @@ class Loader:
         self._tables: Tables | None = None
         # Entries that are not in their index yet, because adding all at once is much faster.
         self._places: defaultdict[OrderedInts, list[int]] = defaultdict(list)
-        self._kind = META
+        self._kind = records.META
         self._digest: int | None = None
-        self._meta: Item | None = None
-        self._take: dict[int, Callable[[Tables, Any], Record]] = {
+        self._meta: layout.Item | None = None
+        self._take: dict[int, Callable[[Tables, Any], records.Record]] = {
             records.THEME: _theme,
             records.CONSUMER: _consumer,
             records.WINDOW: _window,
@@ -126,7 +88,7 @@ class Loader:
             records.TURN: _turn,
         }
 
-    def feed(self, items: Iterable[Item]) -> None:
+    def feed(self, items: Iterable[layout.Item]) -> None:
         """Load the next items. After a `DamagedStateError`, the loader cannot be used again."""
         for are_sessions, run in groupby(items, _is_session):
             if are_sessions:
@@ -150,7 +112,7 @@ class Loader:
     def add(self, prepared: Prepared) -> None:
         """Load the next sessions. Like `feed`, but for sessions that `prepare` has returned."""
         tables = self._for_sessions()
-        self._kind = SESSION
+        self._kind = records.SESSION
         tables.ledger.known_digest += prepared.digest
         self._places[tables.sleeping] += prepared.sleeping
         for theme_id, packed in prepared.packed.items():
@@ -164,7 +126,7 @@ class Loader:
             _add_unpacked(tables, fields, chunks, digest)
 
     def _for_sessions(self) -> Tables:
-        if self._tables is None or self._kind > SESSION:
+        if self._tables is None or self._kind > records.SESSION:
             raise DamagedStateError("the sessions are out of order")
         return self._tables
 
@@ -190,23 +152,25 @@ class Loader:
             raise DamagedStateError(f"the digest of the state is {digest}, expected {self._digest}")
         return StateMachine(tables=tables)
 
-    def _feed(self, item: Item) -> None:
+    def _feed(self, item: layout.Item) -> None:
         kind, identity, fields, *_ = item
         if fields is None:
             raise ValueError("unexpected deletion")
         # The last field of these is optional: the members, and the time.
-        length = len(fields) - (kind in (META, MESSAGE) and len(fields) > len(FIELDS[kind]))
-        require(kind in FIELDS and length == len(FIELDS[kind]), "unknown layout")
+        length = len(fields) - (
+            kind in (records.META, records.MESSAGE) and len(fields) > len(layout.FIELDS[kind])
+        )
+        require(kind in layout.FIELDS and length == len(layout.FIELDS[kind]), "unknown layout")
         require(kind >= self._kind and self._digest is None, "out of order")
         self._kind = kind
-        if kind == META:
+        if kind == records.META:
             require(self._tables is None, "duplicate")
             self._tables = found = _tables(fields)
-            if fields[0] == FUNCTIONS_VERSION:
+            if fields[0] == layout.FUNCTIONS_VERSION:
                 found.level = self._functions_level
-            elif fields[0] == DECLARATIONS_VERSION:
+            elif fields[0] == layout.DECLARATIONS_VERSION:
                 found.level = layout.level_with_declarations(found.members)
-            elif fields[0] != LAYOUT_VERSION:
+            elif fields[0] != layout.LAYOUT_VERSION:
                 found.level = layout.LEVEL_BY_VERSION[fields[0]]
             self._meta = item
             return
@@ -216,7 +180,7 @@ class Loader:
         for index, places in self._places.items():
             index.take_all(places)
         self._places.clear()
-        if kind == CHECK:
+        if kind == records.CHECK:
             digest, applied_index = fields
             require(applied_index == tables.applied_index, "the applied index differs from META")
             self._digest = checked_int(digest, layout.DIGEST_MASK)
@@ -227,16 +191,18 @@ class Loader:
 
 
 def _kind_and_identity(item: object) -> tuple[object, object]:
-    return (item.kind, item.identity) if isinstance(item, Item) else (None, None)
+    return (item.kind, item.identity) if isinstance(item, layout.Item) else (None, None)
 
 
 def _is_session(item: object) -> bool:
-    return isinstance(item, Item) and item.kind == SESSION
+    return isinstance(item, layout.Item) and item.kind == records.SESSION
 
 
 def _tables(fields: tuple[Any, ...]) -> Tables:
-    version, applied_index, term, now_ms, horizon, *counters = fields[: len(FIELDS[META])]
-    if version not in (LAYOUT_VERSION, *layout.LEVEL_BY_VERSION):
+    version, applied_index, term, now_ms, horizon, *counters = fields[
+        : len(layout.FIELDS[records.META])
+    ]
+    if version not in (layout.LAYOUT_VERSION, *layout.LEVEL_BY_VERSION):
         raise ValueError(f"layout version {version} is not supported")
     last_session_id, key_epoch, turn, limits = counters
     settings = {}
@@ -250,25 +216,25 @@ def _tables(fields: tuple[Any, ...]) -> Tables:
     tables.now_ms = checked_int(now_ms, TIME_MAX_MS)
     horizon_ms, horizon_id = horizon
     checked_int(horizon_ms, tables.now_ms)
-    tables.horizon = horizon_ms << ID_BITS | checked_int(horizon_id, ID_MASK)
+    tables.horizon = horizon_ms << records.ID_BITS | checked_int(horizon_id, records.ID_MASK)
     tables.last_session_id = checked_int(last_session_id, COUNTER_MAX)
     tables.key_epoch = checked_int(key_epoch, SEQUENCE_MAX)
     tables.turn = checked_int(turn, SEQUENCE_MAX)
-    if len(fields) > len(FIELDS[META]):
+    if len(fields) > len(layout.FIELDS[records.META]):
         tables.members = members_of(fields[-1])
     return tables
 
 
-def _theme(tables: Tables, fields: tuple[Any, ...]) -> Theme:
+def _theme(tables: Tables, fields: tuple[Any, ...]) -> records.Theme:
     theme_id, policy, paused, served = fields
     require(theme_id not in tables.themes, "duplicate")
-    theme = tables.themes[checked_int(theme_id, THEME_MAX)] = Theme(theme_id, 0)
-    require(len(policy) in POLICY_LENGTHS, "the policy has an unknown number of settings")
+    theme = tables.themes[checked_int(theme_id, THEME_MAX)] = records.Theme(theme_id, 0)
+    require(len(policy) in layout.POLICY_LENGTHS, "the policy has an unknown number of settings")
     settings = dict(zip(UNORDERED_RANGES, policy, strict=False))
     later = policy[len(UNORDERED_RANGES) :]  # see `layout.policy_fields`
     later, newest = later[:3], later[3:]
     if newest:
-        settings.update(zip(LATER_SETTINGS, newest, strict=False))
+        settings.update(zip(layout.LATER_SETTINGS, newest, strict=False))
         require(bool(newest[-1]), "the policy has unnecessary settings")
     _check_settings(settings.items())
     tables.set_policy(theme, Policy(**settings))
@@ -301,26 +267,26 @@ def _defaults(settings: tuple[Any, ...], manual: tuple[Any, ...]) -> Defaults:
     return found
 
 
-def _consumer(tables: Tables, fields: tuple[Any, ...]) -> Consumer:
+def _consumer(tables: Tables, fields: tuple[Any, ...]) -> records.Consumer:
     consumer_id, seen_ms = fields
     require(type(consumer_id) is bytes, "the id is not bytes")
     require(consumer_id not in tables.consumers, "duplicate")
-    consumer = Consumer(consumer_id, checked_int(seen_ms, tables.now_ms))
+    consumer = records.Consumer(consumer_id, checked_int(seen_ms, tables.now_ms))
     tables.consumers[consumer_id] = consumer
     return consumer
 
 
-def _window(tables: Tables, fields: tuple[Any, ...]) -> Window:
+def _window(tables: Tables, fields: tuple[Any, ...]) -> records.Window:
     proposer, incarnation, floor = fields
     require(type(proposer) is str, "the proposer is not a str")
     require(proposer not in tables.windows, "duplicate")
-    window = Window(proposer, checked_int(incarnation, SEQUENCE_MAX))
+    window = records.Window(proposer, checked_int(incarnation, SEQUENCE_MAX))
     window.floor = floor if floor == -1 else checked_int(floor, SEQUENCE_MAX)
     tables.windows[proposer] = window
     return window
 
 
-def _answers(tables: Tables, fields: tuple[Any, ...]) -> Answers:
+def _answers(tables: Tables, fields: tuple[Any, ...]) -> records.Answers:
     proposer, sequence, packed, packed_failure = fields
     window = tables.windows[proposer]
     require(sequence not in window.answers, "duplicate")
@@ -332,12 +298,12 @@ def _answers(tables: Tables, fields: tuple[Any, ...]) -> Answers:
     failure = unpack_result(packed_failure)
     if failure is not None and (results or not isinstance(failure, Failure)):
         raise ValueError("invalid failure")
-    answers = window.answers[sequence] = Answers(proposer, sequence, results, failure)
+    answers = window.answers[sequence] = records.Answers(proposer, sequence, results, failure)
     window.result_count += answers.weight
     return answers
 
 
-def _receipt(tables: Tables, fields: tuple[Any, ...]) -> Receipt:
+def _receipt(tables: Tables, fields: tuple[Any, ...]) -> records.Receipt:
     key, fingerprint, expires_ms, result, unused_id = fields
     require(
         type(key) is bytes and type(fingerprint) is bytes, "the key or fingerprint is not bytes"
@@ -346,30 +312,30 @@ def _receipt(tables: Tables, fields: tuple[Any, ...]) -> Receipt:
     require(unused_id not in tables.unused, "its session already has a receipt")
     checked_int(unused_id, tables.last_session_id)
     expires_ms = checked_int(expires_ms, DUE_MAX_MS)
-    receipt = Receipt(key, fingerprint, expires_ms, unpack_result(result), unused_id)
+    receipt = records.Receipt(key, fingerprint, expires_ms, unpack_result(result), unused_id)
     tables.receipts.put(key, receipt)
     tables.index(receipt)
     return receipt
 
 
-def _message(tables: Tables, fields: tuple[Any, ...]) -> Message:
+def _message(tables: Tables, fields: tuple[Any, ...]) -> records.Message:
     session_id, number, name, data, *time = fields
     require(type(name) is str and type(data) is bytes, "invalid name or data")
-    at_ms = checked_int(time[0], tables.now_ms) if time else NEVER
-    message = Message(session_id, checked_int(number, COUNTER_MAX), name, data, at_ms)
+    at_ms = checked_int(time[0], tables.now_ms) if time else records.NEVER
+    message = records.Message(session_id, checked_int(number, COUNTER_MAX), name, data, at_ms)
     tables.keep_message(_owner(tables, session_id), message)
     return message
 
 
-def _name(tables: Tables, fields: tuple[Any, ...]) -> ThemeName:
+def _name(tables: Tables, fields: tuple[Any, ...]) -> records.ThemeName:
     theme_id, name = fields
     require(theme_id not in tables.names, "duplicate")
     require(type(name) is str, "the name is not a str")
-    given = tables.names[checked_int(theme_id, THEME_MAX)] = ThemeName(theme_id, name)
+    given = tables.names[checked_int(theme_id, THEME_MAX)] = records.ThemeName(theme_id, name)
     return given
 
 
-def _group(tables: Tables, fields: tuple[Any, ...]) -> SessionGroup:
+def _group(tables: Tables, fields: tuple[Any, ...]) -> records.SessionGroup:
     session_id, name = fields
     session = _owner(tables, session_id)
     require(session_id not in session.theme.grouped, "duplicate")
@@ -380,30 +346,30 @@ def _group(tables: Tables, fields: tuple[Any, ...]) -> SessionGroup:
     return group
 
 
-def _value(tables: Tables, fields: tuple[Any, ...]) -> Value:
+def _value(tables: Tables, fields: tuple[Any, ...]) -> records.Value:
     session_id, name, at_ms, data = fields
     require(type(name) is str and type(data) is bytes, "invalid name or data")
     require(name not in tables.values_of(session_id), "duplicate")
-    value = Value(session_id, name, data, checked_int(at_ms, tables.now_ms))
+    value = records.Value(session_id, name, data, checked_int(at_ms, tables.now_ms))
     tables.resize(_owner(tables, session_id), value.size_bytes)
     tables.attach(value)
     return value
 
 
-def _parent(tables: Tables, fields: tuple[Any, ...]) -> Parent:
+def _parent(tables: Tables, fields: tuple[Any, ...]) -> records.Parent:
     session_id, generation = fields
     require(_owner(tables, session_id).phase is not DONE, "its session is done")
     require(session_id not in tables.links.parents, "duplicate")
-    parent = Parent(session_id, checked_int(generation, SEQUENCE_MAX))
+    parent = records.Parent(session_id, checked_int(generation, SEQUENCE_MAX))
     tables.attach(parent)
     return parent
 
 
-def _link(tables: Tables, fields: tuple[Any, ...]) -> SessionLink:
+def _link(tables: Tables, fields: tuple[Any, ...]) -> records.SessionLink:
     session_id, parent_id, generation, notify, is_own = fields
     require(tables.has_session(session_id), f"there is no session {session_id}")
     require(tables.links.get(session_id, parent_id) is None, "duplicate")
-    link = SessionLink(
+    link = records.SessionLink(
         checked_int(session_id, COUNTER_MAX),
         checked_int(parent_id, COUNTER_MAX),
         checked_int(generation, SEQUENCE_MAX),
@@ -414,23 +380,23 @@ def _link(tables: Tables, fields: tuple[Any, ...]) -> SessionLink:
     return link
 
 
-def _function(tables: Tables, fields: tuple[Any, ...]) -> Function:
+def _function(tables: Tables, fields: tuple[Any, ...]) -> records.Function:
     theme_id, deciding_hash, removal = fields
     require(theme_id not in tables.functions, "duplicate")
     require(type(deciding_hash) is str, "the hash is not a str")
-    function = Function(checked_int(theme_id, THEME_MAX), deciding_hash)
+    function = records.Function(checked_int(theme_id, THEME_MAX), deciding_hash)
     if removal is not None:
         require(tuple(map(type, removal)) == (bool, int, bool, bytes), "invalid removal")
-        function.removal = Removal(*removal)
+        function.removal = records.Removal(*removal)
     tables.keep_function(function)
     return function
 
 
-def _declaration(tables: Tables, fields: tuple[Any, ...]) -> Declaration:
+def _declaration(tables: Tables, fields: tuple[Any, ...]) -> records.Declaration:
     theme_id, body_hash, number, first_ms, history, keep_ms, body = fields
     require(type(body) is bytes and body_hash == hash_of(body), "the hash differs from the body")
     require(tables.declaration(theme_id, body_hash) is None, "duplicate")
-    declaration = Declaration(
+    declaration = records.Declaration(
         checked_int(theme_id, THEME_MAX),
         body_hash,
         checked_int(number, COUNTER_MAX),
@@ -443,19 +409,19 @@ def _declaration(tables: Tables, fields: tuple[Any, ...]) -> Declaration:
     return declaration
 
 
-def _worker(tables: Tables, fields: tuple[Any, ...]) -> Worker:
+def _worker(tables: Tables, fields: tuple[Any, ...]) -> records.Worker:
     require(tuple(map(type, fields)) == (bytes, str, str, str, int, int, tuple), "invalid fields")
-    worker = Worker(*fields)
+    worker = records.Worker(*fields)
     require(worker.worker_id not in tables.workers, "duplicate")
     tables.keep_worker(worker)
     return worker
 
 
-def _pulse(tables: Tables, fields: tuple[Any, ...]) -> Pulse:
+def _pulse(tables: Tables, fields: tuple[Any, ...]) -> records.Pulse:
     worker_id, active, seen_ms, expires_ms = fields
     require(worker_id in tables.workers, "its worker is missing")
     require(worker_id not in tables.pulses, "duplicate")
-    pulse = Pulse(
+    pulse = records.Pulse(
         worker_id,
         checked_int(active, COUNTER_MAX),
         checked_int(seen_ms, tables.now_ms),
@@ -465,9 +431,9 @@ def _pulse(tables: Tables, fields: tuple[Any, ...]) -> Pulse:
     return pulse
 
 
-def _deletion(tables: Tables, fields: tuple[Any, ...]) -> Deletion:
+def _deletion(tables: Tables, fields: tuple[Any, ...]) -> records.Deletion:
     session_id, only_details, log_index, expires_ms = fields
-    deletion = Deletion(
+    deletion = records.Deletion(
         checked_int(session_id, COUNTER_MAX),
         checked_int(log_index, tables.applied_index),
         checked_int(expires_ms, 2 * TIME_MAX_MS),
@@ -478,16 +444,18 @@ def _deletion(tables: Tables, fields: tuple[Any, ...]) -> Deletion:
     return deletion
 
 
-def _turn(tables: Tables, fields: tuple[Any, ...]) -> Turn:
+def _turn(tables: Tables, fields: tuple[Any, ...]) -> records.Turn:
     theme_id, name, at_ms, number = fields
     groups = tables.themes[theme_id].groups
     require(name in groups.by_name and name not in groups.turns, "duplicate, or without a group")
-    turn = Turn(theme_id, name, checked_int(at_ms, tables.now_ms), checked_int(number, tables.turn))
+    turn = records.Turn(
+        theme_id, name, checked_int(at_ms, tables.now_ms), checked_int(number, tables.turn)
+    )
     tables.attach(turn)
     return turn
 
 
-def _owner(tables: Tables, session_id: int) -> Session:
+def _owner(tables: Tables, session_id: int) -> records.Session:
     """The session of a record. It stays packed, unless such records make it too large."""
     session = tables.session(session_id)
     if session is None:
@@ -495,17 +463,17 @@ def _owner(tables: Tables, session_id: int) -> Session:
     return tables.open_session(session_id) if session.size_bytes > PACKED_MAX_BYTES else session
 
 
-def _add_packed(tables: Tables, theme_id: int, packed: Packed) -> Theme:
+def _add_packed(tables: Tables, theme_id: int, packed: Packed) -> records.Theme:
     """Add packed sessions to everything but the indexes of their phases."""
     ids, keys = packed.ids, packed.keys
     theme = _theme_of(tables, ids[0], theme_id)
     known = tables.packed.add_all(ids, packed.sessions)
     if known is not None or not tables.unpacked.keys().isdisjoint(ids):
-        raise damaged(SESSION, known or min(tables.unpacked.keys() & ids), "duplicate")
+        raise damaged(records.SESSION, known or min(tables.unpacked.keys() & ids), "duplicate")
     key = theme.keys.add_all(filter(None, keys), compress(ids, keys))
     if key is not None:
         session_id = max([one for one, its in zip(ids, keys, strict=True) if its == key])
-        raise damaged(SESSION, session_id, _SAME_KEY)
+        raise damaged(records.SESSION, session_id, _SAME_KEY)
     theme.roll.add_all(ids)
     size_bytes = sum(packed.sizes)
     tables.size_bytes += size_bytes
@@ -521,13 +489,13 @@ def _add_unpacked(
     session_id, consumer_id = fields[0], fields[_CONSUMER_ID]
     theme = _theme_of(tables, session_id, fields[1])
     if tables.has_session(session_id):
-        raise damaged(SESSION, session_id, "duplicate")
+        raise damaged(records.SESSION, session_id, "duplicate")
     session = tables.unpacked[session_id] = session_of(fields, chunks, digest, tables.themes)
     if session.key is not None and not theme.keys.put(session.key, session_id):
-        raise damaged(SESSION, session_id, _SAME_KEY)
+        raise damaged(records.SESSION, session_id, _SAME_KEY)
     if consumer_id is not None:
         if type(consumer_id) is not bytes or consumer_id not in tables.consumers:
-            raise damaged(SESSION, session_id, "its consumer is missing")
+            raise damaged(records.SESSION, session_id, "its consumer is missing")
         session.consumer = tables.consumers[consumer_id]
     theme.roll.add_all([session_id])
     tables.size_bytes += session.size_bytes
@@ -535,7 +503,7 @@ def _add_unpacked(
     tables.enter(session)
 
 
-def _theme_of(tables: Tables, session_id: int, theme_id: int) -> Theme:
+def _theme_of(tables: Tables, session_id: int, theme_id: int) -> records.Theme:
     if theme_id not in tables.themes:
-        raise damaged(SESSION, session_id, f"there is no theme {theme_id}")
+        raise damaged(records.SESSION, session_id, f"there is no theme {theme_id}")
     return tables.themes[theme_id]

@@ -20,22 +20,8 @@ from ritornello_api.http.problem_schemas import PROBLEM_SCHEMAS
 from ritornello_api.http.route import NO_BODY, Option, Reply, Route
 from ritornello_api.http.schemas import REFERENCE, Schemas
 from ritornello_api.process import release
+from ritornello_api.words import answers
 from ritornello_api.words import requests as ask
-from ritornello_api.words.answers import (
-    AcquiredAnswer,
-    CauseView,
-    CreatedAnswer,
-    HeldAnswer,
-    LinkedAnswer,
-    LinkedView,
-    RevisionAnswer,
-    SentAnswer,
-    SessionsAnswer,
-    SessionView,
-    StoredAnswer,
-    TxnAnswer,
-    TxnResult,
-)
 from ritornello_api.words.problems import PROBLEM_TYPE, STATUSES, of_failure
 from ritornello_state.errors import LeaseLost
 from ritornello_state.policy import POLICY_RANGES
@@ -169,7 +155,7 @@ _OF_ERRORS = {"WWW-Authenticate": (401,), "Upgrade": (426,), "Retry-After": (429
 # Headers that a response may omit.
 _SOMETIMES = frozenset({"ETag", "Ritornello-Epoch", "Retry-After"})
 
-_VIEW = SessionView(
+_VIEW = answers.SessionView(
     id="1a",
     theme=3_855_989_105,
     theme_name="ship",
@@ -186,7 +172,7 @@ _VIEW = SessionView(
     deadline_ms=1_767_225_691_000,
     size_bytes=7,
     history=[
-        CauseView(
+        answers.CauseView(
             cause="failed",
             reason="the carrier does not answer",
             times=1,
@@ -196,24 +182,29 @@ _VIEW = SessionView(
     ],
     chunks=[b"ship it"],
 )
-_CREATED = CreatedAnswer(id="1a", epoch=0, revision=1, created=True)
-_STORED = StoredAnswer(id="1a", revision=3, due_ms=1_767_225_660_000, parked=False)
+_CREATED = answers.CreatedAnswer(id="1a", epoch=0, revision=1, created=True)
+_STORED = answers.StoredAnswer(id="1a", revision=3, due_ms=1_767_225_660_000, parked=False)
 _EXAMPLES: dict[Any, Any] = {
-    SessionView: _VIEW,
-    SessionsAnswer: SessionsAnswer(sessions=[_VIEW]),
-    CreatedAnswer: _CREATED,
-    RevisionAnswer: RevisionAnswer(revision=6),
-    StoredAnswer: _STORED,
-    SentAnswer: SentAnswer(id="1a", number=0, created=False),
-    LinkedAnswer: LinkedAnswer(
+    answers.SessionView: _VIEW,
+    answers.SessionsAnswer: answers.SessionsAnswer(sessions=[_VIEW]),
+    answers.CreatedAnswer: _CREATED,
+    answers.RevisionAnswer: answers.RevisionAnswer(revision=6),
+    answers.StoredAnswer: _STORED,
+    answers.SentAnswer: answers.SentAnswer(id="1a", number=0, created=False),
+    answers.LinkedAnswer: answers.LinkedAnswer(
         linked=[
-            LinkedView(id="2f", phase="done", at_ms=1_767_225_660_000, own=True, data=b"label 7"),
-            LinkedView(id="30", phase="open"),
+            answers.LinkedView(
+                id="2f", phase="done", at_ms=1_767_225_660_000, own=True, data=b"label 7"
+            ),
+            answers.LinkedView(id="30", phase="open"),
         ]
     ),
-    HeldAnswer: HeldAnswer(held=12, now_ms=1_767_225_600_000),
-    TxnAnswer: TxnAnswer(
-        results=[RevisionAnswer(revision=6), AcquiredAnswer(id="2f", epoch=1, revision=2)]
+    answers.HeldAnswer: answers.HeldAnswer(held=12, now_ms=1_767_225_600_000),
+    answers.TxnAnswer: answers.TxnAnswer(
+        results=[
+            answers.RevisionAnswer(revision=6),
+            answers.AcquiredAnswer(id="2f", epoch=1, revision=2),
+        ]
     ),
     ask.New: {"key": "order-1", "text": "ship it", "repeat_after": 0.5},
     ask.Acquire: {"themes": ["ship", "invoice"], "count": 2, "wait": 20},
@@ -296,7 +287,7 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
 
 def _types(routes: Sequence[Route]) -> Iterator[Any]:
     """The types of all requests and responses."""
-    yield TxnResult  # used only inside `TxnAnswer`
+    yield answers.TxnResult  # used only inside `TxnAnswer`
     yield Any
     for route in routes:
         for one in (body_of(route), *(reply.body for reply in route.replies)):

@@ -20,6 +20,7 @@ from threading import RLock
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ritornello_cluster.history import schema
 from ritornello_cluster.history.rows import (
     END_MAX,
     SLOT_MS,
@@ -33,20 +34,6 @@ from ritornello_cluster.history.rows import (
     Run,
     packed,
     unpacked,
-)
-from ritornello_cluster.history.schema import (
-    APPLICATION_ID,
-    BLOCK_ROWS,
-    FORMAT_VERSION,
-    TABLES,
-    Block,
-    class_of,
-    columns_of,
-    listed,
-    numbers,
-    parts_of,
-    select,
-    summary_of,
 )
 from ritornello_cluster.history.search import Search, counts_of, first_end_at
 from ritornello_cluster.history.spans import Span, joined, missing
@@ -114,7 +101,7 @@ class HistoryFile:
         self._connection: sqlite3.Connection | None = None
         self._contents = Contents(owner)  # as committed
         self._size_bytes = 0
-        self._blocks: list[Block] = []
+        self._blocks: list[schema.Block] = []
         self._classes: set[int] = set()  # of all rows, and of some deleted ones
         self._is_loaded = False  # whether the last two agree with the file
         self._purge_ms = 0  # when `tidy` must empty SQLite's log, which has deleted data
@@ -171,8 +158,10 @@ class HistoryFile:
         with self._transaction() as change:
             for part in missing(self.covered, span):
                 new = rows[bisect_left(ends, part.start) : bisect_left(ends, part.stop)]
-                for start in range(0, len(new), BLOCK_ROWS):
-                    self._insert(change.connection, new[start : start + BLOCK_ROWS], part.start)
+                for start in range(0, len(new), schema.BLOCK_ROWS):
+                    self._insert(
+                        change.connection, new[start : start + schema.BLOCK_ROWS], part.start
+                    )
                 change.rows += len(new)
                 change.covered = joined(change.covered, part)
 
@@ -264,7 +253,7 @@ class HistoryFile:
         if step_ms <= 0 or step_ms % SLOT_MS:
             raise ValueError(f"a step must be a multiple of {SLOT_MS} ms")
         with self._using("read") as connection:
-            classes = [one for one in self._classes if parts_of(one)[0] == theme]
+            classes = [one for one in self._classes if schema.parts_of(one)[0] == theme]
             return counts_of(connection, classes, since_ms, until_ms, step_ms)
 
     def copy(self, gap: Span, size_bytes: int = 1 << 20, now_ms: int = 0) -> Copy | None:
@@ -280,7 +269,7 @@ class HistoryFile:
                 "runs LEFT JOIN details ON details.ending = runs.ending "
                 f"AND until_ms > {now_ms:d} WHERE runs.ending < {span.stop:d} AND runs.ending >="
             )
-            sizes = numbers(
+            sizes = schema.numbers(
                 connection,
                 ["ending", "size"],
                 "(SELECT runs.ending, length(summary) + coalesce(length(data), 0) AS size "
@@ -288,7 +277,7 @@ class HistoryFile:
             )
             ends = _fitting(sizes[::-1], size_bytes)
             columns = ["hex(summary)", "hex(data)", "coalesce(until_ms, 0)"]
-            found = select(connection, columns, f"{source} {ends[-1]}") if ends else []
+            found = schema.select(connection, columns, f"{source} {ends[-1]}") if ends else []
             rows = sorted(map(_row_of, found), key=lambda row: row.summary.end)
             if len(ends) < len(sizes) or len(ends) == _STEP_ROWS:
                 span = replace(span, start=ends[-1], start_ms=rows[0].summary.ended_ms)
@@ -322,25 +311,27 @@ class HistoryFile:
         tables = sorted(str(sql) for (sql,) in connection.execute("SELECT sql FROM sqlite_master"))
         if not tables:
             connection.execute("BEGIN")
-            connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
-            connection.execute(f"PRAGMA user_version = {FORMAT_VERSION}")
-            for table in TABLES:
+            connection.execute(f"PRAGMA application_id = {schema.APPLICATION_ID}")
+            connection.execute(f"PRAGMA user_version = {schema.FORMAT_VERSION}")
+            for table in schema.TABLES:
                 connection.execute(table)
             connection.execute("INSERT INTO contents VALUES (?)", (packed(self._contents),))
             connection.execute("COMMIT")
             return
         (application,) = connection.execute("PRAGMA application_id").fetchone()
         (version,) = connection.execute("PRAGMA user_version").fetchone()
-        if application == APPLICATION_ID and version > FORMAT_VERSION:
-            raise OtherVersionError(self._name, version, FORMAT_VERSION)
-        if application != APPLICATION_ID or tables != sorted(TABLES):
+        if application == schema.APPLICATION_ID and version > schema.FORMAT_VERSION:
+            raise OtherVersionError(self._name, version, schema.FORMAT_VERSION)
+        if application != schema.APPLICATION_ID or tables != sorted(schema.TABLES):
             raise DamagedError(self._name, "it does not have the tables of a history")
 
     def _load(self, connection: sqlite3.Connection) -> None:
-        ((data,),) = select(connection, ["hex(data)"], "contents")
+        ((data,),) = schema.select(connection, ["hex(data)"], "contents")
         self._contents = unpacked(bytes.fromhex(data), Contents)
-        self._blocks = [Block(*one) for one in numbers(connection, Block._fields, "blocks")]
-        self._classes = {one for (one,) in numbers(connection, ["one"], _CLASSES)}
+        self._blocks = [
+            schema.Block(*one) for one in schema.numbers(connection, schema.Block._fields, "blocks")
+        ]
+        self._classes = {one for (one,) in schema.numbers(connection, ["one"], _CLASSES)}
         self._size_bytes = _size_of(connection)
         self._is_loaded = True
 
@@ -382,8 +373,8 @@ class HistoryFile:
         # A block never spans a gap, because copied rows would make it grow without a limit.
         joins = next((one.start for one in self.covered if one.stop == start), start)
         block = self._blocks[place - 1] if place else None
-        if block is None or block.start < joins or block.size >= BLOCK_ROWS:
-            block = Block(first.end, first.ended_ms, len(rows))
+        if block is None or block.start < joins or block.size >= schema.BLOCK_ROWS:
+            block = schema.Block(first.end, first.ended_ms, len(rows))
             self._blocks.insert(place, block)
         else:
             block = self._blocks[place - 1] = block._replace(size=block.size + len(rows))
@@ -393,10 +384,10 @@ class HistoryFile:
         counts: dict[tuple[int, int], list[int]] = {}
         for row in rows:
             summary = row.summary
-            runs.append(columns_of(summary, block.start))
+            runs.append(schema.columns_of(summary, block.start))
             if row.details is not None:
                 details.append((summary.end, row.details_until_ms, row.details))
-            slot = class_of(summary), summary.ended_ms // SLOT_MS * SLOT_MS
+            slot = schema.class_of(summary), summary.ended_ms // SLOT_MS * SLOT_MS
             counts.setdefault(slot, []).append(summary.ended_ms - summary.started_ms)
         self._classes.update(class_ for class_, _ in counts)
         sums = [(*slot, len(took), sum(took), max(took)) for slot, took in counts.items()]
@@ -430,7 +421,7 @@ class HistoryFile:
             del self._blocks[:unused]
             change.connection.execute("DELETE FROM blocks WHERE start < ?", self._blocks[0][:1])
         change.connection.execute(
-            f"DELETE FROM counts WHERE class IN ({listed(self._classes)}) AND slot_ms <= ?",
+            f"DELETE FROM counts WHERE class IN ({schema.listed(self._classes)}) AND slot_ms <= ?",
             (stop_ms - SLOT_MS,),
         )
 
@@ -473,9 +464,9 @@ def _drop_runs(change: _Change) -> bool:
 def _drop_details(connection: sqlite3.Connection, which: str) -> bool:
     """Drop some of the details that a clause selects. False if there are none."""
     source = f"(SELECT ending, length(data) AS size FROM details {which} LIMIT {_STEP_ROWS})"
-    ends = _fitting(numbers(connection, ["ending", "size"], source), _STEP_BYTES)
+    ends = _fitting(schema.numbers(connection, ["ending", "size"], source), _STEP_BYTES)
     if ends:
-        connection.execute(f"DELETE FROM details WHERE ending IN ({listed(ends)})")
+        connection.execute(f"DELETE FROM details WHERE ending IN ({schema.listed(ends)})")
     return bool(ends)
 
 
@@ -484,7 +475,7 @@ def _row_of(columns: Sequence[str]) -> Row:
     data = bytes.fromhex(details) or None
     if data is not None:
         unpacked(data, Details)  # damage must not spread
-    return Row(summary_of(summary), data, int(until_ms))
+    return Row(schema.summary_of(summary), data, int(until_ms))
 
 
 # Statements for `execute_many`

@@ -32,6 +32,7 @@ from itertools import chain, groupby
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
+from ritornello_cluster.storage import state_schema as schema
 from ritornello_cluster.storage.errors import (
     ClosedError,
     DamagedError,
@@ -47,25 +48,6 @@ from ritornello_cluster.storage.state_reading import (
     has_table,
     identify,
     sqlite_errors,
-)
-from ritornello_cluster.storage.state_schema import (
-    APPLICATION_ID,
-    GROUPS,
-    GROUPS_SQL,
-    MIGRATIONS,
-    OLDEST_VERSION,
-    PAGE_BYTES,
-    SCHEMAS,
-    SHORT_CHUNK_BYTES,
-    TABLE_BY_KIND,
-    TIMES_VERSION,
-    Row,
-    Table,
-    needs_groups,
-    seal_of,
-    signed,
-    version_of,
-    with_time,
 )
 from ritornello_state import Item, StateMachine
 from ritornello_state.deletions import ERASURE
@@ -249,13 +231,15 @@ class StateFile:
         with self._guard("write") as connection:
             for (kind, is_deletion), run in groupby(items, _kind_of):
                 if is_deletion:
-                    self._delete(connection, TABLE_BY_KIND[kind], [one.identity for one in run])
+                    self._delete(
+                        connection, schema.TABLE_BY_KIND[kind], [one.identity for one in run]
+                    )
                 elif kind == SESSION:
                     self._collect(connection, run)
                 elif kind == CHECK:
                     (self._check,) = run
                 else:
-                    self._write(connection, TABLE_BY_KIND[kind], list(run))
+                    self._write(connection, schema.TABLE_BY_KIND[kind], list(run))
 
     def commit(self, applied_index: int, applied_term: int) -> None:
         """Commit the new checkpoint, which is durable when this returns.
@@ -275,7 +259,7 @@ class StateFile:
             row = (self.cluster_id, version, applied_index, applied_term, digest)
             self._write_sessions(connection)
             connection.execute("DELETE FROM cluster")
-            connection.execute(_insert("cluster", 6, 1), (*row, seal_of(row)))
+            connection.execute(_insert("cluster", 6, 1), (*row, schema.seal_of(row)))
             journal_bytes = _size_of(self._file_path + _JOURNAL)
             connection.execute("COMMIT")
             self._measure(connection, journal_bytes)
@@ -389,10 +373,10 @@ class StateFile:
         try:
             with sqlite_errors(path, "create"):
                 self._connection = connection = connect(path, "mode=rw")
-                connection.execute(f"PRAGMA page_size = {PAGE_BYTES}")
-                connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
-                connection.execute(f"PRAGMA user_version = {OLDEST_VERSION}")
-                for sql in SCHEMAS[OLDEST_VERSION].values():
+                connection.execute(f"PRAGMA page_size = {schema.PAGE_BYTES}")
+                connection.execute(f"PRAGMA application_id = {schema.APPLICATION_ID}")
+                connection.execute(f"PRAGMA user_version = {schema.OLDEST_VERSION}")
+                for sql in schema.SCHEMAS[schema.OLDEST_VERSION].values():
                     connection.execute(sql)
                 self._prepare(connection)
         except BaseException:
@@ -429,27 +413,29 @@ class StateFile:
             self._has_failed = True
             raise
 
-    def _write(self, connection: sqlite3.Connection, table: Table, items: list[Item]) -> None:
+    def _write(
+        self, connection: sqlite3.Connection, table: schema.Table, items: list[Item]
+    ) -> None:
         rows = [table.row_of(one.fields) for one in items if one.fields is not None]
         if table.kind == META:
             self._migrate(connection, items[0].fields or ())
             connection.execute("DELETE FROM meta")
             self._has_meta = True
         elif table.kind == MESSAGE and self._has_times:
-            rows = list(map(with_time, rows))
+            rows = list(map(schema.with_time, rows))
         execute_many(connection, _insert, (table.name, len(rows[0])), rows)
 
-    def _migrate(self, connection: sqlite3.Connection, meta: Row) -> None:
+    def _migrate(self, connection: sqlite3.Connection, meta: schema.Row) -> None:
         """Upgrade the file to the format that the state needs."""
         (version,) = connection.execute("PRAGMA user_version").fetchone()
-        for later in range(version + 1, version_of(meta) + 1):
-            for sql in MIGRATIONS[later]:
+        for later in range(version + 1, schema.version_of(meta) + 1):
+            for sql in schema.MIGRATIONS[later]:
                 connection.execute(sql)
             connection.execute(f"PRAGMA user_version = {later}")
             self._chunk_tables = chunk_tables(connection)
-        self._has_times = max(version, version_of(meta)) >= TIMES_VERSION
-        if needs_groups(meta) and not has_table(connection, GROUPS):
-            connection.execute(GROUPS_SQL)
+        self._has_times = max(version, schema.version_of(meta)) >= schema.TIMES_VERSION
+        if schema.needs_groups(meta) and not has_table(connection, schema.GROUPS):
+            connection.execute(schema.GROUPS_SQL)
 
     def _measure(self, connection: sqlite3.Connection, journal_bytes: int) -> None:
         """Update the sizes after a commit."""
@@ -480,30 +466,30 @@ class StateFile:
     def _write_sessions(self, connection: sqlite3.Connection) -> None:
         waiting, self._sessions = self._sessions, {}
         self._sessions_bytes = 0
-        ids = sorted(waiting, key=signed)
+        ids = sorted(waiting, key=schema.signed)
         for start in range(0, len(ids), _ROW_COUNTS[0]):
             # Free the items in small groups, because freeing all at once would delay the loop.
             some = ids[start : start + _ROW_COUNTS[0]]
             items = [waiting.pop(session_id) for session_id in some]
             self._write_chunks(connection, some, items)
-            self._write(connection, TABLE_BY_KIND[SESSION], items)
+            self._write(connection, schema.TABLE_BY_KIND[SESSION], items)
 
     def _write_chunks(
         self, connection: sqlite3.Connection, ids: list[int], items: list[Item]
     ) -> None:
-        replaced: list[Row] = []
-        short: list[Row] = []
-        long: list[Row] = []
-        huge: list[Row] = []
+        replaced: list[schema.Row] = []
+        short: list[schema.Row] = []
+        long: list[schema.Row] = []
+        huge: list[schema.Row] = []
         for session_id, (_, _, _, first_chunk, chunks) in zip(ids, items, strict=True):
-            stored_id = signed(session_id)
+            stored_id = schema.signed(session_id)
             # Ids grow, so most new sessions are above the last id, and have no old chunks.
             if stored_id > self._last_id:
                 self._last_id = stored_id
             else:
                 replaced.append((stored_id, first_chunk))
             for position, data in enumerate(chunks, first_chunk):
-                if len(data) <= SHORT_CHUNK_BYTES:
+                if len(data) <= schema.SHORT_CHUNK_BYTES:
                     rows = short
                 else:
                     rows = long if len(data) <= _COPIED_BYTES else huge
@@ -516,7 +502,9 @@ class StateFile:
         for row in huge:
             connection.execute(_insert(long_table, 3, 1), row)
 
-    def _delete(self, connection: sqlite3.Connection, table: Table, identities: list[Any]) -> None:
+    def _delete(
+        self, connection: sqlite3.Connection, table: schema.Table, identities: list[Any]
+    ) -> None:
         keys = [table.key_of(identity) for identity in identities]
         if table.kind == SESSION:
             self._write_sessions(connection)
@@ -614,7 +602,7 @@ def execute_many(
     connection: sqlite3.Connection,
     statement: Callable[..., str],
     arguments: tuple[Any, ...],
-    rows: list[Row],
+    rows: list[schema.Row],
 ) -> None:
     """Execute a statement for all rows, with many rows at a time."""
     start = 0
@@ -645,7 +633,7 @@ def _sizes_of(connection: sqlite3.Connection) -> tuple[int, int]:
     """Return the sizes of the used and of the free pages."""
     (pages,) = connection.execute("PRAGMA page_count").fetchone()
     (free,) = connection.execute("PRAGMA freelist_count").fetchone()
-    return (pages - free) * PAGE_BYTES, free * PAGE_BYTES
+    return (pages - free) * schema.PAGE_BYTES, free * schema.PAGE_BYTES
 
 
 def _is_there(path: str) -> bool:
