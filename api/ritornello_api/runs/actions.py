@@ -84,6 +84,10 @@ async def act(call: Call) -> web.Response:
             answer.add(skipped={str(error): 1})
     if changes and not fields.dry_run:
         await _log_once(call, fields, wanted)
+        # The state's time moves in steps. A change in the dry run's step would not count as later.
+        while gateway.now_ms <= began_ms < gateway.time_ms:
+            await asyncio.sleep(0.02)
+            await call.catch_up()
     whys = await asyncio.gather(*(_do(one, dry_run=fields.dry_run) for one, _ in changes))
     for (_, effects), why in zip(changes, whys, strict=True):
         if why:

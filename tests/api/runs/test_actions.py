@@ -1,7 +1,7 @@
 """Count runs by cause, and change all runs that pass a filter, over HTTP."""
 
-import asyncio
 import logging
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -14,7 +14,7 @@ from ritornello.testing import LocalServer
 from ritornello_api.security.tokens import new_token
 from tests.api.http.client import Client
 from tests.api.security.files import entry
-from tests.api.servers import server
+from tests.api.servers import REPLICA, server
 
 CHANGED = "the run has changed since this action began"
 
@@ -30,7 +30,6 @@ async def act(http: Client, query: str, action: str, **fields: Any) -> Any:
     path, body = f"/v1/run_actions?{query}", {"action": action, **fields}
     if "id" not in body:
         body["id"] = (await http.post(path, json={**body, "dry_run": True})).json["id"]
-    await asyncio.sleep(0.002)  # so that the changes have a later time
     return (await http.post(path, json=body)).json
 
 
@@ -116,7 +115,8 @@ async def test_an_action_goes_page_by_page_acts_once_and_is_one_line_of_the_audi
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "ritornello_api.audit")
-    async with server(tmp_path) as node, ClientSession() as session:
+    slow_clock = replace(REPLICA, pulse_ms=1000)  # all of this could happen at one time
+    async with server(tmp_path, replica=slow_clock) as node, ClientSession() as session:
         http = Client(session, node.url, {})
         ids = [await parked(http) for _ in range(3)]
         await http.post("/v1/functions/ship/runs")
