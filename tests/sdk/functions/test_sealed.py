@@ -205,6 +205,17 @@ def test_a_value_of_another_kind_does_not_reach_the_function(ritornello_server):
         assert run.result() == ["paid by visa", call]
 
 
+def test_an_erasure_finds_sealed_children(ritornello_server):
+    shop = Shop(OLD)
+    order = shop.app.function(name="order", sealed=True)(lambda: shop.pay.start("visa").result())
+    with ritornello_server.run(shop.app) as running:
+        run = order.start()
+        running.advance(0)
+        assert len([*shop.app.runs()]) == 2
+        run.erase()
+        assert not [*shop.app.runs()]
+
+
 def test_a_secret_can_be_written_in_several_ways(ritornello_server):
     raw = bytes.fromhex(OLD)
     with deployed(ritornello_server, OLD) as shop:

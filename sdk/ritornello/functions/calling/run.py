@@ -410,9 +410,7 @@ def refuse_plain_caller(called: Definition) -> None:
         caller = task.activation.definition
         if not caller.is_sealed:
             why = f"{caller.name} would store values of the sealed function {called.name} in clear"
-            task.activation.stop(
-                Park(f"{why}: give it sealed=True too, or make the call in a step")
-            )
+            task.activation.stop(Park(f"{why}: give it sealed=True too"))
 
 
 def poster(access: Access, path: str) -> Callable[[], Awaitable[None]]:

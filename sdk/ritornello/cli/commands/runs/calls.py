@@ -17,7 +17,7 @@ from ritornello.cli.calling import Seconds, function_name, say_done, utf8
 from ritornello.cli.commands.runs.values import arguments_of, value_of
 from ritornello.cli.routes import about, in_one_line, tell, with_routes
 from ritornello.front import run
-from ritornello.functions.values.sealing import Seal, sealed_call
+from ritornello.functions.values.sealing import Seal
 from ritornello.functions.values.secrets import Secrets
 from ritornello.functions.world.routes import (
     Answer,
@@ -221,9 +221,7 @@ def send(
     else:
         raise click.UsageError("give a VALUE or --file, not both")
     with about(routes, name) as id:
-        if (call := _sealed_call_of(routes, id)) is not None:
-            seal = Seal(own_secrets().of(call.function, str(call.args)), call.function)
-            body = seal.value("message", body or b"true").encode()
+        body = _message_for(routes, id, body)
         path = f"{path_of(id)}/messages/{segment(message)}"
         answer = run(routes.post(path, dict[str, Any], body))
     if is_json:
@@ -232,7 +230,12 @@ def send(
         say_done(name, "sent", is_json=False)
 
 
-def _sealed_call_of(routes: Routes, id: str) -> Call | None:
-    with suppress(errors.Forbidden, errors.SessionNotFound):  # sending says why it is not possible
-        return sealed_call(b"".join(run(routes.client.get(id)).chunks[:1]))
-    return None
+def _message_for(routes: Routes, id: str, body: bytes) -> bytes:
+    """Seal a message for a sealed run. A run that has ended may have been sealed too."""
+    found = run(routes.get(path_of(id), Answer))
+    if found.ended_ms:
+        return b""  # the server refuses it, and says why
+    if not is_sealed(found.args_reference):
+        return body
+    seal = Seal(own_secrets().of(found.function, str(found.args_reference)), found.function)
+    return seal.value("message", body or b"true").encode()
