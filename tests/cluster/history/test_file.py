@@ -45,7 +45,7 @@ IDS = (1, 2, 3, 2**64 - 1)
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch):
-    monkeypatch.setattr(file_module, "BLOCK_ROWS", 4)
+    monkeypatch.setattr(file_module.schema, "BLOCK_ROWS", 4)
     monkeypatch.setattr(file_module, "_STEP_ROWS", 16)
 
 
