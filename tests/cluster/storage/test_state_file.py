@@ -20,7 +20,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from ritornello_cluster.storage import state_file
+from ritornello_cluster.storage import state_file, state_schema
 from ritornello_cluster.storage.errors import (
     ClosedError,
     DamagedError,
@@ -117,7 +117,7 @@ def test_checkpoints_of_changes_are_the_whole_state(
     def step() -> None:
         driver.apply_bytes(next(history))
 
-    with scratch() as directory, patch.object(state_file, "SHORT_CHUNK_BYTES", 10):
+    with scratch() as directory, patch.object(state_schema, "SHORT_CHUNK_BYTES", 10):
         path = Path(directory) / "state.db"
         file = created(path)
         expected: list[str] | None = None
