@@ -20,6 +20,7 @@ from hypothesis import strategies as st
 
 from ritornello import Client
 from ritornello.testing.cluster import QUICK
+from ritornello.testing.ports import free_ports
 from ritornello_api.dev import command as dev_command
 from ritornello_api.dev.chaos import ChaosSettings, chaos, minority, plan
 from ritornello_api.dev.local_cluster import (
@@ -172,6 +173,21 @@ async def test_a_peer_port_in_use_is_replaced(tmp_path: Path) -> None:
         await again.stop()
     assert again.nodes["node-2"].peer_port != port
     assert again.nodes["node-1"].peer_port == cluster.nodes["node-1"].peer_port
+
+
+async def test_clusters_share_no_port_while_their_nodes_are_down(tmp_path, monkeypatch):
+    # 54 random ports of 150 are almost never all different.
+    monkeypatch.setattr("ritornello_api.dev.local_cluster.PORTS", range(20_000, 20_150))
+    clusters = [cluster_in(tmp_path / name, nodes=9) for name in "abc"]
+    for cluster in clusters:
+        cluster.prepare()
+    nodes = [node for cluster in clusters for node in cluster.nodes.values()]
+    ports = [port for node in nodes for port in (node.http_port, node.peer_port)]
+    monkeypatch.setattr("ritornello.testing.ports._PORTS", ports)
+    free = free_ports(1)
+    for cluster in clusters:
+        await cluster.stop()
+    assert (len(set(ports)), free) == (54, [])
 
 
 async def test_a_directory_has_one_cluster_of_a_fixed_size(tmp_path: Path) -> None:

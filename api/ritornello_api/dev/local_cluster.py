@@ -181,7 +181,7 @@ class LocalCluster:
         }
         self._on_line: Line = on_line or (lambda _node, _text: None)
         self._restarts = restarts
-        self._lock = contextlib.ExitStack()  # has the locked file with the ports
+        self._lock = contextlib.ExitStack()  # has the ports, and their locked file
         self._is_started = False
         self._is_stopping = False
         self._is_hopeless = asyncio.Event()
@@ -213,7 +213,7 @@ class LocalCluster:
                 raise DevError(
                     f"a cluster runs in {self.directory} already; stop it, or use another directory"
                 ) from error
-            self._find_ports(file)
+            self._find_ports(file, opened)
             self._lock = opened.pop_all()
 
     async def start(self) -> None:
@@ -311,7 +311,7 @@ class LocalCluster:
 
     # Ports
 
-    def _find_ports(self, file: BinaryIO) -> None:
+    def _find_ports(self, file: BinaryIO, held: contextlib.ExitStack) -> None:
         """Give each node its earlier ports, or other ports if those are in use."""
         file.seek(0)
         try:
@@ -328,15 +328,14 @@ class LocalCluster:
             )
         check_count(count, has_port=bool(self._http_port))
         names = [f"node-{number}" for number in range(1, count + 1)]
-        with contextlib.ExitStack() as held:
-            for number, name in enumerate(names):
-                before = remembered.get(name, _Ports())
-                is_wanted = bool(self._http_port)
-                http_port = self._http_port + number if is_wanted else before.http
-                http_port = _reserve_port(held, name, http_port, is_wanted=is_wanted)
-                # Only the nodes connect to their peer ports, so any free port will do.
-                peer_port = _reserve_port(held, name, before.peer, is_wanted=False)
-                self.nodes[name] = LocalNode(name, self.directory / name, http_port, peer_port)
+        for number, name in enumerate(names):
+            before = remembered.get(name, _Ports())
+            is_wanted = bool(self._http_port)
+            http_port = self._http_port + number if is_wanted else before.http
+            http_port = _reserve_port(held, name, http_port, is_wanted=is_wanted)
+            # Only the nodes connect to their peer ports, so any free port will do.
+            peer_port = _reserve_port(held, name, before.peer, is_wanted=False)
+            self.nodes[name] = LocalNode(name, self.directory / name, http_port, peer_port)
         ports = {one.name: _Ports(one.http_port, one.peer_port) for one in self.nodes.values()}
         file.truncate(0)
         file.write(msgspec.json.encode(_Remembered(ports)))
@@ -456,15 +455,12 @@ def _reserve_port(held: contextlib.ExitStack, node: str, port: int, *, is_wanted
     If the port is in use, reserve another one, or raise `PortInUseError` if `is_wanted`.
     """
     random = Random()  # noqa: S311 - no secret
-    for candidate in [port, *random.sample(PORTS, 100)]:
-        if not candidate:
-            continue
-        one = held.enter_context(socket.socket())
-        # The server sets this option, too: closed connections (TIME_WAIT) do not block the port.
-        one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    for candidate in filter(None, [port, *random.sample(PORTS, 100)]):
         try:
-            one.bind((HOST, candidate))
-            one.listen()
+            socket.create_server((HOST, candidate)).close()
+            # The UDP port tells parallel tests that the port is taken, also while its node is down.
+            with contextlib.suppress(OSError) if is_wanted else contextlib.nullcontext():
+                held.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind((HOST, candidate))
         except OSError as error:
             if is_wanted:
                 raise PortInUseError(node, candidate) from error
