@@ -10,6 +10,7 @@ import argparse
 import json
 import logging
 from contextlib import suppress
+from contextvars import copy_context
 from dataclasses import dataclass
 from itertools import pairwise
 from random import Random
@@ -212,7 +213,7 @@ class Deployment:
                 return
             world = world_of(session, worker, self)  # type: ignore[arg-type]
             attempt = Attempt(worker.definition, world, ThreadActivation)
-            verdict = run(attempt.work())
+            verdict = copy_context().run(run, attempt.work())  # or later logs would name this run
             if isinstance(verdict, ritornello.Remove) and self.deciding():
                 raise Wrong("a worker has ended a schedule that a live worker declares")
             run(session.give(verdict))
