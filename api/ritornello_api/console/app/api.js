@@ -76,8 +76,7 @@ async function responseTo(method, where, { query, json, body, headers, signal } 
   learnTime(response.headers.get("Date"), sentMs);
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({}));
-  // The login has expired, and only the proxy can renew it.
-  if (response.status === 401 && me.value?.is_person) location.reload();
+  if (response.status === 401 && me.value?.is_person) renewLogin();
   else if (response.status === 401) me.set({ wants_token: true, scope: null });
   throw new Problem({
     code: `http_${response.status}`,
@@ -86,6 +85,14 @@ async function responseTo(method, where, { query, json, body, headers, signal } 
     ...problem,
     status: response.status,
   });
+}
+
+let isRenewing = false;
+
+/** Only the proxy can renew an expired login. A second reload would abort the first one. */
+function renewLogin() {
+  if (!isRenewing) location.reload();
+  isRenewing = true;
 }
 
 /** @type {<Path extends string>(where: Path, query?: object) => Promise<Api.Answer<Path>>} */
