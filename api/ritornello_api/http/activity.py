@@ -10,6 +10,7 @@ from msgspec import UNSET, Struct, UnsetType
 from ritornello_api.http.calls import Call
 from ritornello_api.telemetry.activity import STEP_MS, Tally
 from ritornello_api.words.problems import bad_request
+from ritornello_state.limits import NAME_CHARS_MAX
 
 Counts = list[int | None]
 
@@ -78,6 +79,8 @@ async def show_activity(call: Call) -> web.Response:
         tallies = [None if one is None else one.tally(includes) for one in steps]
     elif theme is None:
         raise bad_request("task needs a theme, such as tasks.default")
+    elif not 0 < len(task) <= NAME_CHARS_MAX:
+        raise bad_request(f"task needs 1 to {NAME_CHARS_MAX} characters; omit it to get all tasks")
     else:
         unseen = Tally() if front.metrics.functions.counts_task(theme, task) else None
         tallies = [None if one is None else one.tasks.get((theme, task), unseen) for one in steps]

@@ -72,6 +72,12 @@ def connections() -> Iterator[requests.Session]:
         yield session
 
 
+@pytest.mark.parametrize(("chars", "status"), [(0, 400), (1, 200), (100, 200), (101, 400)])
+def test_the_length_of_a_task_is_checked(running, connections, chars, status):
+    query = {"theme": 318, "task": "t" * chars}
+    assert connections.get(f"{running.url}/v1/activity", params=query).status_code == status
+
+
 @pytest.mark.slow
 @SCHEMA.exclude(path=["/v1/operate", "/v1/events"]).parametrize()
 @settings(max_examples=EXAMPLES, deadline=None, suppress_health_check=list(HealthCheck))
