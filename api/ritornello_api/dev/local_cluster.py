@@ -457,10 +457,10 @@ def _reserve_port(held: contextlib.ExitStack, node: str, port: int, *, is_wanted
     random = Random()  # noqa: S311 - no secret
     for candidate in filter(None, [port, *random.sample(PORTS, 100)]):
         try:
-            socket.create_server((HOST, candidate)).close()
             # The UDP port tells parallel tests that the port is taken, also while its node is down.
             with contextlib.suppress(OSError) if is_wanted else contextlib.nullcontext():
                 held.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind((HOST, candidate))
+            socket.create_server((HOST, candidate)).close()
         except OSError as error:
             if is_wanted:
                 raise PortInUseError(node, candidate) from error
