@@ -213,7 +213,7 @@ simulate: $(STAMP) ## Run SEEDS=1000 simulations of clusters under faults, from 
 
 # Check the client's types for Windows too, except for modules that are not used there.
 ON_WINDOWS := --platform win32 --cache-dir .mypy_cache/windows --no-warn-unreachable \
-	--follow-imports silent --exclude 'cli/(commands/demo|worker/(first_process|isolation|killing|processes|reloading))|testing/cluster'
+	--follow-imports silent --exclude 'cli/(commands/demo|worker/(first_process|isolation|killing|processes|reloading))|core/folder|testing/cluster'
 .PHONY: lint
 lint: $(STAMP) ## Check style, formatting, types and imports
 	$(BIN)/ruff check .

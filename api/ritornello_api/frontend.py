@@ -87,6 +87,7 @@ class FrontEnd:
         self.activity = Activity(gateway, self.metrics, self.websockets)
         self.warnings = WarningList(gateway, node_id, self.metrics.files)
         self.tracing: Tracing | None = None  # None: off
+        self.owner_token = ""  # for requests over the Unix socket of a folder
         self.login: Login | None = None  # None: off; otherwise it is also `tokens`
 
     def move_all(self) -> None:

@@ -60,14 +60,14 @@ _QUIET_S = 1.0  # after this time without a request, assume that no client uses 
 _RELEASE_TIMEOUT_S = 6.0  # time to store the sessions of consumers, after their pending requests
 
 
-def serve(settings: ServerSettings) -> int:
+def serve(settings: ServerSettings, kind: "type[Server] | None" = None) -> int:
     """Run the server until it stops. Returns the exit status."""
-    return uvloop.run(_serve(settings))
+    return uvloop.run(_serve(settings, kind or Server))
 
 
-async def _serve(settings: ServerSettings) -> ExitStatus:
+async def _serve(settings: ServerSettings, kind: "type[Server]") -> ExitStatus:
     descriptors.raise_limit()
-    server = Server(settings)
+    server = kind(settings)
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGHUP, server.reload)
     with signals.on_leave(

@@ -21,6 +21,7 @@
             Unavailable             the node is stopping, or has an internal error
         DeadlineExceeded        no answer in time
         NotConnected            no node can be reached, or the connection was lost
+        FolderError             the folder cannot be used, or its server cannot start
         ClientClosed            the client was closed
         ProtocolError           the answer does not follow the protocol
         RunParked               a run of a function is parked, and has no result
@@ -310,6 +311,12 @@ class NotConnected(RitornelloError, ConnectionError):
 
     def __init__(self, detail: str, *, outcome: Outcome = Outcome.NOT_APPLIED) -> None:
         super().__init__(detail, outcome=outcome, retryable=True)
+
+
+class FolderError(RitornelloError):
+    """The folder of `App(folder=...)` cannot be used, or its server cannot start."""
+
+    code = "folder_error"
 
 
 class ClientClosed(RitornelloError):

@@ -21,6 +21,7 @@ from ritornello_api.security.tickets import run_of
 from ritornello_api.security.tokens import is_signed
 
 COOKIE = "ritornello"  # the whole name in earlier releases
+OWNER = "owner"  # the host of connections over the Unix socket of a folder
 READING = frozenset(("GET", "HEAD"))
 
 _TICKET = "ticket="
@@ -95,6 +96,8 @@ def token_of(request: HttpRequest, front: FrontEnd, runs: Sequence[str] = ()) ->
 
     A ticket for one run is refused, unless `runs` has exactly this run: see `runs_in`.
     """
+    if front.owner_token and getattr(request.protocol, "host", None) == OWNER:
+        return front.owner_token
     if front.login is not None and (signed := login_token(request, front)):
         _check_page(request, front)
         return signed

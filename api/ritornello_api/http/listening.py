@@ -9,7 +9,9 @@ import asyncio
 import logging
 import socket
 import ssl
+from collections.abc import Callable
 
+from ritornello_api.http.credentials import OWNER
 from ritornello_api.http.protocol import Protocol, Server
 from ritornello_api.security import address_key
 from ritornello_cluster.network.listening import listen
@@ -33,16 +35,25 @@ class HttpListener:
         self._sockets: list[socket.socket] = []
         self._accepting: list[asyncio.Task[None]] = []
         self._handshakes: set[asyncio.Task[None]] = set()
+        self._on_owner: Callable[[socket.socket], None]
 
     async def start(self, bind: Bind) -> None:
         """Start to listen. Raises `BindError` if an address is not available."""
         self._sockets = await listen(bind, _BACKLOG)
         self._accepting = [asyncio.ensure_future(self._accept(one)) for one in self._sockets]
 
+    def listen_for_owner(self, path: str, on_accepted: Callable[[socket.socket], None]) -> None:
+        """Also listen at a Unix socket. It needs no token, so the umask must keep others out."""
+        listening = socket.create_server(path, family=socket.AF_UNIX, backlog=_BACKLOG)
+        listening.settimeout(0)
+        self._on_owner = on_accepted
+        self._sockets.append(listening)
+        self._accepting.append(asyncio.ensure_future(self._accept(listening)))
+
     @property
     def addresses(self) -> list[tuple[str, int]]:
         """The addresses on which the server listens."""
-        return [one.getsockname()[:2] for one in self._sockets]
+        return [one.getsockname()[:2] for one in self._sockets if one.family != socket.AF_UNIX]
 
     async def stop(self) -> None:
         """Accept no more connections. Connections that completed their handshake stay open."""
@@ -82,12 +93,16 @@ class HttpListener:
                 await asyncio.sleep(_PAUSE_S)
             else:
                 problem = ""
-                self._start(accepted, address_key(address[0]))
+                if listening.family == socket.AF_UNIX:
+                    self._on_owner(accepted)
+                    self._start(accepted, OWNER)
+                else:
+                    self._start(accepted, address_key(address[0]))
 
     def _start(self, accepted: socket.socket, host: str) -> None:
         protocol = self._server(host)
         protocol.handshake = task = asyncio.ensure_future(
-            _shake_hands(accepted, self._context, protocol)
+            _shake_hands(accepted, None if host == OWNER else self._context, protocol)
         )
         self._handshakes.add(task)
 
@@ -122,7 +137,8 @@ async def _shake_hands(
 ) -> None:
     """Do the TLS handshake. Raises OSError or EOFError if it fails or takes too long."""
     accepted.settimeout(0)
-    accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if accepted.family != socket.AF_UNIX:
+        accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     await asyncio.get_running_loop().connect_accepted_socket(
         lambda: protocol,
         accepted,

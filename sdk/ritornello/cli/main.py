@@ -1,7 +1,9 @@
 """The command `ritornello` and its options. The command's help lists the exit statuses."""
 
+import logging
 import sys
 from importlib import import_module
+from pathlib import Path
 from typing import Any, NoReturn
 
 import click
@@ -10,6 +12,7 @@ from click.core import ParameterSource
 from ritornello import errors
 from ritornello.cli import INTERRUPTED, UNAVAILABLE, contexts, output
 from ritornello.cli.calling import Given, Seconds
+from ritornello.core.nodes import folder_url
 
 STATUSES: tuple[tuple[type[BaseException], int], ...] = (
     (errors.SessionNotFound, 3),
@@ -115,6 +118,7 @@ class Command(click.Group):
     envvar="RITORNELLO_URL",
     help="A node, or several with commas between them. [env: RITORNELLO_URL]",
 )
+@click.option("--folder", type=click.Path(file_okay=False), help="The folder of `App(folder=...)`.")
 @click.option("-c", "--context", help="A saved cluster: see `ritornello context`.")
 @click.option(
     "--token-file",
@@ -170,6 +174,12 @@ def ritornello(ctx: click.Context, /, urls: tuple[str, ...], **options: Any) -> 
     is_from_variable = ctx.get_parameter_source("urls") is ParameterSource.ENVIRONMENT
     if options["context"] is not None and is_from_variable:
         urls = ()  # -c wins over RITORNELLO_URL
+    if (folder := options.pop("folder")) is not None:
+        named = [options[one] for one in ("context", "token_file", "ca_file")]
+        urls = (folder_url(folder, *named, *(() if is_from_variable else urls)),)
+        if not Path(folder).expanduser().exists():
+            output.note(f"ritornello: the folder {folder!r} is new, so it has no runs yet")
+    logging.getLogger("ritornello.folder").addHandler(logging.NullHandler())  # only workers log
     nodes = tuple(part for one in urls for part in one.split(",") if part)
     if urls and not nodes:
         # An empty --url may come from an empty shell variable. Refuse it, because the default

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import click
 
 from ritornello.cli import output
-from ritornello.core.nodes import node_urls
+from ritornello.core.nodes import folder_of, node_urls
 
 _LOOK_AFTER_S = 0.1  # most commands have ended by then
 _CONNECT_S = 0.4  # connect timeout
@@ -51,6 +51,8 @@ def _problems(urls: Iterable[str]) -> dict[str, str]:
 
 
 def _problem(url: str) -> str:
+    if folder_of(url):
+        return ""  # the client starts its server
     parts = urlsplit(url)
     address = (parts.hostname or "", parts.port or _PORTS[parts.scheme])
     try:

@@ -19,10 +19,11 @@ import aiohttp
 from ritornello.core import redirects
 from ritornello.core.clock import now_s
 from ritornello.core.conversation import OnSession
+from ritornello.core.folder import FolderConnector
 from ritornello.core.frames import Message
 from ritornello.core.link import Link
 from ritornello.core.mailbox import Mailbox
-from ritornello.core.nodes import Nodes
+from ritornello.core.nodes import Nodes, folder_of
 from ritornello.core.outage import Outage
 from ritornello.core.requests import Held, Home, Request, Slot, Stage
 from ritornello.core.resolver import new_resolver
@@ -36,6 +37,7 @@ T = TypeVar("T")
 Token = str | Callable[[], str | None] | None  # or a function that returns the current token
 
 _START_S = 10.0
+_FOLDER_S = 5.0  # how long the server of a folder may need to start without a warning
 
 
 class Process:
@@ -205,10 +207,15 @@ class Core:
 
     # Start and end
 
-    async def _begin(self) -> None:
+    def _connector(self) -> aiohttp.BaseConnector:
+        if folder := folder_of(self.urls[0]):
+            return FolderConnector(folder)
         tls = True if self._tls is None else self._tls  # True: the system's certificates
+        return aiohttp.TCPConnector(ssl=tls, resolver=new_resolver())
+
+    async def _begin(self) -> None:
         self._http = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(ssl=tls, resolver=new_resolver()),
+            connector=self._connector(),
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=self.options.connect_s),
             cookie_jar=aiohttp.DummyCookieJar(),
             auto_decompress=True,
@@ -217,7 +224,8 @@ class Core:
         )
         chance = random.Random()  # noqa: S311 - for jitter
         nodes = Nodes(self.urls, chance)
-        self._rest = Rest(self._http, nodes, self.options, self._token_now, chance, Outage())
+        outage = Outage(_FOLDER_S if folder_of(self.urls[0]) else 0)
+        self._rest = Rest(self._http, nodes, self.options, self._token_now, chance, outage)
         self._main = self._new_link()
 
     def close(self) -> "Future[None]":

@@ -15,7 +15,7 @@ from aiohttp import ClientWebSocketResponse, WSCloseCode, WSMsgType
 from ritornello import limits
 from ritornello.core import clock, frames
 from ritornello.core.conversation import Conversation
-from ritornello.core.nodes import Nodes
+from ritornello.core.nodes import Nodes, http_url
 from ritornello.core.outage import cause_of
 from ritornello.core.rest import Rest
 from ritornello.errors import (
@@ -219,7 +219,7 @@ class Link:
         try:
             async with asyncio.timeout(self._options.connect_s):
                 ws = await self._rest.http.ws_connect(
-                    f"{url}/v1/operate",
+                    f"{http_url(url)}/v1/operate",
                     protocols=(frames.SUBPROTOCOL,),
                     headers=headers,
                     heartbeat=silence_s / 1.5,  # aiohttp waits half this time for a pong

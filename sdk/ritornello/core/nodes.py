@@ -1,17 +1,43 @@
 """The addresses of the nodes, and which one to try next."""
 
+import os
 import random
+import sys
 from collections.abc import Iterable
-from urllib.parse import SplitResult, urlsplit
+from pathlib import Path
+from urllib.parse import SplitResult, unquote, urlsplit
 
 _SCHEMES = {"http": "http", "https": "https", "ws": "http", "wss": "https"}
+
+
+def folder_url(folder: str | os.PathLike[str], *others: object) -> str:
+    """The address of a folder. `others` are the arguments for a cluster. Raises ValueError."""
+    if any(one is not None for one in others):
+        raise ValueError("a folder has its own server: name no URL, token or TLS with it")
+    if sys.platform != "linux":
+        raise ValueError("a folder needs Linux: run the server in a container, and name its URL")
+    if not os.fspath(folder).strip() or "://" in os.fspath(folder):
+        raise ValueError(f"{folder!r} is not the path of a folder, such as 'data'")
+    return Path(folder).expanduser().resolve().as_uri()
+
+
+def folder_of(url: str) -> Path | None:
+    """The folder that an address names, if any."""
+    if not url.startswith("file:///"):
+        return None
+    return Path(unquote(url.removeprefix("file://"), errors="surrogateescape"))
+
+
+def http_url(url: str) -> str:
+    """The URL for requests. For a folder, the connector ignores its host."""
+    return "http://localhost" if url.startswith("file:") else url
 
 
 def node_urls(given: str | Iterable[str]) -> tuple[str, ...]:
     """Check the addresses of nodes, and return them as HTTP URLs. Raises ValueError.
 
     `given` is a list of addresses, or a text with commas between them. The default scheme is
-    `http`.
+    `http`. The address of a folder, `file:///path`, keeps its scheme.
     """
     parts = given.split(",") if isinstance(given, str) else list(given)
     found: dict[str, None] = {}
@@ -19,6 +45,8 @@ def node_urls(given: str | Iterable[str]) -> tuple[str, ...]:
         text = part.strip().rstrip("/")
         if not text:
             continue
+        if folder := folder_of(text):
+            return (folder_url(folder, *(one for one in parts if one.strip() and one != part)),)
         url = urlsplit(text if "://" in text else f"http://{text}")
         scheme = _SCHEMES.get(url.scheme)
         is_plain = scheme is not None and url.hostname and not url.query and not url.fragment

@@ -25,7 +25,8 @@ def cause_of(error: BaseException) -> str:
 class Outage:
     """Logs the outages of one client."""
 
-    def __init__(self) -> None:
+    def __init__(self, start_s: float = 0) -> None:
+        self._start_s = start_s  # more time, if the client has to start its server
         self._missing: set[object] = set()
         self._there: set[object] = set()
         self._is_news = True  # log the next connection, because it is the first or follows a loss
@@ -46,7 +47,9 @@ class Outage:
         self._missing.add(connection)
         self._why, self._lasts = why, lasts
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(_DELAY_S, self._tell)
+            self._timer = asyncio.get_running_loop().call_later(
+                _DELAY_S + self._start_s, self._tell
+            )
         if lasts and True not in self._told:
             self._timer.cancel()
             self._tell()

@@ -16,7 +16,7 @@ import aiohttp
 import msgspec
 
 from ritornello import limits
-from ritornello.core.nodes import Nodes
+from ritornello.core.nodes import Nodes, http_url
 from ritornello.core.outage import Outage, cause_of
 from ritornello.errors import (
     DeadlineExceeded,
@@ -151,7 +151,7 @@ class Rest:
         try:
             async with self.http.request(
                 ask.method,
-                url + ask.path,
+                http_url(url) + ask.path,
                 params=ask.query,
                 data=body,
                 headers=headers,
@@ -276,7 +276,10 @@ class EventStream:
         try:
             async with asyncio.timeout(options.silence_s if options.retries else None):
                 return await rest.http.get(
-                    f"{url}/v1/events", params=self._query, headers=headers, timeout=timeout
+                    f"{http_url(url)}/v1/events",
+                    params=self._query,
+                    headers=headers,
+                    timeout=timeout,
                 )
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
             raise NotConnected(f"{url}: {cause_of(error)}") from error

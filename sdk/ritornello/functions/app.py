@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from functools import partial
 from random import random
@@ -12,6 +13,7 @@ from ritornello.client import Client
 from ritornello.core.requests import Slot
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
+from ritornello.functions import background
 from ritornello.functions.base import AppBase
 from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.calling.function import Function
@@ -276,6 +278,23 @@ class App(AppBase):
         It runs `async def` functions on the caller's event loop, and `def` functions in threads.
         """
         return FunctionWorker(self, self.parts, concurrency, options)
+
+    @asynccontextmanager
+    async def working(self, concurrency: int | None = None) -> AsyncIterator[None]:
+        """Run a worker during an `async with` block. Its end waits for steps in progress."""
+        worker = self.worker(concurrency, background.OPTIONS)
+
+        async def work() -> None:
+            if self.parts.rehearsal is None:  # a test has its own worker
+                with background.watched(self):
+                    await worker.run()
+
+        task = asyncio.create_task(work())
+        try:
+            yield
+        finally:
+            worker.stop()
+            await task
 
     async def opened(self) -> Client:
         """Return the app's client, which connects and closes by itself. Not for users."""

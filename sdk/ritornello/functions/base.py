@@ -3,10 +3,12 @@
 import inspect
 import os
 import ssl
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, cast
 
 from ritornello.core.core import Token
+from ritornello.core.nodes import folder_url
 from ritornello.functions.calling.function import FunctionBase, function_for
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution import operations
@@ -54,11 +56,15 @@ class AppBase:
         hooks: Iterable[Hooks] = (),
         thread_steps: bool | None = None,
         secrets: str | Iterable[str] | None = None,
+        folder: str | os.PathLike[str] | None = None,
     ) -> None:
         """Takes the same arguments as `Client`. The app connects when it is first used.
 
         Without `urls`, the app uses the environment variables `RITORNELLO_URL` and
         `RITORNELLO_TOKEN`, or else the server on this machine.
+
+        With `folder` in place of `urls`, the app keeps its runs there, and starts a server for them
+        when it needs one. All programs that name the folder share that server.
 
         `large_values` is a folder, or `s3://bucket/prefix`, for arguments, results and messages
         that are too large for the cluster. Without `urls`, the default is the environment variable
@@ -72,6 +78,8 @@ class AppBase:
         With `thread_steps`, `async def` functions do their `def` steps in threads, so that these
         block no other run. This is off by default in `ritornello.App`, and on in `sync.App`.
         """
+        if folder is not None:
+            urls = folder_url(folder, urls, token, tls)
         if large_values is None and urls is None:
             large_values = os.environ.get("RITORNELLO_LARGE_VALUES") or None
         store = None if large_values is None else store_at(large_values)
@@ -109,6 +117,12 @@ class AppBase:
         Define such functions with `@app.sync.function`, and their steps with `app.sync.step`.
         """
         return cast("ritornello.sync.App", self._views[False])
+
+    @asynccontextmanager
+    async def lifespan(self, _web: object, /) -> AsyncIterator[None]:
+        """Let a web application be its own worker: `FastAPI(lifespan=app.lifespan)`."""
+        async with self.aio.working():
+            yield
 
     def patched(self, name: str) -> bool:
         """Whether to run new code. False for runs that passed this point before the code changed.

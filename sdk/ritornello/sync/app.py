@@ -3,12 +3,15 @@
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from threading import Thread
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 
 from ritornello import functions as waiting
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.front import run
+from ritornello.functions import background
 from ritornello.functions.app import add_handlers
 from ritornello.functions.base import AppBase
 from ritornello.functions.calling.results import Ends, results_of
@@ -118,6 +121,30 @@ class App(AppBase):
         It runs `def` functions in threads, and `async def` functions on an event loop of its own.
         """
         return FunctionWorker(self, self.parts, concurrency, options)
+
+    @contextmanager
+    def working(self, concurrency: int | None = None) -> Iterator[None]:
+        """Run a worker during a `with` block. Its end waits for steps in progress."""
+        worker = self.worker(concurrency, background.OPTIONS)
+        errors: list[BaseException] = []
+
+        def work() -> None:
+            try:
+                if self.parts.rehearsal is None:  # a test has its own worker
+                    with background.watched(self):
+                        worker.run()
+            except BaseException as error:  # noqa: BLE001 - raised in the caller
+                errors.append(error)
+
+        thread = Thread(target=work, name="ritornello-working", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            worker.stop()
+            thread.join()
+        if errors:
+            raise errors[0]
 
     def client(self) -> Client:
         """Return the app's client, which connects and closes by itself. Not for users."""

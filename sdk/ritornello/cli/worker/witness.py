@@ -50,9 +50,10 @@ class Witness:
         tell_cluster(app, self._tell)
 
     def dismiss(self) -> None:
-        """End the process, before the worker starts again in its own."""
+        """End the process, because the worker ends or starts again."""
         self._process.kill()
         self._process.wait()
+        self._socket.close()
 
     def _tell(self, fields: _Known) -> None:
         is_of_link = next(iter(fields)).isdigit()  # the client's thread must not wait

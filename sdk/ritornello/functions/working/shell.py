@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Generic, TypeVar
 
 from ritornello.client import Client
+from ritornello.core.nodes import folder_of
 from ritornello.errors import ClientClosed
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.elsewhere import watch_threads
@@ -63,7 +64,8 @@ class WorkerShell(Generic[A]):
         is_done = False
         while not is_done and not self._is_stopped:
             is_done = await client.front.wait(presence.renew())
-            if not any(one.newest.schedule for one in definitions):
+            # The server of a new folder is still starting, and its history needs the declaration.
+            if not (folder_of(client.addresses) or any(one.newest.schedule for one in definitions)):
                 break  # its runs need no declaration
         # In a test, only the test's clock counts.
         presence.keep(is_due=not is_done, has_timer=self._parts.rehearsal is None)

@@ -1,0 +1,123 @@
+"""Connects to the server of a folder, and starts it if necessary.
+
+The server is `ritornello_api.folder`. It locks `server.lock` for its whole life, and listens at
+`server.sock` while it serves. It ends by itself.
+"""
+
+import asyncio
+import logging
+import os
+import socket
+import subprocess
+import sys
+from functools import cache
+from importlib.util import find_spec
+from pathlib import Path
+from threading import Thread
+
+import aiohttp
+from aiohttp.client_proto import ResponseHandler
+
+from ritornello.errors import FolderError
+from ritornello.runs.lines import one_line
+
+_log = logging.getLogger("ritornello.folder")
+
+_LOOK_S = 0.05
+_STARTS = 2  # the first server may be killed, or give way to another one that is ending
+
+
+class FolderConnector(aiohttp.BaseConnector):
+    """Connects all requests of a client to the folder's socket."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__()
+        self._folder = folder
+        self._starting: asyncio.Task[None] | None = None  # shared, and outlasts a request's timeout
+
+    async def _create_connection(self, *_: object, **__: object) -> ResponseHandler:
+        try:
+            while (connected := _connect(self._folder)) is None:
+                if self._starting is None or self._starting.done():
+                    self._starting = asyncio.create_task(_start(self._folder))
+                    self._starting.add_done_callback(lambda one: one.cancelled() or one.exception())
+                await asyncio.shield(self._starting)
+        except OSError as error:
+            raise FolderError(f"cannot use the folder {self._folder}: {error}") from error
+        return (await self._loop.create_unix_connection(self._factory, sock=connected))[1]
+
+
+def _connect(folder: Path) -> socket.socket | None:
+    """Connect, if a server listens. Raises `FolderError` if it could be another user's."""
+    folder.mkdir(0o700, parents=True, exist_ok=True)
+    opened = os.open(folder, os.O_PATH)
+    try:
+        found = os.fstat(opened)
+        if found.st_uid != os.geteuid():
+            raise FolderError(f"{folder} belongs to user {found.st_uid}: run this as that user")
+        if found.st_mode & 0o022:
+            raise FolderError(f"other users can write to {folder}: protect it with `chmod 700`")
+        with socket.socket(socket.AF_UNIX) as made:
+            made.settimeout(0)
+            # The folder's own path may be too long for the address of a socket.
+            if made.connect_ex(f"/proc/self/fd/{opened}/server.sock"):
+                return None
+            _log_console((folder / "console.url").read_text().strip(), folder / "console.token")
+            return made.dup()
+    finally:
+        os.close(opened)
+
+
+@cache  # once for each server
+def _log_console(url: str, token_file: Path) -> None:
+    level = logging.INFO if _log.hasHandlers() else logging.WARNING  # shown without a configuration
+    _log.log(level, "the console is at %s, and its token in %s", url, one_line(str(token_file)))
+
+
+async def _start(folder: Path) -> None:
+    """Wait until a server listens. Raises `FolderError` if it cannot start."""
+    children: list[Thread] = []
+    with open(folder / "server.log", "a+", errors="replace", opener=_open_private) as log:  # noqa: ASYNC230 - a local file
+        begin = 0
+        while (connected := _connect(folder)) is None:
+            if not any(one.is_alive() for one in children) and not _is_locked(folder):
+                if len(children) == _STARTS:
+                    log.seek(begin)
+                    why = log.read().strip().rpartition("\n")[2] or "nothing"
+                    raise FolderError(f"the server cannot start; {log.name} says: {why}")
+                begin = log.seek(0, os.SEEK_END)
+                children.append(_spawn(folder, log.fileno()))
+            await asyncio.sleep(_LOOK_S)
+    connected.close()
+
+
+def _open_private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
+def _is_locked(folder: Path) -> bool:
+    with open(folder / "server.lock", "ab", opener=_open_private) as lock:
+        try:
+            os.lockf(lock.fileno(), os.F_TEST, 0)
+        except (BlockingIOError, PermissionError):
+            return True
+    return False
+
+
+def _spawn(folder: Path, log: int) -> Thread:
+    """Start a server. Returns a thread that waits for it, so that it leaves no zombie."""
+    if find_spec("ritornello_api") is None:
+        raise FolderError(
+            "a folder needs the extra `server`, which is the package `ritornello-server`: in a "
+            "clone of Ritornello, run pip install . './sdk[server]'"
+        )
+    child = subprocess.Popen(  # noqa: S603 - our own module
+        (sys.executable, "-P", "-m", "ritornello_api.folder", folder),
+        stdin=subprocess.DEVNULL,
+        stdout=log,
+        stderr=log,
+        start_new_session=True,  # Ctrl-C must not reach it, because other programs may use it
+    )
+    waiting = Thread(target=child.wait, name="ritornello-server", daemon=True)
+    waiting.start()
+    return waiting
