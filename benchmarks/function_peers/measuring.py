@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 from benchmarks.function_peers.loads import Cpu, Load, Rate, Result, Time, Unfinished
-from benchmarks.function_peers.system import PEERS, System
+from benchmarks.function_peers.system import PEERS, Server, System
 from benchmarks.programs import SystemFailed, cpu_s, last_words, running
 
 WARM_UP_S = 1.0
@@ -37,7 +37,7 @@ class Bench(NamedTuple):
     plan: Plan
     starter: Process
     workers: list[int]  # ids of processes
-    servers: list[int]
+    server: Server
 
     async def measure(self, load: Load) -> Result:
         if load.is_rate:
@@ -66,11 +66,13 @@ class Bench(NamedTuple):
         return json.loads(line)
 
     async def _with_cpu(self, do: str, **arguments: float) -> tuple[Any, Cpu]:
-        workers_s, servers_s = cpu_s(self.workers), cpu_s(self.servers)
+        workers_s, servers_s = cpu_s(self.workers), cpu_s(self.server.processes)
         answer = await self.ask(do, **arguments)
         await asyncio.sleep(_SETTLE_S)
         return answer, Cpu(
-            cpu_s(self.workers) - workers_s, cpu_s(self.servers) - servers_s, answer["cpu_s"]
+            cpu_s(self.workers) - workers_s,
+            cpu_s(self.server.processes) - servers_s,
+            answer["cpu_s"],
         )
 
     async def _rate(self, load: Load) -> Rate:
@@ -99,9 +101,10 @@ class Bench(NamedTuple):
 
 
 @asynccontextmanager
-async def _started(
+async def started(
     system: System, plan: Plan, round_number: int, at_a_time: int
 ) -> AsyncIterator[Bench]:
+    """Start a system, and wait until a worker is ready."""
     async with AsyncExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory(dir=plan.directory)))
         directory.chmod(0o711)  # noqa: ASYNC240 - for PostgreSQL, which may run as another user
@@ -117,7 +120,7 @@ async def _started(
         starter = await stack.enter_async_context(
             running(command, log, environment, stdin=PIPE, stdout=PIPE)
         )
-        bench = Bench(system, plan, starter, workers, server.processes)
+        bench = Bench(system, plan, starter, workers, server)
         try:
             await server.before_loads()
             await bench.ask("starts", count=1, pause_s=0)  # until a worker is ready
@@ -134,7 +137,7 @@ async def measure(
     results: dict[Load, Result] = {}
     while left := [one for one in loads if one not in results]:
         at_a_time = left[0].at_a_time
-        async with _started(system, plan, round_number, at_a_time) as bench:
+        async with started(system, plan, round_number, at_a_time) as bench:
             for load in (one for one in left if one.at_a_time == at_a_time):
                 results[load] = await bench.measure(load)
                 print(f"{system.name:<36}{load.name:<11}{results[load]}", file=sys.stderr)

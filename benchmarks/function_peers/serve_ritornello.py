@@ -40,13 +40,15 @@ def ritornello(name: str, nodes: int, placements: tuple[tuple[int, int], ...]) -
         async with LocalCluster(directory, nodes=nodes, http_port=0, restarts=False) as cluster:
             await cluster.wait_until_ready()
             leader = ask(cluster.nodes["node-1"].http_port, "/v1/cluster")["leader"]
-            names = sorted(cluster.nodes, key=lambda one: one != leader)
-            ports = [cluster.nodes[one].http_port for one in names]
+            ordered = sorted(cluster.nodes.values(), key=lambda one: one.name != leader)
+            ports = [one.http_port for one in ordered]
             workers, starter = (
                 {"RITORNELLO_URL": f"http://{HOST}:{ports[one]}"}
                 for one in placements[round_number % len(placements)]
             )
-            processes = [one.process.pid for one in cluster.nodes.values() if one.process]
-            yield Server(processes, workers, starter, after_loads=lambda: _check_history(ports))
+            processes = [one.process.pid for one in ordered if one.process]
+            yield Server(
+                processes, workers, starter, after_loads=lambda: _check_history(ports), ports=ports
+            )
 
     return System(f"Ritornello, {name}", f"{PEERS}.on_ritornello", serve, _workers)

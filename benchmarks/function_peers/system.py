@@ -2,7 +2,7 @@
 
 import socket
 from asyncio.subprocess import Process
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from importlib.util import find_spec
 from pathlib import Path
@@ -36,6 +36,7 @@ class Server(NamedTuple):
     starter_environment: Mapping[str, str] = {}  # if the starter uses another node
     before_loads: Callable[[], Awaitable[None]] = _nothing  # the workers have been started
     after_loads: Callable[[], Awaitable[None]] = _nothing
+    ports: Sequence[int] = ()  # of the nodes of Ritornello, in the order of `processes`
 
 
 Serve = Callable[[Path, int], AbstractAsyncContextManager[Server]]  # (empty directory, round)
