@@ -55,8 +55,8 @@ def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "theirs", "said"),
     [
-        ("plain", loads.Rate(1, loads.Cpu(2, 2, 2), 0), "| 6.00 | 5 | met |"),
-        ("plain", loads.Rate(1, loads.Cpu(1, 1, 1), 0), "| 3.00 | 5 | missed |"),
+        ("plain", loads.Rate(1, loads.Cpu(2, 2, 2), 0), "| 6.00 | 3 | met |"),
+        ("plain", loads.Rate(1, loads.Cpu(1, 1, 0), 0), "| 2.00 | 3 | missed |"),
         ("long", loads.Time(4), "| 2.00 | 1 | met |"),
         ("long", loads.Time(1), "| 0.50 | 1 | missed |"),
         ("wake-up", loads.Unfinished("slow"), "| - | 1 | unknown |"),

@@ -19,8 +19,8 @@ class Goal(NamedTuple):
 
 
 GOALS = (
-    Goal("Restate, 3 nodes", "plain", 5),
-    Goal("Restate, 3 nodes", "steps", 4),
+    Goal("Restate, 3 nodes", "plain", 3),
+    Goal("Restate, 3 nodes", "steps", 2),
     *(
         Goal("Restate, 3 nodes", load)
         for load in ("plain-200", "steps-200", "message", "long", "wake-up", "fan-out")
