@@ -33,8 +33,10 @@ _BUFFERS_MAX = min(os.sysconf("SC_IOV_MAX"), 1024)
 
 # Zeros are written and synced in pieces, because one large sync would delay the syncs of other
 # files on the same disk.
-_ZEROS = bytes(1 << 20)
-_ZEROS_A_SYNC = 8
+_PIECE_BYTES = 1 << 20
+_PIECES_A_SYNC = 8
+# Linux may cache a large write as one unit (a folio). Each later write and sync walks all of it.
+_ZEROS = bytes(1 << 16)
 # Pause for twice the duration of a piece, so that other writes get two thirds of the disk's time.
 # On a slow disk, pause for less, or the spare segment would be ready too late.
 _GENTLE_PAUSE_FACTOR = 2.0
@@ -241,10 +243,11 @@ class OsDirectory:
         Allocating the blocks is not enough: later, each fdatasync of the journal would also have to
         mark blocks as written.
         """
-        for number, offset in enumerate(range(0, size_bytes, len(_ZEROS)), 1):
+        for number, start in enumerate(range(0, size_bytes, _PIECE_BYTES), 1):
             begin_s = time.monotonic()
-            _write(descriptor, offset, [memoryview(_ZEROS)[: size_bytes - offset]])
-            if gently or number % _ZEROS_A_SYNC == 0:
+            for offset in range(start, min(start + _PIECE_BYTES, size_bytes), len(_ZEROS)):
+                _write(descriptor, offset, [memoryview(_ZEROS)[: size_bytes - offset]])
+            if gently or number % _PIECES_A_SYNC == 0:
                 os.fdatasync(descriptor)
             if gently:
                 if self._aborts_gentle_create:

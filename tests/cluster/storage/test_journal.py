@@ -586,6 +586,7 @@ def slow_upkeep(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(os, "fdatasync", slow)
     monkeypatch.setattr(disk, "_ZEROS", bytes(4096))
+    monkeypatch.setattr(disk, "_PIECE_BYTES", 4096)
 
 
 async def test_the_threads_end_after_the_event_loop_closed(tmp_path: Path) -> None:
