@@ -13,7 +13,9 @@ import pytest
 from benchmarks.function_peers import loads, report
 from benchmarks.peers.__main__ import LOADS, compile_load, measure
 from benchmarks.peers.ritornello import Ritornello
+from benchmarks.results import fill
 from ritornello.testing import LocalServer
+from ritornello_cluster import Node, NodeSettings
 
 ROOT = Path(__file__).parent.parent
 
@@ -50,6 +52,13 @@ def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr
     figures = re.findall(r"\| [\d,.]+ (?:m?s )?(?=\|)", done.stdout)
     assert len(figures) == len(loads.LOADS), done.stdout
+
+
+async def test_the_benchmark_of_results_fills_a_node(tmp_path: Path) -> None:
+    async with Node(NodeSettings(tmp_path, tunes_collector=False)) as node:
+        await node.wait_until_ready()
+        await fill(node, "group", 3)
+        assert [one.phase.name for one in node.machine.sessions()] == ["DONE"] * 3
 
 
 @pytest.mark.parametrize(

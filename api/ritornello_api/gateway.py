@@ -587,7 +587,7 @@ class Gateway:
                 counts[Phase.ACTIVE],
                 counts[Phase.PARKED],
                 counts[Phase.DONE],
-                theme.size_bytes,
+                self.state.theme_bytes(theme),
                 theme.oldest_due_ms,
                 () if theme.defaults is None else theme.defaults.settings,
                 machine.manual_settings(theme),

@@ -132,7 +132,7 @@ class Declaring:
             if tables.declaration(*one.identity) is None:
                 growth_bytes += one.size_bytes
         if growth_bytes > 0:
-            _check("state_bytes", tables.size_bytes + growth_bytes, tables.limits.state_bytes)
+            _check("state_bytes", tables.used_bytes + growth_bytes, tables.limits.state_bytes)
 
     def _add(self, declaration: Declaration) -> None:
         tables = self._tables
@@ -186,7 +186,7 @@ class Declaring:
         tables = self._tables
         if not (0 < session_id <= limits.COUNTER_MAX and 0 < keep_ms <= limits.TIME_MAX_MS):
             raise Refused(Malformed("session_id or keep_ms is out of range"))
-        _check("state_bytes", tables.size_bytes + limits.DELETION_BYTES, tables.limits.state_bytes)
+        _check("state_bytes", tables.used_bytes + limits.DELETION_BYTES, tables.limits.state_bytes)
         expires_ms = tables.now_ms + keep_ms
         tables.delete(Deletion(session_id, tables.applied_index, expires_ms, only_details=False))
 

@@ -35,6 +35,7 @@ from ritornello_state.limits import (
     COUNTER_MAX,
     DELETION_BYTES,
     ERASED_MAX,
+    FOLLOW_UPS_PERCENT,
     GROUP_OVERHEAD_BYTES,
     LINK_BYTES,
     LINK_TARGETS_MAX,
@@ -47,6 +48,8 @@ from ritornello_state.limits import (
     REMOVED_CALL_BYTES_MAX,
     SESSION_OVERHEAD_BYTES,
     SESSION_VALUES_MAX,
+    SHORTENED_MAX,
+    STARTS_PERCENT,
     THEME_MAX,
     TIME_MAX_MS,
     TRACE_BYTES_MAX,
@@ -54,7 +57,7 @@ from ritornello_state.limits import (
 )
 from ritornello_state.links import NO_NOTICE, ON_END, ON_VALUE
 from ritornello_state.members import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, LINKS_LEVEL
-from ritornello_state.operations import Cause, New, OnConflict, Remove
+from ritornello_state.operations import Cause, Link, New, OnConflict, Park, Remove, Replace
 from ritornello_state.policy import History
 from ritornello_state.records import (
     CANCEL,
@@ -126,6 +129,7 @@ _RELEASE_CAUSES: Final = {
 }
 _FULL: Final = int(History.FULL)
 _CONFLICTS: Final = frozenset(OnConflict)
+_OF_OPEN_RUNS: Final = (Link.code, Park.code, Remove.code, Replace.code)
 # The form of a record of a run. No JSON decoder, because its limits may differ between nodes.
 _RECORD: Final = re.compile(rb'\s*\{\s*"(n|step|patch|rewind|forget)"\s*:.*\}\s*', re.DOTALL)
 _NO_RECORD: Final = (
@@ -153,6 +157,7 @@ class Executor:
         self._links = tables.links
         self._functions = tables.functions
         self.last_before_txn = 0  # the last session id when the current transaction began
+        self.txn: tuple[Any, ...] = ()  # the operations of that transaction, not validated
         # Reset for each batch:
         self.events: list[RawEvent] = []
         self.term = 0
@@ -196,8 +201,10 @@ class Executor:
                 return self._new_with_held_key(holder, data, on_conflict)
             replaced = holder
         self._check_only_chunk(len(data))
-        if tables.size_bytes + size_bytes > limits.state_bytes:
-            _exceeded("state_bytes", tables.size_bytes + size_bytes, limits.state_bytes)
+        if tables.used_bytes + size_bytes > tables.bound_bytes(STARTS_PERCENT):
+            # Runs begin in the queue. A run keeps its steps in sessions that begin active.
+            follows_up = repeat_after_ms is None or self._is_for_open_run()
+            self._check_state(size_bytes, FOLLOW_UPS_PERCENT if follows_up else STARTS_PERCENT)
         if theme is not None:
             policy = theme.policy
             if policy.max_sessions and theme.unfinished >= policy.max_sessions:
@@ -240,6 +247,14 @@ class Executor:
             self.events.append((_READY, session_id, theme_id, key, 1))
         epoch = session.epoch if session.phase is ACTIVE else 0
         return Created(session_id, epoch, revision=1, created=True)
+
+    def _is_for_open_run(self) -> bool:
+        """Whether the current transaction links children, or gives up a run that it holds."""
+        for one in () if self._ledger.undo is None else self.txn:
+            # The third field has the children, or the epoch.
+            if type(one) is tuple and one[2:] and one[0] in _OF_OPEN_RUNS and one[2] is not None:
+                return True
+        return False
 
     def _give_way(self, done: Session) -> None:
         """Free the key of a session that is done. The session stays only if a parent needs it."""
@@ -571,6 +586,26 @@ class Executor:
                 function.removal = function.removal._replace(call=b"")
         tables.delete(Deletion(ERASURE, index, HELD_MS, only_details=False))
 
+    def shorten_keep(self, operation: tuple[Any, ...]) -> int:
+        _, ids, keep_ms = operation
+        if len(ids) > SHORTENED_MAX or not set(map(type, ids)) <= {int}:
+            raise Refused(Malformed("too many sessions, or an id is not an int"))
+        self._check_repeat_ms(keep_ms)
+        tables, count = self._tables, 0
+        for session_id in ids:
+            if not tables.has_session(session_id) or not tables.is_done(session_id):
+                continue
+            done = tables.open_session(session_id)
+            due_ms = max(done.updated_ms + keep_ms, tables.now_ms + 1)  # after the horizon
+            if due_ms < done.due_ms < HELD_MS:
+                if done.mark != self._ledger.mark:
+                    self._ledger.will_change(done)
+                tables.leave(done)
+                done.due_ms = due_ms
+                tables.enter(done)
+                count += 1
+        return count
+
     def expire_parked(self) -> None:
         """Remove a page of the sessions that have been parked for `keep_parked_ms`, for a Tick."""
         for _ in range(self._tables.limits.tick_page):
@@ -644,7 +679,10 @@ class Executor:
         self._ledger.rewritten(session)
         session.chunks = [result] if result else []
         tables.resize(session, growth_bytes)
+        spared_bytes = tables.spared_bytes
         self._settle(session, _FINISH)
+        spared_bytes = tables.spared_bytes - spared_bytes
+        session.theme.finished_bytes += tables.counted(session.size_bytes, spared_bytes)
         if not keep_ms:
             tables.expire_key(session)
         return session.revision
@@ -701,7 +739,7 @@ class Executor:
             _exceeded("session_chunks", count + 1, limits.session_chunks)
         if session_bytes > limits.session_bytes:
             _exceeded("session_bytes", session_bytes, limits.session_bytes)
-        self._check_state(growth_bytes)
+        self._check_state(growth_bytes, FOLLOW_UPS_PERCENT)
 
     def await_message(self, operation: tuple[Any, ...]) -> Stored:
         _, target, epoch, seen, repeat_after_ms = operation
@@ -935,8 +973,9 @@ class Executor:
         """The size that `session_bytes` limits. Notices do not count."""
         return session.data_bytes - NOTICE_BYTES * self._notice_count(session)
 
-    def _check_state(self, growth_bytes: int) -> None:
-        size_bytes, bound = self._tables.size_bytes + growth_bytes, self._tables.limits.state_bytes
+    def _check_state(self, growth_bytes: int, percent: int = 100) -> None:
+        size_bytes = self._tables.used_bytes + growth_bytes
+        bound = self._tables.bound_bytes(percent)
         if growth_bytes > 0 and size_bytes > bound:
             _exceeded("state_bytes", size_bytes, bound)
 
@@ -977,7 +1016,7 @@ class Executor:
             data_bytes = self._limited_bytes(session) + chunk_bytes
             if data_bytes > limits.session_bytes:
                 _exceeded("session_bytes", data_bytes, limits.session_bytes)
-        size_bytes = self._tables.size_bytes + chunk_bytes + CHUNK_OVERHEAD_BYTES
+        size_bytes = self._tables.used_bytes + chunk_bytes + CHUNK_OVERHEAD_BYTES
         if size_bytes > limits.state_bytes:
             _exceeded("state_bytes", size_bytes, limits.state_bytes)
 

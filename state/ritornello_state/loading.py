@@ -342,7 +342,7 @@ def _group(tables: Tables, fields: tuple[Any, ...]) -> records.SessionGroup:
     require(type(name) is str and 0 < len(name) <= NAME_CHARS_MAX, "invalid name")
     group = tables.add_group(session, name)
     tables.enter_group(session)
-    tables.resize(session, group.size_bytes)
+    _grow(tables, session, group.size_bytes)
     return group
 
 
@@ -351,7 +351,7 @@ def _value(tables: Tables, fields: tuple[Any, ...]) -> records.Value:
     require(type(name) is str and type(data) is bytes, "invalid name or data")
     require(name not in tables.values_of(session_id), "duplicate")
     value = records.Value(session_id, name, data, checked_int(at_ms, tables.now_ms))
-    tables.resize(_owner(tables, session_id), value.size_bytes)
+    _grow(tables, _owner(tables, session_id), value.size_bytes)
     tables.attach(value)
     return value
 
@@ -455,6 +455,12 @@ def _turn(tables: Tables, fields: tuple[Any, ...]) -> records.Turn:
     return turn
 
 
+def _grow(tables: Tables, session: records.Session, by_bytes: int) -> None:
+    tables.resize(session, by_bytes)
+    if session.phase is DONE:
+        session.theme.done_bytes += by_bytes
+
+
 def _owner(tables: Tables, session_id: int) -> records.Session:
     """The session of a record. It stays packed, unless such records make it too large."""
     session = tables.session(session_id)
@@ -478,6 +484,8 @@ def _add_packed(tables: Tables, theme_id: int, packed: Packed) -> records.Theme:
     size_bytes = sum(packed.sizes)
     tables.size_bytes += size_bytes
     theme.size_bytes += size_bytes
+    for done_bytes, spared_bytes in packed.results:
+        tables.count_results(theme, done_bytes, spared_bytes)
     for phase, count in enumerate(packed.counts):
         theme.counts[phase] += count
     return theme

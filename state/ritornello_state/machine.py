@@ -32,7 +32,13 @@ from ritornello_state.errors import (
 from ritornello_state.events import Event, Move, RawEvent
 from ritornello_state.execution import Executor
 from ritornello_state.ledger import Capture
-from ritornello_state.limits import LIMIT_RANGES, LIMITS, RECEIPT_OVERHEAD_BYTES, Limits
+from ritornello_state.limits import (
+    LIMIT_RANGES,
+    LIMITS,
+    RECEIPT_OVERHEAD_BYTES,
+    STARTS_PERCENT,
+    Limits,
+)
 from ritornello_state.members import (
     DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
@@ -187,6 +193,7 @@ class StateMachine:
             op.Release: executor.release,
             op.Claim: executor.claim,
             op.Erase: executor.erase,
+            op.ShortenKeep: executor.shorten_keep,
             op.NameTheme: upkeep.name_theme,
         }
         self._by_type = everything, in_txn, repeatable
@@ -313,6 +320,7 @@ class StateMachine:
         event_count, handed_out = len(executor.events), executor.handed_out
         end_count, run_count = len(executor.ended), len(executor.runs)
         executor.last_before_txn = tables.last_session_id
+        executor.txn = operations
         scalars = tables.scalars()
         undos = tables.ledger.begin()
         results: list[Result] = []
@@ -355,7 +363,7 @@ class StateMachine:
         if inner[:1] not in self._endings:
             if is_full:
                 raise Refused(LimitExceeded("receipts", tables.receipts.size + 1, limits.receipts))
-            size_bytes = tables.size_bytes + RECEIPT_OVERHEAD_BYTES + len(key)
+            size_bytes = tables.used_bytes + RECEIPT_OVERHEAD_BYTES + len(key)
             if size_bytes > limits.state_bytes:
                 raise Refused(LimitExceeded("state_bytes", size_bytes, limits.state_bytes))
         result = self._perform(inner, self._in_idempotent)
@@ -470,7 +478,20 @@ class StateMachine:
     @property
     def size_bytes(self) -> int:
         """The size that `state_bytes` limits: data, keys, histories, receipts and overheads."""
-        return self._tables.size_bytes
+        return self._tables.used_bytes
+
+    @property
+    def starts_bound_bytes(self) -> int:
+        """The size above which new runs are refused."""
+        return self._tables.bound_bytes(STARTS_PERCENT)
+
+    def theme_bytes(self, theme: Theme) -> int:
+        """The part of `size_bytes` that a theme's sessions have."""
+        return self._tables.counted(theme.size_bytes, theme.spared_bytes)
+
+    def results_bytes(self, theme: Theme) -> int:
+        """The part of `size_bytes` that a theme's results have."""
+        return self._tables.counted(theme.done_bytes, theme.spared_bytes)
 
     @property
     def session_count(self) -> int:

@@ -19,6 +19,7 @@ LINKS_LEVEL: Final = 6  # adds links, published values, times of messages, and `
 DECLARATIONS_LEVEL: Final = 7  # adds workers, their declarations, and the history
 MARKERS_LEVEL: Final = 8  # adds `SetValues`; workers may write markers of format 9 of runs
 TURNS_LEVEL: Final = 9  # adds `take_turns`, `keep_parked_ms`, `Erase` and `History.MINIMAL`
+RESULTS_LEVEL: Final = 9  # adds `ShortenKeep`, smaller sizes of results, and room for open runs
 
 _NAME: Final = "members"
 _PREFIX: Final = b"\x95\xa7members"

@@ -529,6 +529,17 @@ class Erase(Operation):
     schedules: tuple[int, ...] = ()
 
 
+@_operation(code=41, since=9)
+class ShortenKeep(Operation):
+    """Let results expire `keep_ms` after their end, if that is earlier. Returns how many.
+
+    Other sessions are skipped. Ticks remove the results as usual, so parents keep what they need.
+    """
+
+    session_ids: tuple[int, ...]
+    keep_ms: int
+
+
 OPERATIONS = tuple(OPERATION_BY_CODE.values())
 # Operations whose last field was added later. This field is encoded only if it is not empty.
 GROWN = frozenset((New, Replace))

@@ -5,14 +5,18 @@ packed when a checkpoint has it and it is not active. An operation on it makes i
 
 A packed session has the same values as its item in the checkpoint, and its digest. It exists only
 in memory, so nodes may pack different sessions, and this format may change in any release.
+
+A node can have millions of results, and half of a small one would be its times. So the times of a
+result count back from its end.
 """
 
+from collections.abc import Sequence
 from typing import Any, Final
 
-from ritornello_state import codec, layout
+from ritornello_state import codec, layout, limits
 from ritornello_state.limits import CHUNK_OVERHEAD_BYTES, SESSION_OVERHEAD_BYTES
 from ritornello_state.records import ID_BITS, SESSION, HistoryEntry, Session, Theme
-from ritornello_state.transitions import Phase
+from ritornello_state.transitions import DONE, Phase
 
 # For larger sessions, packing would save little memory, and each use would copy their data.
 PACKED_MAX_BYTES: Final = 4096
@@ -20,11 +24,14 @@ PACKED_MAX_BYTES: Final = 4096
 _HEAD: Final = codec.array_header(4)
 _PHASES: Final = tuple(Phase)
 _PHASE: Final = layout.FIELDS[SESSION].index("phase")
+_CREATED: Final = layout.FIELDS[SESSION].index("created_ms")
 
 
 def pack(session: Session) -> bytes:
     """Pack a session that is not active, and has not changed since the last checkpoint."""
     fields = layout.fields_of(session)
+    if session.phase is DONE:
+        fields = mirror_times(fields)
     return codec.encode_value((fields, session.chunks, session.digest, fields[_PHASE]))
 
 
@@ -33,21 +40,42 @@ def pack_item(encoded_fields: bytes, chunks: tuple[bytes, ...], digest: int, pha
     return _HEAD + encoded_fields + codec.encode_value((chunks, digest, phase))[1:]
 
 
+def mirror_times(fields: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Subtract the other times of a session from `updated_ms`. A second call restores them."""
+    created_ms, end_ms, due_ms, touched_ms, *others, history, chunk_count = fields[_CREATED:]
+    entries = [
+        (cause, reason, times, end_ms - first_ms, end_ms - last_ms)
+        for cause, reason, times, first_ms, last_ms in history
+    ]
+    times_ms = end_ms - created_ms, end_ms, end_ms - due_ms, end_ms - touched_ms
+    return (*fields[:_CREATED], *times_ms, *others, entries, chunk_count)
+
+
+def spared_bytes(key: bytes | None, chunks: Sequence[bytes], history_entries: int) -> int:
+    """How much less than an object a result counts, whether this node has packed it or not."""
+    if chunks and len(chunks[0]) > limits.SMALL_RESULT_BYTES:
+        return 0
+    spared = SESSION_OVERHEAD_BYTES - limits.RESULT_OVERHEAD_BYTES
+    spared += CHUNK_OVERHEAD_BYTES * len(chunks)
+    spared += (limits.HISTORY_OVERHEAD_BYTES - limits.RESULT_HISTORY_BYTES) * history_entries
+    return spared if key is None else spared - limits.RESULT_KEY_BYTES - len(key)
+
+
 def phase_of(packed: bytes) -> Phase:
     """The phase in a packed session's item, which has STORED for READY. Needs no decoding."""
     return _PHASES[packed[-1]]
 
 
 def fields_of(packed: bytes) -> tuple[Any, ...]:
-    """The fields of a packed session, in the order of `layout.FIELDS`."""
+    """The fields of a packed session that is not done, in the order of `layout.FIELDS`."""
     fields: tuple[Any, ...] = codec.decode_values(packed)[0]
     return fields
 
 
 def unpack(packed: bytes, themes: dict[int, Theme]) -> Session:
     """Make an object of a packed session. See `session_of`."""
-    fields, chunks, digest, _ = codec.decode_values(packed)
-    return session_of(fields, chunks, digest, themes)
+    fields, chunks, digest, phase = codec.decode_values(packed)
+    return session_of(mirror_times(fields) if phase == DONE else fields, chunks, digest, themes)
 
 
 def session_of(

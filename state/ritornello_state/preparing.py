@@ -21,7 +21,7 @@ from ritornello_state.limits import (
     TRACE_BYTES_MAX,
 )
 from ritornello_state.operations import Cause
-from ritornello_state.packing import PACKED_MAX_BYTES, pack_item
+from ritornello_state.packing import PACKED_MAX_BYTES, mirror_times, pack_item, spared_bytes
 from ritornello_state.policy import POLICY_RANGES
 from ritornello_state.records import ID_BITS, PRIORITY_SHIFT, SCHEDULE_KEY, SESSION
 from ritornello_state.transitions import ACTIVE, DONE, PARKED, READY, STORED, WAITING, Phase
@@ -52,6 +52,7 @@ class Packed(NamedTuple):
     ready: list[int]  # entries for `Theme.ready`
     parked: list[int]  # entries for `Theme.parked`
     counts: list[int]  # by phase
+    results: list[tuple[int, int]]  # the size and the `spared_bytes` of each result
 
 
 class Prepared(NamedTuple):
@@ -163,8 +164,11 @@ def _prepare(item: tuple[Any, ...], bounds: Bounds, found: Prepared) -> int:
         return digest
     packed = found.packed.get(theme_id)
     if packed is None:
-        packed = found.packed[theme_id] = Packed([], [], [], [], [], [], [0] * len(Phase))
-    ids, keys, sessions, sizes, ready, parked, counts = packed
+        packed = found.packed[theme_id] = Packed([], [], [], [], [], [], [0] * len(Phase), [])
+    ids, keys, sessions, sizes, ready, parked, counts, results = packed
+    if phase is DONE:
+        encoded = encode_value(mirror_times(fields))
+        results.append((size_bytes, spared_bytes(key, chunks, len(history))))
     ids.append(session_id)
     keys.append(key)
     sessions.append(pack_item(encoded, chunks, digest, stored_phase))

@@ -104,7 +104,9 @@ class Theme(Record):
     __slots__ = (
         "counts",
         "defaults",
+        "done_bytes",
         "expiry",
+        "finished_bytes",
         "grouped",
         "groups",
         "history",
@@ -117,6 +119,7 @@ class Theme(Record):
         "roll",
         "served",
         "size_bytes",
+        "spared_bytes",
         "started_us",
         "theme_id",
         "throttled_until_ms",
@@ -149,6 +152,9 @@ class Theme(Record):
         self.throttled_until_ms = 0  # no start before this time, to keep the pace; 0: now
         self.counts = [0] * len(Phase)  # number of sessions by phase
         self.size_bytes = 0
+        self.done_bytes = 0  # the part of `size_bytes` that results have
+        self.spared_bytes = 0  # how much less these count from level 9 on
+        self.finished_bytes = 0  # of all results since the node has loaded it; only for forecasts
         self.history = 0  # a `History`, from the policy or the deciding declaration
         self.keep_ms = 0  # of the deciding declaration
         self.roll = Roll()  # ids of the theme's sessions, and of some removed sessions

@@ -5,6 +5,7 @@ readers must skip them. While most ids belong to removed sessions, the end of ea
 few blocks. The total cost is in proportion to the number of removed sessions.
 """
 
+from array import array
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable
 from operator import itemgetter
@@ -26,7 +27,7 @@ class Roll:
     def __init__(self) -> None:
         # Invariant: ids rise within and across blocks. A block is empty only if it is the only
         # block.
-        self._tail: list[int] = []  # the last block
+        self._tail = array("Q")  # the last block; a list would need an object for each id
         self._blocks = [self._tail]
         self._closed = 0  # number of ids in the other blocks
         self._next = 0  # index of the next block to clear
@@ -36,7 +37,7 @@ class Roll:
         return self._closed + len(self._tail)
 
     @property
-    def parts(self) -> list[list[int]]:
+    def parts(self) -> "list[array[int]]":
         """The blocks."""
         return self._blocks
 
@@ -47,7 +48,7 @@ class Roll:
             tail.append(session_id)
         else:
             self._closed += len(tail)
-            self._tail = [session_id]
+            self._tail = array("Q", [session_id])
             self._blocks.append(self._tail)
 
     def add_all(self, ids: list[int]) -> None:
@@ -59,7 +60,7 @@ class Roll:
         while start < len(ids):
             self.append(ids[start])
             end = start + 1 + _BLOCK_IDS - len(self._tail)
-            self._tail += ids[start + 1 : end]
+            self._tail.extend(ids[start + 1 : end])
             start = end
 
     def _insert(self, session_id: int) -> None:
@@ -127,7 +128,7 @@ class Roll:
         position = self._next if self._next < len(blocks) else 0
         block = blocks[position]
         length -= len(block)
-        block[:] = filter(exists, block)
+        block[:] = array("Q", filter(exists, block))
         length += len(block)
         self._next = position
         if position and len(blocks[position - 1]) + len(block) <= _BLOCK_IDS:

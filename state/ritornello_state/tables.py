@@ -34,11 +34,18 @@ from ritornello_state.limits import (
     FUNCTION_BYTES,
     LINK_BYTES,
     PARENT_BYTES,
+    RESULT_DELETION_BYTES,
     THEME_MAX,
     Limits,
 )
 from ritornello_state.links import Links
-from ritornello_state.members import LIMITS_LEVEL, LINKS_LEVEL, MARKERS_LEVEL, Members
+from ritornello_state.members import (
+    LIMITS_LEVEL,
+    LINKS_LEVEL,
+    MARKERS_LEVEL,
+    RESULTS_LEVEL,
+    Members,
+)
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, POLICY_RANGES, Policy
 from ritornello_state.records import (
@@ -128,7 +135,8 @@ class Tables:
         self.pulses: dict[bytes, Pulse] = {}  # one for each worker
         self.deletions = Deletions()
         # Derived from the fields above, and not stored:
-        self.size_bytes = 0
+        self.size_bytes = 0  # as levels below 9 count it: see `used_bytes`
+        self.spared_bytes = 0  # counted at all levels, so that reaching level 9 takes no time
         self.notices: Shards[int, int] = Shards()  # their number, by session id; never 0
         self.sleeping = OrderedInts()  # due_ms << 64 | id
         self.throttled = OrderedInts()  # throttled_until_ms << 32 | id, of themes
@@ -149,6 +157,34 @@ class Tables:
         self.unneeded: dict[int, None] = {}
         self.ungrouped: dict[SessionGroup, None] = {}  # dropped if the session is removed
         self.seen: list[tuple[int, int]] = []  # session id, and the number below which notices go
+
+    # Sizes
+
+    @property
+    def used_bytes(self) -> int:
+        """The size that `state_bytes` limits."""
+        deletions_bytes = (DELETION_BYTES - RESULT_DELETION_BYTES) * self.deletions.by_key.size
+        return self.counted(self.size_bytes, self.spared_bytes + deletions_bytes)
+
+    def counted(self, size_bytes: int, spared_bytes: int) -> int:
+        """What a size counts as at the cluster's level."""
+        return size_bytes - spared_bytes if self.level >= RESULTS_LEVEL else size_bytes
+
+    def bound_bytes(self, percent: int) -> int:
+        """A part of `state_bytes`, or all of it if the cluster keeps no room for open runs."""
+        if self.level >= RESULTS_LEVEL and self.functions:
+            return self.limits.state_bytes * percent // 100
+        return self.limits.state_bytes
+
+    def count_results(self, theme: Theme, done_bytes: int, spared_bytes: int) -> None:
+        """Add to the sums of a theme's results."""
+        theme.done_bytes += done_bytes
+        theme.spared_bytes += spared_bytes
+        self.spared_bytes += spared_bytes
+
+    def _count_result(self, done: Session, by: int) -> None:
+        spared_bytes = packing.spared_bytes(done.key, done.chunks, len(done.history))
+        self.count_results(done.theme, by * done.size_bytes, by * spared_bytes)
 
     # Sessions
 
@@ -251,8 +287,10 @@ class Tables:
         if session.key is not None:
             session.theme.keys.pop(session.key)
             self.key_epoch = max(self.key_epoch, session.epoch)
+            self._count_result(session, -1)
             self.resize(session, -len(session.key))
             session.key = None
+            self._count_result(session, 1)
 
     def expire_key(self, session: Session) -> None:
         """Like `free_key`, when `keep` is over. A key that a parent has generated stays.
@@ -297,6 +335,8 @@ class Tables:
             else:
                 if session.phase is READY:
                     session.phase = STORED
+                elif session.phase is DONE:
+                    self._count_result(session, 1)
                 self.sleeping.add(place)
         theme.counts[session.phase] += 1
         if theme.grouped.size:
@@ -325,6 +365,8 @@ class Tables:
                 theme.ready.remove(session.priority << PRIORITY_SHIFT | place)
             else:
                 self.sleeping.remove(place)
+                if phase is DONE:
+                    self._count_result(session, -1)
 
     def enter_group(self, session: Session) -> None:
         """Add a session to its group, if it has one."""

@@ -41,6 +41,7 @@ from ritornello_state.operations import (
     Send,
     SetDefaults,
     SetPolicy,
+    ShortenKeep,
     Store,
     Txn,
 )
@@ -122,6 +123,9 @@ async def live(directory: Path) -> None:
         await node.submit(Finish(read.session_id, read.epoch, b"result", HOUR_MS))
         await node.submit(Remove(read.session_id, None))
         await node.submit(SetPolicy(7, (("history", 2),)))
+        kept: Any = await node.submit(New(8))
+        await node.submit(Finish(kept.session_id, kept.epoch, b"result", 2 * HOUR_MS))
+        await node.submit(ShortenKeep((kept.session_id,), HOUR_MS))
         erased: Any = await node.submit(New(8))
         await node.submit(Erase((erased.session_id,), HOUR_MS))
         await node.submit(SetPolicy(11, (("take_turns", 1), ("keep_parked_ms", 87_600 * HOUR_MS))))

@@ -324,6 +324,7 @@ class Model:
         self.knows_declarations = False
         self.knows_markers = False
         self.knows_turns = False
+        self.is_of_run = False  # whether the last transaction came from an open run
         self.created_in_txn: set[int] = set()
         self.is_in_txn = False
         # Set for each batch:
@@ -467,9 +468,23 @@ class Model:
         }
         return {one: deadline for one, deadline in deadlines.items() if deadline <= self.now_ms}
 
+    def counted(self, one: ModelSession) -> int:
+        """What a session adds to the size of the state."""
+        if not self.knows_turns or one.phase is not Phase.DONE or len(b"".join(one.chunks)) > 3000:
+            return one.size_bytes
+        size_bytes = 230 + one.data_bytes + len(one.trace)
+        size_bytes += sum(20 + len(entry.reason) for entry in one.history)
+        size_bytes += 80 + 2 * len(one.key) if one.key else 0
+        return size_bytes + (GROUP_OVERHEAD_BYTES + len(one.group) if one.group else 0)
+
+    def _check_share(self, added_bytes: int, percent: int) -> None:
+        percent = percent if self.knows_turns and self.state.functions else 100
+        bound = self.limits.state_bytes * percent // 100
+        _check_limit("state_bytes", self.size_bytes + added_bytes, bound)
+
     @property
     def size_bytes(self) -> int:
-        sessions_bytes = sum(one.size_bytes for one in self.state.sessions.values())
+        sessions_bytes = sum(map(self.counted, self.state.sessions.values()))
         for one in self.state.sessions.values():
             sessions_bytes += LINK_BYTES * len(one.links) + PARENT_BYTES * bool(one.generation)
         return sessions_bytes + sum(
@@ -630,6 +645,11 @@ class Model:
         before = copy.deepcopy(self.state)
         results: list[Result] = []
         self.is_in_txn = True
+        self.is_of_run = any(
+            isinstance(one, Link)
+            or (isinstance(one, Park | Remove | Replace) and one.epoch is not None)
+            for one in operation.operations
+        )
         try:
             for one in operation.operations:
                 results.append(self._do_inside(one, IN_TXN))  # noqa: PERF401 - failures need the count
@@ -724,7 +744,8 @@ class Model:
             trace=operation.trace,
             group=operation.group,
         )
-        _check_limit("state_bytes", self.size_bytes + session.size_bytes, limits.state_bytes)
+        follows_up = operation.repeat_after_ms is None or (self.is_in_txn and self.is_of_run)
+        self._check_share(session.size_bytes, 95 if follows_up else 90)
         if theme.policy.max_sessions:
             done = len(self.of_theme(operation.theme, Phase.DONE))
             population = len(self.of_theme(operation.theme)) - done
@@ -966,7 +987,7 @@ class Model:
         _check_limit("chunk_bytes", len(data), limits.chunk_bytes)
         _check_limit("session_chunks", len(session.ordinary) + 1, limits.session_chunks)
         _check_limit("session_bytes", data_bytes, limits.session_bytes)
-        _check_limit("state_bytes", self.size_bytes + added_bytes, limits.state_bytes)
+        self._check_share(added_bytes, 95)
         if new is not None:
             session = self.state.sessions[self._new(new).session_id]
         return Sent(session.session_id, self._deliver(session, name, data), created=new is not None)

@@ -76,7 +76,9 @@ class DeclaringModel(Model):
 
     @property
     def size_bytes(self) -> int:
-        size_bytes = super().size_bytes + limits.DELETION_BYTES * len(self.state.deletions)
+        size_bytes = super().size_bytes + (240 if self.knows_turns else 400) * len(
+            self.state.deletions
+        )
         for function in self.state.functions.values():
             size_bytes += limits.FUNCTION_BYTES
             for *_, body in function.declarations.values():
@@ -250,6 +252,16 @@ class DeclaringModel(Model):
                 function.removal = (*function.removal[:3], b"")
         state.deletions[0, False] = self.index, HELD_MS
         return None
+
+    def do_ShortenKeep(self, operation: operations.ShortenKeep) -> Result:  # noqa: N802
+        self._check_repeat(operation.keep_ms)
+        count = 0
+        for one in filter(None, map(self.find, operation.session_ids)):
+            if one.phase is Phase.DONE and one.due_ms != HELD_MS:
+                due_ms = max(one.updated_ms + operation.keep_ms, self.now_ms + 1)
+                count += due_ms < one.due_ms
+                one.due_ms = min(one.due_ms, due_ms)
+        return count
 
     def do_Abandon(self, operation: operations.Abandon) -> Result:  # noqa: N802
         return self.do_Remove(operation)

@@ -553,6 +553,9 @@ class Run:
             counts = Counter(model.phase(one) for one in sessions)
             assert theme.counts == [counts[phase] for phase in Phase]
             assert theme.size_bytes == sum(one.size_bytes for one in sessions)
+            assert machine.theme_bytes(theme) == sum(map(model.counted, sessions))
+            results = model.of_theme(theme_id, Phase.DONE)
+            assert machine.results_bytes(theme) == sum(map(model.counted, results))
             assert list(machine.ready_ids(theme_id)) == model.ready_ids(theme_id)
             assert theme.keys.size == sum(one.key is not None for one in sessions)
         for one in machine.sessions():

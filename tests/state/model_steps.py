@@ -215,6 +215,7 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     op.ForgetFunction: 1,
     op.DeleteHistory: 1,
     op.Erase: 1,
+    op.ShortenKeep: 2,
     op.Abandon: 3,
     Raw: 1,
 }
@@ -396,7 +397,7 @@ class Writer:
         random = self.random
         if kind in _ON_SESSION:
             return self._on_session(kind)
-        if kind in {*OF_LEVEL_7, op.Erase}:
+        if kind in {*OF_LEVEL_7, op.Erase, op.ShortenKeep}:
             return self._of_level_7(kind)
         match kind.__name__:
             case "New":
@@ -465,6 +466,9 @@ class Writer:
                 last = self.model.state.last_session_id
                 ids = [random.randint(last - 5, last + 1) for _ in range(random.randrange(4))]
                 return op.Erase(tuple(ids), random.choice((0, 300, 5000)), (self._theme(),))
+            case "ShortenKeep":
+                ids = [one.session_id for one in self._sessions() if self.chance(70)]
+                return op.ShortenKeep((*ids, 0, *ids[:1]), random.choice((-1, 0, 1, 50, 5000)))
             case "DeleteHistory":
                 return op.DeleteHistory(random.randrange(4), random.choice((0, 1, 300, 5000)))
             case _:
@@ -697,6 +701,9 @@ class Writer:
 
     def _data(self) -> bytes:
         usual = self.random.choice((b"", b"a", b"bb", b"c" * 20))
+        if self.model.limits.state_bytes == MIB and self.chance(15):  # near the room for open runs
+            wanted_bytes = MIB * self.random.choice((90, 92, 95)) // 100 - 1000
+            return b"g" * max(wanted_bytes - self.model.size_bytes, 1)
         return self.mostly(usual, 1.5, b"d" * 70_000, b"e" * 400_000, b"f" * (MIB + 1))
 
     def _repeat(self) -> int | None:

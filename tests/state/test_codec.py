@@ -107,6 +107,7 @@ from ritornello_state.operations import (
     SetLimits,
     SetPolicy,
     SetValues,
+    ShortenKeep,
     Store,
     Tick,
     Touch,
@@ -218,6 +219,7 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "SetValues-by-key": SetValues(KEY, 2),
     "Erase-absent": Erase((), 1),
     "Erase-present": Erase((1, 2), 86_400_000, (7,)),
+    "ShortenKeep": ShortenKeep((1, 2), 3_600_000),
 }
 
 BATCH_SAMPLES: dict[str, tuple[str, int, int, int, tuple[Operation, ...]]] = {

@@ -57,6 +57,7 @@ from ritornello_state.operations import (
     SetLimits,
     SetPolicy,
     SetValues,
+    ShortenKeep,
     Store,
     Tick,
     Touch,
@@ -66,6 +67,7 @@ from ritornello_state.operations import (
 from tests.state.driver import (
     ACTIVE_ID,
     CONSUMED_ID,
+    DONE_ID,
     PARKED_ID,
     PAUSED_THEME,
     READY_ID,
@@ -216,6 +218,7 @@ VALID: tuple[Operation, ...] = (
     DeleteHistory(REMOVED_ID, 1000),
     Abandon(ACTIVE_ID, 1, 1),
     Erase((ACTIVE_ID, REMOVED_ID), 1000, (RICH_THEME,)),
+    ShortenKeep((ACTIVE_ID, DONE_ID), 1000),
     SetValues(CONSUMED_ID, 1, (("url", None), ("other", b"data"))),
 )
 

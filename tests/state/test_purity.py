@@ -26,8 +26,8 @@ ROOT = Path(__file__).parents[2]
 
 # The modules that `ritornello_state` may import, because they have no side effects at run time.
 ALLOWED = {
-    *("__future__", "bisect", "collections", "dataclasses", "enum", "functools", "hashlib"),
-    *("heapq", "itertools", "msgpack", "operator", "re", "sys", "types", "typing"),
+    *("__future__", "array", "bisect", "collections", "dataclasses", "enum", "functools"),
+    *("hashlib", "heapq", "itertools", "msgpack", "operator", "re", "sys", "types", "typing"),
 }
 
 READ = """

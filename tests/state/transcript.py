@@ -278,7 +278,13 @@ def _indexes(machine: StateMachine) -> dict[str, object]:
         "bytes": machine.size_bytes,
         "sessions": {one.session_id: (one.phase, one.size_bytes) for one in machine.sessions()},
         "themes": {
-            theme.theme_id: (theme.counts, theme.size_bytes, theme.keys.parts, list(theme.ready))
+            theme.theme_id: (
+                theme.counts,
+                machine.results_bytes(theme),
+                theme.size_bytes,
+                theme.keys.parts,
+                list(theme.ready),
+            )
             for theme in machine.themes()
         },
     }
@@ -726,7 +732,10 @@ class Runner:
         themes = sorted(self._machine.themes(), key=lambda theme: theme.theme_id)
         return [
             f"{self._machine.session_count} sessions, {self._machine.size_bytes} bytes",
-            *(f"  theme {theme.theme_id}: {theme.size_bytes} bytes" for theme in themes),
+            *(
+                f"  theme {theme.theme_id}: {self._machine.theme_bytes(theme)} bytes"
+                for theme in themes
+            ),
         ]
 
 

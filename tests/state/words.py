@@ -48,6 +48,7 @@ from ritornello_state.operations import (
     SetDefaults,
     SetLimits,
     SetPolicy,
+    ShortenKeep,
     Target,
     Tick,
     Txn,
@@ -517,6 +518,8 @@ def _int_line(asked: Operation | None, result: int) -> str:
             return f"renewed {result}"
         case Release():
             return f"still holds {result}"
+        case ShortenKeep():
+            return f"shortened {result}"
         case Barrier():
             return f"index {result}"
         case None:

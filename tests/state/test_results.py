@@ -1,0 +1,85 @@
+"""What kept results count as, and the room that they leave for open runs."""
+
+import gc
+import tracemalloc
+
+import pytest
+
+from ritornello_state import Failure, Operation, load
+from ritornello_state import operations as op
+from ritornello_state.limits import DAY_MS, MIB, STARTS_PERCENT
+from tests.state.driver import LEVEL_8, LEVEL_9, Driver, everything
+
+DECLARE = op.Declare(b"worker", new=((7, "ship", 2, DAY_MS, b"{}"),))
+START = op.New(7, data=b"call", repeat_after_ms=0)
+
+
+def with_results(count: int, key_bytes: int, result: bytes = b'{"ok":true}') -> Driver:
+    driver = Driver()
+    driver.apply_bytes(LEVEL_9)
+    driver.tick(1_800_000_000_000)
+    ids = range(1, count + 1)
+    driver.apply(*(op.New(7, b"%0*d" % (key_bytes, one) if key_bytes else None) for one in ids))
+    driver.apply(*(op.Finish(one, 1, result, DAY_MS) for one in ids))
+    driver.apply(op.SetLimits((("window_batches", 1),)))
+    return driver
+
+
+def test_a_day_of_100_runs_a_second_with_keys_fits_a_node_of_12_gb() -> None:
+    day_bytes = 100 * 86_400 * with_results(1, 36).machine.size_bytes
+    assert day_bytes < 12e9 / 3 * STARTS_PERCENT / 100
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("key_bytes", "result_bytes"), [(0, 11), (36, 11), (200, 1000)])
+def test_a_result_counts_about_what_it_needs(key_bytes: int, result_bytes: int) -> None:
+    driver = with_results(4000, key_bytes, bytes(result_bytes))
+    machine = load(everything(driver.machine))  # packed, so the next items have new objects
+    tracemalloc.start()
+    try:
+        loaded = load(everything(machine))
+        gc.collect()
+        snapshot = tracemalloc.take_snapshot()
+    finally:
+        tracemalloc.stop()
+    needed_bytes = sum(one.size for one in snapshot.statistics("filename"))
+    assert 0.75 < needed_bytes / loaded.size_bytes < 1.1
+
+
+def test_removing_the_smallest_result_frees_room() -> None:
+    driver = with_results(1, 0, b"")
+    driver.succeed(DECLARE)
+    before = driver.machine.size_bytes
+    driver.succeed(op.Remove(1, None))
+    assert driver.machine.deletions_of(1)
+    assert driver.machine.size_bytes < before
+
+
+@pytest.mark.parametrize(
+    ("operation", "percent"),
+    [
+        (START, 90),
+        (op.Txn((START, START)), 90),
+        (op.Txn((START, op.Replace(2, None, b"the outbox"))), 90),
+        (op.Send((7, b"key"), "paid", start=b"call"), 90),
+        (op.Txn((START, op.Link(1, (3,)))), 95),
+        (op.Txn((op.Park(1, 1), START)), 95),
+        (op.New(8), 95),
+        (op.Send(1, "paid"), 95),
+        (op.Append(1, 1, b"step"), 100),
+        (op.Publish(1, 1, "progress"), 100),
+    ],
+)
+def test_new_runs_are_refused_first_and_steps_last(operation: Operation, percent: int) -> None:
+    def is_refused(used: float, level: bytes = LEVEL_9, declare: Operation = DECLARE) -> bool:
+        driver = Driver()
+        driver.apply_bytes(level)
+        driver.apply(declare, op.New(7), START, op.Txn((op.Link(1, ()),)))
+        driver.succeed(op.Append(1, 1, bytes(int(MIB * used / 100) - driver.machine.size_bytes)))
+        driver.succeed(op.SetLimits((("state_bytes", MIB),)))
+        return isinstance(driver.do(operation), Failure)
+
+    assert is_refused(percent)
+    assert not is_refused(percent - 0.5)
+    assert not is_refused(99.5, level=LEVEL_8)
+    assert not is_refused(99.5, declare=op.Barrier())
