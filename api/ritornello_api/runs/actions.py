@@ -17,7 +17,7 @@ from aiohttp import web
 
 from ritornello_api.http.calls import Call, flag_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
-from ritornello_api.runs import changing, history, lists
+from ritornello_api.runs import changing, history, lists, shortening
 from ritornello_api.runs.erasing import Erasure
 from ritornello_api.runs.requests import ActionFields, fields_of
 from ritornello_api.security.audit import DONE
@@ -25,7 +25,7 @@ from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import key_text
 from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_runs import records, repairs
-from ritornello_runs.answers import Effects, EndedPhase, Run, RunChanges
+from ritornello_runs.answers import FOR_ENDED, Effects, EndedPhase, Run, RunChanges
 from ritornello_runs.records import CANCEL, SCHEDULE, call_of
 from ritornello_runs.repairs import RefusedError
 from ritornello_runs.status import OpenRun
@@ -46,7 +46,7 @@ async def act(call: Call) -> web.Response:
     options = (*lists.FILTERS, "limit", "cursor")
     fields, given = await fields_of(call, ActionFields, *options), call.options(*options)
     wanted = {name: given[name] for name in lists.FILTERS if name in given}
-    is_ended = fields.action == "start_again"
+    is_ended = fields.action in FOR_ENDED
     if not wanted.keys() - {"ended"}:
         raise bad_request("say which runs to change, for example with a `function`")
     if fields.action != "erase" and flag_in(given, "ended") not in {None, is_ended}:
@@ -62,6 +62,9 @@ async def act(call: Call) -> web.Response:
     now_ms = int(times_ms[-1])
     if fields.action == "erase":
         await _erase(call, fields, given, answer, began_ms, now_ms)
+        return call.answer(answer)
+    if fields.action == "shorten_keep":
+        await shortening.shorten(call, fields, given, answer, began_ms)
         return call.answer(answer)
     (before,) = cursor_in(given, 0)
     filters = lists.filters_in(call, given, is_ended=is_ended, now_ms=now_ms)

@@ -75,6 +75,7 @@ class ActionFields(CancelFields, kw_only=True, omit_defaults=True):
     `bring_forward` retries failing runs. It ends sleeps and delays only if the filter has that
     `phase`. `start_again` starts a new run with the arguments, key and group of an ended one.
     `erase` needs the scope `admin`. It takes open and ended runs, with their descendants.
+    `shorten_keep` needs it too. It gives the results of a `function` a shorter `keep_ms`.
     """
 
     action: RunAction
@@ -82,8 +83,11 @@ class ActionFields(CancelFields, kw_only=True, omit_defaults=True):
     id: Annotated[str, Meta(pattern="^([0-9]{1,15}-){1,2}[0-9a-f]{8}$")] | None = None
     to: ask.Messages | None = None
     step: Annotated[str, Meta(min_length=1)] | None = None
+    keep_ms: Annotated[int, Meta(ge=0, le=TIME_MAX_MS)] | None = None
 
     def __post_init__(self) -> None:
+        if (self.keep_ms is not None) != (self.action == "shorten_keep"):
+            raise ValueError("`shorten_keep`, and no other action, needs `keep_ms`")
         if (self.to is not None) + (self.step is not None) != (self.action == "rewind"):
             raise ValueError("a rewind, and no other action, needs either `to` or `step`")
         if self.undo + self.force > (self.action == "cancel"):

@@ -25,6 +25,7 @@ from ritornello_api.security.files import Watched
 from ritornello_api.security.tls import ServerTls
 from ritornello_api.telemetry import warnings
 from ritornello_api.telemetry.activity import wall_ms
+from ritornello_api.telemetry.forecast import Forecast
 from ritornello_api.telemetry.full_workers import full_workers
 from ritornello_api.telemetry.last_backup import LastBackup
 from ritornello_api.telemetry.warnings import CODES, IDLE_MS, LEVELS, ClusterWarning
@@ -92,6 +93,7 @@ class WarningList:
         self._samples = deque([_Sample(0, 0.0, 0)], maxlen=10 * _MINUTE + 1)
         self._themes: dict[int, int | None] = {}  # see `Gateway.troubled_themes`
         self._full: tuple[set[int], ClusterWarning | None] = set(), None  # see `full_workers`
+        self._forecast = Forecast()
         self._failing: list[int] = []  # themes whose schedule has failed
         self._themes_due_s = 0.0  # when to read the themes again
         self._backup_ms = 0
@@ -111,7 +113,7 @@ class WarningList:
         """All warnings, worst first. `may_theme` returns whether to include a theme."""
         members = self._gateway.members()
         notes = [_notes_of(one) for one in members if one.node_id != self._node_id]
-        backup = self.last_backup
+        backup, state = self.last_backup, self._gateway.state
         for told in notes:
             backup.learn(told.last_backup_ms)
         found = [
@@ -119,7 +121,7 @@ class WarningList:
             *warnings.of_members(members),
             *warnings.of_last_backup(backup.time_ms, backup.age_max_ms, wall_ms()),
             *warnings.of_state(
-                self._gateway.state.size_bytes, self._gateway.state.limits.state_bytes
+                state.size_bytes, state.limits.state_bytes, state.starts_bound_bytes
             ),
             *self._of_themes(may_theme),
         ]
@@ -159,6 +161,9 @@ class WarningList:
 
     def _of_themes(self, may_theme: Callable[[int], bool]) -> Iterator[ClusterWarning]:
         now_ms = self._gateway.time_ms
+        filling = self._forecast.warning
+        if filling and may_theme(theme_number(filling.theme or "") or 0):
+            yield filling
         blocked, full = self._full
         if full and any(map(may_theme, blocked)):
             may_see = not full.theme or may_theme(theme_number(full.theme) or 0)
@@ -209,6 +214,7 @@ class WarningList:
         meters = gateway.meters()
         writes = meters.fsync_s
         self._samples.append(_Sample(writes.count, writes.total, meters.reaped["stale"]))
+        self._forecast.update(gateway.state, gateway.time_ms)
         found = self.current()
         self.counts = dict.fromkeys(CODES, 0) | Counter(one.code for one in found)
         lasting_ms = self._gateway.time_ms - _LASTING_MS

@@ -5,6 +5,7 @@ The console, the command line, alerts and logs show the same list: see `warning_
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from math import inf
 from typing import Literal, get_args
 
 from msgspec import Struct
@@ -36,6 +37,7 @@ Code = Literal[
     "peer_certificate_expires",
     "schedule_failing",
     "sessions_parked",
+    "state_filling",
     "state_full",
     "theme_late",
     "theme_paused",
@@ -47,11 +49,13 @@ Level = Literal["bad", "warn", "info"]
 LEVELS: tuple[Level, ...] = get_args(Level)  # worst first
 
 IDLE_MS = MINUTE_MS  # if sessions are due for longer and no session is active, there is no worker
+STATE_HIGH = 0.8  # used share of the state
+STARTS_FULL = 0.995  # used share of the room for new runs
 
 _LATE_MS = 5 * MINUTE_MS  # if sessions are due for longer, there are too few workers
 _CLOCK_MS = SECOND_MS
 _DISK_LOW, _DISK_FULL = 0.1, 0.03  # free share
-_STATE_HIGH, _STATE_FULL = 0.8, 0.95  # used share
+_STATE_FULL = 0.95  # used share
 _WRITE_S = 0.1  # average duration above which writes are slow
 _STALLED_S = 5.0  # after this time in one write, the disk counts as not responding
 _LEASES = 10  # expired leases in 10 minutes
@@ -301,16 +305,34 @@ def of_last_backup(time_ms: int, age_max_ms: int, now_ms: int) -> Found:
         )
 
 
-def of_state(used_bytes: int, limit_bytes: int) -> Found:
-    """Compare the size of the state with its limit."""
-    if used_bytes > _STATE_HIGH * limit_bytes:
+def of_state(used_bytes: int, limit_bytes: int, starts_bytes: float = inf) -> Found:
+    """Compare the size of the state with its limit, and with the limit for new runs."""
+    if used_bytes > STATE_HIGH * limit_bytes:
+        full_bytes = min(_STATE_FULL * limit_bytes, STARTS_FULL * starts_bytes)
         yield ClusterWarning(
             "state_full",
-            "bad" if used_bytes > _STATE_FULL * limit_bytes else "warn",
+            "bad" if used_bytes > full_bytes else "warn",
             f"The cluster is nearly full: it uses {_size(used_bytes)} of {_size(limit_bytes)}",
             "When it is full, it refuses new data. Remove sessions that you no longer need, or "
             "raise the limit `state_bytes`.",
         )
+
+
+def of_results(name: str, size_bytes: int, left_ms: int | None, keep_ms: float) -> ClusterWarning:
+    """Report the function whose results fill the state in `left_ms`, and advise `keep_ms`."""
+    text = f"The results of {name} fill the cluster: they use {_size(size_bytes)}"
+    if left_ms is not None:
+        when = f"in about {_duration(left_ms)}" if left_ms > MINUTE_MS else "now"
+        text += f". At this rate, it is too full for new runs {when}"
+    keep = f"{keep_ms // HOUR_MS:.0f}h" if keep_ms >= HOUR_MS else f"{keep_ms // SECOND_MS:.0f}s"
+    return ClusterWarning(
+        "state_filling",
+        "bad" if left_ms is not None and left_ms < HOUR_MS else "warn",
+        text,
+        f'Give the function `keep="{keep}"`, or the nodes more memory. For existing results, run '
+        f"`ritornello runs shorten-keep {name} {keep}`. That also frees their keys earlier.",
+        theme=name,
+    )
 
 
 def of_theme(one: ThemeView, now_ms: int, *, is_stuck: bool, is_function: bool = False) -> Found:

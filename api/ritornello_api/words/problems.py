@@ -37,7 +37,7 @@ import msgspec
 
 from ritornello_api.words.identifiers import session_text
 from ritornello_state import Failure
-from ritornello_state.errors import KeyConflict, Malformed, TxnAborted, WrongPhase
+from ritornello_state.errors import KeyConflict, LimitExceeded, Malformed, TxnAborted, WrongPhase
 
 PROBLEM_TYPE = "application/problem+json"
 
@@ -189,6 +189,8 @@ def _detail_of(failure: Failure) -> str:
             return f"the session is held. If you hold it, send {_YOUR_EPOCH}"
         case WrongPhase(phase="parked"):
             return "the session is parked: unpark it first"
+        case LimitExceeded(limit="state_bytes"):
+            return f"{failure}. The cluster is full: `ritornello status` says what to do"
         case Malformed(problem) if problem.startswith(_OF_LATER_LEVELS):
             return (
                 "the cluster does not know this field or setting yet; try again a minute after all "

@@ -238,6 +238,7 @@ class App(AppBase):
         function: str | None = None,
         *,
         to: int | str | None = None,
+        keep: Seconds | None = None,
         force: bool = False,
         dry_run: bool = False,
         id: str | None = None,
@@ -250,12 +251,15 @@ class App(AppBase):
         A `dry_run` only says what would happen. Pass the `id` of its answer to leave out the runs
         that have changed since. With that id, you can also repeat the call after an interruption.
         `to` is as in `Run.rewind`, and `force` as in `Run.cancel`. `progress` gets the sums so far.
+        The action `shorten_keep` gives the existing results of a function a shorter `keep`.
         """
         if action == "erase" and (unset := [name for name, one in filters.items() if one is None]):
             raise ValueError(f"{unset[0]} is None; to erase runs with any {unset[0]}, leave it out")
         query = query_for(action, checked_queries(function, filters))
         place = "step" if isinstance(to, str) else "to"
         fields = {"action": action, place: to, "force": force, "dry_run": dry_run, "id": id}
+        if keep is not None:
+            fields["keep_ms"] = round(duration_of(keep, "keep") * 1000)
         return await change_runs(Routes(self._access.client), query, fields, per_second, progress)
 
     async def clean_large_values(self, keep: Seconds = "7d") -> Cleaned:

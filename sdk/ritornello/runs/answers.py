@@ -7,7 +7,10 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 OpenPhase = Literal["planned", "ready", "running", "sleeping", "waiting", "failing", "parked"]
 EndedPhase = Literal["returned", "cancelled", "restarted", "failed", "skipped", "unknown"]
 RunPhase = Literal[OpenPhase, EndedPhase]
-RunAction = Literal["unpark", "bring_forward", "cancel", "rewind", "start_again", "erase"]
+RunAction = Literal[
+    "unpark", "bring_forward", "cancel", "rewind", "start_again", "erase", "shorten_keep"
+]
+FOR_ENDED = ("start_again", "shorten_keep")  # actions that take no open runs
 Effects = dict[str, dict[str, int]]  # for each kind of effect: names, and how often
 
 Text = str | UnsetType

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from ritornello.functions.world.routes import Routes
-from ritornello.runs.answers import RunChanges
+from ritornello.runs.answers import FOR_ENDED, RunChanges
 
 _PAGE = 200
 
@@ -18,7 +18,7 @@ def query_for(action: str, queries: list[dict[str, str]]) -> dict[str, str]:
     """Choose between the queries for open and for ended runs. An erasure takes both at once."""
     if action == "erase" and len(queries) > 1:
         return {name: one for name, one in queries[0].items() if name != "ended"}
-    return queries[-1 if action == "start_again" else 0]
+    return queries[-1 if action in FOR_ENDED else 0]
 
 
 async def change_runs(

@@ -20,6 +20,7 @@ def runs() -> None:
 
 runs.add_command(lists.list_runs)
 runs.add_command(lists.count)
+runs.add_command(repairs.shorten_keep)
 for _command in (calls.start, calls.result, calls.send, show.show, show.follow):
     runs.add_command(_command)
 for _command in (repairs.unpark, repairs.bring_forward, repairs.rewind, repairs.forget):

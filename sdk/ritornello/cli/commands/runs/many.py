@@ -16,7 +16,7 @@ from ritornello.fields import theme_of
 from ritornello.front import run
 from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.world.routes import Routes
-from ritornello.runs.answers import Effects, RunChanges
+from ritornello.runs.answers import FOR_ENDED, Effects, RunChanges
 from ritornello.runs.repairs import LEFT_RUNNING
 
 _NAMED_MAX = 5  # maximum of names in a list; the others are only counted
@@ -27,6 +27,7 @@ DONE = {
     "rewind": "rewound",
     "start_again": "started again",
     "erase": "erased",
+    "shorten_keep": "given a shorter keep",
 }
 
 
@@ -77,7 +78,7 @@ def change_many(
             raise click.UsageError("--parked already says the --function and the --phase")
         filters |= {"function": parked, "phase": "parked"}
     action = fields["action"]
-    ended = filters["ended"] or None if action == "erase" else action == "start_again"
+    ended = filters["ended"] or None if action == "erase" else action in FOR_ENDED
     query, done = query_for(action, [*queries_in(filters, ended=ended).values()]), DONE[action]
     plan = run(change_runs(routes, query, {**fields, "id": resume, "dry_run": True}))
     function, phase = filters["function"], filters["phase"]

@@ -12,10 +12,10 @@ from msgspec import Raw
 
 from ritornello import errors, sync
 from ritornello.cli import output
-from ritornello.cli.calling import confirm, say_done, utf8
+from ritornello.cli.calling import confirm, function_name, say_done, utf8
 from ritornello.cli.commands.runs.many import DONE, change_many, is_many, of_many, say_effects
 from ritornello.cli.parked import Parked, Wanted
-from ritornello.cli.routes import about, with_routes
+from ritornello.cli.routes import about, tell, with_routes
 from ritornello.client import Client
 from ritornello.core.requests import own_error
 from ritornello.errors import SessionNotFound
@@ -31,6 +31,7 @@ from ritornello.models import SessionView
 from ritornello.runs import repairs
 from ritornello.runs.answers import RunChanges
 from ritornello.runs.status import OpenRun
+from ritornello.times import duration_of
 
 # The options that also work with a server that has no route for actions on many runs.
 _EARLIER = {"parked", "reason", "older_than", "is_sure"}
@@ -279,3 +280,29 @@ def _change_parked(
     Parked(lister, theme, wanted, preview=preview, **asked).change(
         change, DONE[fields["action"]], is_json=is_json
     )
+
+
+@click.command("shorten-keep")
+@click.argument("function", callback=function_name)
+@click.argument("keep")
+@click.option("--dry-run", is_flag=True, help="Only say what would happen.")
+@click.option("--resume", metavar="ID", help="Continue an action that was interrupted.")
+@click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
+@with_routes
+def shorten_keep(routes: Routes, *, keep: str, **options: Any) -> None:  # noqa: ANN401
+    """Let the existing results of a function expire KEEP after their end, to free memory.
+
+    A start with the key of an expired result runs the function again. Parents keep the results
+    that they need. The command first shows the effects. On a terminal, it asks for confirmation.
+
+    \b
+    Examples:
+      ritornello runs shorten-keep ship 2h
+    """
+    try:
+        fields = {"action": "shorten_keep", "keep_ms": round(duration_of(keep, "KEEP") * 1000)}
+    except ValueError as error:
+        raise click.UsageError(str(error)) from error
+    tell("counting the results; later ones get the `keep` in the function's code")
+    options |= dict.fromkeys(("parked", "per_second", "phase", "failed", "reason", "older_than"))
+    change_many(routes, fields, **options)

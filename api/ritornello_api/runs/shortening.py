@@ -1,0 +1,52 @@
+"""Shortens the `keep` of a function's results. It reads the state, as the history has gaps."""
+
+from ritornello_api.http.calls import Call, number_in
+from ritornello_api.http.cursors import cursor_in, cursor_text
+from ritornello_api.http.workers import function_theme
+from ritornello_api.runs.reading import PAGE, PAGE_MAX
+from ritornello_api.runs.requests import ActionFields
+from ritornello_api.security import Scope
+from ritornello_api.security.audit import DONE
+from ritornello_api.words.identifiers import theme_number
+from ritornello_api.words.problems import bad_request
+from ritornello_runs.answers import RunChanges
+from ritornello_runs.records import KEPT_STEPS
+from ritornello_state import Phase, encode
+from ritornello_state.operations import ShortenKeep
+from ritornello_state.records import HELD_MS
+
+
+async def shorten(
+    call: Call, fields: ActionFields, given: dict[str, str], answer: RunChanges, began_ms: int
+) -> None:
+    """Do one page, oldest first: of the results, and after them of the steps of `keep_steps`."""
+    call.principal.require(Scope.ADMIN)
+    if given.keys() - {"ended", "limit", "cursor"} != {"function"}:
+        raise bad_request("shorten_keep takes a `function`, and no other filter")
+    state, name, keep_ms = call.front.gateway.state, given["function"], fields.keep_ms or 0
+    if call.front.gateway.level < ShortenKeep.since:
+        raise bad_request("shorten_keep needs level 9: upgrade all nodes, and hold no level")
+    runs, steps = function_theme(call, name), theme_number(KEPT_STEPS + name) or -1
+    is_steps, after = cursor_in(given, 0, 0)
+    limit = number_in(given, "limit", PAGE, 1, PAGE_MAX)
+    page, last = state.listed(steps if is_steps else runs, after, limit, (Phase.DONE,))
+    # Without this end, new results could keep the action going for ever.
+    if last is not None and not (page and page[-1].created_ms > began_ms):
+        answer.cursor = cursor_text(is_steps, last)
+    elif not is_steps and state.theme(steps) is not None:
+        answer.cursor = cursor_text(1, 0)
+    page = [one for one in page if one.updated_ms <= began_ms]
+    longer = [one for one in page if one.updated_ms + keep_ms < one.due_ms < HELD_MS]
+    if not is_steps:
+        answer.found, answer.count = len(page), len(longer)
+        for one in longer:
+            when = "at once" if one.updated_ms + keep_ms <= state.now_ms else "earlier"
+            answer.add(effects={f"results that expire {when}, which frees their keys": {name: 1}})
+    if fields.dry_run:
+        return
+    # Other actions log once with the help of an idempotency key, which a full state would refuse.
+    if "cursor" not in given:
+        details = {"id": answer.id, "keep_ms": keep_ms, "filter": {"function": name}}
+        call.front.audit.write(call.actor, "runs_shorten_keep_all", DONE, details)
+    if longer:
+        await call.submit(encode(ShortenKeep(tuple(one.session_id for one in longer), keep_ms)))
