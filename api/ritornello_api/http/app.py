@@ -131,27 +131,28 @@ class Http:
         begin_s = time.perf_counter()
         position = -1
         response: web.StreamResponse
-        with logs.request(request_id):
-            try:
-                protocol.begin(request)
-                self._origins.check(headers)
-                methods, parameters, query = self._find(request)
-                found = methods.get("GET" if request.method == "HEAD" else request.method)
-                if found is None:
-                    response = self._other_method(request, methods)
-                else:
-                    position, route = found
-                    if route.tag != "health":
-                        protocol.need_place()
-                    response = await self._call(request, route, parameters, query)
-            except Exception as error:  # noqa: BLE001 - the client gets a response to any error
-                response = self._failed(error, request, request_id, position)
-            except asyncio.CancelledError:
-                self._record(request, position, _LEFT, time.perf_counter() - begin_s, request_id)
-                raise
-            finally:
-                if request.room_bytes:
-                    request.room.give_back(request.room_bytes)
+        binding = logs.request_id.set(request_id)
+        try:
+            protocol.begin(request)
+            self._origins.check(headers)
+            methods, parameters, query = self._find(request)
+            found = methods.get("GET" if request.method == "HEAD" else request.method)
+            if found is None:
+                response = self._other_method(request, methods)
+            else:
+                position, route = found
+                if route.tag != "health":
+                    protocol.need_place()
+                response = await self._call(request, route, parameters, query)
+        except Exception as error:  # noqa: BLE001 - the client gets a response to any error
+            response = self._failed(error, request, request_id, position)
+        except asyncio.CancelledError:
+            self._record(request, position, _LEFT, time.perf_counter() - begin_s, request_id)
+            raise
+        finally:
+            if request.room_bytes:
+                request.room.give_back(request.room_bytes)
+            logs.request_id.reset(binding)
         if self._meter is not None or self._tracer is not None:
             lasted_s = time.perf_counter() - begin_s
             self._record(request, position, response.status, lasted_s, request_id)

@@ -54,7 +54,7 @@ class Actor(NamedTuple):
     def of(cls, principal: Principal | None, address: str | None) -> "Actor":
         """The sender of the current request."""
         name = "unknown" if principal is None else principal.name
-        return cls(name, address or "", logs.request_id())
+        return cls(name, address or "", logs.request_id.get())
 
 
 class Asker(Protocol):

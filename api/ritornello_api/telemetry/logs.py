@@ -1,12 +1,11 @@
 """The format of the log: a JSON object per line, or coloured lines for people.
 
-Lines come from `logging.getLogger(__name__)`, as in all of `cluster`, and from
-`structlog.get_logger(__name__)`, which accepts named values with the message. Both look alike:
+Lines come from `logging.getLogger(__name__)`, with named values in `extra`. structlog formats them:
 
     {"time": "2026-01-02T03:04:05.678Z", "level": "info", "logger": "ritornello_cluster.replica",
      "node": "node-1", "request_id": "4f1c...", "message": "node-1 leads in term 3"}
 
-Lines that are logged inside of `with request("4f1c..."):` have the id of the request. Exceptions
+Lines that are logged during a request, or in a task that it has started, have its id. Exceptions
 are logged with their types, messages and places in the code, never with values of variables. The
 code that logs a message must leave out secrets, keys and payloads.
 """
@@ -17,9 +16,10 @@ import os
 import sys
 import time
 from collections.abc import MutableMapping
-from contextvars import ContextVar, Token
+from contextvars import ContextVar
 from datetime import UTC, datetime
-from typing import Any, Self, TextIO
+from functools import partial
+from typing import Any, TextIO
 
 import structlog
 from structlog.dev import (
@@ -55,31 +55,8 @@ _NODE_COLOURS = ("\033[36m", "\033[35m", "\033[34m", "\033[33m", "\033[32m", "\0
 # Control characters are escaped: they could start a new line, or send commands to the terminal.
 _CONTROLS = {code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0))}
 
-# The id of the current request. Values in structlog's own context are logged, too.
-_request_id: ContextVar[str | None] = ContextVar("request_id", default=None)
-
-
-class request:  # noqa: N801 - reads as what it is: `with request(id):`
-    """Adds a request's id to all lines logged in its `with` block, and in tasks started there."""
-
-    __slots__ = ("_token", "request_id")
-
-    def __init__(self, request_id: str) -> None:
-        self.request_id = request_id
-        self._token: Token[str | None] | None = None
-
-    def __enter__(self) -> Self:
-        self._token = _request_id.set(self.request_id)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        if self._token is not None:
-            _request_id.reset(self._token)
-
-
-def request_id() -> str | None:
-    """The id of the current request."""
-    return _request_id.get()
+# The id of the current request.
+request_id: ContextVar[str | None] = ContextVar("request_id", default=None)
 
 
 def configure(format: str, level: str, node_id: str, stream: TextIO | None = None) -> None:  # noqa: A002 - the setting's name
@@ -96,34 +73,15 @@ def configure(format: str, level: str, node_id: str, stream: TextIO | None = Non
     else:
         handler = _Handler(stream)
     is_console = format == "console" or (format == "auto" and stream.isatty())
-    common: list[Processor] = [
-        structlog.contextvars.merge_contextvars,
+    processors: list[Processor] = [
         structlog.stdlib.add_logger_name,
         structlog.stdlib.add_log_level,
-        structlog.stdlib.PositionalArgumentsFormatter(),
         structlog.processors.StackInfoRenderer(),
+        structlog.stdlib.ExtraAdder(),
+        partial(_add_common_fields, node_id),
+        *(_console(node_id, wants_colours(stream)) if is_console else _json()),
     ]
-    structlog.configure(
-        processors=[
-            structlog.stdlib.filter_by_level,
-            *common,
-            _add_request_id,
-            _set_exc_info,
-            ProcessorFormatter.wrap_for_formatter,
-        ],
-        wrapper_class=structlog.stdlib.BoundLogger,
-        logger_factory=structlog.stdlib.LoggerFactory(),
-        cache_logger_on_first_use=True,
-    )
-    handler.setFormatter(
-        ProcessorFormatter(
-            foreign_pre_chain=[*common, structlog.stdlib.ExtraAdder(), _add_request_id],
-            processors=[
-                _Finish(node_id),
-                *(_console(node_id, wants_colours(stream)) if is_console else _json()),
-            ],
-        )
-    )
+    handler.setFormatter(ProcessorFormatter(processors=processors))
     root = logging.getLogger()
     for old in [one for one in root.handlers if isinstance(one, _Handler | LogThread)]:
         root.removeHandler(old)
@@ -148,36 +106,17 @@ class _Handler(logging.StreamHandler[TextIO]):
     """The handler of `configure`, with its own class so that the next call can find it."""
 
 
-def _add_request_id(_logger: WrappedLogger, _method: str, line: Line) -> Line:
-    found = _request_id.get()
-    if found is not None:
+def _add_common_fields(node_id: str, _logger: WrappedLogger, _method: str, line: Line) -> Line:
+    """Add the time, the node and the request to a line, and put the common fields first."""
+    record: logging.LogRecord = line.pop("_record")
+    line.pop("_from_structlog", None)
+    line["time"] = record.created
+    line["node"] = node_id
+    line["message"] = str(line.pop("event", ""))
+    if (found := request_id.get()) is not None:
         line.setdefault("request_id", found)
-    return line
-
-
-def _set_exc_info(_logger: WrappedLogger, method: str, line: Line) -> Line:
-    """Add the traceback to `exception(...)` of structlog, as the standard library does."""
-    if method == "exception":
-        line.setdefault("exc_info", True)
-    if line.get("exc_info") is True:
-        line["exc_info"] = sys.exception()  # the log's thread could not find it
-    return line
-
-
-class _Finish:
-    """Adds the time and node to each line, and puts the common fields first."""
-
-    def __init__(self, node_id: str) -> None:
-        self._node_id = node_id
-
-    def __call__(self, _logger: WrappedLogger, _method: str, line: Line) -> Line:
-        record: logging.LogRecord = line.pop("_record")
-        line.pop("_from_structlog", None)
-        line["time"] = record.created
-        line["node"] = self._node_id
-        line["message"] = str(line.pop("event", ""))
-        ordered = {name: line.pop(name) for name in _FIRST if name in line}
-        return {**ordered, **line}
+    ordered = {name: line.pop(name) for name in _FIRST if name in line}
+    return {**ordered, **line}
 
 
 def _json() -> list[Processor]:

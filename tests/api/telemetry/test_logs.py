@@ -10,11 +10,11 @@ import subprocess
 import sys
 import warnings
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from typing import Any
 
 import pytest
-import structlog
 
 from ritornello_api.telemetry import log_thread, logs
 
@@ -40,8 +40,6 @@ def _restore_logging(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     root.handlers[:] = handlers
     root.setLevel(level)
     logging.captureWarnings(capture=False)
-    structlog.reset_defaults()
-    structlog.contextvars.clear_contextvars()
 
 
 def logged(act: Callable[[], None], level: str = "info") -> list[dict[str, Any]]:
@@ -56,6 +54,13 @@ def shown(act: Callable[[], None], stream: io.StringIO | None = None) -> str:
     logs.configure("console", "info", "node-1", stream)
     act()
     return stream.getvalue()
+
+
+@contextmanager
+def request(request_id: str) -> Iterator[None]:
+    binding = logs.request_id.set(request_id)
+    yield
+    logs.request_id.reset(binding)
 
 
 def fail() -> None:
@@ -90,50 +95,29 @@ def test_a_line_of_the_standard_library_is_an_object() -> None:
     assert abs((datetime.fromisoformat(time) - before).total_seconds()) < 60
 
 
-def test_a_line_of_structlog_has_the_same_form_and_its_values() -> None:
-    def act() -> None:
-        structlog.get_logger("ritornello_api.http").warning(
-            "%d of %s refused", 3, "them", status=429
-        )
-        PLAIN.warning("refused", extra={"status": 429})
-
-    first, second = logged(act)
-    assert list(first) == ["time", "level", "logger", "node", "message", "status"]
-    assert first["message"] == "3 of them refused"
-    assert first["logger"] == "ritornello_api.http"
-    assert first["status"] == second["status"] == 429
+def test_named_values_follow_the_common_fields() -> None:
+    (line,) = logged(lambda: PLAIN.warning("refused", extra={"status": 429}))
+    assert list(line) == ["time", "level", "logger", "node", "message", "status"]
+    assert line["status"] == 429
 
 
 def test_lines_below_the_level_are_left_out() -> None:
     def act() -> None:
-        for logger in (PLAIN, structlog.get_logger("ritornello_api.http")):
-            logger.debug("no")
-            logger.info("no")
-            logger.warning("yes")
+        PLAIN.debug("no")
+        PLAIN.info("no")
+        PLAIN.warning("yes")
 
-    assert [line["message"] for line in logged(act, "warning")] == ["yes", "yes"]
+    assert [line["message"] for line in logged(act, "warning")] == ["yes"]
 
 
-def test_bound_values_are_in_each_line() -> None:
+def test_a_line_has_the_id_of_its_request() -> None:
     def act() -> None:
-        with logs.request("outer"), structlog.contextvars.bound_contextvars(theme=7):
+        with request("current"):
             PLAIN.info("1")
-            with logs.request("inner"):
-                structlog.get_logger("api").info("2")
-                assert logs.request_id() == "inner"
-            PLAIN.info("3")
-        PLAIN.info("4")
-        assert logs.request_id() is None
+            PLAIN.info("2", extra={"request_id": "own"})
+        PLAIN.info("3")
 
-    lines = logged(act)
-    assert [line.get("request_id") for line in lines] == ["outer", "inner", "outer", None]
-    assert [line.get("theme") for line in lines] == [7, 7, 7, None]
-
-
-def test_a_request_that_fails_leaves_nothing_bound() -> None:
-    with pytest.raises(ValueError, match="cannot"), logs.request("one"):
-        fail()
-    assert logs.request_id() is None
+    assert [line.get("request_id") for line in logged(act)] == ["current", "own", None]
 
 
 def test_an_exception_is_logged_without_its_variables() -> None:
@@ -146,19 +130,6 @@ def test_an_exception_is_logged_without_its_variables() -> None:
     assert "hush" not in json.dumps(line)
 
 
-def test_structlog_logs_exceptions_in_the_same_form() -> None:
-    def act() -> None:
-        logger = structlog.get_logger("api")
-        try:
-            fail()
-        except ValueError as error:
-            logger.exception("one")
-            logger.warning("two", exc_info=error)
-
-    for line in logged(act):
-        assert line["exception"][0]["exc_type"] == "ValueError"
-
-
 @pytest.mark.parametrize(
     "value", [float("nan"), float("inf"), b"\xff", "\ud800\u2028\n", {1: 2}, {(1, 2): 3}, object()]
 )
@@ -168,7 +139,7 @@ def test_any_bound_value_gives_one_line_of_json(value: object) -> None:
 
     stream = io.StringIO()
     logs.configure("json", "info", "node-1", stream)
-    structlog.get_logger("api").info("odd", value=value)
+    PLAIN.info("odd", extra={"value": value})
     text = stream.getvalue()
     assert text.isascii()
     assert text.count("\n") == 1
@@ -176,7 +147,7 @@ def test_any_bound_value_gives_one_line_of_json(value: object) -> None:
 
 
 def test_a_value_cannot_replace_the_name_of_the_node_or_the_time() -> None:
-    (line,) = logged(lambda: structlog.get_logger("api").info("x", node="node-2", time=0))
+    (line,) = logged(lambda: PLAIN.info("x", extra={"node": "node-2", "time": 0}))
     assert line["node"] == "node-1"
     assert line["time"] > "2020"
 
@@ -200,7 +171,7 @@ def test_python_warnings_are_logged() -> None:
 
 def test_a_line_for_people() -> None:
     def act() -> None:
-        with logs.request("4f1c"):
+        with request("4f1c"):
             PLAIN.warning("node-2 is silent", extra={"silent_ms": 3000})
 
     text = shown(act)
@@ -228,7 +199,7 @@ def test_text_of_users_can_neither_control_the_terminal_nor_forge_lines(
 
     def act() -> None:
         PLAIN.info("%s", evil)
-        structlog.get_logger("api").info("x", name=evil)
+        PLAIN.info("x", extra={"who": evil})
 
     text = shown(act)
     assert text.count("\n") == 2
@@ -295,13 +266,13 @@ def test_a_full_pipe_costs_lines_and_the_log_says_how_many(
         logs.configure("json", "info", "node-1")
         PLAIN.info("x" * (2 << 20))  # more than a pipe holds
         members = ["node-1"]
-        with logs.request("4f1c"):
+        with request("4f1c"):
             PLAIN.info("members: %s", members)
         members.clear()
         try:
             fail()
         except ValueError:
-            structlog.get_logger("api").exception("failed")
+            PLAIN.exception("failed")
         for _ in range(5):
             PLAIN.info("too much")
         for number in range(4):
