@@ -29,14 +29,12 @@ from ritornello_api.holding.budget import ErrorBudget
 from ritornello_api.http import console
 from ritornello_api.http.app import Http
 from ritornello_api.http.listening import HttpListener
-from ritornello_api.http.routes import ROUTES
 from ritornello_api.process import descriptors, signals
 from ritornello_api.process.statuses import ExitStatus, disk_status
 from ritornello_api.security import Authenticator, FileWatch, NoTokens, ServerTls, Tokens, Watched
 from ritornello_api.settings.build import ServerSettings
 from ritornello_api.telemetry import logs
 from ritornello_api.telemetry.health import Health
-from ritornello_api.telemetry.meters import HttpMeter
 from ritornello_api.telemetry.tracing import Tracing
 from ritornello_cluster import Address, MisalignedError, RemovedError
 from ritornello_cluster.network.errors import NetworkError
@@ -176,8 +174,7 @@ class Server:
         if operation.tracing == "otlp":
             endpoint, node_id = operation.tracing_endpoint, self.settings.node.node_id
             self._front.tracing = Tracing.to_otlp(endpoint, node_id)
-        meter = metrics.http = HttpMeter((route.method, route.path) for route in ROUTES)
-        self._http = serving = Http(self._front, meter=meter, tracer=self._front.tracing)
+        self._http = serving = Http(self._front)
         metrics.connection_count = lambda: serving.connections
         self._listener = serving.listener(None if tls is None else tls.context)
         await self._start_node(self._listener, http.bind)

@@ -41,8 +41,6 @@ from ritornello_api.security import (
 from ritornello_api.security.audit import DONE, Actor
 from ritornello_api.settings.build import HttpSettings
 from ritornello_api.telemetry import logs
-from ritornello_api.telemetry.meters import HttpMeter
-from ritornello_api.telemetry.tracing import Tracing
 from ritornello_api.words.problems import INTERNAL, PROBLEM_TYPE, Problem, Refusal, refusal
 from ritornello_state import Outcome
 
@@ -54,8 +52,8 @@ _LOADING = "the node has just started and is loading its state; see /readyz for 
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._-]{1,64}")
 
 
-class Methods(dict[str, tuple[int, Route]]):
-    """The routes of one path by method, with their index in the table."""
+class Methods(dict[str, Route]):
+    """The routes of one path by method."""
 
     @property
     def allowed(self) -> str:
@@ -67,18 +65,8 @@ class Methods(dict[str, tuple[int, Route]]):
 class Http:
     """Serves the requests of one node."""
 
-    def __init__(
-        self,
-        front: FrontEnd,
-        *,
-        routes: Sequence[Route] = ROUTES,
-        meter: HttpMeter | None = None,
-        tracer: Tracing | None = None,
-    ) -> None:
+    def __init__(self, front: FrontEnd, *, routes: Sequence[Route] = ROUTES) -> None:
         self._front = front
-        self._routes = routes
-        self._meter = meter
-        self._tracer = tracer
         self._server: Server | None = None
         self._in_progress = 0  # number of current requests to routes that require a scope
         self._last_request_s = float("-inf")  # when the latest of these requests began
@@ -89,8 +77,8 @@ class Http:
         self._timeout_max_ms = front.settings.request_timeout_ms
         self._timeout_ms = min(front.gateway.timeout_ms, self._timeout_max_ms)
         self._paths: Paths[Methods] = Paths()
-        for position, route in enumerate(routes):
-            self._paths.add(route.path, Methods())[route.method] = (position, route)
+        for route in routes:
+            self._paths.add(route.path, Methods())[route.method] = route
 
     def listener(self, context: ssl.SSLContext | None = None) -> HttpListener:
         """Make the listener, with TLS if a context is given. Call it only once."""
@@ -129,48 +117,52 @@ class Http:
         if self._origins.has_cors:
             request.added |= self._origins.cors(headers)
         begin_s = time.perf_counter()
-        position = -1
+        route = None
         response: web.StreamResponse
         binding = logs.request_id.set(request_id)
         try:
             protocol.begin(request)
             self._origins.check(headers)
             methods, parameters, query = self._find(request)
-            found = methods.get("GET" if request.method == "HEAD" else request.method)
-            if found is None:
+            route = methods.get("GET" if request.method == "HEAD" else request.method)
+            if route is None:
                 response = self._other_method(request, methods)
             else:
-                position, route = found
                 if route.tag != "health":
                     protocol.need_place()
                 response = await self._call(request, route, parameters, query)
         except Exception as error:  # noqa: BLE001 - the client gets a response to any error
-            response = self._failed(error, request, request_id, position)
+            response = self._failed(error, request, request_id, route)
         except asyncio.CancelledError:
-            self._record(request, position, _LEFT, time.perf_counter() - begin_s, request_id)
+            self._record(request, route, _LEFT, time.perf_counter() - begin_s, request_id)
             raise
         finally:
             if request.room_bytes:
                 request.room.give_back(request.room_bytes)
             logs.request_id.reset(binding)
-        if self._meter is not None or self._tracer is not None:
-            lasted_s = time.perf_counter() - begin_s
-            self._record(request, position, response.status, lasted_s, request_id)
+        self._record(request, route, response.status, time.perf_counter() - begin_s, request_id)
         is_last = self._front.health.is_draining or not protocol.has_place
         if is_last and not response.prepared:
             response.force_close()
         return response
 
     def _record(
-        self, request: HttpRequest, position: int, status: int, lasted_s: float, request_id: str
+        self,
+        request: HttpRequest,
+        route: Route | None,
+        status: int,
+        lasted_s: float,
+        request_id: str,
     ) -> None:
         """Record an answered request in metrics and traces."""
-        if self._meter is not None:
-            self._meter.observe(position, status, lasted_s)
-        if self._tracer is not None and position >= 0:
-            path = self._routes[position].path
-            self._tracer.answered(
-                request.method, path, status, lasted_s, request.headers, request_id
+        meter, tracing = self._front.metrics.http, self._front.tracing
+        if route is None:
+            meter.observe("none", "none", status, lasted_s)
+            return
+        meter.observe(route.path, route.method, status, lasted_s)
+        if tracing is not None:
+            tracing.answered(
+                request.method, route.path, status, lasted_s, request.headers, request_id
             )
 
     def _find(self, request: HttpRequest) -> tuple[Methods, dict[str, str], str]:
@@ -259,7 +251,7 @@ class Http:
         return principal
 
     def _failed(
-        self, error: Exception, request: HttpRequest, request_id: str, position: int
+        self, error: Exception, request: HttpRequest, request_id: str, route: Route | None
     ) -> web.StreamResponse:
         """Make the response to a failed request.
 
@@ -285,7 +277,7 @@ class Http:
                 _log.error("unexpected error in a request", exc_info=error)
                 problem = INTERNAL
         self._front.metrics.refusals.count(problem.code)
-        is_stream = position >= 0 and self._routes[position].gives == (events.TYPE,)
+        is_stream = route is not None and route.gives == (events.TYPE,)
         if is_stream and problem.retryable and request.headers.get("Accept") == events.TYPE:
             return events.reconnect_later(problem, self._front.gateway.applied_index)
         if problem.retry_after_ms is not None:

@@ -61,11 +61,11 @@ class Route:
     gives: tuple[str, ...] = STRUCTURED  # media types of responses, the default first
     run_in: str = ""  # accept tickets for the run whose id is in this field of the path or query
 
-    @property
+    @cached_property
     def method(self) -> str:
         return self.request.partition(" ")[0]
 
-    @property
+    @cached_property
     def path(self) -> str:
         return self.request.partition(" ")[2]
 

@@ -223,9 +223,9 @@ class Activity:
     def _requests(self) -> tuple[int, Sequence[int]]:
         """The number of answered requests, in total and for each range of durations."""
         http, websockets = self._metrics.http, self._websockets
-        found = [one.buckets for (path, _), one in http.durations().items() if path not in _WAITING]
+        found = [one.buckets for (path, _), one in http.seconds.items() if path not in _WAITING]
         found += [one.buckets for kind, one in websockets.seconds.items() if kind is not Acquire]
-        count = sum(http.requests().values()) + sum(websockets.requests.values())
+        count = sum(http.requests.values()) + sum(websockets.requests.values())
         return count, list(map(sum, zip(*found, strict=True)))
 
 

@@ -4,58 +4,32 @@ Most of this code runs for each request, so it does as little as possible.
 """
 
 import asyncio
-from collections.abc import Iterable
-from dataclasses import dataclass, field
+from collections import defaultdict
 from time import perf_counter
 
 from ritornello_api.words.problems import STATUSES
-from ritornello_cluster.histogram import Histogram, HistogramValues
+from ritornello_cluster.histogram import Histogram
 from ritornello_cluster.meters import REQUEST_BUCKETS_S
 
 LAG_PERIOD_S = 0.1
 LAG_BUCKETS_S = (0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 
 OTHER = "other"
-_NO_ROUTE = "none"
-
-
-@dataclass(slots=True)
-class _Route:
-    """The requests of one route."""
-
-    method: str
-    path: str
-    statuses: dict[int, int] = field(default_factory=dict)
-    seconds: Histogram = field(default_factory=lambda: Histogram(REQUEST_BUCKETS_S))
 
 
 class HttpMeter:
-    """Counts requests over HTTP, by route."""
+    """Counts requests over HTTP."""
 
-    def __init__(self, routes: Iterable[tuple[str, str]]) -> None:
-        """`routes` are methods and paths; `observe` gets their positions in this order."""
-        # The last element, at index -1, counts requests that matched no route.
-        self._routes = [_Route(*one) for one in (*routes, (_NO_ROUTE, _NO_ROUTE))]
+    def __init__(self) -> None:
+        self.requests: dict[tuple[str, str, int], int] = defaultdict(int)  # by route and status
+        self.seconds: dict[tuple[str, str], Histogram] = defaultdict(
+            lambda: Histogram(REQUEST_BUCKETS_S)
+        )
 
-    def observe(self, route: int, status: int, seconds: float) -> None:
-        """Count an answered request; `route` is -1 if no route matched. Takes less than 0.5 us."""
-        one = self._routes[route]
-        one.seconds.observe(seconds)
-        one.statuses[status] = one.statuses.get(status, 0) + 1
-
-    def requests(self) -> dict[tuple[str, ...], int]:
-        """Number of requests by route, method and status."""
-        return {
-            (one.path, one.method, str(status)): count
-            for one in self._routes
-            for status, count in sorted(one.statuses.items())
-        }
-
-    def durations(self) -> dict[tuple[str, ...], HistogramValues]:
-        """Durations by route and method, for routes that had requests."""
-        return {
-            (one.path, one.method): one.seconds.values() for one in self._routes if one.statuses
-        }
+    def observe(self, path: str, method: str, status: int, seconds: float) -> None:
+        """Count an answered request. Path and method are those of its route, so they are few."""
+        self.requests[path, method, status] += 1
+        self.seconds[path, method].observe(seconds)
 
 
 class RefusalMeter:

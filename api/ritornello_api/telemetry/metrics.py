@@ -39,7 +39,7 @@ from ritornello_api.telemetry.functions import FunctionMeter, FunctionMeters
 from ritornello_api.telemetry.meters import LAG_PERIOD_S, OTHER, HttpMeter, LoopLag, RefusalMeter
 from ritornello_api.words.answers import PhaseName
 from ritornello_api.words.requests import op_name
-from ritornello_cluster.histogram import HistogramValues
+from ritornello_cluster.histogram import Histogram, HistogramValues
 from ritornello_cluster.history.keeper import HistoryStatus
 from ritornello_cluster.meters import NodeMeters, Survey
 
@@ -89,7 +89,7 @@ class Kind(StrEnum):
     HISTOGRAM = "histogram"
 
 
-Value = float | HistogramValues
+Value = float | Histogram | HistogramValues
 Values = Value | Mapping[Any, Value]  # the keys are label values, or tuples of label values
 Read = Callable[[Reading], Values]
 
@@ -113,7 +113,7 @@ class Declared:
         family: Any = _FAMILIES[self.kind](self.name, self.help, labels=self.labels)
         for labels, value in values:
             texts = [str(one) for one in (labels if isinstance(labels, tuple) else (labels,))]
-            if isinstance(value, HistogramValues):
+            if isinstance(value, Histogram | HistogramValues):
                 family.add_metric(texts, _cumulative(value), value.total)
             else:
                 family.add_metric(texts, value)
@@ -128,7 +128,7 @@ _FAMILIES: dict[Kind, Any] = {
 }
 
 
-def _cumulative(values: HistogramValues) -> list[tuple[str, int]]:
+def _cumulative(values: Histogram | HistogramValues) -> list[tuple[str, int]]:
     """Buckets in Prometheus's form: the number of values up to each upper bound."""
     bounds = [*(str(float(one)) for one in values.bounds), "+Inf"]
     return list(zip(bounds, accumulate(values.buckets), strict=True))
@@ -244,7 +244,7 @@ METRICS: tuple[Declared, ...] = (
         "loop_lag_seconds",
         f"Delay of a timer of {LAG_PERIOD_S * 1000:.0f} ms in the event loop; every request is "
         f"delayed by about as much.",
-        lambda r: r.metrics.loop_lag.late_s.values(),
+        lambda r: r.metrics.loop_lag.late_s,
     ),
     _counter(
         "log_lines_dropped_total",
@@ -452,17 +452,17 @@ METRICS: tuple[Declared, ...] = (
     _histogram(
         "function_queue_seconds{function}",
         "Time from when a run was due until a worker took it, for each attempt.",
-        lambda r: {name: one.queue_s.values() for name, one in r.functions.items()},
+        lambda r: {name: one.queue_s for name, one in r.functions.items()},
     ),
     _histogram(
         "function_attempt_seconds{function}",
         "Time that a worker spent on an attempt.",
-        lambda r: {name: one.attempt_s.values() for name, one in r.functions.items()},
+        lambda r: {name: one.attempt_s for name, one in r.functions.items()},
     ),
     _histogram(
         "function_run_seconds{function}",
         "Time from the start of a run to its end, with all waits and retries.",
-        lambda r: {name: one.run_s.values() for name, one in r.functions.items()},
+        lambda r: {name: one.run_s for name, one in r.functions.items()},
     ),
     _counter(
         "task_attempts_total{function,task,outcome}",
@@ -476,16 +476,12 @@ METRICS: tuple[Declared, ...] = (
     _histogram(
         "task_queue_seconds{function,task}",
         "Like function_queue_seconds, for each of Django's tasks.",
-        lambda r: {
-            labels: one.queue_s.values() for labels, one in r.metrics.functions.tasks.items()
-        },
+        lambda r: {labels: one.queue_s for labels, one in r.metrics.functions.tasks.items()},
     ),
     _histogram(
         "task_attempt_seconds{function,task}",
         "Like function_attempt_seconds, for each of Django's tasks.",
-        lambda r: {
-            labels: one.attempt_s.values() for labels, one in r.metrics.functions.tasks.items()
-        },
+        lambda r: {labels: one.attempt_s for labels, one in r.metrics.functions.tasks.items()},
     ),
     # The front end
     _gauge(
@@ -539,12 +535,12 @@ METRICS: tuple[Declared, ...] = (
     _counter(
         "http_requests_total{route,method,status}",
         "Requests by route, method and status, counted when they end.",
-        lambda r: r.metrics.http.requests(),
+        lambda r: r.metrics.http.requests,
     ),
     _histogram(
         "http_request_seconds{route,method}",
         "Duration of requests, including the wait for sessions.",
-        lambda r: r.metrics.http.durations(),
+        lambda r: r.metrics.http.seconds,
     ),
     _counter(
         "refusals_total{code}",
@@ -612,7 +608,7 @@ class Metrics:
     def __init__(self, front: "FrontEnd", node: Gateway, *, is_open: bool) -> None:
         """`is_open` says whether `/metrics` can be read without a token."""
         self.is_open = is_open
-        self.http = HttpMeter(())
+        self.http = HttpMeter()
         self.refusals = RefusalMeter()
         self.loop_lag = LoopLag()
         self.functions = FunctionMeters(node)

@@ -16,7 +16,6 @@ from aiohttp import ClientSession, web
 from ritornello_api.http.app import Http
 from ritornello_api.http.calls import Call
 from ritornello_api.http.route import Route
-from ritornello_api.http.routes import ROUTES
 from ritornello_cluster import Address
 from tests.api.http import contract, raw
 from tests.api.http.client import client
@@ -32,9 +31,9 @@ class Watcher:
         self.counted: list[tuple[str, int]] = []
         self.traced: list[tuple[str, str, int, str]] = []
 
-    def observe(self, route: int, status: int, seconds: float) -> None:
+    def observe(self, path: str, _method: str, status: int, seconds: float) -> None:
         assert 0 < seconds < READY_S
-        self.counted.append((ROUTES[route].path if route >= 0 else "", status))
+        self.counted.append((path, status))
 
     def answered(
         self,
@@ -50,9 +49,13 @@ class Watcher:
         assert headers["Host"]
 
 
-async def test_requests_are_counted_and_traced_by_their_routes(running: Running) -> None:
+async def test_requests_are_counted_and_traced_by_their_routes(
+    running: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
     watcher = Watcher()
-    http = Http(running.front, meter=watcher, tracer=watcher)
+    monkeypatch.setattr(running.front.metrics.http, "observe", watcher.observe)
+    monkeypatch.setattr(running.front, "tracing", watcher)
+    http = Http(running.front)
     assert http.connections == 0
     listener = http.listener()
     await listener.start(Address("127.0.0.1", 0))
@@ -62,11 +65,12 @@ async def test_requests_are_counted_and_traced_by_their_routes(running: Running)
             async with session.get(path) as response:
                 await response.read()
         assert http.connections == 1
-    assert watcher.counted == [("/v1/sessions/{id}", 404), ("/livez", 200), ("", 404)]
+    assert watcher.counted == [("/v1/sessions/{id}", 404), ("/livez", 200), ("none", 404)]
     assert watcher.traced == [
         ("GET", "/v1/sessions/{id}", 404, "me"),
         ("GET", "/livez", 200, "me"),
     ]
+    monkeypatch.undo()
     await listener.close()
     await until(lambda: http.connections == 0)
 

@@ -473,19 +473,19 @@ async def test_a_client_that_disconnects_while_it_waits_is_counted(node: Metered
 
 
 def test_requests_are_counted_by_route_and_status() -> None:
-    meter = HttpMeter([("GET", "/a"), ("POST", "/b")])
-    meter.observe(0, 200, 0.0004)
-    meter.observe(0, 200, 0.3)
-    meter.observe(0, 404, 100.0)
-    meter.observe(-1, 404, 0.0)
-    assert meter.requests() == {
-        ("/a", "GET", "200"): 2,
-        ("/a", "GET", "404"): 1,
-        ("none", "none", "404"): 1,
+    meter = HttpMeter()
+    meter.observe("/a", "GET", 200, 0.0004)
+    meter.observe("/a", "GET", 200, 0.3)
+    meter.observe("/a", "GET", 404, 100.0)
+    meter.observe("none", "none", 404, 0.0)
+    assert meter.requests == {
+        ("/a", "GET", 200): 2,
+        ("/a", "GET", 404): 1,
+        ("none", "none", 404): 1,
     }
-    durations = meter.durations()
+    durations = meter.seconds
     assert set(durations) == {("/a", "GET"), ("none", "none")}
-    found = durations["/a", "GET"]
+    found = durations["/a", "GET"].values()
     assert found.count == 3
     assert found.total == pytest.approx(100.3004)
     assert found.buckets[0] == 1
