@@ -79,3 +79,12 @@ class Route:
     def name(self) -> str:
         """The name in the OpenAPI document and in metrics."""
         return f"{self.tag}_{self.handler.__name__}" + ("_by_key" if "{key}" in self.path else "")
+
+
+def read_route(path: str, handler: Handler, reply: Reply, *options: Option, **more: Any) -> Route:  # noqa: ANN401 - fields of `Route`
+    """A GET that requires the scope `read`."""
+    return Route(f"GET {path}", handler, Scope.READ, options=options, replies=(reply,), **more)
+
+
+LIMIT = Option("limit", ask.PageSize, "The maximum length of the page.")
+CURSOR = Option("cursor", str, "The `cursor` of the previous page.")

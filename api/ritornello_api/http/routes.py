@@ -6,6 +6,7 @@ describe the route in the document. The server itself uses method, path, handler
 `run_in`, and checks `Accept` against the media types.
 """
 
+from functools import partial
 from typing import Any
 
 from msgspec import Struct
@@ -35,7 +36,7 @@ from ritornello_api.http import (
 from ritornello_api.http.bodies import JSON, SESSION
 from ritornello_api.http.calls import APPLIED_INDEX, EPOCH
 from ritornello_api.http.calls import SESSION as SESSION_HEADER
-from ritornello_api.http.route import Handler, Option, Reply, Route
+from ritornello_api.http.route import CURSOR, LIMIT, Handler, Option, Reply, Route, read_route
 from ritornello_api.runs.routes import RUN_ROUTES
 from ritornello_api.security import Scope
 from ritornello_api.words import requests as ask
@@ -58,16 +59,14 @@ _READING = (429, 503, 504)
 _CLUSTER = (422, *_READING)
 _SESSION = (404, 409, 412, *_CLUSTER)
 _STORING = (*_SESSION, 507)
+_get = partial(read_route, problems=_READING)
 
 _CONSISTENCY = Option(
     "consistency",
     ask.Consistency,
     "With `stale`, the node answers from its own copy, however old that is.",
 )
-_PAGING = (
-    Option("limit", ask.PageSize, "The maximum length of the page."),
-    Option("cursor", str, "The `cursor` of the previous page."),
-)
+_PAGING = (LIMIT, CURSOR)
 _LISTING = (
     Option("key", str, "Only sessions with this key."),
     Option("phase", PhaseName, "Only sessions in this phase."),
@@ -244,21 +243,18 @@ ROUTES: tuple[Route, ...] = (
         ),
         problems=(404, 409, *_CLUSTER, 507),
     ),
-    Route(
-        "GET /v1/themes/{theme}/sessions",
+    read_route(
+        "/v1/themes/{theme}/sessions",
         listing.show_all,
-        Scope.READ,
-        options=_LISTING,
-        replies=(Reply(200, listing.SessionListAnswer, "A page.", (APPLIED_INDEX,)),),
+        Reply(200, listing.SessionListAnswer, "A page.", (APPLIED_INDEX,)),
+        *_LISTING,
         problems=(404, *_READING),
     ),
-    Route(
-        "GET /v1/sessions",
+    _get(
+        "/v1/sessions",
         listing.find,
-        Scope.READ,
-        options=_LISTING,
-        replies=(Reply(200, listing.SessionListAnswer, "A page.", (APPLIED_INDEX,)),),
-        problems=_READING,
+        Reply(200, listing.SessionListAnswer, "A page.", (APPLIED_INDEX,)),
+        *_LISTING,
     ),
     Route(
         "POST /v1/acquire",
@@ -285,17 +281,13 @@ ROUTES: tuple[Route, ...] = (
         problems=_STORING,
     ),
     *RUN_ROUTES,
-    Route(
-        "GET /v1/questions",
+    _get(
+        "/v1/questions",
         questions.show_all,
-        Scope.READ,
-        options=(
-            Option("theme", str, "Only questions of this function."),
-            Option("session", str, "Only questions of the run with this id."),
-            *_PAGING,
-        ),
-        replies=(Reply(200, questions.QuestionsAnswer, "A page."),),
-        problems=_READING,
+        Reply(200, questions.QuestionsAnswer, "A page."),
+        Option("theme", str, "Only questions of this function."),
+        Option("session", str, "Only questions of the run with this id."),
+        *_PAGING,
         run_in="session",
     ),
     Route(
@@ -313,12 +305,11 @@ ROUTES: tuple[Route, ...] = (
         replies=(Reply(200, HeldAnswer),),
         problems=_CLUSTER,
     ),
-    Route(
-        "GET /v1/operate",
+    read_route(
+        "/v1/operate",
         operate.operate,
-        Scope.READ,
+        Reply(101, text="The WebSocket."),
         gives=(JSON,),
-        replies=(Reply(101, text="The WebSocket."),),
         problems=(426, 503),
     ),
     Route(
@@ -342,34 +333,29 @@ ROUTES: tuple[Route, ...] = (
         None,  # must also work if the cookie has expired
         replies=(Reply(204, text="The cookie was deleted."),),
     ),
-    Route(
-        "GET /v1/themes",
+    _get(
+        "/v1/themes",
         themes.show_all,
-        Scope.READ,
-        options=(
-            Option(
-                "sort",
-                ThemeOrder,
-                "`parked`: themes with the most parked sessions first. `waiting`: themes whose "
-                "oldest due session has waited longest first.",
-            ),
-            Option(
-                "paused",
-                bool,
-                "Only paused themes. With `false`, only themes that are not paused.",
-            ),
-            *_PAGING,
-            _CONSISTENCY,
+        Reply(200, themes.ThemesAnswer, "A page."),
+        Option(
+            "sort",
+            ThemeOrder,
+            "`parked`: themes with the most parked sessions first. `waiting`: themes whose "
+            "oldest due session has waited longest first.",
         ),
-        replies=(Reply(200, themes.ThemesAnswer, "A page."),),
-        problems=_READING,
+        Option(
+            "paused",
+            bool,
+            "Only paused themes. With `false`, only themes that are not paused.",
+        ),
+        *_PAGING,
+        _CONSISTENCY,
     ),
-    Route(
-        "GET /v1/themes/{theme}",
+    read_route(
+        "/v1/themes/{theme}",
         themes.show,
-        Scope.READ,
-        options=(_CONSISTENCY,),
-        replies=(Reply(200, themes.ThemeAnswer, "The theme."),),
+        Reply(200, themes.ThemeAnswer, "The theme."),
+        _CONSISTENCY,
         problems=(404, *_READING),
     ),
     _theme_change("PATCH", "policy", themes.set_policy, Scope.ADMIN, themes.PolicyFields),
@@ -377,22 +363,20 @@ ROUTES: tuple[Route, ...] = (
     _theme_change("PUT", "defaults", themes.set_defaults, Scope.OPERATE, themes.PolicyFields),
     _theme_change("POST", "pause", themes.pause, Scope.ADMIN),
     _theme_change("POST", "resume", themes.resume, Scope.ADMIN),
-    Route(
-        "GET /v1/functions",
+    _get(
+        "/v1/functions",
         functions.show_all,
-        Scope.READ,
-        options=(*_PAGING, _CONSISTENCY),
-        replies=(Reply(200, functions.FunctionsAnswer, "A page."),),
-        problems=_READING,
+        Reply(200, functions.FunctionsAnswer, "A page."),
+        *_PAGING,
+        _CONSISTENCY,
     ),
-    Route(
-        "GET /v1/functions/{function}",
+    read_route(
+        "/v1/functions/{function}",
         functions.show,
-        Scope.READ,
-        options=(_CONSISTENCY,),
-        replies=(Reply(200, functions.FunctionAnswer, "The function."),),
+        Reply(200, functions.FunctionAnswer, "The function."),
+        _CONSISTENCY,
         problems=(404, 409, *_READING),
-        gives=(JSON,),  # a schema can have numbers that are too large for msgpack
+        gives=(JSON,),
     ),
     Route(
         "DELETE /v1/functions/{function}",
@@ -401,16 +385,13 @@ ROUTES: tuple[Route, ...] = (
         replies=(Reply(200, functions.ForgottenAnswer),),
         problems=(404, 409, *_READING),
     ),
-    Route(
-        "GET /v1/workers",
+    read_route(
+        "/v1/workers",
         workers.show_all,
-        Scope.READ,
-        options=(
-            Option("function", str, "Only workers that have this function."),
-            *_PAGING,
-            _CONSISTENCY,
-        ),
-        replies=(Reply(200, workers.WorkersAnswer, "A page."),),
+        Reply(200, workers.WorkersAnswer, "A page."),
+        Option("function", str, "Only workers that have this function."),
+        *_PAGING,
+        _CONSISTENCY,
         problems=(409, *_READING),
     ),
     Route(
@@ -436,12 +417,7 @@ ROUTES: tuple[Route, ...] = (
         replies=(Reply(200, workers.LeftAnswer),),
         problems=_READING,
     ),
-    Route(
-        "GET /v1/cluster",
-        cluster.show,
-        Scope.READ,
-        replies=(Reply(200, cluster.ClusterAnswer, "The status."),),
-    ),
+    read_route("/v1/cluster", cluster.show, Reply(200, cluster.ClusterAnswer, "The status.")),
     Route(
         "POST /v1/cluster/transfer",
         cluster.transfer,
@@ -449,14 +425,7 @@ ROUTES: tuple[Route, ...] = (
         fields=cluster.TransferFields,
         replies=(Reply(200, cluster.TransferAnswer),),
     ),
-    Route(
-        "GET /v1/cluster/limits",
-        cluster.show_limits,
-        Scope.READ,
-        options=(_CONSISTENCY,),
-        replies=(Reply(200, cluster.LimitsAnswer),),
-        problems=_READING,
-    ),
+    _get("/v1/cluster/limits", cluster.show_limits, Reply(200, cluster.LimitsAnswer), _CONSISTENCY),
     Route(
         "PATCH /v1/cluster/limits",
         cluster.set_limits,
@@ -479,22 +448,14 @@ ROUTES: tuple[Route, ...] = (
         Scope.ADMIN,
         replies=(Reply(204),),
     ),
-    Route(
-        "GET /v1/activity",
+    read_route(
+        "/v1/activity",
         activity.show_activity,
-        Scope.READ,
-        options=(
-            Option("theme", ask.Theme, "Only the activity of this theme."),
-            Option("task", ask.Group, "Only the attempts of this Django task in the theme."),
-        ),
-        replies=(Reply(200, activity.ActivityAnswer, "The activity."),),
+        Reply(200, activity.ActivityAnswer, "The activity."),
+        Option("theme", ask.Theme, "Only the activity of this theme."),
+        Option("task", ask.Group, "Only the attempts of this Django task in the theme."),
     ),
-    Route(
-        "GET /v1/members",
-        members.show_all,
-        Scope.READ,
-        replies=(Reply(200, members.MembersAnswer, "The members."),),
-    ),
+    read_route("/v1/members", members.show_all, Reply(200, members.MembersAnswer, "The members.")),
     Route(
         "PUT /v1/members/{id}",
         members.put,
@@ -517,23 +478,19 @@ ROUTES: tuple[Route, ...] = (
         replies=(Reply(200, members.MembersAnswer, "The remaining members."),),
         problems=(404, 409, *_READING),
     ),
-    Route(
-        "GET /v1/events",
+    _get(
+        "/v1/events",
         events.follow,
-        Scope.READ,
-        options=(
-            Option(
-                "from",
-                str,
-                "Start after the event with this id, or after this index of the log. By default, "
-                "only new events are sent.",
-            ),
-            Option("theme", str, "Only events of these themes: `ship,invoice`."),
-            Option("kind", str, "Only events of these kinds: `created,removed`."),
+        Reply(200, str, "A stream of events.", (APPLIED_INDEX,), events.EVENTS),
+        Option(
+            "from",
+            str,
+            "Start after the event with this id, or after this index of the log. By default, "
+            "only new events are sent.",
         ),
+        Option("theme", str, "Only events of these themes: `ship,invoice`."),
+        Option("kind", str, "Only events of these kinds: `created,removed`."),
         headers=("Last-Event-ID",),
-        replies=(Reply(200, str, "A stream of events.", (APPLIED_INDEX,), events.EVENTS),),
-        problems=_READING,
         gives=(events.TYPE,),
     ),
     *(

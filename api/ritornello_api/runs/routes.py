@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any, Literal
 
 from ritornello_api.http.bodies import JSON
-from ritornello_api.http.route import Handler, Option, Reply, Route
+from ritornello_api.http.route import CURSOR, LIMIT, Handler, Option, Reply, Route, read_route
 from ritornello_api.runs import (
     actions,
     answers,
@@ -23,13 +23,11 @@ from ritornello_api.words import requests as ask
 from ritornello_runs.answers import Run, RunChanges, RunCounts, RunPhase
 
 _READING = (404, 409, 429, 503, 504)
-_reading = partial(Route, problems=_READING, gives=(JSON,))
-_writing = partial(_reading, problems=(*_READING, 412, 422, 507))
+_get = partial(read_route, problems=_READING, gives=(JSON,))
+_writing = partial(Route, problems=(*_READING, 412, 422, 507), gives=(JSON,))
 _TIME = "`90m`, `1d`, `yesterday`, or a date such as `2030-01-31 09:00`, by default in UTC."
 
 _END = Option("end", str, "The `end` of an earlier round.")
-_LIMIT = Option("limit", ask.PageSize, "The maximum length of the page.")
-_CURSOR = Option("cursor", str, "The `cursor` of the previous page.")
 _FILTERS = (
     Option("ended", bool, "The ended runs, not the open ones."),
     Option("id", str, "Only the run with this id."),
@@ -53,10 +51,6 @@ _FILTERS = (
     Option("older_than", ask.Duration, "Only open runs that have not changed for this time."),
 )
 _RUN = Reply(200, Run, "The run.")
-
-
-def _get(path: str, handler: Handler, reply: Reply, *options: Option) -> Route:
-    return _reading(f"GET {path}", handler, Scope.READ, options=options, replies=(reply,))
 
 
 def _post(
@@ -90,7 +84,7 @@ def _of_a_run(path: str) -> tuple[Route, ...]:
             f"{path}/steps",
             reading.steps,
             Reply(200, answers.StepsAnswer, "A page."),
-            _LIMIT,
+            LIMIT,
             Option("cursor", str, "The number of the entry before the page."),
             _END,
         ),
@@ -130,8 +124,8 @@ RUN_ROUTES = (
         lists.show_all,
         Reply(200, answers.RunsAnswer, "A page."),
         *_FILTERS,
-        _LIMIT,
-        _CURSOR,
+        LIMIT,
+        CURSOR,
     ),
     _get(
         "/v1/run_counts",
@@ -142,7 +136,7 @@ RUN_ROUTES = (
     ),
     replace(
         _post("/v1/run_actions", actions.act, requests.ActionFields, Reply(200, RunChanges)),
-        options=(*_FILTERS, _LIMIT, _CURSOR),
+        options=(*_FILTERS, LIMIT, CURSOR),
     ),
     *_of_a_run("/v1/runs/{id}"),
     _post(
