@@ -10,6 +10,7 @@ from collections.abc import Callable
 from importlib.metadata import version
 from pathlib import Path
 from types import ModuleType
+from unittest import mock
 
 import click
 import pytest
@@ -201,7 +202,7 @@ def test_the_output_of_check_config_is_a_file_with_the_same_values(data: st.Data
         },
         {},
     )
-    assert again.problems == ()
+    assert not again.problems
     assert {name: one.value for name, one in again.values.items()} == {
         name: one.value for name, one in reading.values.items()
     }
@@ -311,7 +312,8 @@ def test_a_command_may_take_some_groups_only() -> None:
     @click.command(cls=SettingsCommand)
     @settings_options(["node"])
     def inspect(**given: str | None) -> None:
-        values.update(read_flags(given, {"RITORNELLO_HTTP_PING_MS": "1000"}).values)
+        with mock.patch.dict(os.environ, RITORNELLO_HTTP_PING_MS="1000"):
+            values.update(read_flags(given).values)
 
     result = CliRunner().invoke(inspect, ["--node-id", "n"])
     assert result.exit_code == 0, result.output

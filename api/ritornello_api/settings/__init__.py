@@ -5,11 +5,9 @@ kinds         reads, checks and formats values
 sources       merges flags, environment variables, the file and the defaults
 build         makes `ServerSettings` from the values, and checks that they are consistent
 flags         the table as flags of a command
-errors        what is wrong, and what to write instead
 """
 
-from ritornello_api.settings.build import ServerSettings, build
-from ritornello_api.settings.errors import SettingsProblems
+from ritornello_api.settings.build import ServerSettings, SettingsProblems, build
 from ritornello_api.settings.flags import SettingsCommand, read_flags, settings_options
 from ritornello_api.settings.sources import Reading, read_sources
 from ritornello_api.settings.table import GROUPS, SETTINGS, TABLE

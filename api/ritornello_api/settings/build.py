@@ -3,6 +3,7 @@
 import ssl
 import stat
 from collections.abc import Callable, Mapping
+from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import partial
 from importlib.util import find_spec
@@ -14,7 +15,6 @@ from ritornello_api.security.files import read_file
 from ritornello_api.security.tls import load_context
 from ritornello_api.security.tokens_file import parse_tokens
 from ritornello_api.settings.addresses import is_loopback, is_protected
-from ritornello_api.settings.errors import SettingsProblem, SettingsProblems
 from ritornello_api.settings.sources import DEFAULT, Reading
 from ritornello_api.settings.table import (
     NODE_ID,
@@ -36,7 +36,7 @@ from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.settings import LOOPBACK
 from ritornello_cluster.storage.journal_files import JournalSettings
 
-__all__ = ["HttpSettings", "OperationSettings", "ServerSettings", "build"]
+__all__ = ["HttpSettings", "OperationSettings", "ServerSettings", "SettingsProblems", "build"]
 
 _SECRET_FILE_BYTES_MAX = 64 * 1024
 
@@ -69,6 +69,14 @@ class ServerSettings:
     login: LoginSettings = field(default_factory=LoginSettings)
 
 
+class SettingsProblems(Exception):
+    """The settings are invalid. Lists all problems, so that a user can correct them in one go."""
+
+    def __init__(self, problems: tuple[str, ...]) -> None:
+        super().__init__("\n".join(problems))
+        self.problems = problems
+
+
 def build(reading: Reading) -> ServerSettings:
     """Make the settings, or raise `SettingsProblems` with all problems.
 
@@ -79,9 +87,7 @@ def build(reading: Reading) -> ServerSettings:
 
 class _Builder:
     def __init__(self, reading: Reading) -> None:
-        self._found = reading.values
-        self._faulty = set(reading.faulty)
-        self._problems = list(reading.problems)
+        self._reading = deepcopy(reading)  # the checks add problems
         self._warnings: list[str] = []
 
     def build(self) -> ServerSettings:
@@ -95,8 +101,8 @@ class _Builder:
         self._check_login()
         self._check_together(("operation.tracing",), tracing_problem)
         node = self._node(security)
-        if node is None or self._problems:
-            raise SettingsProblems(tuple(self._problems))
+        if node is None or self._reading.problems:
+            raise SettingsProblems(tuple(self._reading.problems))
         return ServerSettings(
             node,
             HttpSettings(**self._group("http")),
@@ -108,7 +114,7 @@ class _Builder:
     # Values
 
     def _value(self, name: str) -> Any:  # noqa: ANN401 - each setting has its own type
-        return self._found[name].value
+        return self._reading.values[name].value
 
     def _group(self, group: str) -> dict[str, Any]:
         return {one.name: self._value(one.full_name) for one in TABLE if one.group == group}
@@ -119,24 +125,24 @@ class _Builder:
         `check` returns what is wrong with the first of these settings, or None. The problem names
         the source of the first value that is not a default, because users cannot correct a default.
         """
-        if not self._faulty.intersection(names):
+        if not self._reading.faulty.intersection(names):
             message = check(*map(self._value, names))
             if message is not None:
-                origins = [self._found[name].origin for name in names]
+                origins = [self._reading.values[name].origin for name in names]
                 said = [origin for origin in origins if origin != DEFAULT]
                 self._refuse(names[0], message, said[0] if said else "")
 
     def _refuse(self, name: str, message: str, origin: str | None = None) -> None:
-        origin = self._found[name].origin if origin is None else origin
-        self._problems.append(SettingsProblem(origin, f"{name} {message}"))
-        self._faulty.add(name)
+        origin = self._reading.values[name].origin if origin is None else origin
+        self._reading.refuse(origin, f"{name} {message}")
+        self._reading.faulty.add(name)
 
     # Files
 
     def _check_files(self) -> None:
         for setting in TABLE:
             name, path = setting.full_name, self._value(setting.full_name)
-            if name in self._faulty or path is None or not setting.is_file:
+            if name in self._reading.faulty or path is None or not setting.is_file:
                 continue
             try:
                 mode = path.stat().st_mode
@@ -160,7 +166,7 @@ class _Builder:
     def _use(self, names: tuple[str, ...], use: Callable[..., T], failure: str) -> T | None:
         """Load the files that these settings name. All of the settings must be set, or none."""
         missing = [name for name in names if self._value(name) is None]
-        if len(missing) == len(names) or self._faulty.intersection(names):
+        if len(missing) == len(names) or self._reading.faulty.intersection(names):
             return None
         if missing:
             given = next(name for name in names if name not in missing)
@@ -212,7 +218,9 @@ class _Builder:
         )
 
     def _node(self, security: Security) -> NodeSettings | None:
-        if any(not name.startswith(("http.", "login.", "operation.")) for name in self._faulty):
+        if any(
+            not name.startswith(("http.", "login.", "operation.")) for name in self._reading.faulty
+        ):
             return None  # `NodeSettings` would report the same problems again
         peers: Mapping[str, Address] = self._value("node.peers")
         node_id: str = self._value("node.id")
@@ -238,7 +246,7 @@ class _Builder:
             )
         except (ClusterError, NetworkError, ValueError) as error:
             # Rare: the table and the checks above find nearly all problems.
-            self._problems.append(SettingsProblem("", f"invalid settings of the node: {error}"))
+            self._reading.refuse("", f"invalid settings of the node: {error}")
             return None
 
     # The front end
@@ -264,7 +272,7 @@ class _Builder:
     def _check_tokens(self) -> None:
         name = "http.tokens_file"
         path: Path | None = self._value(name)
-        if path is None or name in self._faulty:
+        if path is None or name in self._reading.faulty:
             return
         try:
             parse_tokens(str(path), read_file(path))

@@ -78,13 +78,11 @@ def settings_options(groups: Iterable[str] = GROUPS) -> Callable[[_Function], _F
     return decorate
 
 
-def read_flags(given: Mapping[str, Any], environment: Mapping[str, str] | None = None) -> Reading:
+def read_flags(given: Mapping[str, Any]) -> Reading:
     """Read all sources: the flags of `settings_options`, the environment and the file."""
     flags = dict(given)
     config = flags.pop("config")
-    return read_sources(
-        flags, os.environ if environment is None else environment, Path(config) if config else None
-    )
+    return read_sources(flags, os.environ, Path(config) if config else None)
 
 
 def default_text(setting: Setting) -> str:

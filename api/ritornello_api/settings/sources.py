@@ -11,7 +11,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ritornello_api.settings.errors import SettingsProblem
 from ritornello_api.settings.kinds import InvalidValueError, read_text, read_toml, show
 from ritornello_api.settings.table import GROUPS, SETTINGS, TABLE, VARIABLE_PREFIX, Setting, Value
 from ritornello_api.words.files import text_in
@@ -56,25 +55,19 @@ class Found:
     origin: str
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Reading:
     """The value of every setting by its full name, in the table's order, and all problems."""
 
-    values: Mapping[str, Found]
-    problems: tuple[SettingsProblem, ...] = ()
-    faulty: frozenset[str] = frozenset()
-
-
-@dataclass(slots=True)
-class _Draft:
     values: dict[str, Found] = field(
         default_factory=lambda: {one.full_name: Found(one.default, DEFAULT) for one in TABLE}
     )
-    problems: list[SettingsProblem] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
     faulty: set[str] = field(default_factory=set)
 
     def refuse(self, origin: str, message: str) -> None:
-        self.problems.append(SettingsProblem(origin, message))
+        """Add a problem. `origin` is empty if no single source has caused it."""
+        self.problems.append(f"{origin}: {message}" if origin else message)
 
     def set(self, setting: Setting, origin: str, said: object, *, is_typed: bool) -> None:
         """Set a value. Its problems are reported even if a later source overrides the value."""
@@ -95,27 +88,27 @@ def read_sources(
     file: Path | None = None,
 ) -> Reading:
     """Merge all sources. `flags` maps parameters such as `http_bind` to values; None if unset."""
-    draft = _Draft()
+    reading = Reading()
     if file is not None:
-        _read_file(draft, file)
-    _read_environment(draft, environment)
+        _read_file(reading, file)
+    _read_environment(reading, environment)
     for parameter, said in flags.items():
         if said is not None:
             setting = _PARAMETERS[parameter]
-            draft.set(setting, f"flag {setting.flag}", said, is_typed=False)
-    return Reading(draft.values, tuple(draft.problems), frozenset(draft.faulty))
+            reading.set(setting, f"flag {setting.flag}", said, is_typed=False)
+    return reading
 
 
-def _read_environment(draft: _Draft, environment: Mapping[str, str]) -> None:
+def _read_environment(reading: Reading, environment: Mapping[str, str]) -> None:
     for name, said in sorted(environment.items()):
         if not name.startswith(VARIABLE_PREFIX) or name == CONFIG_VARIABLE:
             continue
         if name in _CLIENT_VARIABLES:
             continue
         if (setting := _VARIABLES.get(name)) is not None:
-            draft.set(setting, f"variable {name}", said, is_typed=False)
+            reading.set(setting, f"variable {name}", said, is_typed=False)
         elif not _OF_A_SERVICE.fullmatch(f"{name}={said}"):
-            draft.refuse("environment", f"unknown variable {name}{_near_variable(name)}")
+            reading.refuse("environment", f"unknown variable {name}{_near_variable(name)}")
 
 
 def _near_variable(name: str) -> str:
@@ -126,28 +119,28 @@ def _near_variable(name: str) -> str:
     return _question(ending) or _nearest(words, known, f"{VARIABLE_PREFIX}{{}}")
 
 
-def _read_file(draft: _Draft, path: Path) -> None:
+def _read_file(reading: Reading, path: Path) -> None:
     try:
         with path.open("rb") as file:
             content = file.read(_FILE_BYTES_MAX + 1)
         if len(content) > _FILE_BYTES_MAX:
-            draft.refuse(
+            reading.refuse(
                 f"file {path}", f"has more than {_FILE_BYTES_MAX} bytes; is this the right file?"
             )
             return
         text = text_in(content)
         document = tomllib.loads(text)
     except OSError as error:
-        draft.refuse(f"file {path}", f"cannot be read: {error.strerror or error}")
+        reading.refuse(f"file {path}", f"cannot be read: {error.strerror or error}")
     except UnicodeDecodeError:
-        draft.refuse(f"file {path}", "is not valid UTF-8, which TOML requires")
+        reading.refuse(f"file {path}", "is not valid UTF-8, which TOML requires")
     except (ValueError, RecursionError) as error:
-        draft.refuse(f"file {path}", f"is not valid TOML: {error}")
+        reading.refuse(f"file {path}", f"is not valid TOML: {error}")
     else:
-        _read_document(draft, path, text, document)
+        _read_document(reading, path, text, document)
 
 
-def _read_document(draft: _Draft, path: Path, text: str, document: Mapping[str, object]) -> None:
+def _read_document(reading: Reading, path: Path, text: str, document: Mapping[str, object]) -> None:
     lines = _lines_of(text)
 
     def origin(*keys: str) -> str:
@@ -157,20 +150,22 @@ def _read_document(draft: _Draft, path: Path, text: str, document: Mapping[str, 
     for group, content in document.items():
         if group not in GROUPS and not isinstance(content, dict):
             said = f"{show(group)[1:-1]} is not in a group"
-            draft.refuse(origin("", group), f"{said}{_in_groups(group)}")
+            reading.refuse(origin("", group), f"{said}{_in_groups(group)}")
         elif group not in GROUPS:
             near = _nearest(group, GROUPS, "[{}]")
-            draft.refuse(origin(group), f"unknown group [{show(group)[1:-1]}]{near}")
+            reading.refuse(origin(group), f"unknown group [{show(group)[1:-1]}]{near}")
         elif not isinstance(content, dict):
-            draft.refuse(origin("", group), f"{group} is a group; write [{group}] on its own line")
+            reading.refuse(
+                origin("", group), f"{group} is a group; write [{group}] on its own line"
+            )
         else:
             for name, said in content.items():
                 full_name = f"{group}.{name}"
                 if (setting := SETTINGS.get(full_name)) is not None:
-                    draft.set(setting, origin(group, name), said, is_typed=True)
+                    reading.set(setting, origin(group, name), said, is_typed=True)
                 else:
                     shown = f"{group}.{show(name)[1:-1]}"
-                    draft.refuse(
+                    reading.refuse(
                         origin(group, name), f"unknown setting {shown}{_near(name, full_name)}"
                     )
 

@@ -147,7 +147,7 @@ def test_variables_of_kubernetes_are_accepted() -> None:
             "PORT_7601_TCP_ADDR",
         )
     ]
-    assert read(environment=dict.fromkeys(names, "tcp://10.0.0.1:7601")).problems == ()
+    assert read(environment=dict.fromkeys(names, "tcp://10.0.0.1:7601")).problems == []
     assert problem(read(environment={"RITORNELLO_SUPPORT": "1"})).startswith("environment: unknown")
     # No setting may have a variable with such a name, because the setting would be ignored.
     environment = dict.fromkeys((one.variable for one in TABLE), "\0")
