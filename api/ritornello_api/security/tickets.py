@@ -22,7 +22,10 @@ import base64
 import hashlib
 import hmac
 import re
+from collections.abc import Mapping
 from enum import Enum
+
+from ritornello_api.security.principals import Principal
 
 _ID_BYTES = 8
 _END_BYTES = 6
@@ -58,23 +61,20 @@ def seal(secret: str, digest: bytes, use: Use, end_ms: int, run: str = "") -> st
     return for_run(base64.urlsafe_b64encode(ticket_id(digest) + end + sealed).decode(), run)
 
 
-def read(ticket: str) -> tuple[bytes, int, bytes] | None:
-    """Split a ticket into its token's id, its expiry in ms and the encrypted secret.
+def unseal(ticket: str, use: Use, owners: Mapping[bytes, Principal], now_ms: float) -> str | None:
+    """Decrypt the secret of a ticket. `owners` are by `ticket_id`.
 
-    Returns None if the text is not a ticket.
+    Returns None if the ticket is invalid or has expired, and garbage if it was changed.
     """
     found = _TICKET.fullmatch(ticket)
     if found is None:
         return None
     data = base64.urlsafe_b64decode(found[1])
-    end = data[_ID_BYTES : _ID_BYTES + _END_BYTES]
-    return data[:_ID_BYTES], int.from_bytes(end, "big"), data[_ID_BYTES + _END_BYTES :]
-
-
-def unseal(sealed: bytes, digest: bytes, use: Use, end_ms: int, run: str = "") -> str:
-    """Decrypt the secret of a ticket. With a wrong argument, the result is garbage."""
-    end = end_ms.to_bytes(_END_BYTES, "big")
-    return _combined(sealed, digest, use, end + run.encode()).decode("latin-1")
+    owner, rest = owners.get(data[:_ID_BYTES]), data[_ID_BYTES:]
+    end, sealed = rest[:_END_BYTES], rest[_END_BYTES:]
+    if owner is None or now_ms >= int.from_bytes(end, "big"):
+        return None
+    return _combined(sealed, owner.digest, use, end + run_of(ticket).encode()).decode("latin-1")
 
 
 def _combined(text: bytes, digest: bytes, use: Use, limits: bytes) -> bytes:

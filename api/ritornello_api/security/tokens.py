@@ -28,7 +28,7 @@ from typing import Protocol
 from ritornello_api.security.errors import Unauthenticated
 from ritornello_api.security.files import Watched
 from ritornello_api.security.principals import ANYBODY, Principal, Scope
-from ritornello_api.security.tickets import Use, for_run, read, run_of, seal, ticket_id, unseal
+from ritornello_api.security.tickets import Use, for_run, seal, ticket_id, unseal
 from ritornello_api.security.tokens_file import TOKEN_PREFIX, TokensFile, parse_file
 
 _RANDOM_BYTES = 32
@@ -113,13 +113,10 @@ class Tokens:
         return seal(token.removeprefix(TOKEN_PREFIX), principal.digest, use, end_ms, run), end_ms
 
     def token_in(self, ticket: str, use: Use) -> str:
-        parts = read(ticket)
-        if parts is not None:
-            name, end_ms, sealed = parts
-            principal = self.files.value.tokens.get(name)
-            if principal is not None and self._clock() * 1000 < end_ms:
-                return TOKEN_PREFIX + unseal(sealed, principal.digest, use, end_ms, run_of(ticket))
-        raise Unauthenticated(_NO_TICKET)
+        secret = unseal(ticket, use, self.files.value.tokens, self._clock() * 1000)
+        if secret is None:
+            raise Unauthenticated(_NO_TICKET)
+        return TOKEN_PREFIX + secret
 
     def _current(self, digest: bytes) -> Principal:
         found = self.files.value.tokens.get(digest, _NOBODY)
