@@ -31,7 +31,7 @@ from ritornello_api.http.app import Http
 from ritornello_api.http.listening import HttpListener
 from ritornello_api.process import descriptors, signals
 from ritornello_api.process.statuses import ExitStatus, disk_status
-from ritornello_api.security import Authenticator, FileWatch, NoTokens, ServerTls, Tokens, Watched
+from ritornello_api.security import Authenticator, FileWatch, NoTokens, ServerTls, Tokens
 from ritornello_api.settings.build import ServerSettings
 from ritornello_api.telemetry import logs
 from ritornello_api.telemetry.health import Health
@@ -132,19 +132,13 @@ class Server:
         http = replace(http, connections=descriptors.connections_of(http.connections))
         loop = asyncio.get_running_loop()
         await loop.run_in_executor(None, console.files)
-        watched: list[Watched[Any]] = []
         tokens: Authenticator = NoTokens()
         tls: ServerTls | None = None
         if http.tokens_file is not None:
-            tokens = found = await loop.run_in_executor(None, Tokens, http.tokens_file)
-            watched.append(found.files)
+            tokens = await loop.run_in_executor(None, Tokens, http.tokens_file)
         if http.tls_certificate_file is not None and http.tls_key_file is not None:
             files = http.tls_certificate_file, http.tls_key_file
             tls = await loop.run_in_executor(None, ServerTls, *files)
-            watched.append(tls.files)
-        if watched:
-            self._watch = FileWatch(*watched)
-            await self._watch.start()
         budget = ErrorBudget(
             failures=operation.error_budget_failures,
             window_s=operation.error_budget_ms / 1000,
@@ -171,6 +165,9 @@ class Server:
         if tls is not None:
             metrics.files["tls"] = tls.files
             self._front.warnings.tls = tls
+        if metrics.files:
+            self._watch = FileWatch(*metrics.files.values())
+            await self._watch.start()
         if operation.tracing == "otlp":
             endpoint, node_id = operation.tracing_endpoint, self.settings.node.node_id
             self._front.tracing = Tracing.to_otlp(endpoint, node_id)

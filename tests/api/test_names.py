@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ritornello_api.security.tokens_file import parse_tokens
+from ritornello_api.security.tokens_file import parse_file
 from ritornello_api.words.identifiers import theme_number
 from tests.api.http.client import Client, client
 from tests.api.servers import Running, server
@@ -69,5 +69,5 @@ async def test_over_a_websocket(node: Running) -> None:
 
 def test_in_tokens() -> None:
     entry = f'[[tokens]]\nname = "a"\nhash = "sha256:{"0" * 64}"\nscopes = ["read"]\n'
-    (principal,) = parse_tokens("t", f'{entry}themes = ["ship", "1-9"]'.encode()).values()
+    (principal,) = parse_file("t", f'{entry}themes = ["ship", "1-9"]'.encode()).tokens.values()
     assert [principal.may_theme(one) for one in (SHIP, 9, 10)] == [True, True, False]

@@ -9,7 +9,7 @@ import yaml
 from helm_python import Chart, Config
 from helm_python.errors import HelmError
 
-from ritornello_api.security.tokens_file import parse_tokens
+from ritornello_api.security.tokens_file import parse_file
 from tests.helm.kubernetes import api_server
 from tests.helm.rendering import CHART, NAMESPACE, RELEASE, of_kind, only, render, render_texts
 from tests.helm.test_chart import KUBERNETES, TOKEN
@@ -190,7 +190,7 @@ def test_tokens_expire_as_new_token_says_it(expires, written):
     secret = only(render({"auth": {"tokens": [{**TOKEN, "expires": expires}]}}), "Secret")
     content = base64.b64decode(secret["data"]["tokens.toml"])
     assert f"\nexpires = {written}\n" in content.decode()  # also valid for earlier releases
-    assert len(parse_tokens("tokens.toml", content)) == 3
+    assert len(parse_file("tokens.toml", content).tokens) == 3
 
 
 @pytest.mark.parametrize(

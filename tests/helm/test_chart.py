@@ -8,7 +8,7 @@ import pytest
 import trustme
 from helm_python.errors import HelmError
 
-from ritornello_api.security.tokens_file import parse_tokens
+from ritornello_api.security.tokens_file import parse_file
 from ritornello_api.settings.build import build
 from ritornello_api.settings.sources import read_sources
 from tests.helm.rendering import CHART, of_kind, only, read_texts, render
@@ -197,7 +197,7 @@ def test_other_programs_can_have_their_own_tokens():
     }
     secret = only(render({"auth": {"tokens": [TOKEN, limited]}}), "Secret")
 
-    principals = parse_tokens("tokens.toml", base64.b64decode(secret["data"]["tokens.toml"]))
+    principals = parse_file("tokens.toml", base64.b64decode(secret["data"]["tokens.toml"])).tokens
 
     assert [(one.name, one.scope.name) for one in principals.values()] == [
         ("admin", "ADMIN"),

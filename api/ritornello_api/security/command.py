@@ -7,7 +7,7 @@ import click
 from ritornello_api.security.errors import FileError
 from ritornello_api.security.principals import Scope
 from ritornello_api.security.tokens import hash_token, new_token
-from ritornello_api.security.tokens_file import parse_tokens
+from ritornello_api.security.tokens_file import parse_file
 from ritornello_api.settings.kinds import to_toml
 from ritornello_api.words.times import utc_date
 
@@ -72,7 +72,7 @@ def new_token_command(
         lines.append(f"expires = {expires:%Y-%m-%dT%H:%M:%SZ}")
     entry = "\n".join(lines) + "\n"
     try:
-        parse_tokens("the entry", entry.encode())
+        parse_file("the entry", entry.encode())
     except FileError as error:
         raise click.UsageError("; ".join(error.problems)) from error
     click.echo(entry)

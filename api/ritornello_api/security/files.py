@@ -138,11 +138,10 @@ class FileWatch:
         self._watched = watched
         self._check_s = check_ms / SECOND_MS
         self._wake = asyncio.Event()
-        self._thread: ThreadPoolExecutor | None = None
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="files")
         self._task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="files")
         self._task = asyncio.create_task(self._run())
 
     def reload(self) -> None:
@@ -162,10 +161,7 @@ class FileWatch:
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait({self._task})
-            self._task = None
-        if self._thread is not None:
-            self._thread.shutdown(wait=False)
-            self._thread = None
+        self._thread.shutdown(wait=False)
 
     async def _run(self) -> None:
         while True:

@@ -55,11 +55,6 @@ class TokensFile(NamedTuple):
     groups: dict[str, Principal]
 
 
-def parse_tokens(path: str, content: bytes) -> dict[bytes, Principal]:
-    """Parse a file into clients by their tokens' digests. Raises `FileError`."""
-    return parse_file(path, content).tokens
-
-
 def parse_file(path: str, content: bytes) -> TokensFile:
     """Raises `FileError`."""
     try:

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 from ritornello_api.security.errors import FileError
 from ritornello_api.security.files import read_file
 from ritornello_api.security.tls import load_context
-from ritornello_api.security.tokens_file import parse_tokens
+from ritornello_api.security.tokens_file import parse_file
 from ritornello_api.settings.addresses import is_loopback, is_protected
 from ritornello_api.settings.sources import DEFAULT, Reading
 from ritornello_api.settings.table import (
@@ -275,7 +275,7 @@ class _Builder:
         if path is None or name in self._reading.faulty:
             return
         try:
-            parse_tokens(str(path), read_file(path))
+            parse_file(str(path), read_file(path))
         except FileError as error:
             for problem in error.problems:
                 self._refuse(name, f"is {path}, which cannot be used: {problem}")

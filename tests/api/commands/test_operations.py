@@ -18,7 +18,7 @@ import trustme
 from ritornello_api.main import COMMANDS
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.security import hash_token
-from ritornello_api.security.tokens_file import parse_tokens
+from ritornello_api.security.tokens_file import parse_file
 from ritornello_cluster import Address
 from tests.api.commands.disks import run
 
@@ -161,8 +161,8 @@ def test_the_command_for_a_token_gives_the_entry_on_its_page() -> None:
     (command,) = re.findall(r"^ritornello-server (new-token .*) >> \S+$", page, re.MULTILINE)
     (file,) = re.findall(r"^```toml\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     result = run(*shlex.split(command))
-    ((secret, made),) = parse_tokens("made", result.stdout.encode()).items()
-    shown, *_ = parse_tokens("shown", file.encode()).values()
+    ((secret, made),) = parse_file("made", result.stdout.encode()).tokens.items()
+    shown, *_ = parse_file("shown", file.encode()).tokens.values()
     assert (made.name, made.scope, made.themes) == (shown.name, shown.scope, shown.themes)
     assert hash_token(result.stderr.split()[-1]).encode() == b"sha256:" + secret.hex().encode()
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from ritornello_api.security import Scope, hash_token
 from ritornello_api.security.principals import Themes
-from ritornello_api.security.tokens_file import parse_tokens
+from ritornello_api.security.tokens_file import parse_file
 from ritornello_api.words.identifiers import theme_number
 
 PAGE = (Path(__file__).parents[3] / "docs" / "security.md").read_text(encoding="utf-8")
@@ -18,7 +18,7 @@ def block(language: str) -> str:
 
 
 def test_the_file_on_the_page_is_valid() -> None:
-    first, second = parse_tokens("docs/security.md", block("toml").encode()).values()
+    first, second = parse_file("docs/security.md", block("toml").encode()).tokens.values()
     assert (first.name, first.scope, first.themes) == (
         "billing workers",
         Scope.OPERATE,

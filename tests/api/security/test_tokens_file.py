@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from ritornello_api.security import hash_token, new_token
 from ritornello_api.security.errors import FileError
 from ritornello_api.security.principals import Principal
-from ritornello_api.security.tokens_file import TOKENS_MAX, parse_tokens
+from ritornello_api.security.tokens_file import TOKENS_MAX, parse_file
 from tests.api.security.files import entry
 
 TOKEN = "rit_" + "x" * 43  # constant, because test names contain the token
@@ -18,7 +18,7 @@ GOOD = entry(TOKEN, "good")
 
 def parse(content: str | bytes) -> list[Principal]:
     raw = content.encode() if isinstance(content, str) else content
-    return list(parse_tokens("tokens.toml", raw).values())
+    return list(parse_file("tokens.toml", raw).tokens.values())
 
 
 def problems(content: str | bytes) -> tuple[str, ...]:

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from ritornello_api.security.errors import FileError
-from ritornello_api.security.tokens_file import parse_tokens
+from ritornello_api.security.tokens_file import parse_file
 from tests.api.security.files import entry
 from tests.api.settings.reading import read
 
@@ -18,7 +18,7 @@ def test_files_from_windows_are_read(tmp_path: Path, encoding: str) -> None:
     assert (found.value, found.origin) == (7, f"file {file}, line 2")
     name = "山田\N{IDEOGRAPHIC SPACE}太郎"
     file.write_text(entry("rit_" + "x" * 43, name, '["read"]'), encoding, newline="\r\n")
-    assert [one.name for one in parse_tokens(str(file), file.read_bytes()).values()] == [name]
+    assert [one.name for one in parse_file(str(file), file.read_bytes()).tokens.values()] == [name]
 
 
 def test_a_tilde_is_the_home_directory_unless_data_is_there_already(
@@ -36,4 +36,4 @@ def test_a_tilde_is_the_home_directory_unless_data_is_there_already(
 
 def test_a_long_error_in_the_tokens_file_keeps_its_place() -> None:
     with pytest.raises(FileError, match=r"at line 1, column 12\)"):
-        parse_tokens("file", b"[[tokens]] name = 'anna'")
+        parse_file("file", b"[[tokens]] name = 'anna'")

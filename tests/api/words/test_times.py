@@ -9,7 +9,7 @@ from click.testing import CliRunner
 from ritornello.times import seconds_of
 from ritornello_api.security.command import new_token_command
 from ritornello_api.security.errors import FileError
-from ritornello_api.security.tokens_file import parse_tokens
+from ritornello_api.security.tokens_file import parse_file
 from ritornello_api.words.times import duration_ms, until_ms
 from tests.api.security.files import entry
 
@@ -18,7 +18,7 @@ JANUARY = datetime(2901, 1, 31, tzinfo=UTC)
 
 def expiry(value: str) -> datetime:
     content = entry("rit_" + "x" * 43, "a", '["read"]', f"expires = {value}")
-    [token] = parse_tokens("tokens.toml", content.encode()).values()
+    [token] = parse_file("tokens.toml", content.encode()).tokens.values()
     return datetime.fromtimestamp(token.expires_s, UTC)
 
 
