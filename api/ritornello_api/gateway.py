@@ -20,14 +20,13 @@ from ritornello_api.words.answers import (
     Answer,
     LinkedAnswer,
     LinkedView,
-    MessageView,
     Seq,
     SessionView,
     TxnAnswer,
 )
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.requests import Part
-from ritornello_api.words.views import answer_of, linked_view, message_view, view_of
+from ritornello_api.words.views import answer_of, linked_view, view_of
 from ritornello_cluster import Node, NodeSettings
 from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.network.tls import TlsSource
@@ -302,18 +301,6 @@ class Gateway:
         session = self.state.session(session_id)
         return session.chunks[0] if session is not None and session.chunks else b""
 
-    def has_value(self, session_id: int, name: str) -> bool:
-        """Whether a session has published a value with this name."""
-        return self.state.value(session_id, name) is not None
-
-    def messages(self, session_id: int) -> Sequence[Message]:
-        """The messages of a session, oldest first."""
-        return self.state.messages(session_id)
-
-    def last_messages(self, session_id: int, count: int) -> list[MessageView]:
-        """The last `count` messages of a session."""
-        return [message_view(one) for one in self.state.messages(session_id)[-count:]]
-
     def theme_label(self, theme: int) -> str | int:
         """The name of a theme, or the number of a theme without a name."""
         return self.state.theme_name(theme) or theme
@@ -341,10 +328,6 @@ class Gateway:
     def is_declared(self, theme_id: int) -> bool:
         """Whether workers have declared a function with this theme."""
         return theme_id in self.state.functions
-
-    def declared_themes(self) -> Collection[int]:
-        """The themes of all declared functions. Use them before the next `await`."""
-        return self.state.functions
 
     def function(self, theme_id: int) -> Function | None:
         """A declared function. Use it before the next `await`."""
@@ -477,10 +460,6 @@ class Gateway:
             return False
         last = session.history[-1]
         return last.cause in _FAILURES and last.last_ms == session.updated_ms
-
-    def held_by(self, consumer: bytes) -> list[tuple[int, int]]:
-        """The active sessions of a consumer, as (id, epoch)."""
-        return list(self.state.held_by(consumer))
 
     def held_data(self, themes: Collection[int]) -> Iterator[tuple[int, Sequence[bytes]]]:
         """The theme and the chunks of each session that a consumer holds in these themes."""

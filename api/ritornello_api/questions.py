@@ -63,7 +63,7 @@ class Questions:
         session = self._gateway.outline(session_id)
         if session is None:
             return {}
-        messages = self._gateway.messages(session_id)
+        messages = self._gateway.state.messages(session_id)
         answers = {question: one for question, (_, one) in answers_in(messages).items()}
         return {
             number: Question(session, number, asked, answers.get(number))
@@ -97,7 +97,7 @@ class Questions:
                 found: set[int] = set()
                 self._candidates, self._is_complete = found, False
                 for count, session_id in enumerate(self._gateway.state.with_messages(), 1):
-                    if _has_question(self._gateway.messages(session_id)):
+                    if _has_question(self._gateway.state.messages(session_id)):
                         found.add(session_id)
                     if not count % _AT_ONCE:
                         await asyncio.sleep(0)
@@ -117,7 +117,7 @@ class Questions:
             elif kind in _ENDS:
                 candidates.discard(session_id)
         for session_id, count in sent.items():
-            if _has_question(self._gateway.messages(session_id)[-count:]):
+            if _has_question(self._gateway.state.messages(session_id)[-count:]):
                 candidates.add(session_id)
 
     def on_installed(self) -> None:

@@ -88,7 +88,7 @@ def declared(gateway: Gateway, theme: int) -> Declared | None:
 
 def undeclared(gateway: Gateway, user: Principal, name: str) -> str:
     """Say that a function is unknown, and name the nearest function that the caller may use."""
-    themes = filter(user.may_theme, gateway.declared_themes())
+    themes = filter(user.may_theme, gateway.state.functions)
     nearest = _nearest(name, tuple(str(gateway.theme_label(one)) for one in themes), 1)
     return f"no worker has declared {name}" + (f" (did you mean {nearest[0]}?)" if nearest else "")
 

@@ -79,12 +79,12 @@ def end_unserved(gateway: Gateway, worker: Worker) -> Iterator[Abandon]:
     since_ms = gateway.now_ms - _UNSERVED_MS
     if worker.started_ms > since_ms or worker.worker_id != min(gateway.state.workers):
         return  # the renewals of one worker are enough
-    for theme in list(gateway.declared_themes()):
+    for theme in list(gateway.state.functions):
         session, function = gateway.schedule(theme), gateway.function(theme)
         if not session or not function or function.worker_count or session.due_ms > since_ms:
             continue
         chunk = gateway.first_chunk(session.session_id)
-        call, mail = _call_in(chunk), gateway.messages(session.session_id)
+        call, mail = _call_in(chunk), gateway.state.messages(session.session_id)
         used = sum(one.size_bytes for one in mail if one.is_notice or one.number in call.received)
         is_only_call = session.data_bytes - used == len(chunk) <= REMOVED_CALL_BYTES_MAX
         if call.at and is_only_call and session.phase is Phase.READY:

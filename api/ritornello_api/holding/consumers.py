@@ -29,6 +29,7 @@ from ritornello_api.gateway import Gateway
 from ritornello_api.holding.budget import ErrorBudget
 from ritornello_api.words.answers import MessageView, SessionView
 from ritornello_api.words.identifiers import session_number
+from ritornello_api.words.views import message_view
 from ritornello_cluster.queues import OPEN, Callback, Waiting
 from ritornello_state import (
     Acquired,
@@ -240,8 +241,8 @@ class Consumer:
 
     def push_messages(self, session_id: int, count: int) -> None:
         """Push the last `count` messages of a session to the consumer."""
-        for message in self._gateway.last_messages(session_id, count):
-            self._listener.on_message(session_id, self.held[session_id], message)
+        for message in self._gateway.state.messages(session_id)[-count:]:
+            self._listener.on_message(session_id, self.held[session_id], message_view(message))
 
     def _drop(self, session_id: int) -> int:
         del self._consumers.holders[session_id]
@@ -259,7 +260,7 @@ class Consumer:
 
     def _store_unknown(self) -> None:
         self._store_timer = None
-        given = (Held(*one) for one in self._gateway.held_by(self.name))
+        given = (Held(*one) for one in self._gateway.state.held_by(self.name))
         unknown = {one for one in given if one.session_id not in self.held}
         reason = "the client did not learn that it was handed out"
         self._consumers.give_back(unknown & self._unknown, self.name, reason)

@@ -128,7 +128,7 @@ class Endings:
     def _show_published(self, session_id: int) -> None:
         for ending in list(self._waiting.get(session_id, ())):
             name = None if ending.part is None else ending.part.value
-            if name is not None and self._gateway.has_value(session_id, name):
+            if name is not None and self._gateway.state.value(session_id, name) is not None:
                 self._show(ending)
 
     # Events of the node

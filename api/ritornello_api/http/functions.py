@@ -137,7 +137,7 @@ async def show_all(call: Call) -> web.Response:
     limit, after = number_in(query, "limit", PAGE, 1, PAGE_MAX), query.get("cursor", "")
     await call.catch_up_unless_stale()
     gateway = call.front.gateway
-    themes = filter(call.principal.may_theme, gateway.declared_themes())
+    themes = filter(call.principal.may_theme, gateway.state.functions)
     named = [(name, one) for one in themes if (name := gateway.state.theme_name(one)) > after]
     page = nsmallest(limit + 1, named)
     found: list[FunctionAnswer] = []

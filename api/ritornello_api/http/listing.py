@@ -9,7 +9,6 @@ from ritornello_api import listing
 from ritornello_api.http.calls import APPLIED_INDEX, Call, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.words.answers import PhaseName, SessionView
-from ritornello_api.words.identifiers import key_bytes
 from ritornello_api.words.problems import bad_request
 from ritornello_api.words.requests import key_of
 from ritornello_api.words.times import duration_ms
@@ -94,10 +93,10 @@ def _query(call: Call, given: dict[str, str], start: listing.Place) -> listing.Q
         is_newest_first=order == "newest",
         phases=phases,
         key=key_of(given["key"]) if "key" in given else b"",
-        key_prefix=key_bytes(given.get("key_prefix", "")),
+        key_prefix=given.get("key_prefix", "").encode(),
         key_part=given.get("key_part", "").casefold(),
         group=given.get("group", ""),
-        consumer=key_bytes(given.get("consumer", "")),
+        consumer=given.get("consumer", "").encode(),
         reason=given.get("reason", "").casefold(),
         updated_ms=None if age_ms is None else call.front.gateway.time_ms - age_ms,
     )

@@ -30,7 +30,7 @@ def repairs_in(request: ask.Append | ask.Replace, gateway: Gateway, id: int) -> 
         return
     answers = {
         one.number: f"{session_text(id)}.{question}"
-        for one in gateway.messages(id)
+        for one in gateway.state.messages(id)
         if (question := question_of(one.name)) is not None
     }
     if isinstance(request, ask.Replace):

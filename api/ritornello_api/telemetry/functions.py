@@ -60,7 +60,7 @@ class FunctionMeters:
 
     def by_label(self) -> dict[str, FunctionMeter]:
         """Choose the functions that have a label: the first by name, so that all nodes agree."""
-        name_of, declared = self._gateway.state.theme_name, self._gateway.declared_themes()
+        name_of, declared = self._gateway.state.theme_name, self._gateway.state.functions
         chosen, self._declared = sorted(declared, key=name_of)[:FUNCTIONS_MAX], len(declared)
         self._meters = {theme: self._meters.get(theme) or FunctionMeter() for theme in chosen}
         others = {_OTHERS: self._others} if self._declared > FUNCTIONS_MAX else {}
@@ -75,7 +75,7 @@ class FunctionMeters:
 
     def on_applied(self, applied: Applied) -> None:
         is_own = bool(applied.runs) and self._gateway.has_proposed(applied)
-        if is_own and len(self._gateway.declared_themes()) != self._declared:
+        if is_own and len(self._gateway.state.functions) != self._declared:
             self.by_label()
         for one in applied.runs:
             if isinstance(one, Ended):

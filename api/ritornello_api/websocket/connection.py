@@ -126,7 +126,7 @@ class Connection:
             await asyncio.shield(reading)
         except asyncio.CancelledError:
             # Usually, the connection was lost. Handle the requests that had already arrived.
-            self._drop_answers()
+            self._out.drop()  # this makes room for them
             await asyncio.wait([reading], timeout=_LOST_S)
             raise
         except Exception:  # noqa: BLE001 - a defect, so the client can resume its sessions
@@ -237,11 +237,6 @@ class Connection:
         self._room.set()
 
     # Closing
-
-    def _drop_answers(self) -> None:
-        """Drop all answers, because the connection is lost."""
-        self._out.drop()
-        self._room.set()
 
     def _gone(self) -> None:
         """Clean up after the connection. A consumer that has not left can resume its sessions."""

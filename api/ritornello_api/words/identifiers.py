@@ -64,11 +64,6 @@ def theme_number(text: str) -> int | None:
     return NAMED_THEMES + digest % NAMED_THEMES
 
 
-def key_bytes(text: str) -> bytes:
-    """A key as the cluster stores it. Raises ValueError for a lone surrogate."""
-    return text.encode()
-
-
 def key_text(key: bytes) -> str:
     """A key as clients see it. Invalid UTF-8, which only embedded nodes can store, is escaped."""
     return key.decode("utf-8", "backslashreplace")

@@ -17,7 +17,6 @@ from ritornello_api.words.identifiers import (
     SESSION_TEXT_MAX,
     SESSION_TEXT_PATTERN,
     THEME_PATTERN,
-    key_bytes,
     session_number,
 )
 from ritornello_api.words.problems import bad_request
@@ -662,7 +661,7 @@ def key_of(text: str) -> bytes:
     if not text:
         raise bad_request("a key needs at least one character")
     try:
-        return key_bytes(text)
+        return text.encode()
     except ValueError as error:
         raise bad_request("a key has half of a surrogate pair") from error
 

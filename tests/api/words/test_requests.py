@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ritornello_api.words import requests as ask
-from ritornello_api.words.identifiers import key_bytes, key_text, session_number, session_text
+from ritornello_api.words.identifiers import key_text, session_number, session_text
 from ritornello_api.words.problems import Refusal
 from ritornello_state import Cause, OnConflict, Operation, encode
 from ritornello_state import operations as op
@@ -128,8 +128,8 @@ def test_text_that_utf_8_cannot_encode_is_refused(field: str, request_: ask.Requ
 
 def test_invalid_keys_are_refused() -> None:
     """If invalid characters were replaced, a key could become equal to another key."""
-    with pytest.raises(ValueError, match="surrogate"):
-        key_bytes("\ud800")
+    with pytest.raises(Refusal, match="surrogate"):
+        ask.key_of("\ud800")
     with pytest.raises(Refusal, match="at least one character"):
         ask.key_of("")
 
