@@ -47,6 +47,11 @@ class HttpRequest(web.BaseRequest):
         protocol: Any = self.protocol  # of `ritornello_api.http.protocol`
         protocol.need_client()
 
+    async def send(self, response: web.StreamResponse, data: bytes) -> None:
+        """Write a part of a stream. Raises TimeoutError if the client does not read."""
+        async with asyncio.timeout(self.timeout_s):
+            await response.write(data)
+
     def abort(self) -> None:
         """Close the connection at once."""
         if self.transport is not None:

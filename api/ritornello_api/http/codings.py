@@ -7,7 +7,7 @@ import zlib
 
 from multidict import CIMultiDictProxy
 
-from ritornello_api.words.problems import Refusal, bad_request, refusal
+from ritornello_api.words.problems import bad_request, refusal
 
 _CODINGS = ("gzip", "deflate")
 
@@ -37,7 +37,7 @@ def check_empty(headers: "CIMultiDictProxy[str]") -> None:
     """Raise `Refusal` if an empty body claims to be compressed."""
     coding = coding_of(headers)
     if coding is not None:
-        raise _cut_short(coding)
+        Unpacker(coding).end()
 
 
 class Unpacker:
@@ -76,11 +76,7 @@ class Unpacker:
     def end(self) -> None:
         """Check that the body is complete. Raises `Refusal`."""
         if not self._is_whole:
-            raise _cut_short(self._coding)
-
-
-def _cut_short(coding: str) -> Refusal:
-    return bad_request(
-        f"the body is truncated: its {coding} data has no end; close the compressor before you "
-        "send its output"
-    )
+            raise bad_request(
+                f"the body is truncated: its {self._coding} data has no end; close the compressor "
+                "before you send its output"
+            )

@@ -12,8 +12,8 @@ slowly also get `resync`, because the node does not keep a queue for each client
 
 import asyncio
 import contextlib
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Literal
 
 import msgspec
@@ -23,7 +23,7 @@ from msgspec import UNSET, Struct, UnsetType
 from ritornello_api.holding.history import GoneError, History, Place
 from ritornello_api.http.answering import Answer
 from ritornello_api.http.calls import APPLIED_INDEX, Call
-from ritornello_api.security import Principal, Unauthenticated
+from ritornello_api.security import Unauthenticated
 from ritornello_api.security.audit import Actor
 from ritornello_api.words.identifiers import key_text, session_text
 from ritornello_api.words.problems import DRAINING, Problem, Refusal, bad_request, refusal
@@ -48,6 +48,7 @@ _OPTIONS = ("from", "theme", "kind")
 _KINDS = {kind.name.lower(): kind for kind in EventKind}
 _HEADS = {kind: f"\nevent: {name}\ndata: ".encode() for name, kind in _KINDS.items()}
 
+_Wants = Callable[[EventKind, int], bool]  # whether the client has asked for this kind and theme
 _encode = msgspec.json.Encoder().encode
 
 
@@ -103,8 +104,11 @@ async def follow(call: Call) -> web.StreamResponse:
         return response
     call.request.need_client()
     await response.prepare(call.request)
-    stream = _Stream(call, response, _Filter(themes, kinds), place or history.end)
-    await stream.run()
+
+    def wants(kind: EventKind, theme: int) -> bool:
+        return (themes is None or theme in themes) and kind in kinds
+
+    await _Stream(call, response, wants, place or history.end).run()
     return response
 
 
@@ -125,10 +129,8 @@ def _place(call: Call, given: Mapping[str, str]) -> Place | None:
     return place
 
 
-def _kinds(text: str | None) -> frozenset[EventKind] | None:
-    if text is None:
-        return None
-    found = text.split(",")
+def _kinds(text: str | None) -> frozenset[EventKind]:
+    found = _KINDS if text is None else text.split(",")
     unknown = [one for one in found if one not in _KINDS]
     if unknown:
         raise bad_request(f"unknown kind {unknown[0][:40]!a}; there are {', '.join(_KINDS)}")
@@ -149,37 +151,19 @@ def reconnect_later(problem: Problem, log_index: int) -> Answer:
     )
 
 
-@dataclass(frozen=True, slots=True)
-class _Filter:
-    """The events that a client has requested; None means all."""
-
-    themes: frozenset[int] | None
-    kinds: frozenset[EventKind] | None
-
-    def accepts(self, event: RawEvent, principal: Principal) -> bool:
-        """Whether the client has requested this event, and may see it."""
-        kind, _, theme, _, _ = event
-        return (
-            (self.themes is None or theme in self.themes)
-            and (self.kinds is None or kind in self.kinds)
-            and principal.may_theme(theme)
-        )
-
-
 class _Stream:
     """The stream of one client. When the node stops, the client is told to use another node."""
 
     def __init__(
-        self, call: Call, response: web.StreamResponse, wants: _Filter, place: Place
+        self, call: Call, response: web.StreamResponse, wants: _Wants, place: Place
     ) -> None:
         self._front = front = call.front
         self._history: History = front.history
         self._request = call.request
         self._principal = call.principal
-        self._response = response
+        self._send = partial(call.request.send, response)
         self._wants = wants
         self._place = place
-        self._patience_s = front.settings.request_timeout_ms / 1000
         self._period_s = front.settings.ping_ms / 1000
         self._loop = asyncio.get_running_loop()
         self._ping_s = self._loop.time() + self._period_s
@@ -252,7 +236,7 @@ class _Stream:
 
     def _next_page(self) -> tuple[bytes, bool, bool]:
         """The next encoded events, whether more may follow, and whether any event was examined."""
-        history, principal, accepts = self._history, self._principal, self._wants.accepts
+        history, principal, wants = self._history, self._principal, self._wants
         try:
             passages = history.after(self._place, PAGE_EVENTS)
         except GoneError:
@@ -264,7 +248,8 @@ class _Stream:
         for index, first, events in passages:
             for position, event in enumerate(events, first):
                 looked += 1
-                if accepts(event, principal):
+                kind, _, theme, _, _ = event
+                if wants(kind, theme) and principal.may_theme(theme):
                     frames.append(self._written(index, position, event))
                     size_bytes += len(frames[-1])
                     if size_bytes >= PAGE_BYTES:
@@ -292,10 +277,6 @@ class _Stream:
             log_index=index,
         )
         return b"id: %d.%d%b%b\n\n" % (index, position, _HEADS[kind], _encode(data))
-
-    async def _send(self, data: bytes) -> None:
-        async with asyncio.timeout(self._patience_s):
-            await self._response.write(data)
 
 
 def problem_frame(problem: Problem) -> bytes:

@@ -11,9 +11,9 @@ event: ended
 data: {"ended":"done"}
 """
 
-import asyncio
 import contextlib
 import re
+from functools import partial
 
 import msgspec
 from aiohttp import web
@@ -55,12 +55,7 @@ async def output(call: Call) -> web.StreamResponse:
 
 
 async def _stream(call: Call, response: web.StreamResponse, found: Followed) -> None:
-    front = call.front
-
-    async def send(data: bytes) -> None:
-        async with asyncio.timeout(front.settings.request_timeout_ms / 1000):
-            await response.write(data)
-
+    front, send = call.front, partial(call.request.send, response)
     await send(b"retry: 1000\n\n" + _frames(found))
     try:
         while not found.ended:

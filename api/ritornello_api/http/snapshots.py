@@ -73,13 +73,12 @@ async def _send(call: Call, copy: StateCopy) -> web.StreamResponse:
     if call.request.method == "HEAD":
         return response
     await response.prepare(call.request)
-    offset, patience_s = 0, call.front.settings.request_timeout_ms / 1000
+    offset = 0
     try:
         async with asyncio.timeout(DOWNLOAD_MAX_S):
             while piece := await copy.read(offset):
                 offset += len(piece)
-                async with asyncio.timeout(patience_s):
-                    await response.write(piece)
+                await call.request.send(response, piece)
     except (TimeoutError, ConnectionError, StorageError) as error:
         # The response has begun, so only a closed connection can tell the client of the error.
         _log.warning("a download of the state was interrupted: %r", error)
