@@ -80,9 +80,7 @@ class Query:
             session.consumer is None or session.consumer.consumer_id != self.consumer
         ):
             return False
-        if not self.reason:
-            return True
-        return bool(session.history) and self.reason in session.history[-1].reason.casefold()
+        return not self.reason or self.reason in session.last_reason.casefold()
 
 
 class Page(NamedTuple):
@@ -105,9 +103,7 @@ async def page(gateway: Gateway, query: Query) -> Page:
     return Page(found.views, left, applied_index)
 
 
-async def page_of_all(
-    gateway: Gateway, query: Query, may_see: Callable[[int], bool] = lambda _: True
-) -> Page:
+async def page_of_all(gateway: Gateway, query: Query, may_see: Callable[[int], bool]) -> Page:
     """The next page of all themes that `may_see` allows.
 
     The themes follow one another, unless the newest sessions are first.
@@ -193,11 +189,7 @@ class _Found:
                 await asyncio.sleep(0)
             self._count(1)
             newest = -heap[0]
-            machine = self._gateway.state
-            session = machine.session_in(newest, self._query.phases)
-            if session is not None and self._query.matches(session):
-                name = machine.theme_name(session.theme.theme_id)
-                self._add(view_of(session, name, with_chunks=False))
+            self._offer(self._gateway.state.session_in(newest, self._query.phases))
             theme_id = themes.pop(newest)
             if theme_id not in following:
                 following[theme_id] = self._all_below(theme_id, newest)
@@ -234,40 +226,39 @@ class _Found:
         theme = machine.theme(place.theme)
         if theme is None or not query.may_match(theme):
             return None
-        name = machine.theme_name(place.theme)
         if query.key:
-            session = machine.session((place.theme, query.key))
-            if session is not None and query.matches(session):
-                self._add(view_of(session, name, with_chunks=False))
+            self._offer(machine.session((place.theme, query.key)))
             return None
         if query.consumer:
-            return self._read_held(machine, place, name)
+            return self._read_held(machine, place)
         sessions, after = machine.listed(place.theme, place.after, TURN_IDS, query.phases)
         for number, session in enumerate(sessions, 1):
-            if query.matches(session):
-                self._add(view_of(session, name, with_chunks=False))
-                if self.is_full:
-                    is_last = after is None and number == len(sessions)
-                    return None if is_last else Place(place.theme, session.session_id)
+            if self._offer(session) and self.is_full:
+                is_last = after is None and number == len(sessions)
+                return None if is_last else Place(place.theme, session.session_id)
         self._count(min(len(theme.roll), TURN_IDS))
         return None if after is None else Place(place.theme, after)
 
-    def _read_held(self, machine: StateMachine, place: Place, name: str) -> Place | None:
+    def _read_held(self, machine: StateMachine, place: Place) -> Place | None:
         """Check only those sessions of a theme that are held by the consumer of the query."""
         held = sorted(one for one, _ in machine.held_by(self._query.consumer) if one > place.after)
         self._count(min(len(held), TURN_IDS))
         for session in filter(None, map(machine.session, held)):
-            if session.theme.theme_id == place.theme and self._query.matches(session):
-                self._add(view_of(session, name, with_chunks=False))
-                if self.is_full:
-                    return Place(place.theme, session.session_id)
+            if session.theme.theme_id == place.theme and self._offer(session) and self.is_full:
+                return Place(place.theme, session.session_id)
         return None
 
     def _count(self, ids: int) -> None:
         self._left_ids -= ids
         self._turn_ids -= ids
 
-    def _add(self, view: SessionView) -> None:
+    def _offer(self, session: Session | None) -> bool:
+        """Add a session if it matches. Returns whether it does."""
+        if session is None or not self._query.matches(session):
+            return False
+        name = self._gateway.state.theme_name(session.theme.theme_id)
+        view = view_of(session, name, with_chunks=False)
         self.views.append(view)
         self._left_bytes -= _VIEW_BYTES + len(view.key or "")
         self._left_bytes -= sum(_ENTRY_BYTES + len(entry.reason) for entry in view.history)
+        return True
