@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 import os
 import ssl
-import sys
 from collections.abc import Callable, Iterator
 from http import HTTPStatus
 from pathlib import Path
@@ -17,7 +16,7 @@ from urllib.parse import urlsplit
 
 import click
 
-from ritornello_api.commands.bucket import Bucket, FileOrBucket, temporary_file
+from ritornello_api.commands.bucket import Bucket, FileOrBucket, progress, temporary_file
 from ritornello_api.commands.disk import read_node
 from ritornello_api.commands.rebirth import write_state
 from ritornello_api.commands.refusals import BackupError, refusals
@@ -195,12 +194,10 @@ def _check_url(url: str, *, has_authority: bool) -> None:
         raise click.UsageError(f"--authority-file requires https, but --url is {url}")
 
 
-def _headers(token_file: Path | None) -> dict[str, str]:
-    return {} if token_file is None else {"Authorization": f"Bearer {_token(token_file)}"}
-
-
-def _token(path: Path) -> str:
-    """Raises OSError and `click.UsageError`."""
+def _headers(path: Path | None) -> dict[str, str]:
+    """The headers for the token in a file. Raises OSError and `click.UsageError`."""
+    if path is None:
+        return {}
     with path.open("rb") as file:
         content = file.read(_TOKEN_BYTES_MAX)
     try:
@@ -209,7 +206,7 @@ def _token(path: Path) -> str:
         token = ""
     if not (token and token.isascii() and token.isprintable()) or " " in token:
         raise click.UsageError(f"--token-file {path} must contain a token and nothing else")
-    return token
+    return {"Authorization": f"Bearer {token}"}
 
 
 def _context(authority_file: Path | None) -> ssl.SSLContext:
@@ -262,16 +259,10 @@ async def _download(
                 raise BackupError(
                     f"{url} responded with {response.status} {response.reason}: {text}"
                 )
-            is_hidden = not sys.stderr.isatty()
-            with (
-                part.open("wb") as file,
-                click.progressbar(
-                    length=response.content_length or 0, hidden=is_hidden, file=sys.stderr
-                ) as progress,
-            ):
+            with part.open("wb") as file, progress("", response.content_length or 0) as advance:
                 async for piece in response.content.iter_chunked(_PIECE_BYTES):
                     file.write(piece)
-                    progress.update(len(piece))
+                    advance(len(piece))
     except aiohttp.ClientConnectorCertificateError as error:
         raise BackupError(f"{url} is not trusted: {error.certificate_error}") from error
     except aiohttp.ClientConnectorError as error:
@@ -306,12 +297,9 @@ async def _report(url: str, token_file: Path | None, authority_file: Path | None
 def copy(directory: Path, output: Path, *, has_all: bool) -> tuple[StateMachine, Summary]:
     """Back up the disk of a stopped node. Raises `BackupError`, and the errors of `read_node`."""
     found = read_node(directory)
-    machine, omitted = found.machine, 0
-    if has_all:
-        found.replay(found.last_index)
-    else:
-        found.replay(found.log.commit_index)
-        omitted = found.last_index - found.log.commit_index
+    to_index = found.last_index if has_all else found.log.commit_index
+    found.replay(to_index)
+    machine, omitted = found.machine, found.last_index - to_index
     if not machine.applied_index:
         raise BackupError(f"{directory} has no data yet, so there is nothing to back up")
     if omitted:

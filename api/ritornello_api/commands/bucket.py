@@ -77,7 +77,7 @@ class Bucket:
                 "another prefix"
             )
         key = f"{folder}/{datetime.now(UTC):%Y-%m-%dT%H-%M-%SZ}-{entry}-{secrets.token_hex(4)}.db"
-        with self._errors("write", key), _progress("upload", summary.size_bytes) as advance:
+        with self._errors("write", key), progress("upload", summary.size_bytes) as advance:
             self._s3.upload_file(str(file), self._name, key, Callback=advance)
         try:
             self._check(key, file)
@@ -114,7 +114,7 @@ class Bucket:
         with temporary_file() as file:
             with self._errors("read", key):
                 size_bytes = self._s3.head_object(Bucket=self._name, Key=key)["ContentLength"]
-                with _progress("download", size_bytes) as advance:
+                with progress("download", size_bytes) as advance:
                     self._s3.download_file(self._name, key, str(file), Callback=advance)
             yield file
 
@@ -153,7 +153,7 @@ def temporary_file() -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def _progress(label: str, size_bytes: int) -> Iterator[Callable[[int], None]]:
+def progress(label: str, size_bytes: int) -> Iterator[Callable[[int], None]]:
     hidden = not sys.stderr.isatty()
     with click.progressbar(length=size_bytes, label=label, hidden=hidden, file=sys.stderr) as bar:
         yield bar.update

@@ -301,9 +301,9 @@ def recover(
     if target is None:
         for line in lines(report):
             click.echo(line)
-        sys.exit(report.status)
-    with refusals("nothing was written"):
-        _salvage(report, target)
+    else:
+        with refusals("nothing was written"):
+            _salvage(report, target)
     sys.exit(report.status)
 
 
