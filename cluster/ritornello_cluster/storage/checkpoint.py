@@ -107,11 +107,10 @@ class CheckpointThread:
 
         self.ask(work, then, is_copy=True)
 
-    def receive_verify(
-        self, path: str, then: Callable[[tuple[StateMachine, Summary] | StorageError], None]
-    ) -> None:
-        """Load a received copy, which also checks it completely."""
-        self.ask(lambda: receive(path, self._file.cluster_id, self._check_not_closing), then)
+    def load(self, path: str) -> tuple[StateMachine, Summary]:
+        """Load a received copy, which also checks it completely. Called in the thread."""
+        self._check_not_closing()
+        return receive(path, self._file.cluster_id, self._check_not_closing)
 
     def install(self, path: str, then: Done) -> None:
         """Replace the checkpoint with a verified copy. Rolls back an open transaction."""
@@ -277,21 +276,7 @@ class CheckpointArrival:
         self, digest: bytes, then: Callable[[tuple[StateMachine, int, int] | StorageError], None]
     ) -> None:
         """Check the whole copy, and load it. The result is its state, index and term."""
-
-        def loaded(found: tuple[StateMachine, Summary] | StorageError) -> None:
-            if isinstance(found, StorageError):
-                then(found)
-            else:
-                machine, summary = found
-                then((machine, summary.applied_index, summary.applied_term))
-
-        def checked(error: StorageError | None) -> None:
-            if error is not None:
-                then(error)
-            else:
-                self._thread.receive_verify(self._path, loaded)
-
-        self._thread.ask(lambda: self._check(digest), checked)
+        self._thread.ask(lambda: self._verify(digest), then)
 
     def install(self, then: Done) -> None:
         """Replace the checkpoint with this copy, atomically and durably."""
@@ -316,10 +301,12 @@ class CheckpointArrival:
                 rest = rest[written:]
                 offset += written
 
-    def _check(self, digest: bytes) -> None:
+    def _verify(self, digest: bytes) -> tuple[StateMachine, int, int]:
         self._close()
         if file_digest(self._path) != digest:
             raise DamagedError(self._path, "its digest differs from that of the sent file")
+        machine, summary = self._thread.load(self._path)
+        return machine, summary.applied_index, summary.applied_term
 
     def _discard(self) -> None:
         self._is_over = True

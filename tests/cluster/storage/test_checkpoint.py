@@ -50,6 +50,10 @@ async def ask(method: Callable[..., None], *arguments: Any) -> Any:
     return await asyncio.wait_for(answer, 60)
 
 
+def load(thread: CheckpointThread, path: str, then: Callable[[object], None]) -> None:
+    thread.ask(lambda: thread.load(path), then)
+
+
 def copy_to(thread: CheckpointThread, path: str, then: Callable[[Any], None]) -> None:
     """Copy the checkpoint to a file that stays."""
     thread.ask(lambda: thread._file.copy(path), then, is_copy=True)  # noqa: SLF001
@@ -178,7 +182,7 @@ async def test_misuse_is_answered_with_an_error_and_does_not_end_the_thread(
 async def test_disk_errors_are_answered_and_do_not_end_the_thread(thread: CheckpointThread) -> None:
     await written(thread, steps(1).machine)
     assert isinstance(await ask(copy_to, thread, "/nowhere/copy"), DiskError)
-    assert isinstance(await ask(thread.receive_verify, "/nowhere/copy"), DiskError)
+    assert isinstance(await ask(load, thread, "/nowhere/copy"), DiskError)
     assert isinstance(await ask(thread.install, "/nowhere/copy"), DiskError)
     await written(thread, steps(2).machine)
 
@@ -307,7 +311,7 @@ async def test_another_clusters_copy_is_not_loaded(
 ) -> None:
     with closing(StateFile.create(str(tmp_path / "theirs"), "cluster-2")) as file:
         checkpoint(file, steps(1).machine)
-    error = await ask(thread.receive_verify, str(tmp_path / "theirs"))
+    error = await ask(load, thread, str(tmp_path / "theirs"))
     assert type(error).__name__ == "WrongIdentityError"
 
 
@@ -319,7 +323,7 @@ async def test_verifying_returns_the_state_and_a_summary(
     copy = str(path) + ".bak"
     assert await ask(copy_to, thread, copy) is None
     collecting = gc.isenabled()
-    machine, summary = await ask(thread.receive_verify, copy)
+    machine, summary = await ask(load, thread, copy)
     assert gc.isenabled() == collecting
     assert listing(whole(machine)) == listing(whole(log.machine))
     size_bytes = size_of(copy)
@@ -364,7 +368,7 @@ async def test_closing_does_not_wait_for_loading(
     await written(thread, steps(5).machine)
     assert await ask(copy_to, thread, str(path) + ".bak") is None
     answers: list[object] = []
-    thread.receive_verify(str(path) + ".bak", answers.append)
+    load(thread, str(path) + ".bak", answers.append)
     thread.close(answers.append)
     await wait_for_answers(answers, 2)
     assert isinstance(answers[0], ClosedError)
@@ -401,7 +405,7 @@ async def test_the_event_loop_runs_while_a_state_is_loaded(
             turns += 1
 
     counting = asyncio.create_task(count())
-    await ask(thread.receive_verify, str(path) + ".bak")
+    await ask(load, thread, str(path) + ".bak")
     counting.cancel()
     with suppress(asyncio.CancelledError):
         await counting
