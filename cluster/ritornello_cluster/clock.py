@@ -12,6 +12,7 @@ all clocks, so that a new leader knows them at once.
 
 import logging
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 
 from ritornello_cluster.consensus.host import Host
 
@@ -22,28 +23,20 @@ _FRESH_S = 30.0  # older readings are ignored, because the clock may have been c
 _WRONG_MS = 2_000  # smaller differences are ignored, because readings arrive late
 
 
+@dataclass(eq=False)
 class Clock:
     """The replicated time, while this node is the leader."""
 
-    def __init__(
-        self,
-        node_id: str,
-        others: Callable[[], Collection[str]],
-        host: Host,
-        wall_ms: Callable[[], int],
-        period_ms: int,
-    ) -> None:
-        """`others` returns the other members whose clocks are part of the median.
+    node_id: str
+    others: Callable[[], Collection[str]]  # the other members whose clocks are part of the median
+    host: Host
+    wall_ms: Callable[[], int]
+    period_ms: int  # the minimum time between two Ticks
 
-        `period_ms` is the minimum time between two Ticks.
-        """
-        self.wall_ms = wall_ms
+    def __post_init__(self) -> None:
         self.steps = 0
         self.start_ms = 0  # the replicated time when this clock last started or stepped
-        self._node_id = node_id
-        self._others = others
-        self._host = host
-        self._period_s = period_ms / 1000
+        self._period_s = self.period_ms / 1000
         self._start_s = 0.0
         self._ticked_s = float("-inf")
         # Whether the replicated time was behind the median when last compared.
@@ -54,14 +47,14 @@ class Clock:
 
     def add_reading(self, peer: str, wall_ms: int) -> None:
         """Record another member's current wall clock."""
-        now_s = self._host.time()
+        now_s = self.host.time()
         self._readings[peer] = (wall_ms - now_s * 1000, now_s)
 
     def _read(self, age_s: float = float("inf")) -> dict[str, int]:
         """The members' current wall clocks, computed from readings of the last `age_s` seconds."""
-        now_s = self._host.time()
-        clocks = {self._node_id: self.wall_ms()}
-        for peer in self._others():
+        now_s = self.host.time()
+        clocks = {self.node_id: self.wall_ms()}
+        for peer in self.others():
             ahead_ms, read_s = self._readings.get(peer, (0.0, float("-inf")))
             if read_s > float("-inf") and now_s - read_s <= age_s:
                 clocks[peer] = int(ahead_ms + now_s * 1000)
@@ -76,7 +69,7 @@ class Clock:
     @property
     def offset_s(self) -> float:
         """How far this node's wall clock is ahead of the median."""
-        return self.offsets_ms()[self._node_id] / 1000
+        return self.offsets_ms()[self.node_id] / 1000
 
     def start(self, replicated_ms: int) -> int:
         """Start as the new leader's clock. Returns how far the replicated time jumps, in ms."""
@@ -84,7 +77,7 @@ class Clock:
         # A new cluster has no sessions that could be due too soon. So if there are two middle
         # clocks, use the later one, because the earlier one may show 1970.
         median_ms = _median_ms(clocks, takes_later=not replicated_ms)
-        off_ms = clocks[self._node_id] - median_ms
+        off_ms = clocks[self.node_id] - median_ms
         if abs(off_ms) > _WRONG_MS:
             _log.warning(
                 "this node's clock is %.1f s off the median of all members' clocks; the cluster "
@@ -101,7 +94,7 @@ class Clock:
         Returns the size of the step in ms.
         """
         clocks, now_ms = self._read(_FRESH_S), self.now_ms
-        is_majority = 2 * len(clocks) > 1 + len(self._others())
+        is_majority = 2 * len(clocks) > 1 + len(self.others())
         step_ms = _median_ms(clocks) - now_ms
         was_behind, self._is_behind = self._is_behind, is_majority and step_ms > _WRONG_MS
         if not (was_behind and self._is_behind):
@@ -117,18 +110,18 @@ class Clock:
 
     def _set(self, now_ms: int) -> None:
         self.start_ms = now_ms
-        self._start_s = self._host.time()
+        self._start_s = self.host.time()
         self._ticked_s = float("-inf")
 
     @property
     def now_ms(self) -> int:
         """The current replicated time."""
-        return self.start_ms + int((self._host.time() - self._start_s) * 1000)
+        return self.start_ms + int((self.host.time() - self._start_s) * 1000)
 
     @property
     def is_late(self) -> bool:
         """Whether a new Tick is due."""
-        return self._host.time() - self._ticked_s >= self._period_s
+        return self.host.time() - self._ticked_s >= self._period_s
 
     def hurry(self) -> None:
         """Make the next Tick due now."""
@@ -136,7 +129,7 @@ class Clock:
 
     def next_tick_ms(self) -> int:
         """The replicated time for a Tick. Call this only when the Tick is sent."""
-        self._ticked_s = self._host.time()
+        self._ticked_s = self.host.time()
         return self.now_ms
 
 

@@ -1,6 +1,7 @@
 """Leadership transfer, when an operator requests it, or the leader stops or is removed."""
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
@@ -12,28 +13,18 @@ _POLL_S = 0.02
 _TIMEOUT_MAX_S = 60.0  # limit for the timeout that another node requests
 
 
+@dataclass(eq=False)
 class Handovers:
     """Transfers leadership from this node, or asks the leader for a transfer."""
 
-    def __init__(
-        self,
-        member: Member,
-        host: Host,
-        *,
-        stall_s: float,
-        window_bytes: int,
-        on_cancel: Callable[[], object],
-    ) -> None:
-        """If the next leader makes no progress for `stall_s`, the transfer is cancelled.
+    member: Member
+    host: Host
+    stall_s: float  # if the next leader makes no progress for this long, the transfer is cancelled
+    window_bytes: int
+    on_cancel: Callable[[], object]  # called when this node accepts batches again after that
 
-        This node then accepts batches again, and calls `on_cancel`.
-        """
+    def __post_init__(self) -> None:
         self.is_admitting = True  # False while the leader accepts no batches
-        self._member = member
-        self._host = host
-        self._stall_s = stall_s
-        self._window_bytes = window_bytes
-        self._on_cancel = on_cancel
         self._is_stopped = False
         self._is_handing_over = False
         # The next leader's match index, and when it last changed.
@@ -52,22 +43,22 @@ class Handovers:
         False if the transfer fails. A node that is not the leader passes the request on to the
         leader.
         """
-        if not self._member.is_leader:
+        if not self.member.is_leader:
             self._ask(timeout_s, then, to)
             return
-        progress = self._member.replication.progress
+        progress = self.member.replication.progress
         if self._is_handing_over or all(
             progress[one].needs_snapshot for one in self._followers(to)
         ):
             then(False)  # noqa: FBT003 - already in progress, or no follower can take over
             return
         self._is_handing_over = True
-        self._index, self._moved_s = 0, self._host.time()
-        self._hand_over(self._moved_s + timeout_s, self._member.term, then, to)
+        self._index, self._moved_s = 0, self.host.time()
+        self._hand_over(self._moved_s + timeout_s, self.member.term, then, to)
 
     def requested(self, peer: str, message: Handover) -> None:
         """Transfer leadership at the request of another node."""
-        member = self._member
+        member = self.member
 
         def report(is_done: bool) -> None:  # noqa: FBT001 - a result
             if not is_done:
@@ -83,7 +74,7 @@ class Handovers:
 
     def _followers(self, to: str) -> Iterator[str]:
         """The voters that can take over. Each is connected, and has the listed disk."""
-        member = self._member
+        member = self.member
         progress = member.replication.progress
         return (
             one
@@ -92,7 +83,7 @@ class Handovers:
         )
 
     def _ask(self, timeout_s: float, then: Then, to: str) -> None:
-        member = self._member
+        member = self.member
         leader = member.leader
         if leader is None or leader == to:
             then(leader is not None)
@@ -100,7 +91,7 @@ class Handovers:
         number = self._begin()
         if not member.send(leader, Handover(member.term, number, to, round(timeout_s * 1000))):
             self._awaited.discard(number)
-        deadline_s = self._host.time() + timeout_s
+        deadline_s = self.host.time() + timeout_s
         self._await_leader((leader, member.term), number, deadline_s, then, to)
 
     def _begin(self) -> int:
@@ -113,29 +104,29 @@ class Handovers:
     ) -> None:
         """Wait until there is a leader in a later term."""
         led, term = before
-        leader = self._member.leader
-        is_known = leader is not None and self._member.term > term
+        leader = self.member.leader
+        is_known = leader is not None and self.member.term > term
         may_come = number in self._awaited and not self._is_stopped
-        if may_come and not is_known and self._host.time() < deadline_s:
-            self._host.call_later(_POLL_S, self._await_leader, before, number, deadline_s, then, to)
+        if may_come and not is_known and self.host.time() < deadline_s:
+            self.host.call_later(_POLL_S, self._await_leader, before, number, deadline_s, then, to)
             return
         self._awaited.discard(number)
         then(is_known and leader != led and to in {"", leader})
 
     def _hand_over(self, deadline_s: float, term: int, then: Then, to: str) -> None:
-        member = self._member
-        now_s = self._host.time()
+        member = self.member
+        now_s = self.host.time()
         if self._is_stopped or not member.is_leader or member.term != term:
             self._is_handing_over = False
-            before, deadline_s = (member.node_id, term), min(deadline_s, now_s + self._stall_s)
+            before, deadline_s = (member.node_id, term), min(deadline_s, now_s + self.stall_s)
             self._await_leader(before, self._begin(), deadline_s, then, to)
             return
         # A follower may make no progress because its disk hangs. Such a follower must not block the
         # cluster.
-        if now_s >= min(deadline_s, self._moved_s + self._stall_s):
+        if now_s >= min(deadline_s, self._moved_s + self.stall_s):
             self._is_handing_over = False
             self.is_admitting = True
-            self._on_cancel()
+            self.on_cancel()
             then(False)  # noqa: FBT003
             return
         progress = member.replication.progress
@@ -147,7 +138,7 @@ class Handovers:
             if self._is_near(match_index):
                 self.is_admitting = False
             member.hand_over(peer)
-        self._host.call_later(_POLL_S, self._hand_over, deadline_s, term, then, to)
+        self.host.call_later(_POLL_S, self._hand_over, deadline_s, term, then, to)
 
     def _is_near(self, match_index: int) -> bool:
         """Whether the committed entries that a follower lacks fit in its window.
@@ -155,10 +146,10 @@ class Handovers:
         This is true for at least one follower under any load, because a majority has all committed
         entries.
         """
-        log = self._member.log
+        log = self.member.log
         if match_index >= log.commit_index:
             return True
         if match_index < log.base_index:
             return False
         lacking_bytes = log.size_bytes_after(match_index) - log.size_bytes_after(log.commit_index)
-        return lacking_bytes <= self._window_bytes
+        return lacking_bytes <= self.window_bytes

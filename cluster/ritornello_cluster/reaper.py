@@ -12,6 +12,7 @@ some of them before the Release is applied.
 """
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 
 from ritornello_state import LIMITS, Cause, Failure, Result, StateMachine, encode
 from ritornello_state.errors import LimitExceeded
@@ -21,26 +22,20 @@ from ritornello_state.operations import Release, Store
 Submit = Callable[[bytes, Callable[[Result], object]], None]
 
 
+@dataclass(eq=False)
 class Reaper:
     """Stores sessions in pages. The next page follows when the previous page is answered."""
 
-    def __init__(
-        self,
-        time: Callable[[], float],
-        submit: Submit,
-        *,
-        page: int,
-        grace_ms: int,
-        grace_max_ms: int,
-    ) -> None:
-        self._time = time  # monotonic, in seconds
-        self._submit = submit
-        self._page = page
-        self._grace_ms = grace_ms
-        self._grace_max_ms = grace_max_ms
+    time: Callable[[], float]  # monotonic, in seconds
+    submit: Submit
+    page: int
+    grace_ms: int
+    grace_max_ms: int
+
+    def __post_init__(self) -> None:
         self._grace_until_s = float("inf")
         self._outstanding = 0
-        self._release_count = min(page, LIMITS.acquire_count)  # lowered to the cluster's limit
+        self._release_count = min(self.page, LIMITS.acquire_count)  # lowered to the cluster's limit
         self._is_releasing = False
         self._release_s: float | None = None  # when `release` may begin; None until its first call
         self._earlier: Iterator[bytes] | None = None  # consumers that are still to be released
@@ -55,8 +50,8 @@ class Reaper:
 
     def give_grace(self, away_ms: int) -> None:
         """Reap nothing for a while, because heartbeats may have been missed for `away_ms`."""
-        grace_ms = max(self._grace_ms, min(away_ms, self._grace_max_ms))
-        until_s = self._time() + grace_ms / 1000
+        grace_ms = max(self.grace_ms, min(away_ms, self.grace_max_ms))
+        until_s = self.time() + grace_ms / 1000
         if self._grace_until_s == float("inf"):
             self._grace_until_s = until_s
         else:
@@ -68,11 +63,11 @@ class Reaper:
 
     def check_leases(self, machine: StateMachine) -> None:
         """Store a page of expired sessions, unless a page is in flight or the grace is not over."""
-        if self._outstanding or self._time() < self._grace_until_s:
+        if self._outstanding or self.time() < self._grace_until_s:
             return
-        for session_id, epoch in machine.stale(self._page):
+        for session_id, epoch in machine.stale(self.page):
             self._outstanding += 1
-            self._submit(encode(Store(session_id, epoch, cause=Cause.STALE)), self._stored)
+            self.submit(encode(Store(session_id, epoch, cause=Cause.STALE)), self._stored)
 
     def release(
         self,
@@ -86,9 +81,9 @@ class Reaper:
         consumer, for the metric `released`.
         """
         self._count_held = count_held
-        now_s = self._time()
+        now_s = self.time()
         if self._release_s is None:
-            self._release_s = now_s + self._grace_ms / 1000
+            self._release_s = now_s + self.grace_ms / 1000
         if self._is_releasing or now_s < self._release_s:
             return True
         if self._earlier is None:
@@ -116,7 +111,7 @@ class Reaper:
         self._is_releasing = True
         reason = "its node started again"
         operation = Release(self._consumer, self._release_count, Cause.DISCONNECTED, reason)
-        self._submit(encode(operation), self._released)
+        self.submit(encode(operation), self._released)
         return True
 
     def _released(self, result: Result) -> None:

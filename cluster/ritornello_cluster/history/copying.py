@@ -37,20 +37,17 @@ class _Request:
     data: bytearray = field(default_factory=bytearray)
 
 
+@dataclass(eq=False)
 class Copying:
     """Both sides of copying. `first_number` must differ from that of earlier processes."""
 
-    def __init__(
-        self,
-        keeper: Keeper,
-        host: Host,
-        send: Callable[[str, Message], object],
-        first_number: int,
-    ) -> None:
-        self._keeper = keeper
-        self._host = host
-        self._send = send
-        self._number = first_number
+    keeper: Keeper
+    host: Host
+    send: Callable[[str, Message], object]
+    first_number: int
+
+    def __post_init__(self) -> None:
+        self._number = self.first_number
         self._peers: list[str] = []  # connected peers that know the messages
         self._answers: dict[str, tuple[int, bytes]] = {}  # by peer, until its last piece is sent
         self._request: _Request | None = None
@@ -82,12 +79,12 @@ class Copying:
 
     def check(self) -> None:
         """Ask for the next rows, if it is time."""
-        now_s, request = self._host.time(), self._request
+        now_s, request = self.host.time(), self._request
         if request is not None and now_s > request.asked_s + _ANSWER_S:
             self._give_up(request)
         if self._request is not None or self._is_writing or now_s < self._not_before_s:
             return
-        gaps = self._keeper.gaps()
+        gaps = self.keeper.gaps()
         for gap in reversed(gaps):
             for peer in self._peers:
                 if (peer, gap.start, gap.stop) not in self._tried:
@@ -100,9 +97,9 @@ class Copying:
         self._pause_s = min(2 * self._pause_s, _PAUSE_MAX_S) if gaps else _PAUSE_MIN_S
 
     def _ask(self, request: _Request) -> None:
-        request.asked_s = self._host.time()
+        request.asked_s = self.host.time()
         gap = astuple(request.gap)
-        self._send(request.peer, HistoryWanted(0, request.number, len(request.data), *gap))
+        self.send(request.peer, HistoryWanted(0, request.number, len(request.data), *gap))
 
     def _give_up(self, request: _Request) -> None:
         """Ask another peer for this gap, and this peer last from now on."""
@@ -130,7 +127,7 @@ class Copying:
             self.check()
             return
         self._request, self._is_writing = None, True
-        self._keeper.fill(copy, partial(self._filled, request))
+        self.keeper.fill(copy, partial(self._filled, request))
 
     def _filled(self, request: _Request, error: Exception | None) -> None:
         self._is_writing = False
@@ -138,10 +135,10 @@ class Copying:
         self._tried.add((request.peer, request.gap.start, request.gap.stop))
         if error is None:
             # Leave half of the time to the work of both nodes.
-            now_s = self._host.time()
+            now_s = self.host.time()
             pause_s = min(now_s - request.asked_s, _PAUSE_MIN_S)
             self._pause_s, self._not_before_s = _PAUSE_MIN_S, now_s + pause_s
-            self._host.call_later(pause_s, self.check)
+            self.host.call_later(pause_s, self.check)
 
     # Its peer
 
@@ -151,13 +148,13 @@ class Copying:
             self._answer(peer, wanted, data if number == wanted.number else b"")
             return
         gap = Span(wanted.start, wanted.stop, wanted.start_ms, wanted.stop_ms)
-        now_ms = self._keeper.now_ms
+        now_ms = self.keeper.now_ms
 
         def read(file: HistoryFile) -> bytes:
             copy = file.copy(gap, _PIECE_BYTES, now_ms)
             return b"" if copy is None else packed(copy)
 
-        self._keeper.ask(read, partial(self._answer, peer, wanted))
+        self.keeper.ask(read, partial(self._answer, peer, wanted))
 
     def _answer(self, peer: str, wanted: HistoryWanted, found: bytes | Exception) -> None:
         if peer not in self._peers:
@@ -169,4 +166,4 @@ class Copying:
         else:
             self._answers.pop(peer, None)
         piece = data[wanted.offset : stop]
-        self._send(peer, HistoryPiece(0, wanted.number, wanted.offset, len(data), piece))
+        self.send(peer, HistoryPiece(0, wanted.number, wanted.offset, len(data), piece))
