@@ -9,6 +9,7 @@ Because some proxies decode the slashes in a key, a key also takes the following
 literal segment of a template: `/v1/themes/7/keys/a/b/append` has the key `a/b`.
 """
 
+from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 from urllib.parse import unquote_to_bytes
 
@@ -19,16 +20,14 @@ T = TypeVar("T")
 _KEY = "key"
 
 
+@dataclass(slots=True)
 class _Place(Generic[T]):
     """A node in the tree of templates: a segment, with the segments that may follow it."""
 
-    __slots__ = ("following", "name", "parameter", "value")
-
-    def __init__(self, name: str = "") -> None:
-        self.name = name  # name of the parameter, if the segment is one
-        self.following: dict[str, _Place[T]] = {}
-        self.parameter: _Place[T] | None = None
-        self.value: T | None = None
+    name: str = ""  # name of the parameter, if the segment is one
+    following: "dict[str, _Place[T]]" = field(default_factory=dict)
+    parameter: "_Place[T] | None" = None
+    value: T | None = None
 
 
 class Paths(Generic[T]):

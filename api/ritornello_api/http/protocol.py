@@ -134,15 +134,8 @@ class Protocol(web.RequestHandler):
 
     __slots__ = ("_has_eof", "_needs_client", "_server", "handshake", "has_place", "host")
 
-    def __init__(
-        self,
-        server: Server,
-        host: str,
-        *,
-        loop: asyncio.AbstractEventLoop,
-        **given: Any,  # noqa: ANN401 - arguments of aiohttp
-    ) -> None:
-        super().__init__(server, loop=loop, **given)
+    def __init__(self, server: Server, host: str, **given: Any) -> None:  # noqa: ANN401 - arguments of aiohttp
+        super().__init__(server, **given)
         self._server = server
         self.host = host  # the key under which connections are counted, see `address_key`
         self.has_place = False  # False for an extra connection above the limits

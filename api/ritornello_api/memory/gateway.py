@@ -13,7 +13,6 @@ class MemoryGateway(Gateway):
     """A node in memory, as the front end sees it."""
 
     timeout_ms = TIMEOUT_MS
-    knows_claims = True
     is_ready = True
     reaches_majority = True
     loaded_percent = 100

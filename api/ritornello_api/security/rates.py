@@ -38,18 +38,14 @@ class Rates:
         self._keys_max = keys_max
         self._full_at_s: OrderedDict[Hashable, float] = OrderedDict()
 
-    def take(self, key: Hashable, now_s: float, count: int = 1) -> float:
-        """Take `count` requests from the bucket and return 0, or return how long to wait first.
-
-        A `count` above `burst` needs a full bucket, and takes more than the bucket holds. So a
-        large frame passes, but the next frame waits longer.
-        """
+    def take(self, key: Hashable, now_s: float) -> float:
+        """Take a request from the bucket and return 0, or return how long to wait first."""
         full_at_s = max(self._full_at_s.get(key, now_s), now_s)
-        wait_s = full_at_s - now_s - (self._burst - min(count, self._burst)) * self._interval_s
+        wait_s = full_at_s - now_s - (self._burst - 1) * self._interval_s
         if wait_s > _ROUNDING_S:
             self._full_at_s.move_to_end(key)
             return wait_s
-        self._full_at_s[key] = full_at_s + count * self._interval_s
+        self._full_at_s[key] = full_at_s + self._interval_s
         self._full_at_s.move_to_end(key)
         if len(self._full_at_s) > self._keys_max:
             self._full_at_s.popitem(last=False)

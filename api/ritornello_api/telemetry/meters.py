@@ -53,19 +53,14 @@ class LoopLag:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Start on the running loop."""
-        if self._timer is None:
-            self._arm(asyncio.get_running_loop())
+        """Start on the running loop. Call it only once."""
+        self._due_s = perf_counter() + self._period_s  # more precise than the clock of some loops
+        self._timer = asyncio.get_running_loop().call_later(self._period_s, self._ring)
 
     def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-            self._timer = None
 
-    def _arm(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._due_s = perf_counter() + self._period_s  # more precise than the clock of some loops
-        self._timer = loop.call_later(self._period_s, self._ring, loop)
-
-    def _ring(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _ring(self) -> None:
         self.late_s.observe(max(perf_counter() - self._due_s, 0.0))
-        self._arm(loop)
+        self.start()

@@ -67,7 +67,6 @@ class Connection:
         self._front = front
         self._socket = socket
         self._codec = codec
-        self._principal = principal
         self._settings = front.settings
         self._meters = front.websockets
         self._room = asyncio.Event()
@@ -317,13 +316,12 @@ class Connection:
         self._out.mark()
         self._is_pinged = self._out.ping()
         try:
-            principal = self._front.tokens.renew(self._principal)
+            principal = self._front.tokens.renew(self._service.principal)
         except Unauthenticated as error:
             self._front.audit.refused(self._service.actor, error.problem)
             self._end(UNAUTHORIZED, error.problem.detail, None)
             return
-        if principal != self._principal:
-            self._principal = principal
+        if principal != self._service.principal:
             self._service.use_principal(principal)
 
     def on_silence(self) -> None:

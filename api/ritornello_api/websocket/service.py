@@ -99,7 +99,7 @@ class Service:
         self._budget = front.budget
         self._consumer = consumer
         self._out = outbox
-        self._principal = principal
+        self.principal = principal
         self.actor = actor  # for the audit log
         self.worker = ""  # the id with which the client declares its functions
         self._hand_backs = front.waiters.hand_backs
@@ -137,7 +137,7 @@ class Service:
             self._out.trace.asked(kind, request.seq)
         try:
             if type(request.theme) is str or kind in ALWAYS_RESOLVED:
-                self._front.names.resolve(self._principal, request)
+                self._front.names.resolve(self.principal, request)
             if self._is_free or kind in _OPEN_TO_ALL:
                 _HANDLERS[kind](self, request)
             else:
@@ -147,7 +147,7 @@ class Service:
 
     def _authorize(self, request: Any) -> None:  # noqa: ANN401 - any request
         """Handle a request if the principal may use its themes and sessions."""
-        kind, principal = type(request), self._principal
+        kind, principal = type(request), self.principal
         is_change = kind not in {ask.Get, ask.Follow}
         if is_change:
             principal.require(Scope.OPERATE)
@@ -180,7 +180,7 @@ class Service:
 
     def use_principal(self, principal: Principal) -> None:
         """Use the permissions of this principal from now on."""
-        self._principal = principal
+        self.principal = principal
         self.actor = self.actor._replace(name=principal.name)
         self._is_free = _is_free(principal)
         pusher = self._pusher
@@ -432,7 +432,7 @@ class Service:
 
         for place, held in enumerate(asked):
             then = partial(known, held, partial(answered, place))
-            self._front.check_targets(self._principal, (held.session_id,), then)
+            self._front.check_targets(self.principal, (held.session_id,), then)
 
     def _resumed(self, text: str, held: Held, result: Any) -> Resumed | NotResumed:  # noqa: ANN401 - a result, or a refusal
         """The answer for one resumed session, with its current state."""
@@ -695,7 +695,7 @@ class Service:
             self._answered(request.seq, Overloaded(RETRY_AFTER_MS))
             return
         found = partial(self._followed, request.seq)
-        reader = self._front.following.follow(self._principal, target, place, wait_ms, found)
+        reader = self._front.following.follow(self.principal, target, place, wait_ms, found)
         if not reader.is_over:
             self._readers.add(reader)
 
@@ -745,13 +745,13 @@ class Service:
                 has_room=lambda: not self._out.is_blocked,
             )
             if self.worker:
-                worker_id = self._principal.worker_id(self.worker)
+                worker_id = self.principal.worker_id(self.worker)
                 self._hand_backs.workers[self._consumer.name] = worker_id
         if self._pusher is not None:
             self._pusher.add_credit(themes, request.count)
 
     def _decline(self, request: ask.Decline) -> None:
-        target, worker_id = request.target, self._principal.worker_id(request.worker)
+        target, worker_id = request.target, self.principal.worker_id(request.worker)
         if not self._gateway.knows_declarations:
             raise bad_request("`decline` needs level 7")
 

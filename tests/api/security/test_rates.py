@@ -17,36 +17,34 @@ class ModelBucket:
         self.rate, self.burst = Fraction(per_second), Fraction(burst)
         self.level, self.at_s = self.burst, Fraction(now_s)
 
-    def take(self, now_s: float, count: int) -> Fraction:
+    def take(self, now_s: float) -> Fraction:
         now = Fraction(now_s)
         self.level = min(self.burst, self.level + (now - self.at_s) * self.rate)
         self.at_s = now
-        missing = min(Fraction(count), self.burst) - self.level
+        missing = 1 - self.level
         if missing > 0:
             return missing / self.rate
-        self.level -= count
+        self.level -= 1
         return Fraction(0)
 
 
 # Sums of powers of two are exact, so that the model can be compared to the last bit.
 POWERS = st.integers(-4, 10).map(lambda exponent: 2.0**exponent)
 STEPS = st.lists(
-    st.tuples(
-        st.sampled_from("abc"), st.one_of(st.just(0), st.integers(0, 5000)), st.integers(1, 9)
-    ),
+    st.tuples(st.sampled_from("abc"), st.one_of(st.just(0), st.integers(0, 5000))),
     max_size=60,
 )
 
 
 @given(POWERS, st.integers(1, 8), STEPS)
 def test_buckets_agree_with_the_model(
-    per_second: float, burst: int, steps: Sequence[tuple[str, int, int]]
+    per_second: float, burst: int, steps: Sequence[tuple[str, int]]
 ) -> None:
     rates, models, now_s = Rates(per_second, burst), dict[str, ModelBucket](), 1000.0
-    for key, pause, count in steps:
+    for key, pause in steps:
         now_s += pause / 1024
         model = models.setdefault(key, ModelBucket(per_second, burst, now_s))
-        assert rates.take(key, now_s, count) == model.take(now_s, count)
+        assert rates.take(key, now_s) == model.take(now_s)
 
 
 @given(
@@ -69,14 +67,14 @@ def test_any_period_allows_at_most_a_burst_plus_the_rate(
         assert len(taken) - first <= bound * (1 + 1e-9) + 1e-6
 
 
-@given(st.floats(0.01, 1e6), st.floats(1, 100), st.floats(0, 1e6), st.integers(1, 300))
+@given(st.floats(0.01, 1e6), st.floats(1, 100), st.floats(0, 1e6))
 def test_a_client_that_waits_as_told_is_accepted(
-    per_second: float, burst: float, now_s: float, count: int
+    per_second: float, burst: float, now_s: float
 ) -> None:
     rates = Rates(per_second, burst)
-    while not (wait_s := rates.take("a", now_s, count)):
+    while not (wait_s := rates.take("a", now_s)):
         pass
-    assert rates.take("a", now_s + wait_s, count) == 0
+    assert rates.take("a", now_s + wait_s) == 0
 
 
 def test_clients_do_not_share_a_bucket_and_a_refusal_costs_nothing() -> None:
@@ -93,13 +91,6 @@ def test_the_default_burst_is_one_second_of_requests_and_at_least_one() -> None:
     slow = Rates(0.25)
     assert slow.take("a", 0.0) == 0
     assert slow.take("a", 0.0) == 4.0
-
-
-def test_a_request_larger_than_the_bucket_is_accepted_and_leaves_a_debt() -> None:
-    rates = Rates(1, 4)
-    assert rates.take("a", 0.0, 10) == 0
-    assert rates.take("a", 0.0, 1) == 7.0
-    assert rates.take("a", 0.0, 10) == 10.0
 
 
 def test_memory_is_limited_and_clients_that_keep_asking_are_remembered() -> None:

@@ -504,7 +504,6 @@ def test_unknown_codes_are_counted_as_other() -> None:
 async def test_a_blocked_loop_is_measured_as_late() -> None:
     lag = LoopLag(0.01)
     lag.start()
-    lag.start()  # has no effect
     await until(lambda: lag.late_s.values().count >= 3)
     before = lag.late_s.values()
     _block_the_loop(0.2)
