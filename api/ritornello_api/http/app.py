@@ -41,7 +41,7 @@ from ritornello_api.security import (
 from ritornello_api.security.audit import DONE, Actor
 from ritornello_api.settings.build import HttpSettings
 from ritornello_api.telemetry import logs
-from ritornello_api.words.problems import INTERNAL, PROBLEM_TYPE, Problem, Refusal, refusal
+from ritornello_api.words.problems import INTERNAL, PROBLEM_TYPE, Refusal, refusal
 from ritornello_state import Outcome
 
 _log = logging.getLogger(__name__)
@@ -175,14 +175,14 @@ class Http:
             query = take_ticket(request, query)
         found = self._paths.find(path)
         if found is None:
-            raise refusal(404, "not_found", "unknown path; see /openapi.json")
+            raise refusal("not_found", "unknown path; see /openapi.json")
         return *found, query
 
     async def _call(
         self, request: HttpRequest, route: Route, parameters: dict[str, str], query: str
     ) -> web.StreamResponse:
         if route.scope is not None and not self._front.gateway.is_started:
-            raise refusal(503, "loading", _LOADING, retryable=True)
+            raise refusal("loading", _LOADING)
         if self._front.login is not None and (token := login_token(request, self._front)):
             await self._front.login.find_key(token)
         principal = ANYBODY
@@ -226,11 +226,10 @@ class Http:
 
     def _other_method(self, request: HttpRequest, methods: Methods) -> web.Response:
         """Answer OPTIONS, and refuse methods that the path does not have."""
+        headers = {"Allow": methods.allowed}
         if request.method != "OPTIONS":
             detail = f"this path supports only {methods.allowed}"
-            headers = {"Allow": methods.allowed}
-            raise refusal(405, "method_not_allowed", detail, headers=headers)
-        headers = {"Allow": methods.allowed}
+            raise refusal("method_not_allowed", detail, headers=headers)
         headers |= self._origins.preflight(request.headers, methods.allowed)
         return web.Response(status=204, headers=headers)
 
@@ -242,10 +241,8 @@ class Http:
             wait_s = self._rates.take(key, time.monotonic())
             if wait_s:
                 raise refusal(
-                    429,
                     "rate_limited",
                     f"more than {self._front.settings.requests_per_second} requests per second",
-                    retryable=True,
                     retry_after_ms=round(wait_s * 1000) + 1,
                 )
         return principal
@@ -270,7 +267,7 @@ class Http:
                     self._front.audit.refused(Actor.of(request.principal, request.remote), problem)
             case TimeoutError():
                 detail = "no response in time; the request may have been done, or may still be done"
-                problem = Problem(504, "timed_out", "unknown", retryable=True, detail=detail)
+                problem = refusal("timed_out", detail, outcome="unknown").problem
             case ConnectionError():
                 raise error  # the client has left
             case _:

@@ -72,7 +72,7 @@ def read(
     decode = _DECODERS.get(content_type) if body else None
     fields = body_type(kind, tuple(given))
     if body and decode is None and "data" not in fields.__struct_fields__:
-        raise refusal(415, "unsupported_media", _NO_DATA)
+        raise refusal("unsupported_media", _NO_DATA)
     try:
         if decode is not None:
             if query:
@@ -97,7 +97,7 @@ def read_fields(kind: type[S], content_type: str, body: bytes) -> S:
         return kind()
     decode = _DECODERS.get(content_type)
     if decode is None:
-        raise refusal(415, "unsupported_media", _NO_DATA)
+        raise refusal("unsupported_media", _NO_DATA)
     try:
         found: S = decode(body, type=kind)
     except RecursionError as error:
@@ -257,9 +257,7 @@ def choose_media(accept: str, offered: tuple[str, ...]) -> str:
     best = max(offered, key=lambda media: _quality(media, ranges))  # the first one if several tie
     if not _quality(best, ranges):
         raise refusal(
-            406,
-            "not_acceptable",
-            f"{accept[:100]!a} is not available; accept {' or '.join(offered)}",
+            "not_acceptable", f"{accept[:100]!a} is not available; accept {' or '.join(offered)}"
         )
     return best
 

@@ -103,7 +103,7 @@ class Call:
         """The theme in the path. Raises `Refusal`."""
         text = self.parameters["theme"]
         if theme_number(text) is None:
-            raise refusal(404, "not_found", f"{text[:80]!a} is not a theme: {A_THEME}")
+            raise refusal("not_found", f"{text[:80]!a} is not a theme: {A_THEME}")
         user = None if self.request.method in READING else self.principal
         return self.front.names.number(text, user)
 

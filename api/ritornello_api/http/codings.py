@@ -27,7 +27,6 @@ def coding_of(headers: "CIMultiDictProxy[str]") -> str | None:
     if coding in _CODINGS:
         return coding
     raise refusal(
-        415,
         "unsupported_media",
         f"Content-Encoding is {coding[:40]!a}; use {' or '.join(_CODINGS)}, or no compression",
     )

@@ -54,7 +54,7 @@ async def file(call: Call) -> web.Response:
 def _answer(call: Call, path: str) -> web.Response:
     found = files().get(path)
     if found is None:
-        raise refusal(404, "not_found", "the console has no such file")
+        raise refusal("not_found", "the console has no such file")
     tag, headers, body = found
     known = call.request.headers.get("If-None-Match", "")
     if tag in known:

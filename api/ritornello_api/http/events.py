@@ -91,10 +91,8 @@ async def follow(call: Call) -> web.StreamResponse:
         raise Refusal(DRAINING)
     if history.followers >= STREAMS_MAX:
         raise refusal(
-            429,
             "overloaded",
             f"this node already has {STREAMS_MAX} event streams, the maximum",
-            retryable=True,
             retry_after_ms=_BUSY_RETRY_MS,
         )
     response = web.StreamResponse(

@@ -184,7 +184,7 @@ async def forget(call: Call) -> web.Response:
     if not call.front.gateway.is_declared(theme):
         raise _not_found(call)
     if await call.submit(encode(ForgetFunction(theme)), is_ending=True):
-        raise refusal(409, "function_has_workers", "the function has workers: stop them first")
+        raise refusal("function_has_workers", "the function has workers: stop them first")
     return call.answer(ForgottenAnswer())
 
 
@@ -192,4 +192,4 @@ def _not_found(call: Call) -> Refusal:
     detail = undeclared(call.front.gateway, call.principal, call.parameters["function"])
     if not call.front.gateway.knows_declarations:
         detail += "; that needs level 7, so upgrade all nodes"
-    return refusal(404, "function_not_found", detail)
+    return refusal("function_not_found", detail)

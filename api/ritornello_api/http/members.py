@@ -98,10 +98,10 @@ async def _change(change: Awaitable[None]) -> None:
     try:
         await change
     except (MembersError, SecurityError) as error:
-        raise refusal(409, "member_change_refused", str(error)) from error
+        raise refusal("member_change_refused", str(error)) from error
     except TimeoutError as error:
         detail = "the change was not completed in time; it may still happen"
-        raise refusal(504, "timed_out", detail, retryable=True, outcome="unknown") from error
+        raise refusal("timed_out", detail, outcome="unknown") from error
 
 
 def _all(call: Call) -> MembersAnswer:
@@ -114,9 +114,7 @@ def _find(call: Call, node_id: str) -> MemberStatus:
         if one.node_id == node_id:
             return one
     names = ", ".join(one.node_id for one in members)
-    raise refusal(
-        404, "member_not_found", f"{show(node_id)} is not a member; the members are {names}"
-    )
+    raise refusal("member_not_found", f"{show(node_id)} is not a member; the members are {names}")
 
 
 def _answer(member: MemberStatus) -> ListedMember:

@@ -25,7 +25,7 @@ async def operate(call: Call) -> web.StreamResponse:
     if front.health.is_draining:
         raise Refusal(DRAINING)
     if front.gateway.outage:
-        raise refusal(503, "no_leader", front.gateway.outage, retryable=True)
+        raise refusal("no_leader", front.gateway.outage)
     socket = web.WebSocketResponse(
         protocols=tuple(CODECS),
         autoping=False,
@@ -36,10 +36,10 @@ async def operate(call: Call) -> web.StreamResponse:
     headers = call.request.headers
     if headers.get("Upgrade", "").strip().lower() != "websocket":
         detail = "this route requires a WebSocket (RFC 6455): send Upgrade: websocket"
-        raise refusal(426, "upgrade_required", detail, headers=_UPGRADE)
+        raise refusal("upgrade_required", detail, headers=_UPGRADE)
     if headers.get("Sec-WebSocket-Version") not in _VERSIONS:
         detail = f"use version {_VERSIONS[0]} of the WebSocket protocol"
-        raise refusal(426, "upgrade_required", detail, headers=_UPGRADE)
+        raise refusal("upgrade_required", detail, headers=_UPGRADE)
     if not socket.can_prepare(call.request):
         raise bad_request("the WebSocket handshake is invalid (RFC 6455, 4.1)")
     wanted = headers.get("Sec-WebSocket-Protocol", "")

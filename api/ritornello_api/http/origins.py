@@ -51,7 +51,6 @@ class Origins:
         host = headers.get("Host")
         if self._checks_host and host and not is_own_name(host):
             raise refusal(
-                403,
                 "forbidden",
                 f"this server has no tokens, so Host must be a name of this machine, such as "
                 f"localhost, not {host[:100]!a}; otherwise, set http.tokens_file",
@@ -59,7 +58,6 @@ class Origins:
         origin = headers.get("Origin")
         if origin is not None and not is_own_page(headers) and not self._may_read(origin):
             raise refusal(
-                403,
                 "forbidden",
                 f"this server has no tokens, so the web site {origin[:100]!a} may not use it; set "
                 "http.tokens_file, or add the site to http.cors_origins",

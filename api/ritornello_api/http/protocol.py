@@ -126,7 +126,7 @@ class Server(web.Server):
 
 
 def _too_many(detail: str) -> Problem:
-    return refusal(503, "too_many_connections", detail, retryable=True, retry_after_ms=1000).problem
+    return refusal("too_many_connections", detail, retry_after_ms=1000).problem
 
 
 class Protocol(web.RequestHandler):
@@ -223,7 +223,7 @@ class Protocol(web.RequestHandler):
         if isinstance(exc, LineTooLong) or "Too many headers" in str(message):
             bound = f"{self._server.settings.header_bytes} bytes per line or {_HEADERS_MAX} lines"
             detail = f"the header is larger than {bound}"
-            problem = refusal(431, "header_too_large", detail).problem
+            problem = refusal("header_too_large", detail).problem
         elif status == 500:  # noqa: PLR2004 - the handler has raised, which `Http` prevents
             self.log_exception("unexpected error in a request", exc_info=exc)
             problem = INTERNAL

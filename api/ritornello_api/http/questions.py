@@ -93,10 +93,10 @@ async def answer(call: Call) -> web.Response:
             question = question._replace(answered=mine)
     counts = question.answered
     if counts is None or counts.choice is None:
-        raise refusal(409, "question_closed", "the run no longer waits for an answer")
+        raise refusal("question_closed", "the run no longer waits for an answer")
     if (counts.choice, counts.by) != (mine.choice, mine.by):  # otherwise it may be a retry
         detail = f"{counts.by} has answered already: {counts.choice}"
-        raise refusal(409, "question_closed", detail)
+        raise refusal("question_closed", detail)
     return call.answer(ChoiceAnswer(choice=counts.choice, by=counts.by))
 
 
@@ -105,7 +105,7 @@ async def _read(call: Call, session_id: int, number: int) -> Question:
     found = call.front.questions.of(session_id).get(number)
     if found is None:
         detail = "there is no such question. If there was one, its run has ended or restarted"
-        raise refusal(404, "question_not_found", detail)
+        raise refusal("question_not_found", detail)
     return found
 
 

@@ -33,7 +33,7 @@ class Bound(NamedTuple):
     def refusal(self) -> Refusal:
         """The error for a body above this limit."""
         detail = f"the body exceeds {self.size_bytes} bytes, the limit {self.name}"
-        return refusal(413, "too_large", detail)
+        return refusal("too_large", detail)
 
 
 async def receive(request: HttpRequest, bound: Bound, timeout_ms: int) -> bytes:
@@ -51,7 +51,7 @@ async def receive(request: HttpRequest, bound: Bound, timeout_ms: int) -> bytes:
             return await _read(request, bound, None if coding is None else Unpacker(coding))
     except TimeoutError as error:
         detail = f"the body did not arrive within {timeout_ms} ms"
-        raise refusal(408, "request_timeout", detail, retryable=True) from error
+        raise refusal("request_timeout", detail) from error
     except (web.RequestPayloadError, HttpProcessingError) as error:
         raise bad_request("the body is invalid: its chunks violate HTTP") from error
 
@@ -89,17 +89,16 @@ async def _send_continue(request: HttpRequest) -> None:
     if expected is None or request.version < (1, 1):
         return
     if expected.lower() != "100-continue":
-        raise refusal(417, "expectation_failed", f"Expect: {expected[:40]!a} is not supported")
+        raise refusal("expectation_failed", f"Expect: {expected[:40]!a} is not supported")
     await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
     request.writer.output_size = 0  # do not count this as the final response
 
 
 def _out_of_room(request: HttpRequest) -> Refusal:
     return refusal(
-        503,
         "overloaded",
         f"the bodies of current requests have reached {request.room.size_bytes} bytes, the limit "
         "of this node; try again later",
-        retryable=True,
         retry_after_ms=_RETRY_AFTER_MS,
+        status=503,
     )

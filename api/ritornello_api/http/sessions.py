@@ -46,7 +46,7 @@ async def acquire(call: Call) -> web.Response:
     if asked.idempotency_key is not None:
         raise bad_request("acquire does not support Idempotency-Key: resume your sessions instead")
     if call.media == bodies.BYTES and asked.count != 1:
-        raise refusal(406, "not_acceptable", f"{bodies.BYTES} requires a count of 1")
+        raise refusal("not_acceptable", f"{bodies.BYTES} requires a count of 1")
     if call.front.health.is_draining:  # the node stores all held sessions when it stops
         raise Refusal(DRAINING)
     wait_ms = call.front.wait_ms(asked.wait)
@@ -120,7 +120,7 @@ def _part(call: Call, given: dict[str, str]) -> ask.Part | None:
         raise bad_request(f"the name of a value has 1 to {NAME_CHARS_MAX} characters")
     part = ask.part_of(None if first < 0 else first, name)
     if part is not None and call.media == bodies.BYTES:
-        raise refusal(406, "not_acceptable", f"{bodies.BYTES} is only for the chunks of a session")
+        raise refusal("not_acceptable", f"{bodies.BYTES} is only for the chunks of a session")
     return part
 
 

@@ -43,7 +43,7 @@ async def download(call: Call) -> web.StreamResponse:
         call.front.warnings.backup_ended("the copy was not ready in time")
         raise _later(503, "overloaded", f"the copy was not ready in time: {error}") from error
     except (ClosedError, ClusterError) as error:
-        raise refusal(503, "stopping", "the node is about to stop", retryable=True) from error
+        raise refusal("stopping", "the node is about to stop") from error
     except StorageError as error:
         _log.error("cannot copy the state for a download: %s", error)
         call.front.warnings.backup_ended("a disk error; see the node's log")
@@ -90,4 +90,4 @@ async def _send(call: Call, copy: StateCopy) -> web.StreamResponse:
 
 
 def _later(status: int, code: str, detail: str) -> Refusal:
-    return refusal(status, code, detail, retryable=True, retry_after_ms=_RETRY_AFTER_MS)
+    return refusal(code, detail, status=status, retryable=True, retry_after_ms=_RETRY_AFTER_MS)

@@ -128,7 +128,7 @@ async def _require_level(call: Call) -> None:
         await call.catch_up()
     if not call.front.gateway.knows_declarations:
         detail = "declarations need level 7; try again a minute after all nodes are upgraded"
-        raise refusal(503, "unknown_operation", detail, retryable=True)
+        raise refusal("unknown_operation", detail)
 
 
 async def declare(call: Call) -> web.Response:
@@ -152,7 +152,7 @@ async def declare(call: Call) -> web.Response:
     gateway = call.front.gateway
     if gateway.level < TURNS_LEVEL and any(one[2] == History.MINIMAL for one in new):
         detail = 'history="minimal" needs level 9; try again a minute after all nodes are upgraded'
-        raise refusal(503, "unknown_operation", detail, retryable=True)
+        raise refusal("unknown_operation", detail)
     before = {one[0]: (found := declared(gateway, one[0])) and found.last_schedule for one in new}
     for operation in filter(None, [bring_back(gateway, theme) for theme in before]):
         gateway.submit(encode(operation), call.front.budget.record)
@@ -191,7 +191,7 @@ def _renewed(call: Call, worker_id: bytes, before: dict[int, Schedule | None]) -
     worker = gateway.state.workers.get(worker_id)
     if worker is None:
         detail = "the worker has expired or left: declare its functions again"
-        raise refusal(404, "worker_not_found", detail)
+        raise refusal("worker_not_found", detail)
     for operation in end_unserved(gateway, worker):
         gateway.submit(encode(operation), call.front.budget.record, is_ending=True)
     schedules: dict[str, PlanView] = {}

@@ -154,7 +154,7 @@ class MemoryNode:
 
     def copy_state(self, **_options: object) -> NoReturn:
         """Refuse to copy the state, because there is no file. Raises `Refusal`."""
-        raise refusal(501, "not_implemented", "a server in memory has no file to copy")
+        raise refusal("not_implemented", "a server in memory has no file to copy", status=501)
 
     # Operations
 

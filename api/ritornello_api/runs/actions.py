@@ -135,7 +135,7 @@ async def _do(change: Callable[[], Awaitable[bool]], *, dry_run: bool) -> str:
         if not problem.retryable and problem.outcome != "unknown":
             return problem.detail
         detail = f"some runs may be changed; repeat the request: {problem.detail}"
-        raise refusal(504, "timed_out", detail, retryable=True, outcome="unknown") from error
+        raise refusal("timed_out", detail, outcome="unknown") from error
 
 
 async def _log_once(call: Call, fields: ActionFields, wanted: dict[str, str]) -> None:

@@ -108,7 +108,7 @@ async def _is_taken(call: Call, target: Target) -> bool:
     """Whether a run has a key. Raises `Refusal` if another kind of session has it."""
     session = await session_of(call, target)
     if session is not None and await run_of(session) is None:
-        raise refusal(409, "key_conflict", "a session that is not a run has this key")
+        raise refusal("key_conflict", "a session that is not a run has this key")
     return session is not None
 
 
@@ -129,7 +129,7 @@ def _check(call: Call, function: str, theme: int, fields: StartFields) -> None:
         raise bad_request(f"the key {fields.key} is for the schedule of {function}: use run_now")
     problems = (problem_with(one, fields.args, fields.kwargs) for one in bodies)
     if fields.check and (first := next(problems)) and all(problems):
-        raise refusal(422, "arguments_mismatch", f"{function}{first}")
+        raise refusal("arguments_mismatch", f"{function}{first}")
 
 
 async def _started(call: Call, session_id: int, wait_ms: int) -> Run | None:

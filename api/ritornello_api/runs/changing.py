@@ -39,8 +39,6 @@ from ritornello_state.records import CANCEL, SCHEDULE_KEY
 
 Plan = Callable[[OpenRun], list[Operation]]
 
-_STATUSES = {"bad_request": 400, "run_not_found": 404}  # of refused repairs; others have 409
-
 
 async def cancel(call: Call) -> web.Response:
     """Cancel a run.
@@ -81,7 +79,6 @@ def undoes_steps(call: Call, run: OpenRun, fields: CancelFields) -> bool:
         return can_undo
     if not fields.undo:
         raise refusal(
-            400,
             "undo_unknown",
             "no worker has declared the function, so the server does not know whether it can undo "
             'its steps: send {"undo": true} if it has undo=True, or else {"force": true}',
@@ -108,7 +105,7 @@ async def _wake(call: Call, target: Target) -> None:
         await submit(call, [repairs.waking(session)], None)
     except Refusal as error:  # the message is there, so the outcome is not `not_applied`
         detail = f"the run is cancelled, but may not be awake: {error.problem.detail}"
-        raise refusal(504, "timed_out", detail, retryable=True, outcome="unknown") from error
+        raise refusal("timed_out", detail, outcome="unknown") from error
 
 
 async def rewind(call: Call) -> web.Response:
@@ -190,11 +187,11 @@ async def _repair(
 
     def checked_plan(run: OpenRun) -> list[Operation]:
         if wanted not in {None, run.session.revision}:
-            raise refusal(409, "run_changed", "the run has changed since you read it")
+            raise refusal("run_changed", "the run has changed since you read it")
         try:
             return plan(run)
         except repairs.RefusedError as error:
-            raise refusal(_STATUSES.get(error.code, 409), error.code, str(error)) from error
+            raise refusal(error.code, str(error)) from error
 
     key = idempotency_key(call, name, target, fields)
     if key is not None:
@@ -233,7 +230,7 @@ async def _change(call: Call, target: Target, key: str | None, plan: Plan) -> Op
             return run
         target = ask.session_of(run.session.id)  # its key may get another run
         if time.monotonic() > end_s:
-            raise refusal(409, "run_changed", "the run changes too quickly", retryable=True)
+            raise refusal("run_changed", "the run changes too quickly", retryable=True)
 
 
 def _refuse_used_key(call: Call) -> None:
@@ -264,6 +261,6 @@ async def submit(
             return False
         if cause.get("limit") in repairs.FULL:
             detail = "the run is full: rewind it to 0, or cancel it with `force`"
-            raise refusal(422, "limit_exceeded", detail) from error
+            raise refusal("limit_exceeded", detail) from error
         raise
     return True

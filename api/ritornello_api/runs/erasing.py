@@ -60,7 +60,7 @@ class Erasure:
         call.principal.require(Scope.ADMIN)
         if call.front.gateway.level < Erase.since:
             detail = f"erasing needs level {Erase.since}: upgrade all nodes, and hold no level"
-            raise refusal(409, "no_history", detail)
+            raise refusal("no_history", detail)
         self.answer = answer
         self._call = call
         self._gateway = call.front.gateway

@@ -39,11 +39,11 @@ def not_found(detail: str = "there is no such run", gaps: Sequence[keeper.Gap] =
         detail += f"; this node has dropped the runs that ended until {utc(gaps[0].to_ms)}: to "
         detail += "keep more, enlarge its disk, or raise history.size_bytes"
     extra = {"gaps": named} if (named := history.gaps_of(gaps, None, None)) else {}
-    return Refusal(replace(refusal(404, "run_not_found", detail).problem, extra=extra))
+    return Refusal(replace(refusal("run_not_found", detail).problem, extra=extra))
 
 
 def has_ended(summary: str) -> Refusal:
-    return refusal(409, "run_ended", f"the run has ended: {summary}")
+    return refusal("run_ended", f"the run has ended: {summary}")
 
 
 def theme_of(call: Call, function: str) -> int:

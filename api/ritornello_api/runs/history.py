@@ -25,7 +25,7 @@ def require_history(call: Call) -> None:
     """Raise `Refusal` unless the cluster keeps a history."""
     if not call.front.gateway.knows_declarations:
         detail = "the cluster keeps no history until all its nodes are upgraded"
-        raise refusal(409, "no_history", detail)
+        raise refusal("no_history", detail)
 
 
 def note_on(call: Call, theme: int | None) -> str | UnsetType:
@@ -45,7 +45,7 @@ async def read(call: Call, work: Callable[[HistoryFile], T]) -> Found[T]:
 
 def _unavailable(why: str) -> Refusal:
     detail = f"{why}: try again, or use another node"
-    return refusal(503, "history_unavailable", detail, retryable=True, retry_after_ms=1000)
+    return refusal("history_unavailable", detail, retry_after_ms=1000)
 
 
 def gaps_of(found: Iterable[keeper.Gap], since_ms: int | None, until_ms: int | None) -> list[Gap]:

@@ -78,7 +78,7 @@ async def delete(call: Call) -> web.Response:
     target, gateway = target_of(call), call.front.gateway
     found = await find(call, target)
     if isinstance(found, OpenRun):
-        raise refusal(409, "wrong_phase", f"the run is {found.phase}: cancel it first")
+        raise refusal("wrong_phase", f"the run is {found.phase}: cancel it first")
     id, function = found.run.id, found.run.function
     run_id = ask.session_of(id)
     if not isinstance(target, int) and gateway.knows_declarations:
@@ -133,7 +133,7 @@ async def delete_history(call: Call) -> web.Response:
         elif history.gaps_of(row.gaps, None, None) and is_own and isinstance(target, int):
             run_id = target  # other nodes may have its rows
         elif session is not None:
-            raise refusal(409, "wrong_phase", "the run is open, so it has no history yet")
+            raise refusal("wrong_phase", "the run is open, so it has no history yet")
         else:
             raise not_found(gaps=row.gaps)
     answer = call.fields_given = RunDeletedAnswer(id=session_text(run_id))
@@ -148,7 +148,6 @@ async def _refuse_shared_key(call: Call, theme: int, key: bytes, run_id: int) ->
         page = (await history.search(call, query)).value
         if any(one.id != run_id for one in page.runs):
             raise refusal(
-                409,
                 "key_conflict",
                 "several ended runs have this key: list them with GET /v1/runs?ended=true"
                 "&function=...&key=..., and delete each one by its id",

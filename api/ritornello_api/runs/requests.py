@@ -117,10 +117,10 @@ async def fields_of(call: Call, kind: type[S], *options: str) -> S:
     if data.strip() in {b"", b"null"}:
         data = b"{}"
     elif call.content_type == bodies.MSGPACK:
-        raise refusal(415, "unsupported_media", f"send the fields as {bodies.JSON}")
+        raise refusal("unsupported_media", f"send the fields as {bodies.JSON}")
     # The call must fit into a chunk. The rest is for indentation.
     if len(data) > (most := 2 * call.front.gateway.state.limits.chunk_bytes + 4096):
-        raise refusal(413, "too_large", f"the body has more than {most} bytes")
+        raise refusal("too_large", f"the body has more than {most} bytes")
     if _FORM.match(data):
         raise bad_request("the body is a form; send its fields as a JSON object")
     if is_too_deep(data):

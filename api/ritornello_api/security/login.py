@@ -104,7 +104,7 @@ class Login:
             return key
         if self.provider.problem or not self.provider.keys:
             detail = "the node cannot load the keys of the login provider; its log says why"
-            raise refusal(503, "loading", detail, retryable=True)
+            raise refusal("loading", detail)
         raise Unauthenticated("the token is not signed with a key of login.issuer")
 
     def _name(self, claims: dict[str, Any]) -> str:

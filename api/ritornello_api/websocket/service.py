@@ -386,7 +386,7 @@ class Service:
         self._waiting.discard(waiter)
         if waiter.is_late:
             detail = "no answer in time; sessions that still arrive are stored again"
-            self._refuse(request.seq, refusal(504, "timed_out", detail, retryable=True).problem)
+            self._refuse(request.seq, refusal("timed_out", detail).problem)
         else:
             self._taken(request, result)
 

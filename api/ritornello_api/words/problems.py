@@ -105,6 +105,7 @@ STATUSES: Mapping[str, int] = {
 # Limits of the whole cluster. A request that exceeds them gets the status 507.
 _FULL = frozenset({"consumers", "disk_bytes", "receipts", "state_bytes", "themes", "workers"})
 
+_ALWAYS_RETRYABLE = frozenset({408, 429, 503, 504})  # statuses of the front end's own errors
 _TEXT_IDS = {"session_id": "id", "holder_id": "holder"}
 
 
@@ -239,26 +240,26 @@ def _status_of(failure: Failure) -> int:
 
 def bad_request(detail: str) -> Refusal:
     """Make the error for an invalid request; `detail` says what to send instead."""
-    return refusal(400, "bad_request", detail)
+    return refusal("bad_request", detail)
 
 
 def refusal(
-    status: int,
     code: str,
     detail: str,
     *,
+    status: int = 0,
     retryable: bool = False,
     retry_after_ms: int | None = None,
     outcome: str = "not_applied",
     headers: Mapping[str, str] | None = None,
 ) -> Refusal:
-    """Make the error for a request that the front end refuses."""
+    """Make the error for a request that the front end refuses. `status` replaces the code's."""
+    status = status or STATUSES[code]
+    retryable = retryable or status in _ALWAYS_RETRYABLE
     return Refusal(Problem(status, code, outcome, retryable, detail, retry_after_ms), headers)
 
 
-DRAINING = refusal(
-    503, "draining", "the node is about to stop: use another one", retryable=True
-).problem
+DRAINING = refusal("draining", "the node is about to stop: use another one").problem
 INTERNAL = refusal(
-    500, "internal", "internal error; the server's log has the details", outcome="unknown"
+    "internal", "internal error; the server's log has the details", outcome="unknown"
 ).problem

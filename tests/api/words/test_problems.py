@@ -97,7 +97,7 @@ def test_a_transaction_has_the_status_of_its_failed_operation() -> None:
     "problem",
     [
         bad_request("x").problem,
-        refusal(409, "skipped", "x").problem,
+        refusal("skipped", "x").problem,
         Unauthenticated("x").problem,
         Forbidden("x").problem,
         INTERNAL,
