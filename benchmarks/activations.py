@@ -29,6 +29,7 @@ ONE_TASK = {
 LINEAR = {
     "after_steps": ("A wake-up after steps that take a `uuid4()`", 1_000, 9_000),
     "after_messages": ("A wake-up after messages", 1_000, 9_000),
+    "conversation": ("A conversation in which each message wakes the run", 100, 1_000),
     "gather": ("A `gather` of steps", 1_000, 9_000),
     "gather_children": ("A `gather` of children's results, with the children", 500, 4_500),
     "results": ("`start_many` and `app.results`, with the children", 2_000, 20_000),

@@ -18,6 +18,7 @@ URL, LOAD, COUNT = sys.argv[1], sys.argv[2], int(sys.argv[3])
 NAME = f"{LOAD}-{os.getpid()}"  # a theme of its own
 app = ritornello.App(URL)
 blocking_app = ritornello.sync.App(URL)
+replies: asyncio.Queue[int] = asyncio.Queue()
 
 
 async def echo(value: object) -> str:
@@ -55,6 +56,15 @@ async def after_messages() -> None:
     await app.receive("wake")
 
 
+async def reply(number: int) -> None:
+    replies.put_nowait(number)
+
+
+async def conversation() -> None:
+    for _ in range(COUNT):
+        await app.step(reply, await app.receive("item"))
+
+
 async def gather() -> None:
     await asyncio.gather(*(app.step(echo, one) for one in range(COUNT)))
 
@@ -74,6 +84,13 @@ async def until(has_come: Callable[[Any], bool]) -> None:
     async with ritornello.Client(URL) as client:
         while not has_come(await client.theme(NAME)):  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.2)
+
+
+async def talk(function: Any) -> None:  # noqa: ANN401 - of any release
+    for number in range(COUNT):
+        await asyncio.sleep(0.02)  # so that the run is stored
+        await function.send("0", "item", number)
+        await replies.get()
 
 
 async def timed(work: Awaitable[object]) -> None:
@@ -101,6 +118,8 @@ async def main() -> None:
     working = asyncio.create_task(worker.run())
     if is_many:
         await timed(until(lambda theme: theme.done == COUNT))
+    elif LOAD == "conversation":
+        await timed(asyncio.gather(talk(function), runs[0].result()))
     elif LOAD.startswith("after"):
         await until(lambda theme: theme.stored)
         await timed(asyncio.gather(function.send("0", "wake"), runs[0].result()))

@@ -57,7 +57,7 @@ async def start(number: int, *, steps: bool) -> None:
 
 
 async def begin(name: str, count: int) -> str:
-    # Each run that waits for a message leaves its worker, so a waiter is a sleeper too.
+    # A run that waits for a message leaves its worker within seconds, so a waiter is a sleeper too.
     function = {"long": long, "parent": parent, "waiter": waiter, "sleeper": waiter}[name]
     key = uuid4().hex
     await function.start(count, key=key)

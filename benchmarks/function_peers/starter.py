@@ -27,7 +27,7 @@ _POLL_S = 0.001
 _AHEAD_S = 0.02  # a pause while far ahead; with a short one, polling would be most of the work
 _RUN_POLL_S = 0.01  # marks have their own time, so a slow poll does not change a figure
 _WAITER_S = 0.25  # time for a system to store that a function waits
-_SLEEPER_S = 2.0  # time for a function to leave its worker
+_SLEEPER_S = 5.0  # time for a function to leave its worker
 _MESSAGE = 7
 
 

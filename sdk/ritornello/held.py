@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 from ritornello import fields as say
 from ritornello import limits
 from ritornello.core.frames import Message
-from ritornello.core.requests import FOREVER, Held, Request, Stage
+from ritornello.core.requests import FOREVER, Held, Request, Stage, Stay
 from ritornello.errors import LeaseLost, RitornelloError
 from ritornello.fields import Fields, Seconds
 from ritornello.front import Front
@@ -407,6 +407,18 @@ class HeldSession:
                 NoVerdictWarning,
                 stacklevel=2,
             )
+
+    async def stay(self, verdict: Store, stay: Stay) -> SessionView | None:
+        """Store the session, and hold it again if it comes back in time. Not for users."""
+        held, slot = self.core_held, self.core_held.slot
+        held.stay = stay
+        try:
+            await self._end(self._ending(verdict, None))
+            if view := await self.front.wait(stay.back):
+                self._has_verdict, held.slot = False, slot
+            return view
+        finally:
+            held.stay = None
 
     async def _leave(self, error: BaseException | None, *, is_told: bool = True) -> bool:
         """End the session at the end of its `with` block.

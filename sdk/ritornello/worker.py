@@ -67,7 +67,7 @@ class Worker(WorkerBase[Handle, Middleware]):
     ) -> None:
         super().__init__(concurrency, options)
         self._client = client
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: dict[asyncio.Task[None], Held] = {}
         self._stopping = asyncio.Event()
 
     # Handlers
@@ -112,7 +112,7 @@ class Worker(WorkerBase[Handle, Middleware]):
     @property
     def load(self) -> tuple[int, int]:
         """The number of sessions that are being handled, and their maximum. Not for users."""
-        return len(self._tasks), self._options.concurrency
+        return sum(one.stay is None for one in [*self._tasks.values()]), self._options.concurrency
 
     async def _work(self, loop: asyncio.AbstractEventLoop) -> None:
         mailbox = Mailbox(loop)
@@ -168,12 +168,11 @@ class Worker(WorkerBase[Handle, Middleware]):
             name=f"ritornello-session-{session.id}",
             context=self._new_context(),
         )
-        self._tasks.add(task)
-        task.add_done_callback(partial(self._ended, held))
+        self._tasks[task] = held
+        task.add_done_callback(self._ended)
 
-    def _ended(self, held: Held, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        self._free(held)
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        self._free(self._tasks.pop(task))
 
     async def _handle(self, session: Session, handle: Handle) -> None:
         begun_s = time.monotonic()

@@ -24,7 +24,7 @@ from ritornello.core import frames, levels, naming
 from ritornello.core.credit import Credit
 from ritornello.core.frames import Message, Result
 from ritornello.core.leases import Leases
-from ritornello.core.requests import FOREVER, Held, Request, Slot, Stage, ignore, own_error
+from ritornello.core.requests import FOREVER, Held, Request, Slot, Stage, Stay, ignore, own_error
 from ritornello.core.turns import Turns, count_failure, is_asked_again
 from ritornello.errors import (
     ClientClosed,
@@ -68,6 +68,7 @@ class Conversation:
     wake: Callable[[], None]  # called when there may be work
 
     held: dict[str, Held] = field(default_factory=dict)
+    stays: dict[str, tuple[Held, Stay]] = field(default_factory=dict)  # the oldest first
     on_session: OnSession | None = None
     worker_id: str = ""  # if the connection is that of a worker that declares functions
     # Called with the name of each new connection, and with "" when this object is closed
@@ -203,6 +204,7 @@ class Conversation:
             self.answer(request, ClientClosed("the client was closed", outcome=request.outcome))
         for held in list(self.held.values()):
             self._turns.lose(held, held.lost("closed", "the client was closed"))
+        self._end_stays(FOREVER)
         self._later.clear()
         self.disconnected("the client was closed")
         if self.on_connected is not None:
@@ -447,6 +449,7 @@ class Conversation:
         self._check_leases(now_s)
         if now_s >= self._bounding_s:
             self._check_bounds(now_s)
+        self._end_stays(now_s)
         beat_s = self.leases.beat()
         later_s = self._later[0][0] if self._later else FOREVER
         return min(later_s, self._soonest_s, self._expiring_s, self._bounding_s, beat_s)
@@ -747,8 +750,19 @@ class Conversation:
         """Forget a session that has ended."""
         if self.held.get(held.id) is held:
             del self.held[held.id]
-        if held.slot is Slot.EARLY:
+        if (stay := held.stay) is not None and stay.back.set_running_or_notify_cancel():
+            self.stays[held.id] = held, stay
+        if held.slot is Slot.EARLY or stay is not None:
             self.free_slot(held)
+
+    def _end_stays(self, now_s: float) -> None:
+        """End the stays whose time is over, or whose slots other sessions have taken."""
+        while self.stays:
+            held, stay = next(iter(self.stays.values()))
+            if now_s < stay.until_s and len(self.stays) <= self.credit.free:
+                return
+            del self.stays[held.id]
+            stay.back.set_result(None)
 
     def _check_leases(self, now_s: float) -> None:
         """Give up the sessions whose leases may have expired."""
@@ -838,6 +852,15 @@ class Conversation:
 
     def _pass_on(self, held: Held, view: SessionView) -> None:
         held.slot = Slot.AT_END
+        if held.id in self.stays:
+            old, stay = self.stays.pop(held.id)
+            if old.stay is stay and not old.loss and self.on_session and stay.fits(view):
+                old.take_over(held)
+                self.held[held.id] = old
+                self.bound(old, old.progress_s, old.total_s)
+                stay.back.set_result(view)
+                return
+            stay.back.set_result(None)
         if self.on_session is None:
             self.give_back(held)
             self.free_slot(held)

@@ -41,6 +41,11 @@ class Credit:
         self._slots = slots
         self._give()
 
+    @property
+    def free(self) -> int:
+        """The number of slots that are not in use."""
+        return max(self._slots - self._busy, 0)
+
     def free_slot(self) -> None:
         """Free the slot of a session that has ended."""
         if self._early:
@@ -107,7 +112,7 @@ class Credit:
     def _give(self) -> None:
         if not self._is_on:
             return
-        slots = min(max(self._slots - self._busy, 0), limits.COUNT_MAX)
+        slots = min(self.free, limits.COUNT_MAX)
         is_new = self._themes != self._told
         count = slots if is_new else slots - self._given
         if not is_new and count <= 0:

@@ -6,6 +6,7 @@ import secrets
 import sys
 from collections import deque
 from collections.abc import Callable
+from concurrent.futures import Future
 from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
 from typing import Any, Protocol, cast
@@ -149,9 +150,18 @@ class Slot(Enum):
     FREE = auto()  # the work has ended, or the session was not pushed
 
 
+@dataclass(slots=True, eq=False)
+class Stay:
+    """After its verdict, a handler waits for the session to come back."""
+
+    until_s: float
+    fits: Callable[[SessionView], bool]  # whether the handler can go on with it
+    back: Future[SessionView | None] = field(default_factory=Future)
+
+
 @dataclass(slots=True, eq=False, repr=False)
 class Held:
-    """A held session, in one epoch. The session's requests are done one after another.
+    """A held session, in one epoch or across a `Stay`. Its requests are done one after another.
 
     Each change names the revision that it expects. So the session's revision shows which unanswered
     changes were done.
@@ -196,6 +206,7 @@ class Held:
     # Called after a loss
     watchers: dict[Callable[[LeaseLost], None], None] = field(default_factory=dict)
     slot: Slot = Slot.FREE
+    stay: Stay | None = None
     begun_s: float = 0.0  # when its time limits were set
     moved_s: float = 0.0  # when the user made the last request
     progress_s: float = FOREVER  # maximum time between two requests for the session
@@ -211,6 +222,13 @@ class Held:
         """
         self.claims += times
         self.claims_until_s = until_s
+
+    def take_over(self, new: "Held") -> None:
+        """Go on in a later epoch, with the same users and watchers."""
+        self.epoch, self.revision, self.next_message = new.epoch, new.revision, new.next_message
+        self.lease_s, self.since_s, self.expires_s = new.lease_s, new.since_s, new.expires_s
+        self.is_expired, self.is_resumed, self.has_mail = False, True, False
+        self.stage, self.slot, self.presumed_loss, self.stay = new.stage, new.slot, None, None
 
     def note_mail(self) -> None:
         """Note that messages may have arrived."""

@@ -123,7 +123,7 @@ class Worker(WorkerBase[Handle, Middleware]):
     @property
     def load(self) -> tuple[int, int]:
         """The number of sessions that are being handled, and their maximum. Not for users."""
-        return len(self._busy), self._options.concurrency
+        return sum(one.stay is None for one in self._busy.copy()), self._options.concurrency
 
     def _work(self) -> None:
         core = self._client.core

@@ -122,6 +122,7 @@ class Runs:
         """Why this process is stuck; empty if it is not. Called in another thread."""
         # Only runs on the event loop count, because the worker replaces threads that hang.
         busy = [one for one in self._busy.copy() if not isinstance(one, sync.Session)]
+        busy = [one for one in busy if one.core_held.stay is None]
         if busy and all(one.is_overdue for one in busy):  # a single step can block an event loop
             return "all runs hang in steps that have exceeded their function's timeout"
         return ""
@@ -149,7 +150,7 @@ class Runs:
             case 1:
                 self._overtime.stop_within(self._grace_s)
                 self._finish()  # before `tell`, which a second signal may interrupt
-                if self._busy:
+                if any(one.core_held.stay is None for one in self._busy.copy()):
                     tell(f"{self._name}waiting up to {self._grace_s:g} s for {self._told()}")
             case 2:
                 self._overtime.stop_within(0)

@@ -13,7 +13,7 @@ Sleeps, and waits for messages and other runs, are *durable*. The times are fiel
     anything else                a lock or I/O        stays
 
 No event tells a run that its lock is free. So it comes back after delays that double. So does a
-run in which only a loop of timers goes on.
+run in which only a loop of timers goes on. After a `Leave`, the function may stay in memory.
 """
 
 from collections.abc import Collection

@@ -114,6 +114,7 @@ class Order:
     _created_ms: int  # of the run
     _: KW_ONLY
     can_undo: bool = False  # whether the function gets `Cancelled` if its run is cancelled
+    may_stay: bool = False  # whether the driver can keep the function while its run is stored
     deadline_ms: InitVar[int | None] = None
     level: InitVar[int] = NEWEST_LEVEL
 
@@ -1009,7 +1010,11 @@ class Order:
             return self._write(leaves=True)
         due_ms = earliest(leave.due_ms, self._coming_cancel_ms, self._poll_ms)
         wakes = self._waits.listening or (self.can_undo and not self._is_cancelled)
-        self.stop(Asleep(due_ms, self.seen if wakes else None))
+        asleep = Asleep(due_ms, self.seen if wakes else None)
+        may_stay = self.may_stay and not self._is_cancelled and not self._waits.threads
+        if may_stay and self._waits.of(For.MESSAGE) and driver.outside()[0] is Outside.NOTHING:
+            return asleep
+        self.stop(asleep)
         return None
 
     def _failures_to_note(self, driver: Driver) -> tuple[int, int] | None:

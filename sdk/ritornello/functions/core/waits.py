@@ -151,7 +151,7 @@ class Pace(NamedTuple):
 
 
 class Asleep(NamedTuple):
-    """The run leaves its worker to wait."""
+    """The run is stored to wait. As a decision: go on if it comes back, or call `Order.stop`."""
 
     due_ms: int | None
     seen: int | None = None  # if set, a message with this number or a later one wakes it
@@ -208,4 +208,4 @@ class Stop(Struct):
     """The activation is over. `Order.end` says why, unless the function has ended."""
 
 
-Decision = Give | Begin | Write | Look | PassOn | Idle | Stop
+Decision = Give | Begin | Write | Look | PassOn | Idle | Asleep | Stop

@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from functools import partial
@@ -63,7 +63,7 @@ from ritornello.functions.values.mutations import (
 from ritornello.functions.values.secrets import Kind
 from ritornello.functions.world.interface import CANCEL_S, Interrupted, Refusal, World
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES
-from ritornello.models import SessionMessage
+from ritornello.models import SessionMessage, SessionView
 from ritornello.runs import questions
 from ritornello.runs.checksums import call_key
 from ritornello.runs.lines import one_line
@@ -244,6 +244,7 @@ class Activation(ABC):
     """One execution of a function, from the top."""
 
     around_step: "Callable[[Activation, str], Around] | None" = None  # set if there are hooks
+    stay: "Callable[[Activation, Store], Awaitable[SessionView | None]] | None" = None
     is_handed_back = False
 
     def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
@@ -261,6 +262,7 @@ class Activation(ABC):
         self.thread = threading.get_ident()
         self.known = Known()
         self.inbox: dict[int, SessionMessage] = {}
+        self.heard: set[str] = set()  # names of messages
         self.names: set[str] = set()  # names of steps
         self.questions: set[int] = set()  # numbers of the questions whose answers it awaits
         self.outer_error = sys.exception()  # if the whole worker runs in an `except` block
@@ -320,8 +322,8 @@ class Activation(ABC):
     def raises(self, error: BaseException) -> None:  # noqa: B027 - for event loops
         """Note that the function gets the error of a step, or `Cancelled`."""
 
-    def main_frames(self) -> Iterable[FrameType]:
-        """The frames of the main task, if it waits."""
+    def frames(self) -> Sequence[Iterable[FrameType]]:
+        """The frames of each task that waits, the main one first."""
         return ()
 
     def is_alone(self) -> bool:
@@ -440,6 +442,7 @@ class Activation(ABC):
                 self._begun_ms,
                 self.world.view.created_ms,
                 can_undo=self.definition.can_undo,
+                may_stay=self.stay is not None,
                 deadline_ms=self.deadline_ms,
                 level=self.world.level,
             )
@@ -565,11 +568,25 @@ class Activation(ABC):
                     await self._look(decision)
                 case PassOn():
                     await self.cancel_others(decision.waits)
+                case Asleep():
+                    await self._stay(decision)
                 case _:
                     pass
         except Exception as error:  # noqa: BLE001 - also of any store for large values
             # After a failed write, later records would leave a gap.
             self._broken(error, at_once=isinstance(decision, Write | Give))
+
+    async def _stay(self, asleep: Asleep) -> None:
+        view = None
+        try:
+            view = self.stay and await self.stay(self, self._store_until(asleep))
+        finally:
+            if view is None:
+                self.order.stop(asleep)
+        if view is not None:
+            self._begun_ms = self.clock_ms  # the wait does not count for the function's `timeout`
+            self._room_bytes = _CROWDED_BYTES - view.size_bytes
+            await self._add_messages(view.messages)
 
     async def cancel_others(self, doomed: list[Wait]) -> None:
         """Pass a cancellation on to other runs, if the function or an ancestor asks for that."""
@@ -857,21 +874,21 @@ class Activation(ABC):
     async def _read(self) -> None:
         self._reads += 1
         try:
-            found = await self.world.read_messages(self.order.seen)
-            for one in await self._add_messages(found):
-                if one.name == ENDED:
-                    self.children.noticed(one)
-                    self.order.announced()
+            await self._add_messages(await self.world.read_messages(self.order.seen))
         finally:
             self._reads -= 1
 
-    async def _add_messages(self, found: Sequence[SessionMessage]) -> list[SessionMessage]:
-        """Add those of the messages that are new, and return them."""
+    async def _add_messages(self, found: Sequence[SessionMessage]) -> None:
+        """Add those of the messages that are new."""
         await self._load(filter(None, (reference_in(one.data) for one in found)), "message")
         new = [one for one in found if one.number >= self.order.seen]
-        self.inbox.update((one.number, one) for one in new)
         self.order.heard(new, self.clock_ms)
-        return new
+        for one in new:
+            self.inbox[one.number] = one
+            self.heard.add(one.name)
+            if one.name == ENDED:
+                self.children.noticed(one)
+                self.order.announced()
 
     async def _look(self, look: Look) -> None:
         begun_ms = self.clock_ms

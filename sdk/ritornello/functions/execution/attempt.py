@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
+from itertools import chain
 from traceback import format_exception
 from typing import Any
 
@@ -35,8 +36,10 @@ from ritornello.functions.core.order import ROOM
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution import asking
 from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.blocked import is_guarded
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.execution.giving_up import give_up
+from ritornello.functions.execution.losses import callers
 from ritornello.functions.execution.rounds import Rounds
 from ritornello.functions.hooks import Around
 from ritornello.functions.values.encoding import encode
@@ -44,6 +47,7 @@ from ritornello.functions.values.final import mark_final, summary_of
 from ritornello.functions.world.interface import World
 from ritornello.functions.world.kept_steps import keep_steps
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES
+from ritornello.models import SessionView
 from ritornello.runs import questions
 from ritornello.runs.failures import LOSS, failures_in_a_row
 from ritornello.runs.lines import one_line
@@ -223,7 +227,12 @@ class Attempt:
             function = await function_of(activation)
         except TypeError as error:
             return await self._unfit(error)
+        # A retry, a schedule and a task of Django need their checks before each wake-up.
+        if world.failures == 1 and journal.call.at is None and not definition.has_own_attempts:
+            activation.stay = None if world.is_test or world.can_kill else _stay
         outcome = await activation.execute(function)
+        if world.is_stored:
+            return Ending(Next.VERDICT)
         self._definition = activation.definition  # a task gives it options of its own
         self._seen = activation.order.seen
         if isinstance(outcome.error, SecretMissing) and _is_of_worker(activation, outcome.error):
@@ -548,6 +557,23 @@ class Attempt:
             failure = "" if ending.is_skipped else ending.failure or ending.reason
             await self._begin_anew(activation, call, failure)
         return verdict
+
+
+async def _stay(activation: Activation, verdict: Store) -> SessionView | None:
+    """Keep the function in memory while its run is stored. Returns the run if it can go on."""
+    definition, world = activation.definition, activation.world
+
+    def fits(view: SessionView) -> bool:
+        names = {one.name for one in view.messages if one.number >= (verdict.seen or 0)}
+        return bool(names) and CANCEL not in names and definition.newest is definition
+
+    # A late clean-up would keep a lock from other runs, or disturb the run on its next worker.
+    if CANCEL in activation.heard or any(map(is_guarded, chain(callers(), *activation.frames()))):
+        return None
+    if questions.QUESTION in activation.heard:
+        await asking.close_all(activation, but=activation.questions)
+    await world.close_output()
+    return await world.stay(verdict, fits)
 
 
 def _is_of_worker(activation: Activation, error: Exception) -> bool:

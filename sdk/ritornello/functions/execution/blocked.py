@@ -18,6 +18,8 @@ from ritornello.functions.core.waits import Outside
 from ritornello.runs.records import IO
 
 _LIBRARIES = ("asyncio", "anyio", "contextlib", "ritornello.")
+_RUNTIME = ("asyncio.", "anyio.", "threading", "ritornello.")
+_HARMLESS = ("asyncio.timeout", "asyncio.TaskGroup")  # context managers that hold nothing
 _OF_LOCKS = frozenset(("asyncio.locks", "asyncio.queues"))
 _OF_ANYIO = frozenset(("acquire", "acquire_on_behalf_of", "wait", "receive", "send"))
 
@@ -88,19 +90,39 @@ def handles_cancel(task: asyncio.Task[Any]) -> bool:
 def cleans_up(frame: FrameType) -> bool:
     """Whether a frame is in a `finally` block, or exits a context manager that is no task group."""
     code = frame.f_code
-    if str(frame.f_globals.get("__name__")).startswith(("asyncio.", "anyio.", "ritornello.")):
+    if str(frame.f_globals.get("__name__")).startswith(_RUNTIME):
         return False
-    return code.co_name in {"__exit__", "__aexit__"} or frame.f_lineno in _finally(code.co_filename)
+    is_exit = code.co_name in {"__exit__", "__aexit__"}
+    return is_exit or frame.f_lineno in _lines(code.co_filename, _finally)
+
+
+def is_guarded(frame: FrameType) -> bool:
+    """Whether a frame of the user's code may have to clean up if it is interrupted."""
+    is_users = not str(frame.f_globals.get("__name__")).startswith(_RUNTIME)
+    file, line = frame.f_code.co_filename, frame.f_lineno
+    return is_users and (not linecache.getline(file, line) or line in _lines(file, _guarded))
+
+
+def _guarded(node: Any) -> list[Any]:  # noqa: ANN401 - any node
+    if isinstance(node, ast.With | ast.AsyncWith):
+        return [] if all(ast.unparse(one).startswith(_HARMLESS) for one in node.items) else [node]
+    caught = [one.type and ast.unparse(one.type) for one in getattr(node, "handlers", ())]
+    catches = any(not one or "BaseException" in one or "CancelledError" in one for one in caught)
+    return [node] if catches or _finally(node) else []
+
+
+def _finally(node: ast.AST) -> list[Any]:
+    return getattr(node, "finalbody", [])
 
 
 @cache
-def _finally(file: str) -> set[int]:
-    """The lines of a file that are in `finally` blocks."""
+def _lines(file: str, blocks_of: Callable[[ast.AST], list[Any]]) -> set[int]:
+    """The lines of a file that are in certain blocks."""
     try:
         nodes = ast.walk(ast.parse("".join(linecache.getlines(file))))
-    except (SyntaxError, ValueError):  # it has changed
+    except (SyntaxError, ValueError, SystemError):  # it has changed, or 3.11 parses in two threads
         return set()
-    found = [one for node in nodes for one in getattr(node, "finalbody", ())]
+    found = [one for node in nodes for one in blocks_of(node)]
     return {line for one in found for line in range(one.lineno, one.end_lineno + 1)}
 
 

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Iterable
 from contextvars import Context
 from functools import partial
+from itertools import chain
 from typing import Any
 
 from ritornello.functions.core.interruptions import Cancelled, found_in
@@ -196,7 +197,7 @@ def warn_if_clean_up(activation: Activation, operation: Record) -> None:
 
     Without an error in the block, the operation is not spared.
     """
-    frame = next(filter(cleans_up, (*callers(), *activation.main_frames())), None)
+    frame = next(filter(cleans_up, chain(callers(), *activation.frames()[:1])), None)
     if frame is not None:
         line = frame.f_code.co_filename, frame.f_lineno
         _log.warning(_SKIPPED, operation, activation.world.view.id, *line)

@@ -287,8 +287,8 @@ class TaskActivation(Activation):
             record = Record(branch.asked + 1, branch.path, name, outside=True)
             yield Wait(For.OUTSIDE, branch, record, None, is_spared, work=task)
 
-    def main_frames(self) -> Iterable[FrameType]:
-        return () if self._main is None else frames_of(self._main)
+    def frames(self) -> list[Iterable[FrameType]]:
+        return [] if self._main is None else [frames_of(one) for one in (self._main, *self._tasks)]
 
     def unread(self) -> BaseException | None:
         if self._unread is None:

@@ -7,8 +7,11 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Any
 
+from msgspec.structs import replace
+
 from ritornello.core.clock import now_s
 from ritornello.core.frames import Linked
+from ritornello.core.requests import Stay
 from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
 from ritornello.functions.core.waits import Wait
@@ -18,14 +21,15 @@ from ritornello.functions.world.output import Emitter
 from ritornello.functions.world.slow import slow_steps
 from ritornello.handlers import WorkerBase
 from ritornello.held import HeldSession
-from ritornello.models import SessionMessage
+from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import Record, encoded, format_of, is_progress
-from ritornello.verdicts import Park, Verdict
+from ritornello.verdicts import Park, Store, Verdict
 
 # Timeout for writing a record. It is long, because a step whose record is not written is repeated.
 # In practice, the worker retries until the record is written or the lease is lost.
 _RECORD_S = 86_400.0
+_STAY_S = 3.0  # long enough for a program to answer; for a person, a replay is quick
 _UNSTOPPED = (
     "run %s of %s is over its time limit, but blocks and cannot be stopped. It may still have its "
     "effects, even beside its next attempt. To stop such runs, use `ritornello run --isolate`"
@@ -141,6 +145,19 @@ class ClusterWorld(World):
 
     async def give(self, verdict: Verdict) -> None:
         await self.session.give(self.with_readable_reason(verdict))
+
+    async def stay(self, verdict: Store, fits: Callable[[SessionView], bool]) -> SessionView | None:
+        same = self._held.epoch + 1, self.session.chunks  # no other holder, and no repair
+        stay = Stay(now_s() + _STAY_S, lambda it: (it.epoch, it.chunks) == same and fits(it))
+        self.is_stored = True  # also if the wait is cancelled
+        with suppress(RitornelloError):  # the worker repeats a refused verdict
+            if view := await self.session.stay(verdict, stay):
+                self._has_passed(view.updated_ms)
+                self.view = replace(view, chunks=self.view.chunks, messages=self.view.messages)
+                self.is_stored, self._emitter = False, None
+                return view
+        self.is_stored = not self.session.is_held
+        return None
 
     async def decline(self, unknown: str = "") -> int | None:
         worker, unknown = self._held.home.worker_id, one_line(unknown)[:200]

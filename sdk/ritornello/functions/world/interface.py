@@ -50,6 +50,7 @@ class World(ABC):
     worker = ""  # the worker's name, for records
     pause_s: float | None = None  # before a retry; by default, the theme's policy decides
     can_kill = False  # whether a time limit stops even code that blocks
+    is_stored = False  # whether the worker no longer holds the run after `stay`
     is_test = False  # whether time passes only between activations
     # The cluster had reached at least this level when the worker got the run. It can be rolled back
     # to any release with its level, so the run must get no record that such workers refuse.
@@ -148,6 +149,9 @@ class World(ABC):
     @abstractmethod
     async def give(self, verdict: Verdict) -> None:
         """End the worker's hold on the run."""
+
+    async def stay(self, verdict: Store, fits: Callable[[SessionView], bool]) -> SessionView | None:  # noqa: B027 - optional
+        """Store the run. Hold and return it if it soon comes back unchanged."""
 
     async def decline(self, unknown: str = "") -> int | None:  # noqa: ARG002
         """See `decline` in the protocol. Returns None if the cluster cannot answer that."""

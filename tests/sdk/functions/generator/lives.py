@@ -12,7 +12,7 @@ from ritornello.core.frames import Linked, Message
 from ritornello.core.requests import Request
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.world.interface import World
-from ritornello.models import SessionMessage
+from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.records import CANCEL, Record, encoded
 from ritornello.verdicts import Store, Verdict
 from tests.sdk.functions.generator.cluster import Session
@@ -38,6 +38,7 @@ class Life(World):
         self.has_restarted = False
         self.verdict: Verdict | None = None  # once the cluster has it
         self.error: Exception | None = None  # of a failed attempt
+        self.held_ms = stage.clock.now_ms  # since when it holds the run
         self._skew_ms = stage.weather.skew_ms()
         self._announced = self._read = session.sent  # numbers of messages
         self._on_mail: Callable[[], None] | None = None
@@ -183,6 +184,31 @@ class Life(World):
 
     async def give(self, verdict: Verdict) -> None:
         await self.change(partial(self._give, verdict))
+
+    async def stay(self, verdict: Store, fits: Callable[[SessionView], bool]) -> SessionView | None:
+        """Stay until the run is due. Then either this worker gets it, or another one."""
+        stage, session = self.stage, self.session
+        if not stage.can_stay:
+            return None
+        self.check()
+        stage.cluster.give(session, verdict)
+        self.verdict, self.is_stored = verdict, True
+        back: asyncio.Future[bool] = asyncio.Future()
+
+        def takes() -> bool:
+            is_able = not self.is_dead and not self.is_stopping and fits(session.view())
+            if is_able and stage.luck.random() < 0.8:
+                self.verdict, self.is_stored, session.on_mail = None, False, self._mail_comes
+                self._announced = self._read = session.sent
+                self.held_ms = stage.clock.now_ms
+            else:
+                stage.on_end(self)
+            if not back.done():
+                back.set_result(not self.is_stored)
+            return not self.is_stored
+
+        stage.staying[session] = takes
+        return session.view() if await back else None
 
 
 life: ContextVar[Life] = ContextVar("life")

@@ -122,6 +122,9 @@ class Stage:
         self.writes = 0
         self.excuses: list[tuple[int, int]] = []  # periods in which runs could not act
         self.wrong: list[str] = []
+        self.luck = Random(copy(random).random())  # for stays, so that seeds keep their programs
+        self.can_stay = not is_blocking and self.luck.random() < 0.5
+        self.staying: dict[Session, Callable[[], bool]] = {}  # whether the same worker goes on
         if copy(random).random() < 0.5:  # a copy, so that seeds keep their programs
             self.app.add_hooks(_Watching(self.wrong))
 
@@ -165,7 +168,8 @@ class Stage:
         """Let time pass. Raises `Wrong`."""
         self.clock.call_later(_END_MS, self.wrong.append, "the run hangs")
         no_traces = patch.object(attempt, "format_exception", lambda _: ())  # they take long
-        with patch.object(_log, "disabled", new=True), no_traces:
+        unguarded = patch.object(attempt, "is_guarded", lambda _: False)  # or none would stay
+        with patch.object(_log, "disabled", new=True), no_traces, unguarded:
             if self.is_blocking:
                 while not self.wrong and not is_over():
                     self.clock.advance()
@@ -190,6 +194,8 @@ class Stage:
             self.wrong.append(f"no worker can end the run: {session.history[-1].reason}")
             return
         self.cluster.take(session)
+        if self.staying.pop(session, bool)():
+            return
         own = Life(self, session)
         life.set(own)
         self.on_begin(own)

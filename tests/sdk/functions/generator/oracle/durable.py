@@ -210,7 +210,8 @@ class _Operations:
             return
         run, kind = self._run, text.partition(" ")[0]
         if notes and run.clock.now_ms - notes[-1][1] > _IDLE_MAX_MS:
-            self._check_stay(run.unexcused_ms(notes[-1][1], run.clock.now_ms))
+            since_ms = max(notes[-1][1], self._life.held_ms)
+            self._check_stay(run.unexcused_ms(since_ms, run.clock.now_ms))
         (self._open.append if text.endswith("begins") else self._open.remove)(kind)
         self._page.note(text)
 
