@@ -13,6 +13,7 @@ import pytest
 import ritornello
 from ritornello.functions.world import cluster
 from ritornello.testing import LocalServer
+from tests.sdk.functions.test_sealed import OLD
 from tests.sdk.functions.working import ended, stored, working
 
 
@@ -255,6 +256,42 @@ async def test_a_clean_up_is_not_delayed(app: ritornello.App, block: str, *, in_
     async with working(app):
         await stored(app, await one.start())
         assert not lock.locked()
+
+
+async def test_questions_and_output_of_a_sealed_run(ritornello_server: LocalServer) -> None:
+    app, begun = ritornello.App(ritornello_server.url, secrets=[OLD]), []
+
+    @app.function(sealed=True)
+    async def one() -> str | None:
+        begun.append(None)
+        first = asyncio.ensure_future(app.ask("first?", choices=["yes"]))
+        await app.step(app.emit, "before")
+        await app.step(app.emit, await app.receive("word"))
+        first.cancel()
+        return await app.ask("second?", choices=["yes"])
+
+    async with working(app):
+        client, run = await app.opened(), await one.start(key="a")
+        await stored(app, run)
+        await one.send("a", "word", "after")
+        await stored(app, run)
+        (question,) = await client.questions("one")
+        await client.answer(question.id, "yes")
+        assert [chunk async for chunk in run.follow()] == ["before", "after"]
+        assert (await run.result(), len(begun)) == ("yes", 1)
+
+
+@pytest.mark.slow
+async def test_a_conversation_outlives_lost_answers(
+    chat: Chat, ritornello_server: LocalServer
+) -> None:
+    async with _working(chat.app, 1):
+        run = await chat.start("a", "hi")
+        ritornello_server.faults.drop(of="store")
+        await chat.say(run, "store", "and")
+        ritornello_server.faults.drop(of="append")
+        await chat.say(run, "append")
+        assert await chat.end(run) == chat.steps == ["hi", "store", "and", "append"]
 
 
 @pytest.mark.slow
