@@ -258,6 +258,22 @@ async def test_a_clean_up_is_not_delayed(app: ritornello.App, block: str, *, in_
         assert not lock.locked()
 
 
+async def test_a_block_around_the_definition_does_not_count(app: ritornello.App) -> None:
+    begun: list[None] = []
+    with suppress():  # noqa: B022 - any block
+
+        @app.function
+        async def one() -> None:
+            begun.append(None)
+            await app.receive("go")
+
+    async with working(app):
+        await stored(app, run := await one.start(key="a"))
+        await one.send("a", "go")
+        await ended(app, run)
+    assert len(begun) == 1
+
+
 async def test_questions_and_output_of_a_sealed_run(ritornello_server: LocalServer) -> None:
     app, begun = ritornello.App(ritornello_server.url, secrets=[OLD]), []
 

@@ -99,8 +99,8 @@ def cleans_up(frame: FrameType) -> bool:
 def is_guarded(frame: FrameType) -> bool:
     """Whether a frame of the user's code may have to clean up if it is interrupted."""
     is_users = not str(frame.f_globals.get("__name__")).startswith(_RUNTIME)
-    file, line = frame.f_code.co_filename, frame.f_lineno
-    return is_users and (not linecache.getline(file, line) or line in _lines(file, _guarded))
+    file, top, line = frame.f_code.co_filename, frame.f_code.co_firstlineno, frame.f_lineno
+    return is_users and (not linecache.getlines(file) or _lines(file, _guarded).get(line, 0) > top)
 
 
 def _guarded(node: Any) -> list[Any]:  # noqa: ANN401 - any node
@@ -116,14 +116,14 @@ def _finally(node: ast.AST) -> list[Any]:
 
 
 @cache
-def _lines(file: str, blocks_of: Callable[[ast.AST], list[Any]]) -> set[int]:
-    """The lines of a file that are in certain blocks."""
+def _lines(file: str, blocks_of: Callable[[ast.AST], list[Any]]) -> dict[int, int]:
+    """The lines of a file that are in certain blocks, with the first line of the innermost one."""
     try:
         nodes = ast.walk(ast.parse("".join(linecache.getlines(file))))
     except (SyntaxError, ValueError, SystemError):  # it has changed, or 3.11 parses in two threads
-        return set()
+        return {}
     found = [one for node in nodes for one in blocks_of(node)]
-    return {line for one in found for line in range(one.lineno, one.end_lineno + 1)}
+    return {line: one.lineno for one in found for line in range(one.lineno, one.end_lineno + 1)}
 
 
 class Blocked(NamedTuple):
