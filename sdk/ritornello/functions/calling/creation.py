@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
@@ -58,45 +59,25 @@ def delay_of(definition: Definition, after: Seconds) -> float:
     return after_s
 
 
+@dataclass(eq=False)
 class Start:
     """One call of `start` or `start_many`."""
 
-    def __init__(
+    _access: Access
+    _definition: Definition
+    _after_s: float
+    _priority: int | None
+    is_one: bool
+    _parent: str = ""  # the id of the run that the new runs are linked to
+
+    async def runs(
         self,
-        access: Access,
-        definition: Definition,
-        after_s: float,
-        priority: int | None,
-    ) -> None:
-        self._access = access
-        self._definition = definition
-        self._after_s = after_s
-        self._priority = priority
-        self._parent = ""  # the id of the run that the new runs are linked to
-        self._is_one = False
-
-    async def one(
-        self, first: First, args: tuple[Any, ...], kwargs: Mapping[str, Any], make: Callable[..., R]
-    ) -> R:
-        """Start a run. A function recognises the step by `args` and `kwargs`."""
-        self._is_one = True
-        (run,) = await self._start("start", [first], args, kwargs, make)
-        return run
-
-    async def many(
-        self, firsts: list[First], args: tuple[Any, ...], make: Callable[..., R]
-    ) -> list[R]:
-        """Start runs. A function recognises the step by `args`."""
-        return await self._start("start_many", firsts, args, {}, make)
-
-    async def _start(
-        self,
-        name: str,
         firsts: list[First],
         args: tuple[Any, ...],
         kwargs: Mapping[str, Any],
         make: Callable[..., R],
     ) -> list[R]:
+        """Start the runs. A function recognises the step by `args` and `kwargs`."""
         task = current.get()
         if task is None:
             if any(one.key is None for one in firsts):  # with a key, a replay finds the run
@@ -108,7 +89,7 @@ class Start:
         refuse_plain_caller(self._definition)
 
         def keys_of(own: str) -> tuple[Definition, list[str]]:
-            keys = [own] if self._is_one else (f"{own}-{one}" for one in range(len(firsts)))
+            keys = [own] if self.is_one else (f"{own}-{one}" for one in range(len(firsts)))
             return self._definition, [one.key or key for one, key in zip(firsts, keys, strict=True)]
 
         async def start() -> Any:  # noqa: ANN401 - an id, or a list of them
@@ -123,8 +104,9 @@ class Start:
                 id for one, (id, it) in zip(firsts, found, strict=True) if one.key and not it
             ]
             work.record = replace(work.record, existed=tuple(_packed(existed)))
-            return found[0][0] if self._is_one else _packed([id for id, _ in found])
+            return found[0][0] if self.is_one else _packed([id for id, _ in found])
 
+        name = "start" if self.is_one else "start_many"
         step = step_for(task, self._access, f"{self._definition.name}.{name}", start, args, kwargs)
         step.work.starts, step.is_repeatable = keys_of, True
         self._parent = "" if step.record.cluster else task.activation.world.view.id
@@ -136,12 +118,12 @@ class Start:
         finally:
             event, step = step.event, None  # type: ignore[assignment] # breaks a reference cycle
         existed = {*_unpacked(event.existed if event else ())}
-        ids = [value] if self._is_one else _unpacked(value)
+        ids = [value] if self.is_one else _unpacked(value)
         runs = [
             make(id, one.key, created=id not in existed)
             for one, id in zip(firsts, ids, strict=True)
         ]
-        self._adopt(task, runs, is_spared=task.undoes)
+        self._adopt(task, runs)
         return runs
 
     async def _free_keys(self, task: Task, firsts: list[First]) -> None:
@@ -153,12 +135,12 @@ class Start:
                 with suppress(SessionNotFound):
                     await delete()
 
-    def _adopt(self, task: Task, runs: list[R], *, is_spared: bool) -> None:
+    def _adopt(self, task: Task, runs: list[R]) -> None:
         started = task.activation.children.started
         for run in runs:
             run.created = run.created and run not in started
             # Runs that undo a cancellation must not be cancelled.
-            started.setdefault(run, self._definition if run.created and not is_spared else None)
+            started.setdefault(run, self._definition if run.created and not task.undoes else None)
 
     async def _create(self, firsts: list[First]) -> list[tuple[str, bool]]:
         """Returns the id of each run, and whether this call or its parent has created the run."""
@@ -176,7 +158,7 @@ class Start:
                     if isinstance(getattr(error, "cause", None), SessionNotFound):
                         raise  # the parent is cancelled
                 self._parent = ""  # without the link, the cluster is older, or names the real cause
-            if self._is_one:
+            if self.is_one:
                 ((first, chunk),) = page
                 made = await client.new(self._definition.theme, chunk, **self._how(first))
                 found.append((made.id, made.created))

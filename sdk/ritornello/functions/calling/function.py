@@ -141,8 +141,9 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
             check_group(self._definition, own_group)
             firsts.append(First(key, self._definition.call_with(args, {}), own_group))
         compared = tuple((key, *args) for key, args in named)
-        start = Start(self.access, self._definition, delay_of(self._definition, after), priority)
-        return await start.many(firsts, (compared,), self._run)
+        after_s = delay_of(self._definition, after)
+        start = Start(self.access, self._definition, after_s, priority, is_one=False)
+        return await start.runs(firsts, (compared,), {}, self._run)
 
     @awaited
     async def get(

@@ -66,8 +66,6 @@ class StarterBase(CallerBase, Generic[P]):
             key=found.key,
             priority=found.priority,
             after=found.after_s,
-            on_conflict="reject",
-            trace=None,
             group=found.group,
         )
         return found._replace(call=found.call.with_context(carried_by(self._definition.hooks)))
@@ -94,8 +92,8 @@ class Starter(StarterBase[P], Generic[P, R]):
     async def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Start a run, like `Function.start`. All arguments go to the function."""
         definition, call, key, after_s, priority, group = self._prepared(args, kwargs)
-        start = Start(self.access, definition, after_s, priority)
-        run = await start.one(First(key, call, group), (key, *args), kwargs, self._run)
+        start = Start(self.access, definition, after_s, priority, is_one=True)
+        (run,) = await start.runs([First(key, call, group)], (key, *args), kwargs, self._run)
         return cast("Run[R]", run)
 
 
