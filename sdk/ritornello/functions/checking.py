@@ -11,7 +11,7 @@ import asyncio
 import signal
 import sys
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, NoReturn
@@ -30,8 +30,7 @@ from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.world.interface import Interrupted, World
 from ritornello.models import SessionView
-from ritornello.runs.records import Record
-from ritornello.verdicts import Store, Verdict
+from ritornello.verdicts import Store
 
 _LIMIT_S = 3.0  # time limit for the code between the steps of a run
 # Interval of the signals after the first one. When a signal has interrupted one function, the next
@@ -184,28 +183,11 @@ class _Replay(World):
     def now_ms(self) -> int:
         return round(1000 * (self._behind_s + time.monotonic()))
 
-    async def pause(self, seconds: float) -> NoReturn:  # noqa: ARG002
+    async def _interrupt(self, *_: object, **__: object) -> NoReturn:
         raise Interrupted(_GOES_ON)
 
-    async def read_messages(self, first: int) -> NoReturn:  # noqa: ARG002
-        raise Interrupted(_GOES_ON)
-
-    async def link(self, *_: object, **__: object) -> NoReturn:
-        raise Interrupted(_GOES_ON)
-
-    async def append(self, records: Sequence[Record]) -> NoReturn:  # noqa: ARG002
-        raise Interrupted(_GOES_ON)
-
-    async def replace(self, call: bytes, taken: Collection[int]) -> NoReturn:  # noqa: ARG002
-        raise Interrupted(_GOES_ON)
-
-    async def cancel_runs(self, *_: object, **__: object) -> NoReturn:
-        raise Interrupted(_GOES_ON)
-
-    cancel_descendants = cancel_runs
-
-    async def give(self, verdict: Verdict) -> NoReturn:  # noqa: ARG002
-        raise Interrupted(_GOES_ON)
+    pause = read_messages = link = _interrupt
+    append = replace = give = cancel_runs = cancel_descendants = _interrupt
 
     def step_begins(self, step: Wait, if_slow: Callable[[Wait], None]) -> NoReturn:  # noqa: ARG002
         raise Interrupted(_GOES_ON)
