@@ -1,12 +1,14 @@
 """All limits and defaults of the client. Callers can change the limits in `Options`."""
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from math import inf
-from typing import Literal
+from typing import Literal, TypeVar
 
 from ritornello.models import Trace
+
+T = TypeVar("T")
 
 TIMEOUT_S = 30.0  # timeout of a call, including retries
 WAIT_MAX_S = 50.0  # maximum of one long poll; longer waits use several. The server allows 55 s
@@ -78,3 +80,20 @@ def pause_s(options: Options, failures: int, chance: random.Random) -> float:
     return chance.uniform(
         0, min(options.backoff_min_s * 2 ** min(failures, 32), options.backoff_max_s)
     )
+
+
+def pages_of(
+    items: Iterable[T], size_of: Callable[[T], int], count_max: int, bytes_max: int
+) -> Iterator[list[T]]:
+    """Split items into pages within both limits. A larger item gets a page of its own."""
+    page: list[T] = []
+    size_bytes = 0
+    for one in items:
+        own_bytes = size_of(one)
+        if page and (len(page) == count_max or size_bytes + own_bytes > bytes_max):
+            yield page
+            page, size_bytes = [], 0
+        page.append(one)
+        size_bytes += own_bytes
+    if page:
+        yield page

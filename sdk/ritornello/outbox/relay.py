@@ -40,6 +40,7 @@ from ritornello.front import run
 from ritornello.functions.base import AppBase
 from ritornello.functions.values.sealing import Seal, opened_call
 from ritornello.functions.world.large import LARGE_BYTES
+from ritornello.limits import pages_of
 from ritornello.models import SessionView
 from ritornello.names import OUTBOX_THEME
 from ritornello.outbox.rows import TABLE, Row, Table, name_row, start_in, wall_ms
@@ -130,11 +131,8 @@ class Relay:
     def _page(self, rows: list[Row]) -> list[tuple[Row, Fields]]:
         """The first rows that fit into a transaction, with their operations."""
         page: list[tuple[Row, Fields]] = []
-        size_bytes = 0
-        for row in rows:
-            size_bytes += len(row.start)
-            if page and size_bytes > _PAGE_BYTES:
-                break
+        pages = pages_of(rows, lambda row: len(row.start), _PAGE_ROWS, _PAGE_BYTES)
+        for row in next(pages, []):
             try:
                 page.append((row, self._operation(row)))
             except Exception as error:  # noqa: BLE001 - also of any store

@@ -2,7 +2,7 @@
 
 import contextlib
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from heapq import nlargest
 from typing import NamedTuple
@@ -20,6 +20,7 @@ from ritornello.front import run
 from ritornello.functions.base import AppBase
 from ritornello.functions.checking import Checker, Obstacle
 from ritornello.functions.world.others import read_all
+from ritornello.limits import pages_of
 from ritornello.models import Phase, SessionView, ThemeView
 from ritornello.names import theme_number
 from ritornello.runs.records import Call
@@ -158,7 +159,7 @@ def _check_runs(
         newest = nlargest(most, listed)
         count = 0
         problems: list[Problem] = []
-        for page in _pages(newest):
+        for page in pages_of(newest, lambda one: one.size_bytes, _PAGE_RUNS, _PAGE_BYTES):
             status.update(f"{function}: {count:,} of {len(newest):,} runs checked")
             runs = _read(client, [one.id for one in page])
             count += len(runs)
@@ -189,19 +190,6 @@ def _function_of(view: SessionView) -> str | None:
         if theme_number(found) == view.theme:
             return found
     return None
-
-
-def _pages(found: Sequence[_Listed]) -> Iterator[list[_Listed]]:
-    page: list[_Listed] = []
-    size_bytes = 0
-    for one in found:
-        if page and (len(page) == _PAGE_RUNS or size_bytes + one.size_bytes > _PAGE_BYTES):
-            yield page
-            page, size_bytes = [], 0
-        page.append(one)
-        size_bytes += one.size_bytes
-    if page:
-        yield page
 
 
 def _say(found: Checked) -> None:

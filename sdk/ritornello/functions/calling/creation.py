@@ -1,6 +1,6 @@
 """Starts runs. In a function, that is a step, and the runs are children of the function's run."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
@@ -17,6 +17,7 @@ from ritornello.functions.execution.elsewhere import refuse_elsewhere
 from ritornello.functions.execution.operations import do
 from ritornello.functions.hooks import carried_by
 from ritornello.functions.world.access import Access
+from ritornello.limits import pages_of
 from ritornello.models import Created
 from ritornello.runs.records import SCHEDULE, Call
 from ritornello.times import seconds_of
@@ -149,7 +150,8 @@ class Start:
             firsts = [one._replace(call=one.call.with_context(context)) for one in firsts]
         found: list[tuple[str, bool]] = []
         seal = self._definition.seal
-        for page in _pages([(one, await large.chunk_of(one.call, seal)) for one in firsts]):
+        chunks = [(one, await large.chunk_of(one.call, seal)) for one in firsts]
+        for page in pages_of(chunks, lambda one: len(one[1]), _PAGE_RUNS, _PAGE_BYTES):
             if self._parent:
                 try:
                     found += await self._commit(client, page)
@@ -185,20 +187,6 @@ class Start:
             "group": first.group,
             "on_conflict": "reject" if first.key is None else "return_existing",
         }
-
-
-def _pages(runs: list[tuple[First, bytes]]) -> Iterator[list[tuple[First, bytes]]]:
-    """Split the runs into pages that fit into a transaction."""
-    page: list[tuple[First, bytes]] = []
-    size_bytes = 0
-    for one, chunk in runs:
-        size_bytes += len(chunk)
-        if page and (len(page) == _PAGE_RUNS or size_bytes > _PAGE_BYTES):
-            yield page
-            page, size_bytes = [], len(chunk)
-        page.append((one, chunk))
-    if page:
-        yield page
 
 
 def _packed(ids: list[str]) -> list[str]:
