@@ -4,9 +4,9 @@ import os
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from functools import wraps
+from functools import reduce, wraps
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 
@@ -20,6 +20,8 @@ from ritornello.fields import theme_of
 from ritornello.limits import Options, Preference
 from ritornello.sync import Client
 from ritornello.times import seconds_of
+
+C = TypeVar("C", bound=Callable[..., Any])
 
 
 @dataclass(slots=True)
@@ -101,6 +103,11 @@ def with_client(call: Callable[..., Any]) -> Callable[..., Any]:
             return call(client, is_json=given.is_json, **arguments)
 
     return called
+
+
+def together(*options: Callable[[Any], Any]) -> Callable[[C], C]:
+    """Combine options to one decorator. The help lists them in this order."""
+    return lambda command: reduce(lambda found, add: add(found), reversed(options), command)
 
 
 def say_one(value: Any, *, is_json: bool) -> None:  # noqa: ANN401 - any model

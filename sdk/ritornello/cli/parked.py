@@ -5,12 +5,11 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Any
 
 import click
 
 from ritornello.cli import output
-from ritornello.cli.calling import THEME, confirm, utf8
+from ritornello.cli.calling import THEME, confirm, together, utf8
 from ritornello.errors import RequestError
 from ritornello.models import Phase, SessionView
 from ritornello.names import theme_name
@@ -77,36 +76,29 @@ def age(ctx: click.Context, param: click.Parameter, value: str | None) -> float 
         raise click.BadParameter(str(error), ctx, param) from error
 
 
-def filters(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the filter options to a command."""
-    for add in (
-        click.option(
-            "--older-than",
-            "older_s",
-            metavar="TIME",
-            callback=age,
-            help="Only if unchanged for this time, such as 2h or 3d.",
-        ),
-        click.option("--reason", callback=utf8, help="Only if the last reason contains this text."),
-    ):
-        command = add(command)
-    return command
+# The options that select sessions
+filters = together(
+    click.option("--reason", callback=utf8, help="Only if the last reason contains this text."),
+    click.option(
+        "--older-than",
+        "older_s",
+        metavar="TIME",
+        callback=age,
+        help="Only if unchanged for this time, such as 2h or 3d.",
+    ),
+)
 
-
-def of_theme(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command the options for changing all parked sessions of a theme."""
-    for add in (
-        click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation."),
-        filters,
-        click.option(
-            "--parked",
-            "theme",
-            type=THEME,
-            help="All parked sessions of this theme, or runs of this function.",
-        ),
-    ):
-        command = add(command)
-    return command
+# The options for changing all parked sessions of a theme
+of_theme = together(
+    click.option(
+        "--parked",
+        "theme",
+        type=THEME,
+        help="All parked sessions of this theme, or runs of this function.",
+    ),
+    filters,
+    click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation."),
+)
 
 
 def chosen(session: str | None, theme: int | None, wanted: Wanted) -> str | int:

@@ -1,13 +1,13 @@
 """The commands that list and count runs."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, get_args
 
 import click
 from msgspec import Raw
 
 from ritornello.cli import output
-from ritornello.cli.calling import function_name, utf8
+from ritornello.cli.calling import function_name, together, utf8
 from ritornello.cli.parked import age
 from ritornello.cli.routes import in_one_line, tell, with_routes
 from ritornello.errors import RequestError
@@ -23,7 +23,9 @@ from ritornello.sync.front import iterated
 
 _COLUMNS = ("id", "function", "key", "phase", "failures", "created", "ended", "end", "status")
 _PAGE_MAX = 1000
-_FILTERS = (
+
+# The options that select runs
+with_filters = together(
     click.option("--failed", is_flag=True, help="Only runs that had a failure."),
     click.option("--phase", type=click.Choice(get_args(RunPhase))),
     click.option("--key", callback=utf8, help="Only runs with this key."),
@@ -53,13 +55,6 @@ _FILTERS = (
 )
 
 
-def with_filters(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command the options that select runs."""
-    for add in reversed(_FILTERS):
-        command = add(command)
-    return command
-
-
 def queries_in(filters: dict[str, Any], **more: object) -> dict[str, dict[str, str]]:
     try:
         unset = {name: None for name in ("failed", "reason") if not filters[name]}
@@ -68,11 +63,6 @@ def queries_in(filters: dict[str, Any], **more: object) -> dict[str, dict[str, s
         return queries_of({**filters, **unset, **more})
     except ValueError as error:
         raise click.UsageError(str(error)) from error
-
-
-def query_in(filters: dict[str, Any], *, ended: bool | None) -> dict[str, str]:
-    """The query for the options of `with_filters`. In doubt, it is for open runs."""
-    return next(iter(queries_in(filters, ended=ended).values()))
 
 
 @click.command("list")
@@ -127,8 +117,8 @@ def count(routes: Routes, *, by: str, ended: bool, is_json: bool, **filters: str
     Example:
       ritornello runs count ship --phase parked
     """
-    query = query_in(filters, ended=ended or None) | {"by": by}
-    found = run(routes.get("/v1/run_counts", RunCounts, query))
+    query, *_ = queries_in(filters, ended=ended or None).values()  # in doubt, for open runs
+    found = run(routes.get("/v1/run_counts", RunCounts, query | {"by": by}))
     if is_json:
         output.say_json(found)
         return

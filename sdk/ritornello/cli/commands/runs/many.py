@@ -2,14 +2,13 @@
 
 import sys
 from collections import Counter
-from collections.abc import Callable
 from typing import Any
 
 import click
 import msgspec
 
 from ritornello.cli import output
-from ritornello.cli.calling import confirm, function_name
+from ritornello.cli.calling import confirm, function_name, together
 from ritornello.cli.commands.runs.lists import queries_in, with_filters
 from ritornello.cli.routes import tell
 from ritornello.fields import theme_of
@@ -30,26 +29,22 @@ DONE = {
     "shorten_keep": "given a shorter keep",
 }
 
-
-def of_many(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command the options for changing many runs."""
-    for add in (
-        click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation."),
-        click.option("--resume", metavar="ID", help="Continue an action that was interrupted."),
-        click.option(
-            "--per-second",
-            type=click.FloatRange(0, min_open=True),
-            help="Change at most this many runs in a second.",
-        ),
-        click.option("--dry-run", is_flag=True, help="Only say what would happen."),
-        with_filters,
-        click.option(
-            "--parked", metavar="FUNCTION", callback=function_name, help="All its parked runs."
-        ),
-        click.option("--function", callback=function_name, help="All runs of this function."),
-    ):
-        command = add(command)
-    return command
+# The options for changing many runs
+of_many = together(
+    click.option("--function", callback=function_name, help="All runs of this function."),
+    click.option(
+        "--parked", metavar="FUNCTION", callback=function_name, help="All its parked runs."
+    ),
+    with_filters,
+    click.option("--dry-run", is_flag=True, help="Only say what would happen."),
+    click.option(
+        "--per-second",
+        type=click.FloatRange(0, min_open=True),
+        help="Change at most this many runs in a second.",
+    ),
+    click.option("--resume", metavar="ID", help="Continue an action that was interrupted."),
+    click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation."),
+)
 
 
 def is_many(name: str | None, options: dict[str, Any]) -> bool:
