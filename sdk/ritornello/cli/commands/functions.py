@@ -6,7 +6,7 @@ import click
 
 from ritornello.cli import output
 from ritornello.cli.calling import function_name
-from ritornello.cli.routes import with_routes
+from ritornello.cli.routes import tell, with_routes
 from ritornello.front import run
 from ritornello.functions.world.routes import Routes, parsed
 from ritornello.sync.front import iterated
@@ -32,17 +32,11 @@ def functions(routes: Routes, *, name: str | None, is_json: bool) -> None:
         found = [parsed(one, dict) for one in listed]
     else:
         found = [run(routes.get(f"/v1/functions/{name}", dict))]
-    if is_json:
-        for one in found:
-            output.say_json(one)
+    if not found and not is_json:
+        tell("no worker has declared a function; start one with `ritornello run`")
         return
-    if not found:
-        output.note(
-            "ritornello: no worker has declared a function; start one with `ritornello run`"
-        )
-        return
-    output.table(_COLUMNS, map(_row, found))
-    if name is not None:
+    output.listing(_COLUMNS, _row, found, is_json=is_json)
+    if name is not None and not is_json:
         _say_details(found[0])
 
 
