@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from functools import cache, partial
 from typing import Any, ParamSpec
 
@@ -174,11 +175,9 @@ class _Table:
         options = connection.settings_dict["OPTIONS"]
         if str(options.get("isolation_level")).lower() == "read uncommitted":  # MySQL obeys it
             connection.settings_dict["OPTIONS"] = options | {"isolation_level": "read committed"}
-        try:
-            with connection.execute_wrapper(partial(_prefix_reads, _ON_THE_PRIMARY)):
-                work()
-        finally:
-            connection.close()
+        on_the_primary = partial(_prefix_reads, _ON_THE_PRIMARY)
+        with closing(connection), connection.execute_wrapper(on_the_primary):
+            work()
 
     def rest(self, *, has_failed: bool) -> None:
         connection = connections[self._alias]

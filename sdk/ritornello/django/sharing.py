@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import cache
 from itertools import islice
 from typing import Any
@@ -194,12 +194,8 @@ class Guest(BaseDatabaseWrapper):
     _close = _rollback
 
     def _send(self, sql: str) -> None:
-        with self.wrap_database_errors:
-            cursor = self.connection.cursor()
-            try:
-                cursor.execute(sql)
-            finally:
-                cursor.close()
+        with self.wrap_database_errors, closing(self.connection.cursor()) as cursor:
+            cursor.execute(sql)
 
 
 @cache

@@ -7,7 +7,7 @@ import asyncio
 import os
 import signal
 import socket
-from contextlib import suppress
+from contextlib import closing, suppress
 from math import inf
 from typing import Any
 
@@ -46,20 +46,17 @@ class Killer:
 
     async def _listen(self, worker: socket.socket) -> None:
         reader, writer = await asyncio.open_connection(sock=worker, limit=_LINE_BYTES)
-        try:
-            with suppress(ConnectionError):
-                while (line := await reader.readline()).endswith(b"\n") and not self.is_killed:
-                    fields = msgspec.json.decode(line)
-                    self._known |= fields
-                    self._heard_s = now_s()
-                    if "busy" in fields:
-                        self.busy = msgspec.convert(fields["busy"], Busy | None)
-                        if self.busy is None:
-                            writer.write(b"\n")  # the next run may begin
-                        elif self.busy.kill.at_s == 0:  # other times may be of an outdated line
-                            self._kill(self.busy.kill)
-        finally:
-            writer.close()
+        with closing(writer), suppress(ConnectionError):
+            while (line := await reader.readline()).endswith(b"\n") and not self.is_killed:
+                fields = msgspec.json.decode(line)
+                self._known |= fields
+                self._heard_s = now_s()
+                if "busy" in fields:
+                    self.busy = msgspec.convert(fields["busy"], Busy | None)
+                    if self.busy is None:
+                        writer.write(b"\n")  # the next run may begin
+                    elif self.busy.kill.at_s == 0:  # other times may be of an outdated line
+                        self._kill(self.busy.kill)
 
     async def _watch(self) -> None:
         while True:

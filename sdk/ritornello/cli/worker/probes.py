@@ -12,7 +12,7 @@ import socket
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from http import HTTPStatus
 from typing import NamedTuple
@@ -102,13 +102,11 @@ async def _serve(sockets: list[socket.socket], health: Callable[[], Health]) -> 
 async def _answer(
     health: Callable[[], Health], reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
-    try:
-        with suppress(OSError, EOFError, asyncio.LimitOverrunError):  # includes TimeoutError
-            async with asyncio.timeout(_REQUEST_S):
-                request = await reader.readuntil(b"\r\n\r\n")
-            writer.write(_response(request, health()))
-    finally:
-        writer.close()
+    # OSError includes TimeoutError.
+    with closing(writer), suppress(OSError, EOFError, asyncio.LimitOverrunError):
+        async with asyncio.timeout(_REQUEST_S):
+            request = await reader.readuntil(b"\r\n\r\n")
+        writer.write(_response(request, health()))
 
 
 def _response(request: bytes, health: Health) -> bytes:
