@@ -16,6 +16,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from msgspec import UNSET
 
+from ritornello_api.holding.stays import Stays
 from ritornello_api.words.answers import (
     Answer,
     LinkedAnswer,
@@ -139,7 +140,8 @@ class Gateway:
         self.remove_member = node.remove_member
         self.watchers: list[Watcher] = []
         self.work_watchers: list[Watcher] = []  # not called for batches with only `_WRITES`
-        self.relay_watchers: list[Callable[[bytes], object]] = []  # must not raise
+        self.stays = Stays()
+        self.relay_watchers: list[Callable[[bytes], object]] = [self.stays.add]  # must not raise
 
     async def start(self) -> None:
         """Start the node. Raises what `Node.start` raises."""
@@ -192,6 +194,8 @@ class Gateway:
             return SessionNotFound()
         if session.phase is not ACTIVE or session.epoch != acquired.epoch:
             return LeaseLost(acquired.session_id, acquired.epoch, session.epoch)
+        if (stay := self.stays.of(session.session_id)) is not None and stay.fits(session):
+            return self._part_of(session, Part(stay.seen, None))
         return self._view_of(session)
 
     def read(self, callback: Callback, *, timeout_ms: int | None = None) -> None:

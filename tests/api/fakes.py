@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from ritornello_api.gateway import Gateway
 from ritornello_api.holding.budget import ErrorBudget
+from ritornello_api.holding.stays import Stays
 from ritornello_cluster.failures import TimedOut
 from ritornello_cluster.queues import Callback
 from ritornello_state import Failure, Operation, Result, StateMachine, encode, encode_batch
@@ -92,6 +93,7 @@ class FakeGateway(Gateway):
         self.refusal: Failure | None = None  # if set, every operation fails with it
         self.watchers = []
         self.relay_watchers = []
+        self.stays = Stays()
         self.work_watchers = []
         self.submitted = 0
         self.submit = self._submit

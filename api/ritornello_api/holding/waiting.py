@@ -169,9 +169,23 @@ class Waiters:
                 self.expect(theme)
 
     def _woken(self, targets: Iterable[Target]) -> list[int]:
-        """The themes of those sessions that a message makes due."""
-        found = map(self._gateway.outline, dict.fromkeys(targets))
-        return [one.theme for one in found if one is not None and one.phase is Phase.WAITING]
+        """The themes of those sessions that a message makes due, unless they stay elsewhere."""
+        themes = []
+        for one in map(self._gateway.outline, dict.fromkeys(targets)):
+            if one is not None and one.phase is Phase.WAITING:
+                stay = self._gateway.stays.of(one.session_id)
+                if stay is None or self.prefer(one.theme, stay.consumer):
+                    themes.append(one.theme)
+        return themes
+
+    def prefer(self, theme: int, consumer: bytes) -> bool:
+        """Let a consumer ask first for the next session. Returns False if it does not wait here."""
+        line = self._lines.get(theme)
+        for waiter in line.idle if line and consumer in self._places_of else ():
+            if waiter.consumer == consumer:
+                self._lines[theme].idle.move_to_end(waiter, last=False)
+                return True
+        return False
 
     def _serve_expected(self) -> None:
         expected, self._expected = self._expected, {}

@@ -20,11 +20,13 @@ from time import perf_counter
 from typing import Any, Final
 
 import msgspec
+from msgspec import msgpack
 
 from ritornello_api.frontend import FrontEnd
 from ritornello_api.functions.earlier import abandon_of
 from ritornello_api.holding.consumers import Consumer, Held, handed_out, is_unknown
 from ritornello_api.holding.endings import CONSUMER_ENDINGS_MAX, RETRY_AFTER_MS, Ending
+from ritornello_api.holding.stays import Stay
 from ritornello_api.holding.waiting import Waiter
 from ritornello_api.names import ALWAYS_RESOLVED
 from ritornello_api.output.following import Followed, Reader, place_in
@@ -765,6 +767,16 @@ class Service:
 
         self._gateway.read(read)  # this node may not know the run or its workers yet
 
+    def _stay(self, request: ask.Stay) -> None:
+        run, name = self._gateway.open_session(request.target), self._consumer.name
+        if run is not None and self._gateway.is_held(run.session_id, request.epoch, name):
+            known = run.epoch, run.revision, len(run.chunks), request.seen
+            stay = msgpack.encode(Stay(run.session_id, name, *known))
+            self._gateway.stays.add(stay)
+            self._gateway.relay(stay)
+            self._front.waiters.prefer(run.theme.theme_id, name)  # a message may be there already
+        self._out.answer(DoneAnswer(seq=request.seq))
+
     def _named(self, request: ask.Name) -> None:
         self._out.answer(DoneAnswer(seq=request.seq))  # `handle` has already sent the names
 
@@ -803,6 +815,7 @@ class Service:
             ask.Name: Service._named,
             ask.Heartbeat: Service._beat,
             ask.Decline: Service._decline,
+            ask.Stay: Service._stay,
             ask.Emit: Service._emit,
             ask.Follow: Service._follow,
             InvalidRequest: Service._refuse_invalid,

@@ -603,6 +603,13 @@ class Decline(Targeted, tag="decline", kw_only=True):
     unknown: Annotated[str, Meta(max_length=200)] = ""  # if you only lack this patch or step
 
 
+class Stay(Targeted, tag="stay", kw_only=True):
+    """Say that you keep a session in memory after your next verdict."""
+
+    epoch: Epoch
+    seen: Messages
+
+
 class Emit(Targeted, tag="emit", kw_only=True):
     """Send live output of a session that you hold to its readers."""
 
@@ -619,9 +626,8 @@ class Follow(Targeted, tag="follow", kw_only=True):
     wait: Seconds = 0.0
 
 
-WebSocketRequest = (
-    TxnRequest | Acquire | Txn | Get | Resume | Credit | Name | Heartbeat | Decline | Emit | Follow
-)
+_OfRuns = Decline | Stay | Emit | Follow
+WebSocketRequest = TxnRequest | Acquire | Txn | Get | Resume | Credit | Name | Heartbeat | _OfRuns
 
 
 def op_name(kind: type) -> str:

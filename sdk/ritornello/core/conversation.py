@@ -861,7 +861,17 @@ class Conversation:
                 stay.back.set_result(view)
                 return
             stay.back.set_result(None)
-        if self.on_session is None:
+        if self.worker_id and not view.chunks:  # the node took it for a run that still stays
+            fields, until_s = {"op": "get", "id": held.id}, self.now() + self.options.timeout_s
+            self.ask(Request(fields, until_s, partial(self._read_whole, held)))
+        else:
+            self._begin(held, view)
+
+    def _read_whole(self, held: Held, found: Message | RitornelloError) -> None:
+        self._begin(held, found.session if isinstance(found, Message) and not held.loss else None)
+
+    def _begin(self, held: Held, view: SessionView | None) -> None:
+        if self.on_session is None or view is None or view.epoch != held.epoch:
             self.give_back(held)
             self.free_slot(held)
         else:

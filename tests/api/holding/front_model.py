@@ -18,6 +18,7 @@ from typing import Any
 from ritornello_api.frontend import FrontEnd
 from ritornello_api.gateway import Gateway
 from ritornello_api.holding.consumers import Consumers, Liveness
+from ritornello_api.holding.stays import Stays
 from ritornello_api.holding.waiting import Waiters
 from ritornello_api.names import Names
 from ritornello_api.security import Principal, Scope
@@ -64,6 +65,7 @@ class Node(Gateway):
         self.watchers = []
         self.work_watchers = []
         self.relay_watchers: list[object] = []
+        self.stays = Stays()
         self.copy = StateMachine()
         self.queue = DoubleQueue(name, 1, loop, self, QUEUE)
         self.queue.may_order = True

@@ -11,8 +11,10 @@ from typing import Any
 import pytest
 
 import ritornello
+from ritornello.core.conversation import Conversation
 from ritornello.functions.world import cluster
 from ritornello.testing import LocalServer
+from ritornello_api.holding import stays
 from tests.sdk.functions.test_sealed import OLD
 from tests.sdk.functions.working import ended, stored, working
 
@@ -21,6 +23,8 @@ from tests.sdk.functions.working import ended, stored, working
 def _long_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     """No stay ends because the machine is slow."""
     monkeypatch.setattr(cluster, "_STAY_S", 3_600)
+    monkeypatch.setattr(stays, "_STAY_S", 3_600)
+    monkeypatch.setattr(cluster, "_LONG_CHUNKS", 2)
 
 
 @pytest.fixture
@@ -116,6 +120,22 @@ async def test_a_conversation_needs_no_replay(chat: Chat) -> None:
     async with _working(chat.app, 1):
         assert await chat.end(await chat.start("a", *words)) == words
     assert chat.begun == {"a": 1}
+
+
+async def test_one_of_two_workers_gets_each_message_once(
+    chat: Chat, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    received, sizes = Conversation.received, []
+
+    def count(self: Conversation, frames: Any) -> None:
+        pushed = [one.session for one in frames if one.push == "session"]
+        sizes.extend((len(one.chunks), len(one.messages)) for one in pushed)
+        received(self, frames)
+
+    monkeypatch.setattr(Conversation, "received", count)
+    async with working(chat.app), working(chat.app):
+        assert await chat.end(await chat.start("a", *"0123456789")) == [*"0123456789"]
+    assert sizes == [(1, 0), *[(0, 1)] * 11]
 
 
 async def test_the_oldest_gives_way_to_other_work(chat: Chat) -> None:

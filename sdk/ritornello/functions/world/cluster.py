@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ritornello.core.clock import now_s
 from ritornello.core.frames import Linked
-from ritornello.core.requests import Stay
+from ritornello.core.requests import Request, Stay
 from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
 from ritornello.functions.core.waits import Wait
@@ -30,6 +30,7 @@ from ritornello.verdicts import Park, Store, Verdict
 # In practice, the worker retries until the record is written or the lease is lost.
 _RECORD_S = 86_400.0
 _STAY_S = 3.0  # long enough for a program to answer; for a person, a replay is quick
+_LONG_CHUNKS = 20  # a shorter journal is not worth a request, nor a way over another node
 _UNSTOPPED = (
     "run %s of %s is over its time limit, but blocks and cannot be stopped. It may still have its "
     "effects, even beside its next attempt. To stop such runs, use `ritornello run --isolate`"
@@ -147,8 +148,13 @@ class ClusterWorld(World):
         await self.session.give(self.with_readable_reason(verdict))
 
     async def stay(self, verdict: Store, fits: Callable[[SessionView], bool]) -> SessionView | None:
-        same = self._held.epoch + 1, self.session.chunks  # no other holder, and no repair
-        stay = Stay(now_s() + _STAY_S, lambda it: (it.epoch, it.chunks) == same and fits(it))
+        held, chunks = self._held, self.session.chunks
+        # No other holder, and no repair. A node that knows of the stay leaves the same chunks out.
+        same = (held.epoch + 1, ()), (held.epoch + 1, chunks)
+        stay = Stay(now_s() + _STAY_S, lambda it: (it.epoch, it.chunks) in same and fits(it))
+        if len(chunks) >= _LONG_CHUNKS:  # older servers refuse it, which does no harm
+            fields = {"op": "stay", "id": held.id, "epoch": held.epoch, "seen": verdict.seen}
+            self.session.front.core.ask(Request(fields, stay.until_s), held.home)
         self.is_stored = True  # also if the wait is cancelled
         with suppress(RitornelloError):  # the worker repeats a refused verdict
             if view := await self.session.stay(verdict, stay):
