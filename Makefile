@@ -148,7 +148,7 @@ test-install: $(STAMP) ## Install the last commit in each way of the README (nee
 	$(BIN)/python -m pytest -m install --timeout=600 tests/test_install.py
 
 .PHONY: test-browser
-test-browser: $(VENV)/.browser ## Test the console in a browser (needs Chromium: apt-get install chromium)
+test-browser: $(VENV)/.browser site ## Test the console and the site in a browser (needs Chromium: apt-get install chromium)
 	$(BIN)/python -m pytest -m browser tests/browser tests/doors
 
 .PHONY: test-clients
@@ -232,6 +232,15 @@ format: $(STAMP) ## Format the code and apply the safe fixes
 docs: $(STAMP) ## Generate the pages of docs/ and the chart's files
 	$(BIN)/python -m docs.generate
 
+.PHONY: site
+site: $(VENV)-site/.installed ## Build the manual as a website in site/; a broken link is an error
+	$(VENV)-site/bin/mkdocs build
+
+$(VENV)-site/.installed: docs/requirements.txt
+	$(PYTHON) -m venv --clear $(@D)
+	$(@D)/bin/python -m pip install -r $<
+	@touch $@
+
 # The benchmarks for docs/performance.md. Others: cluster, growth, sizing, state_machine.
 BENCHMARKS ?= peers failovers front_end client functions activations operators stored history_search history_cost run_counts
 # COMPILED=0 measures pure Python instead of the server of `make wheel` and the Docker image.
@@ -262,8 +271,8 @@ $(VENV)-bench/.installed: pyproject.toml sdk/pyproject.toml benchmarks/function_
 
 .PHONY: clean
 clean: ## Remove build output, caches and the virtual environments
-	rm -rf build dist .hypothesis .import_linter_cache .mypy_cache .pytest_cache .ruff_cache
+	rm -rf build dist site .hypothesis .import_linter_cache .mypy_cache .pytest_cache .ruff_cache
 	rm -rf api/answers.d.ts api/node_modules tests/clients/node_modules
 	rm -rf $(addprefix sdk/typescript/,dist node_modules src/openapi.ts)
-	for one in $(VENV) $(VENV)-bench $(VENV)-compiled $(VENV)-lowest $(VENV)-3.*; do if [ -f $$one/pyvenv.cfg ]; then rm -rf $$one; fi; done
+	for one in $(VENV) $(VENV)-bench $(VENV)-compiled $(VENV)-lowest $(VENV)-site $(VENV)-3.*; do if [ -f $$one/pyvenv.cfg ]; then rm -rf $$one; fi; done
 	find . -name .git -prune -o -name __pycache__ -type d -prune -exec rm -rf {} +

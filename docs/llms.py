@@ -1,9 +1,10 @@
 """Generate `llms.txt`, an index of the documentation for language models (llmstxt.org)."""
 
+import posixpath
 import re
 from pathlib import Path
 
-_ROW = re.compile(r"^\| (\[.*\]\(.*\.md\)) \| (.*) \|$", re.MULTILINE)
+_TARGET = re.compile(r"(?<=\]\()[^)]+")
 
 _HEAD = """\
 # Ritornello
@@ -17,13 +18,11 @@ To write a function, read `python/functions.md` first. Everything with an effect
 `python/reference.md` all signatures. All pages are Markdown, and links are relative to the \
 repository. A running server describes its HTTP interface at `/openapi.json`.
 
-## Docs
-
-- [README.md](README.md): install it, and run a first function
 """
 
 
 def llms_txt() -> str:
-    """The file `llms.txt`, with the pages that the README lists."""
-    readme = (Path(__file__).parents[1] / "README.md").read_text(encoding="utf-8")
-    return _HEAD + "".join(f"- {link}: {text}\n" for link, text in _ROW.findall(readme))
+    """The file `llms.txt`, with the pages that `docs/README.md` lists."""
+    contents = Path(__file__).with_name("README.md").read_text(encoding="utf-8")
+    sections = contents[contents.index("## ") :]
+    return _HEAD + _TARGET.sub(lambda found: posixpath.normpath(f"docs/{found[0]}"), sections)

@@ -8,7 +8,7 @@ from docs.interface import MODULES, Member, Thing, module_doc, things
 
 _HEAD = (
     "# Reference of the Python client\n\n"
-    "New to Ritornello? Start with the [tutorial](tutorial.md).\n\n"
+    "New to Ritornello? Start with the [tutorial](functions.md).\n\n"
     "Declarations leave out `self`, and mark read-only attributes with `# read`. "
     "`make docs` writes this page from the docstrings of `sdk/ritornello`.\n"
 )

@@ -58,10 +58,10 @@ def test_links_have_a_target(path: Path) -> None:
         assert not anchor or anchor in anchors(target), f"broken link to {file}#{anchor}"
 
 
-def test_the_readme_lists_all_pages() -> None:
-    readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    for page in DOCS.rglob("*.md"):
-        assert f"]({page.relative_to(ROOT)})" in readme, page
+def test_the_table_of_contents_lists_all_pages() -> None:
+    contents = DOCS / "README.md"
+    for page in set(DOCS.rglob("*.md")) - {contents}:
+        assert f"]({page.relative_to(DOCS)})" in contents.read_text(encoding="utf-8"), page
 
 
 def test_each_guarantee_has_a_quick_test() -> None:

@@ -20,7 +20,7 @@ The conventions, for `docs/python/*.md` and `sdk/README.md`:
   by an address without a server, so that the tests do not use a cluster that runs on this machine.
 - `toml` and `sh` blocks are not run.
 
-`README.md`, `http.md` and the other pages about functions run in a shell, as does `tutorial.md`:
+`README.md`, `http.md` and the other pages about functions run in a shell, as does `sessions.md`:
 see `test_tutorial.py`. The reference has only declarations (`py`). `clusters.md`, `testing.md` and
 `cli.md` have tests elsewhere.
 """
@@ -62,7 +62,7 @@ FOLLOWED = (
     PAGES / "fastapi.md",
     PAGES / "large-values.md",
     PAGES / "sealed.md",
-    PAGES / "tutorial.md",
+    PAGES / "sessions.md",
     PAGES / "clusters.md",
     ROOT / "docs" / "http.md",
     ROOT / "docs" / "runs.md",

@@ -34,7 +34,7 @@ def blocks_of(page: Path) -> list[Block]:
     [
         (README, PAGES / "functions.md", PAGES / "replay.md", PAGES / "coming-from.md"),
         (ROOT / "docs" / "deployments.md", PAGES / "sealed.md"),
-        (PAGES / "tutorial.md", ROOT / "docs" / "http.md"),
+        (PAGES / "sessions.md", ROOT / "docs" / "http.md"),
         (PAGES / "people.md", PAGES / "large-values.md", PAGES / "agents.md"),
         (ROOT / "docs" / "runs.md", ROOT / "docs" / "history.md"),
         (ROOT / "docs" / "incidents.md",),
