@@ -6,7 +6,7 @@ newer terms.
 """
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, get_args
 
 import msgpack
 
@@ -228,62 +228,37 @@ class HistoryPiece(NamedTuple):
     data: bytes
 
 
+# The first element of a message is its code, which is its place here. A code never gets another
+# meaning, so add new messages at the end, and remove none.
 Message = (
-    Append
-    | Appended
-    | Conflict
-    | VoteRequest
-    | Vote
-    | PreVoteRequest
-    | PreVote
-    | TimeoutNow
-    | Term
-    | Forward
-    | Declined
-    | Offer
-    | Chunk
-    | ChunkWritten
-    | Installed
-    | Handover
-    | HandoverRefused
-    | Reading
-    | MemberChange
-    | MemberChangeAnswered
-    | Report
-    | Relay
-    | HistoryWanted
-    | HistoryPiece
-)
-
-# The code is the first element of a message. A number never gets another meaning.
-_BY_CODE: Final[dict[int, type[Message]]] = {
-    1: Append,
-    2: Appended,
-    3: Conflict,
-    4: VoteRequest,
-    5: Vote,
-    6: PreVoteRequest,
-    7: PreVote,
-    8: TimeoutNow,
-    9: Term,
-    10: Forward,
-    11: Declined,
-    12: Offer,
-    13: Chunk,
-    14: ChunkWritten,
-    15: Installed,
-    16: Handover,
-    17: HandoverRefused,
+    Append  # 1
+    | Appended  # 2
+    | Conflict  # 3
+    | VoteRequest  # 4
+    | Vote  # 5
+    | PreVoteRequest  # 6
+    | PreVote  # 7
+    | TimeoutNow  # 8
+    | Term  # 9
+    | Forward  # 10
+    | Declined  # 11
+    | Offer  # 12
+    | Chunk  # 13
+    | ChunkWritten  # 14
+    | Installed  # 15
+    | Handover  # 16
+    | HandoverRefused  # 17
     # Earlier releases do not know the codes below. These messages are sent only once there is a
     # list of members, because all nodes know them then.
-    18: Reading,
-    19: MemberChange,
-    20: MemberChangeAnswered,
-    21: Report,  # only to peers that sent their condition when they connected
-    22: Relay,  # only to peers that support level 5
-    23: HistoryWanted,  # these two only to peers that support level 7
-    24: HistoryPiece,
-}
+    | Reading  # 18
+    | MemberChange  # 19
+    | MemberChangeAnswered  # 20
+    | Report  # 21: only to peers that sent their condition when they connected
+    | Relay  # 22: only to peers that support level 5
+    | HistoryWanted  # 23: these two only to peers that support level 7
+    | HistoryPiece  # 24
+)
+_BY_CODE: Final[dict[int, type[Message]]] = dict(enumerate(get_args(Message), 1))
 _CODES: Final[dict[type[Message], int]] = {kind: code for code, kind in _BY_CODE.items()}
 
 

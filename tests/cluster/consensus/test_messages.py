@@ -43,6 +43,35 @@ def any_message(draw: st.DrawFn) -> Message:
     return message
 
 
+def test_codes_keep_their_meaning() -> None:
+    assert {code: kind.__name__ for code, kind in messages._BY_CODE.items()} == {  # noqa: SLF001
+        1: "Append",
+        2: "Appended",
+        3: "Conflict",
+        4: "VoteRequest",
+        5: "Vote",
+        6: "PreVoteRequest",
+        7: "PreVote",
+        8: "TimeoutNow",
+        9: "Term",
+        10: "Forward",
+        11: "Declined",
+        12: "Offer",
+        13: "Chunk",
+        14: "ChunkWritten",
+        15: "Installed",
+        16: "Handover",
+        17: "HandoverRefused",
+        18: "Reading",
+        19: "MemberChange",
+        20: "MemberChangeAnswered",
+        21: "Report",
+        22: "Relay",
+        23: "HistoryWanted",
+        24: "HistoryPiece",
+    }
+
+
 @given(any_message())
 def test_messages_round_trip(message: Message) -> None:
     assert decode(encode(message)) == message
