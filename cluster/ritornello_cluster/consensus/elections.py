@@ -64,8 +64,7 @@ class Elections:
         self._was_excused = False
         self._number = 0  # identifies the current round of pre-votes
         self._agreeing: set[str] = set()
-        self._voters: set[str] = set()
-        self._voters_term = 0
+        self._counted: dict[str, int] = {}  # by member: the term of its last vote for this node
         self.elections = 0  # number of elections that this node has started, for metrics
 
     @property
@@ -166,15 +165,9 @@ class Elections:
 
     def is_first_vote(self, peer: str, term: int) -> bool:
         """Whether a member's vote in this term has not been counted yet."""
-        if not self._guards.one_vote_a_member:
-            return True
-        if term != self._voters_term:
-            self._voters_term = term
-            self._voters.clear()
-        if peer in self._voters:
-            return False
-        self._voters.add(peer)
-        return True
+        is_first = self._counted.get(peer) != term
+        self._counted[peer] = term
+        return is_first or not self._guards.one_vote_a_member
 
     def _restart_timeout(self) -> None:
         self._timeout_s = self._random.uniform(self._timeout_min_s, self._timeout_max_s)

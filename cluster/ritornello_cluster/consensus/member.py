@@ -344,7 +344,9 @@ class Member:
             return
         message = decode(payload)
         if isinstance(message, Append):
-            _check_commands(message)
+            for _, command in message.entries:
+                if not check_command(command):
+                    raise MalformedMessageError("an entry has a type that no leader proposes")
         handler = self._handlers.get(type(message))
         try:
             if handler is None:
@@ -628,10 +630,9 @@ class Member:
         if self._verified is None or self._verified[:2] != (leader, message.term):
             self._acked_index = 0
             self._acked_s = float("-inf")
-            self._verified = (leader, message.term, verified_index)
         else:
             verified_index = max(verified_index, self._verified[2])
-            self._verified = (leader, message.term, verified_index)
+        self._verified = (leader, message.term, verified_index)
         # Answer the leader regularly, even if the disk is slow. If the message has entries, wait
         # longer, because their acknowledgement usually follows soon.
         patience_s = self._heartbeat_s * (2 if entries else 0.5)
@@ -709,9 +710,3 @@ class Member:
 
     def _old_term(self, _peer: str, message: Term) -> None:
         self.engine.observe_term(message.term)
-
-
-def _check_commands(message: Append) -> None:
-    for _, command in message.entries:
-        if not check_command(command):
-            raise MalformedMessageError("an entry has a type that no leader proposes")

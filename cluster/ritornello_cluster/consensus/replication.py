@@ -32,25 +32,9 @@ CALLERS_S: Final = 1.0
 class Progress:
     """What the leader knows of one follower's log."""
 
-    __slots__ = (
-        "awaited_index",
-        "commit_told",
-        "forwarded_s",
-        "in_flight",
-        "in_flight_bytes",
-        "is_connected",
-        "is_probing",
-        "is_spare",
-        "match_index",
-        "needs_snapshot",
-        "next_index",
-        "probed_index",
-        "sent_s",
-    )
-
-    def __init__(self, next_index: int, *, is_connected: bool) -> None:
-        self.is_connected = is_connected
-        self.begin(next_index)
+    def __init__(self) -> None:
+        self.is_connected = False
+        self.begin(1)
 
     def begin(self, next_index: int) -> None:
         """Reset everything, for a new term or another disk. The first probe is at `next_index`."""
@@ -95,7 +79,7 @@ class Replication:
         self._message_bytes = message_bytes
         self._window_bytes = window_bytes
         self._on_behind = on_behind
-        self.progress = {peer: Progress(1, is_connected=False) for peer in peers}
+        self.progress = {peer: Progress() for peer in peers}
         self._term = 0
         self._commit_index = 0
         self._is_leading = False
@@ -106,7 +90,7 @@ class Replication:
     def progress_of(self, peer: str) -> Progress:
         """Return the progress of a peer. Creates it if the peer is new."""
         if peer not in self.progress:
-            progress = self.progress[peer] = Progress(1, is_connected=False)
+            progress = self.progress[peer] = Progress()
             self._begin(progress)
         return self.progress[peer]
 
