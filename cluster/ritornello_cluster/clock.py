@@ -4,7 +4,7 @@ The clock starts from the median of the members' wall clocks, or from the replic
 later. Then the replicated time follows the monotonic clock. So time never goes back, and correcting
 a wall clock moves no deadline. If the median stays ahead, the clock steps forward to the median.
 This happens if the machines started with clocks that were behind, or were suspended. One wrong
-clock of three has no effect.
+clock of three has no effect. Of two middle clocks, the earlier counts, so nothing is due too soon.
 
 Members send each other their wall clocks when they connect, and every `COMPARE_S`. All members get
 all clocks, so that a new leader knows them at once.
@@ -13,6 +13,7 @@ all clocks, so that a new leader knows them at once.
 import logging
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from statistics import median_high, median_low
 
 from ritornello_cluster.consensus.host import Host
 
@@ -63,7 +64,7 @@ class Clock:
     def offsets_ms(self) -> dict[str, int]:
         """How far each known wall clock is ahead of the median."""
         clocks = self._read(_FRESH_S)
-        median_ms = _median_ms(clocks)
+        median_ms = median_low(clocks.values())
         return {node_id: wall_ms - median_ms for node_id, wall_ms in clocks.items()}
 
     @property
@@ -76,7 +77,7 @@ class Clock:
         clocks = self._read()
         # A new cluster has no sessions that could be due too soon. So if there are two middle
         # clocks, use the later one, because the earlier one may show 1970.
-        median_ms = _median_ms(clocks, takes_later=not replicated_ms)
+        median_ms = (median_low if replicated_ms else median_high)(clocks.values())
         off_ms = clocks[self.node_id] - median_ms
         if abs(off_ms) > _WRONG_MS:
             _log.warning(
@@ -95,7 +96,7 @@ class Clock:
         """
         clocks, now_ms = self._read(_FRESH_S), self.now_ms
         is_majority = 2 * len(clocks) > 1 + len(self.others())
-        step_ms = _median_ms(clocks) - now_ms
+        step_ms = median_low(clocks.values()) - now_ms
         was_behind, self._is_behind = self._is_behind, is_majority and step_ms > _WRONG_MS
         if not (was_behind and self._is_behind):
             return 0
@@ -131,9 +132,3 @@ class Clock:
         """The replicated time for a Tick. Call this only when the Tick is sent."""
         self._ticked_s = self.host.time()
         return self.now_ms
-
-
-def _median_ms(clocks: dict[str, int], *, takes_later: bool = False) -> int:
-    """The median; of two middle clocks, the earlier one, so that nothing is due too soon."""
-    readings = sorted(clocks.values())
-    return readings[(len(readings) - (not takes_later)) // 2]
