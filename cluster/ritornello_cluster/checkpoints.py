@@ -216,11 +216,9 @@ class Checkpoints:
 
     def pause(self) -> None:
         """Abandon the current checkpoint, and begin no other until `resume` is called."""
-        self._attempt += 1
-        self._is_paused = True
         if self._capture is not None:
-            self._capture = None
             self._store.rollback(self._abandoned)
+        self.stop()
 
     def stop(self) -> None:
         """Abandon the current checkpoint, and begin no other."""

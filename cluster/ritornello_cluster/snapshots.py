@@ -150,10 +150,10 @@ class Snapshots:
             self._failed(peer, f"the checkpoint could not be copied for {peer}: {copy}")
             return
         sending.copy = copy
+        sending.moved_s = sending.sent_s = self._host.time()
         self._send_offer(peer, sending, copy)
 
     def _send_offer(self, peer: str, sending: _Sending, copy: Copy) -> None:
-        sending.moved_s = sending.sent_s = self._host.time()
         term = self._owner.member.term
         offer = Offer(term, sending.number, copy.index, copy.term, copy.size_bytes, copy.digest)
         self._owner.member.send(peer, offer)
@@ -270,9 +270,7 @@ class Snapshots:
             elif copy is not None and now_s - sending.sent_s > _RESEND_S:
                 sending.sent_s = now_s
                 if sending.written_offset == 0:
-                    moved_s = sending.moved_s
                     self._send_offer(peer, sending, copy)
-                    sending.moved_s = moved_s
                 sending.read_offset = sending.written_offset
                 self._send_on(peer, sending, copy)
 

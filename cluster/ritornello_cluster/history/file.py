@@ -100,7 +100,7 @@ class HistoryFile:
         self._lock = RLock()
         self._connection: sqlite3.Connection | None = None
         self._contents = Contents(owner)  # as committed
-        self._size_bytes = 0
+        self.size_bytes = 0  # without SQLite's log, which usually has up to 4 MiB
         self._blocks: list[schema.Block] = []
         self._classes: set[int] = set()  # of all rows, and of some deleted ones
         self._is_loaded = False  # whether the last two agree with the file
@@ -126,11 +126,6 @@ class HistoryFile:
     @property
     def rows(self) -> int:
         return self._contents.rows
-
-    @property
-    def size_bytes(self) -> int:
-        """Without SQLite's log, which usually has up to 4 MiB."""
-        return self._size_bytes
 
     def gaps(self, stop: int = 0, stop_ms: int = 0) -> list[Span]:
         """The gaps before the last covered span, or before `stop` if that is later."""
@@ -213,7 +208,7 @@ class HistoryFile:
             )
             if has_dropped:
                 self._purge_ms = min(self._purge_ms, now_ms + _PURGE_MS)
-            elif self._size_bytes > budget_bytes:
+            elif self.size_bytes > budget_bytes:
                 self._purge_ms = 0
                 has_dropped = _drop_details(connection, "ORDER BY ending")
                 if not has_dropped:
@@ -332,7 +327,7 @@ class HistoryFile:
             schema.Block(*one) for one in schema.numbers(connection, schema.Block._fields, "blocks")
         ]
         self._classes = {one for (one,) in schema.numbers(connection, ["one"], _CLASSES)}
-        self._size_bytes = _size_of(connection)
+        self.size_bytes = _size_of(connection)
         self._is_loaded = True
 
     @contextlib.contextmanager
@@ -361,7 +356,7 @@ class HistoryFile:
             if new != old:
                 connection.execute("UPDATE contents SET data = ?", (packed(new),))
             connection.execute("COMMIT")
-            self._contents, self._size_bytes = new, _size_of(connection)
+            self._contents, self.size_bytes = new, _size_of(connection)
             self._is_loaded = True
 
     # Parts of transactions

@@ -20,6 +20,7 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, NamedTuple
 
+from ritornello_cluster.storage.disk import OsFile
 from ritornello_cluster.storage.errors import (
     ClosedError,
     DamagedError,
@@ -58,7 +59,7 @@ class CheckpointThread:
         self._loop = loop
         self._jobs: SimpleQueue[_Job] = SimpleQueue()
         self._postponed: deque[_Job] = deque()  # copies that wait for the end of a transaction
-        self._copies: set[CheckpointCopy] = set()  # not released yet; used by the thread only
+        self.copies: set[CheckpointCopy] = set()  # not released yet; used by the thread only
         self._number = 0  # counts copies and arrivals, for their file names
         self._is_closing = False  # set on the loop, read by the thread
         self._is_closed = False  # set by the thread
@@ -91,7 +92,7 @@ class CheckpointThread:
         """Copy the checkpoint, to send it to another member."""
         self._number += 1
         path = f"{self.path}{_COPY}{self._number}"
-        self.ask(lambda: self._copy(path), then, is_copy=True)
+        self.ask(lambda: CheckpointCopy(self, self._file, path), then, is_copy=True)
 
     def scrub(self, then: Done) -> None:
         """Replace the checkpoint with a copy, which has no erased data."""
@@ -150,15 +151,6 @@ class CheckpointThread:
         while not self._jobs.empty():
             self._answer(self._jobs.get().then, ClosedError(self.path))
 
-    def _copy(self, path: str) -> "CheckpointCopy":
-        copy = CheckpointCopy(self, self._file, path)
-        self._copies.add(copy)
-        return copy
-
-    def forget(self, copy: "CheckpointCopy") -> None:
-        """Stop tracking a closed copy. Called in the thread."""
-        self._copies.discard(copy)
-
     def _do(self, job: _Job) -> None:
         try:
             answer = job.work()
@@ -191,7 +183,7 @@ class CheckpointThread:
                 self._answer(job.then, ClosedError(self.path))
             self._postponed.clear()
             # Close the remaining copies here, because `release` would need this thread, which ends.
-            for copy in list(self._copies):
+            for copy in list(self.copies):
                 copy.close()
 
     def _check_not_closing(self) -> None:
@@ -232,6 +224,7 @@ class CheckpointCopy:
             if isinstance(error, OSError):
                 raise DiskError.of(path, "read", error) from error
             raise
+        thread.copies.add(self)
 
     def read(self, offset: int, size: int, then: Callable[[bytes | StorageError], None]) -> None:
         """Read `size` bytes at `offset`."""
@@ -243,7 +236,7 @@ class CheckpointCopy:
 
     def close(self) -> None:
         """Delete the copy. Called in the thread. Closing twice does nothing."""
-        self._thread.forget(self)
+        self._thread.copies.discard(self)
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)
@@ -265,7 +258,7 @@ class CheckpointArrival:
         self._thread = thread
         self._path = path
         self._size_bytes = size_bytes
-        self._descriptor = -1
+        self._file: OsFile | None = None  # created for the first piece
         self._is_over = False
 
     def write(self, offset: int, data: bytes, then: Done) -> None:
@@ -291,15 +284,11 @@ class CheckpointArrival:
             raise ClosedError(self._path)
         if offset < 0 or offset + len(data) > self._size_bytes:
             raise TooLargeError("a copy of a checkpoint", offset + len(data), self._size_bytes)
-        rest = memoryview(data)
-        with disk_errors(self._path, "write"):
-            if self._descriptor < 0:
-                flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
-                self._descriptor = os.open(self._path, flags, 0o600)
-            while rest:
-                written = os.pwrite(self._descriptor, rest, offset)
-                rest = rest[written:]
-                offset += written
+        if self._file is None:
+            with disk_errors(self._path, "write"):
+                descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+            self._file = OsFile(self._path, descriptor, self._size_bytes)
+        self._file.write(offset, [data])
 
     def _verify(self, digest: bytes) -> tuple[StateMachine, int, int]:
         self._close()
@@ -315,9 +304,8 @@ class CheckpointArrival:
             Path(self._path).unlink(missing_ok=True)  # missing if nothing arrived, or after install
 
     def _close(self) -> None:
-        descriptor, self._descriptor = self._descriptor, -1
-        if descriptor >= 0:
-            os.close(descriptor)
+        if self._file is not None:
+            self._file.close()
 
 
 def _log_failure(error: StorageError | None) -> None:

@@ -294,11 +294,15 @@ def make_directory(path: str) -> None:
 def sync_directory(path: str) -> None:
     """Make the names in a directory durable. Raises `DiskError`."""
     with disk_errors(path, "sync"):
-        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        sync_path(path)
+
+
+def sync_path(path: str) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def _write(descriptor: int, offset: int, buffers: Sequence[Buffer]) -> None:

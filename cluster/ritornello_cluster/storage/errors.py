@@ -70,8 +70,6 @@ class WrongIdentityError(StorageError):
             "node.id or node.cluster_id"
         )
         self.path = path
-        self.found = found
-        self.expected = expected
 
 
 class LockedError(StorageError):
@@ -87,7 +85,6 @@ class DiskError(StorageError):
         super().__init__(f"cannot {operation} {path}: {error.strerror or reason_of(error)}")
         self.path = path
         self.operation = operation
-        self.error = error
         self.errno = error.errno
 
     @property
@@ -122,7 +119,6 @@ class OldLibraryError(StorageError):
             f"this Python uses {library} {version}, but {needed} or later is needed: install a "
             "newer one, or use another Python"
         )
-        self.version = version
 
 
 class TooLargeError(StorageError):

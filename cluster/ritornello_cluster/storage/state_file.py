@@ -33,6 +33,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Self
 
 from ritornello_cluster.storage import state_schema as schema
+from ritornello_cluster.storage.disk import sync_path
 from ritornello_cluster.storage.errors import (
     ClosedError,
     DamagedError,
@@ -508,10 +509,9 @@ class StateFile:
         keys = [table.key_of(identity) for identity in identities]
         if table.kind == SESSION:
             self._write_sessions(connection)
-        execute_many(connection, _remove, (table.name, table.key), keys)
-        if table.kind == SESSION:
             for chunks in self._chunk_tables:
                 execute_many(connection, _remove, (chunks, table.key), keys)
+        execute_many(connection, _remove, (table.name, table.key), keys)
 
 
 def receive(
@@ -678,23 +678,15 @@ def _make_private(path: str) -> None:
 def put_in_place(source: str, path: str) -> None:
     """Replace `path` with `source`, durably, and remove SQLite's files next to both."""
     with disk_errors(path, "replace"):
-        _sync(source)
+        sync_path(source)
         for sibling in _SIBLINGS:
             for name in (source + sibling, path + sibling):
                 Path(name).unlink(missing_ok=True)
         # The removal must be durable before the rename, or an old journal could come back.
         directory = str(Path(path).parent)
-        _sync(directory)
+        sync_path(directory)
         Path(source).replace(path)
-        _sync(directory)
-
-
-def _sync(path: str) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+        sync_path(directory)
 
 
 def remove_all(path: str) -> None:

@@ -36,7 +36,8 @@ from ritornello_cluster.storage.state_schema import (
     unsigned,
 )
 from ritornello_state import FIELDS, Item
-from ritornello_state.records import ANSWERS, MESSAGE, SESSION, VALUE
+from ritornello_state.layout import item_bytes
+from ritornello_state.records import SESSION
 
 SQLITE_OLDEST = (3, 15, 0)  # first version with row values, as in `(a, b) IN (VALUES (?, ?))`
 
@@ -193,10 +194,7 @@ def read_records(connection: sqlite3.Connection, table: Table) -> Generator[list
         for row in rows:
             fields = table.fields_of(row)
             piece.append(Item(table.kind, table.identity(fields), fields))
-            if table.kind == ANSWERS:  # only these kinds can be long
-                size_bytes += len(fields[2])
-            elif table.kind in (MESSAGE, VALUE):
-                size_bytes += len(fields[3])
+            size_bytes += item_bytes(piece[-1])
             if len(piece) >= PIECE_ITEMS or size_bytes >= PIECE_BYTES:
                 yield piece
                 piece = []
