@@ -68,7 +68,6 @@ class Beginning:
             self._raise_level()
 
     def _why_waiting(self) -> str:
-        """Why an empty node waits."""
         others = [one for one in self.named if one != self.member.node_id]
         there = self.introductions()
         missing = [one for one in others if one not in there]

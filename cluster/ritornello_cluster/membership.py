@@ -102,7 +102,6 @@ class Membership:
     # Other nodes
 
     def introduce(self) -> Introduction:
-        """The introduction to send to a peer."""
         members = self._member.log.members
         return self._own._replace(
             is_waiting=self._beginning.is_waiting,

@@ -132,7 +132,6 @@ class NodeSettings:
 
     @property
     def others(self) -> dict[str, Address]:
-        """The peers, except this node."""
         return {name: address for name, address in self.peers.items() if name != self.node_id}
 
 

@@ -47,7 +47,7 @@ class _Job(NamedTuple):
 
 
 class CheckpointThread:
-    """A `StateFile` and its thread. No other code may use the file.
+    """A `StateFile` and its thread, as a `checkpoints.Store`. No other code may use the file.
 
     `then` is called once, on the loop, with the result or a `StorageError`. For an unexpected
     exception, the error has that exception as its cause.
@@ -69,23 +69,18 @@ class CheckpointThread:
 
     @property
     def index(self) -> int:
-        """The last applied index of the checkpoint on disk."""
         return self._file.applied_index
 
     def begin(self, then: Done) -> None:
-        """Call `StateFile.begin`."""
         self.ask(self._file.begin, then)
 
     def put(self, items: Sequence[Item], then: Done) -> None:
-        """Call `StateFile.put`."""
         self.ask(lambda: self._file.put(items), then)
 
     def commit(self, index: int, term: int, then: Done) -> None:
-        """Call `StateFile.commit`."""
         self.ask(lambda: self._file.commit(index, term), then)
 
     def rollback(self, then: Done) -> None:
-        """Call `StateFile.rollback`."""
         self.ask(self._file.rollback, then)
 
     def copy(self, then: Callable[["CheckpointCopy | StorageError"], None]) -> None:
@@ -118,7 +113,6 @@ class CheckpointThread:
         self.ask(lambda: self._file.replace(path), then)
 
     def begin_arrival(self, size_bytes: int) -> "CheckpointArrival":
-        """Begin to receive a copy in pieces."""
         self._number += 1
         return CheckpointArrival(self, f"{self.path}{_ARRIVAL}{self._number}", size_bytes)
 
@@ -227,11 +221,9 @@ class CheckpointCopy:
         thread.copies.add(self)
 
     def read(self, offset: int, size: int, then: Callable[[bytes | StorageError], None]) -> None:
-        """Read `size` bytes at `offset`."""
         self._thread.ask(lambda: self._read(offset, size), then)
 
     def release(self) -> None:
-        """Delete the copy."""
         self._thread.ask(self.close, _log_failure)
 
     def close(self) -> None:
@@ -262,21 +254,17 @@ class CheckpointArrival:
         self._is_over = False
 
     def write(self, offset: int, data: bytes, then: Done) -> None:
-        """Write a piece of the copy."""
         self._thread.ask(lambda: self._write(offset, data), then)
 
     def verify(
         self, digest: bytes, then: Callable[[tuple[StateMachine, int, int] | StorageError], None]
     ) -> None:
-        """Check the whole copy, and load it. The result is its state, index and term."""
         self._thread.ask(lambda: self._verify(digest), then)
 
     def install(self, then: Done) -> None:
-        """Replace the checkpoint with this copy, atomically and durably."""
         self._thread.install(self._path, then)
 
     def discard(self) -> None:
-        """Delete the copy."""
         self._thread.ask(self._discard, _log_failure)
 
     def _write(self, offset: int, data: bytes) -> None:

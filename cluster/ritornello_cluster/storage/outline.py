@@ -57,7 +57,6 @@ class Outline:
 
     @classmethod
     def new(cls, identity: Identity) -> Self:
-        """Return the outline of a new, empty log."""
         return cls(State(identity, 0, 0, None, FIRST_INDEX, FIRST_INDEX, 0, FIRST_INDEX, 0))
 
     def state(self) -> State:
