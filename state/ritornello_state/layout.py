@@ -16,6 +16,7 @@ from ritornello_state.members import (
     FUNCTIONS_LEVEL,
     LINKS_LEVEL,
     MARKERS_LEVEL,
+    RESULTS_LEVEL,
     TURNS_LEVEL,
     Members,
 )
@@ -29,6 +30,7 @@ DEFAULTS_VERSION: Final = 6  # from level 5 on; adds defaults of policies, and a
 LINKS_VERSION: Final = 7  # from level 6 on; adds links, values, times of messages, and `in_order`
 DECLARATIONS_VERSION: Final = 8  # from level 7 on; adds functions, workers, deletions and `history`
 TURNS_VERSION: Final = 9  # from level 9 on; adds turns, `take_turns` and `keep_parked_ms`
+RESULTS_VERSION: Final = 10  # from level 10 on; the same records, but results count as less
 # The first level that writes each of the later versions.
 LEVEL_BY_VERSION: Final = {
     FUNCTIONS_VERSION: FUNCTIONS_LEVEL,
@@ -36,6 +38,7 @@ LEVEL_BY_VERSION: Final = {
     LINKS_VERSION: LINKS_LEVEL,
     DECLARATIONS_VERSION: DECLARATIONS_LEVEL,
     TURNS_VERSION: TURNS_LEVEL,
+    RESULTS_VERSION: RESULTS_LEVEL,
 }
 # The settings that follow the defaults in a stored policy, up to the last set value.
 LATER_SETTINGS: Final = ("in_order", "history", "take_turns", "keep_parked_ms")

@@ -69,14 +69,14 @@ DELETION_BYTES: Final = 400  # less than a session, so that removing one always 
 RECEIPT_OVERHEAD_BYTES: Final = 500  # for each result in the receipt
 SHORTENED_MAX: Final = 1000  # results in one ShortenKeep, for the same reason as `ERASED_MAX`
 
-# From level 9 on, a small result counts as what it needs once packed: see `benchmarks.results`.
+# From level 10 on, a small result counts as what it needs once packed: see `benchmarks.results`.
 SMALL_RESULT_BYTES: Final = 3000  # a larger one may stay an object
 RESULT_OVERHEAD_BYTES: Final = 230
 RESULT_HISTORY_BYTES: Final = 20  # for each entry; a result has at least one
 RESULT_KEY_BYTES: Final = 80  # for the index, which also has a second copy of the key
 RESULT_DELETION_BYTES: Final = 240  # replaces `DELETION_BYTES`, to stay less than a result
 
-# From level 9 on, a cluster with functions keeps the end of `state_bytes` for the steps of runs.
+# From level 10 on, a cluster with functions keeps the end of `state_bytes` for the steps of runs.
 STARTS_PERCENT: Final = 90  # new runs may fill this much
 FOLLOW_UPS_PERCENT: Final = 95  # messages and children, which open runs need in order to end
 

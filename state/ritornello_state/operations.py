@@ -529,7 +529,7 @@ class Erase(Operation):
     schedules: tuple[int, ...] = ()
 
 
-@_operation(code=41, since=9)
+@_operation(code=41, since=10)
 class ShortenKeep(Operation):
     """Let results expire `keep_ms` after their end, if that is earlier. Returns how many.
 

@@ -153,7 +153,7 @@ class Theme(Record):
         self.counts = [0] * len(Phase)  # number of sessions by phase
         self.size_bytes = 0
         self.done_bytes = 0  # the part of `size_bytes` that results have
-        self.spared_bytes = 0  # how much less these count from level 9 on
+        self.spared_bytes = 0  # how much less these count from level 10 on
         self.finished_bytes = 0  # of all results since the node has loaded it; only for forecasts
         self.history = 0  # a `History`, from the policy or the deciding declaration
         self.keep_ms = 0  # of the deciding declaration

@@ -135,8 +135,8 @@ class Tables:
         self.pulses: dict[bytes, Pulse] = {}  # one for each worker
         self.deletions = Deletions()
         # Derived from the fields above, and not stored:
-        self.size_bytes = 0  # as levels below 9 count it: see `used_bytes`
-        self.spared_bytes = 0  # counted at all levels, so that reaching level 9 takes no time
+        self.size_bytes = 0  # as levels below 10 count it: see `used_bytes`
+        self.spared_bytes = 0  # counted at all levels, so that reaching level 10 takes no time
         self.notices: Shards[int, int] = Shards()  # their number, by session id; never 0
         self.sleeping = OrderedInts()  # due_ms << 64 | id
         self.throttled = OrderedInts()  # throttled_until_ms << 32 | id, of themes

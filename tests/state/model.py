@@ -324,6 +324,7 @@ class Model:
         self.knows_declarations = False
         self.knows_markers = False
         self.knows_turns = False
+        self.knows_results = False
         self.is_of_run = False  # whether the last transaction came from an open run
         self.created_in_txn: set[int] = set()
         self.is_in_txn = False
@@ -470,7 +471,8 @@ class Model:
 
     def counted(self, one: ModelSession) -> int:
         """What a session adds to the size of the state."""
-        if not self.knows_turns or one.phase is not Phase.DONE or len(b"".join(one.chunks)) > 3000:
+        is_small_result = one.phase is Phase.DONE and len(b"".join(one.chunks)) <= 3000
+        if not (self.knows_results and is_small_result):
             return one.size_bytes
         size_bytes = 230 + one.data_bytes + len(one.trace)
         size_bytes += sum(20 + len(entry.reason) for entry in one.history)
@@ -478,7 +480,7 @@ class Model:
         return size_bytes + (GROUP_OVERHEAD_BYTES + len(one.group) if one.group else 0)
 
     def _check_share(self, added_bytes: int, percent: int) -> None:
-        percent = percent if self.knows_turns and self.state.functions else 100
+        percent = percent if self.knows_results and self.state.functions else 100
         bound = self.limits.state_bytes * percent // 100
         _check_limit("state_bytes", self.size_bytes + added_bytes, bound)
 

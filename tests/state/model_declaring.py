@@ -7,7 +7,7 @@ from typing import Any
 from ritornello_state import Act, Deleted, Limits, Operation, Phase, Result, limits, operations
 from ritornello_state.declaring import hash_of
 from ritornello_state.errors import NameConflict, SessionNotFound
-from ritornello_state.members import DECLARATIONS_LEVEL, MARKERS_LEVEL, TURNS_LEVEL
+from ritornello_state.members import DECLARATIONS_LEVEL, MARKERS_LEVEL, RESULTS_LEVEL, TURNS_LEVEL
 from ritornello_state.policy import History
 from ritornello_state.records import (
     CANCEL,
@@ -49,6 +49,8 @@ class DeclaringModel(Model):
         self.workers: dict[bytes, ModelWorker] = {}
 
     def _is_known(self, operation: Operation) -> bool:
+        if operation.since >= RESULTS_LEVEL:
+            return self.knows_results
         if operation.since >= TURNS_LEVEL:
             return self.knows_turns
         if operation.since >= MARKERS_LEVEL:
@@ -76,7 +78,7 @@ class DeclaringModel(Model):
 
     @property
     def size_bytes(self) -> int:
-        size_bytes = super().size_bytes + (240 if self.knows_turns else 400) * len(
+        size_bytes = super().size_bytes + (240 if self.knows_results else 400) * len(
             self.state.deletions
         )
         for function in self.state.functions.values():

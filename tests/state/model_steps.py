@@ -277,7 +277,7 @@ class Writer:
 
     def step(self) -> Step:
         model = self.model
-        if not model.knows_turns and self.chance(10 if model.knows_functions else 5):
+        if not model.knows_results and self.chance(10 if model.knows_functions else 5):
             return RaiseLevel()
         kinds = (
             (self.batch, 70),

@@ -36,7 +36,7 @@ from ritornello_state.operations import (
     Txn,
 )
 from ritornello_state.policy import POLICY_RANGES
-from tests.state.driver import LEVEL_6, LEVEL_9, Driver, contents
+from tests.state.driver import LEVEL_6, LEVEL_10, Driver, contents
 
 ALL_RANGES = {**LIMIT_RANGES, **NODE_LIMIT_RANGES, **POLICY_RANGES}
 
@@ -95,7 +95,7 @@ def test_a_policy_has_the_same_maximum_delay_as_a_store() -> None:
 def test_a_setting_can_be_changed_only_within_its_range(name: str) -> None:
     one = ALL_RANGES[name]
     driver = Driver()
-    driver.apply_bytes(LEVEL_9)
+    driver.apply_bytes(LEVEL_10)
 
     def set_to(value: int) -> object:
         settings = ((name, value),)

@@ -46,7 +46,7 @@ LONG_RUNS = 300  # 120,000 steps
 def test_runs_reach_every_operation_failure_and_transition() -> None:
     """The seeds are fixed, so the result does not depend on luck."""
     coverage = Coverage()
-    for number in (68, 98, 102, 106, 108):
+    for number in (77, 97, 98, 115, 116, 123):
         coverage.add(play(f"everything {number}", STEPS_A_RUN))
     assert coverage.missing() == []
 

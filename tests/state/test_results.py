@@ -8,7 +8,7 @@ import pytest
 from ritornello_state import Failure, Operation, load
 from ritornello_state import operations as op
 from ritornello_state.limits import DAY_MS, MIB, STARTS_PERCENT
-from tests.state.driver import LEVEL_8, LEVEL_9, Driver, everything
+from tests.state.driver import LEVEL_9, LEVEL_10, Driver, everything
 
 DECLARE = op.Declare(b"worker", new=((7, "ship", 2, DAY_MS, b"{}"),))
 START = op.New(7, data=b"call", repeat_after_ms=0)
@@ -16,7 +16,7 @@ START = op.New(7, data=b"call", repeat_after_ms=0)
 
 def with_results(count: int, key_bytes: int, result: bytes = b'{"ok":true}') -> Driver:
     driver = Driver()
-    driver.apply_bytes(LEVEL_9)
+    driver.apply_bytes(LEVEL_10)
     driver.tick(1_800_000_000_000)
     ids = range(1, count + 1)
     driver.apply(*(op.New(7, b"%0*d" % (key_bytes, one) if key_bytes else None) for one in ids))
@@ -71,7 +71,7 @@ def test_removing_the_smallest_result_frees_room() -> None:
     ],
 )
 def test_new_runs_are_refused_first_and_steps_last(operation: Operation, percent: int) -> None:
-    def is_refused(used: float, level: bytes = LEVEL_9, declare: Operation = DECLARE) -> bool:
+    def is_refused(used: float, level: bytes = LEVEL_10, declare: Operation = DECLARE) -> bool:
         driver = Driver()
         driver.apply_bytes(level)
         driver.apply(declare, op.New(7), START, op.Txn((op.Link(1, ()),)))
@@ -81,5 +81,5 @@ def test_new_runs_are_refused_first_and_steps_last(operation: Operation, percent
 
     assert is_refused(percent)
     assert not is_refused(percent - 0.5)
-    assert not is_refused(99.5, level=LEVEL_8)
+    assert not is_refused(99.5, level=LEVEL_9)
     assert not is_refused(99.5, declare=op.Barrier())

@@ -46,6 +46,7 @@ incarnation=2 sequence=7 term=3`. Times count from the start of the scenario.
     level 7            also workers, declarations, and the history
     level 8            also set_values
     level 9            also take_turns and keep_parked_ms
+    level 10           also shorten-keep, and smaller results
 
 The answers come from one machine. Two more machines apply the same batches, and all must agree. One
 is exported and loaded after each command. The other is not inspected before the end, because
@@ -96,7 +97,7 @@ from ritornello_state.records import (
     WINDOW,
 )
 from tests.state.disk import Disk
-from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9
+from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_10
 from tests.state.words import (
     START_MS,
     Arguments,
@@ -518,9 +519,10 @@ class Runner:
             "7": LEVEL_7,
             "8": LEVEL_8,
             "9": LEVEL_9,
+            "10": LEVEL_10,
         }
         if level not in entries:
-            raise ValueError("the only levels are 3 and 5 to 9")
+            raise ValueError("the only levels are 3 and 5 to 10")
         self._apply(entries[level])
         return [f"the level is {level}"]
 

@@ -25,7 +25,7 @@ async def shorten(
         raise bad_request("shorten_keep takes a `function`, and no other filter")
     state, name, keep_ms = call.front.gateway.state, given["function"], fields.keep_ms or 0
     if call.front.gateway.level < ShortenKeep.since:
-        raise bad_request("shorten_keep needs level 9: upgrade all nodes, and hold no level")
+        raise bad_request("shorten_keep needs level 10: upgrade all nodes, and hold no level")
     runs, steps = function_theme(call, name), theme_number(KEPT_STEPS + name) or -1
     is_steps, after = cursor_in(given, 0, 0)
     limit = number_in(given, "limit", PAGE, 1, PAGE_MAX)

@@ -3,7 +3,8 @@
 Version 5 of the format added the list of members, and a separate table for long chunks. Version 6
 added messages, groups and names of themes. Version 7 has the same tables, with more in policies and
 histories. Version 8 added values, links, and the times of messages. Version 9 added functions,
-workers and deletions, and version 10 the turns of groups. A file is upgraded only when
+workers and deletions, and version 10 the turns of groups. Version 11 has the same tables, for a
+state whose results count as less and can expire early. A file is upgraded only when
 the state needs it (see `version_of`). Until then, the previous release can still open it. The first
 release with version 6 had no table for groups: its files get one at level 4 (see `needs_groups`).
 
@@ -37,6 +38,7 @@ from ritornello_state.layout import (
     LATER_SETTINGS,
     LINKS_VERSION,
     POLICY_LENGTHS,
+    RESULTS_VERSION,
     TURNS_VERSION,
     Identity,
 )
@@ -45,13 +47,14 @@ from ritornello_state.policy import UNORDERED_RANGES
 
 # Also stored in `user_version`. Raise FORMAT_VERSION whenever LAYOUT_VERSION is raised.
 OLDEST_VERSION, MEMBERS_VERSION, MESSAGES_VERSION, POLICIES_VERSION = 4, 5, 6, 7
-TIMES_VERSION, WORKERS_VERSION, FORMAT_VERSION = 8, 9, 10
+TIMES_VERSION, WORKERS_VERSION, TAKE_TURNS_VERSION, FORMAT_VERSION = 8, 9, 10, 11
 BY_LAYOUT = {
     FUNCTIONS_VERSION: MESSAGES_VERSION,
     DEFAULTS_VERSION: POLICIES_VERSION,
     LINKS_VERSION: TIMES_VERSION,
     DECLARATIONS_VERSION: WORKERS_VERSION,
-    TURNS_VERSION: FORMAT_VERSION,
+    TURNS_VERSION: TAKE_TURNS_VERSION,
+    RESULTS_VERSION: FORMAT_VERSION,
 }
 APPLICATION_ID = 0x52746E6C  # "Rtnl", identifies the file's type to `file` and SQLite
 PAGE_BYTES = 16_384
@@ -247,6 +250,7 @@ SCHEMAS = {
     POLICIES_VERSION: {**_WITH_MEMBERS, **_OF_FUNCTIONS},
     TIMES_VERSION: _WITH_LINKS,
     WORKERS_VERSION: {**_WITH_LINKS, **_OF_WORKERS},
+    TAKE_TURNS_VERSION: {**_WITH_LINKS, **_OF_WORKERS, "turns": _TURNS},
     FORMAT_VERSION: {**_WITH_LINKS, **_OF_WORKERS, "turns": _TURNS},
 }
 
@@ -265,7 +269,8 @@ MIGRATIONS: dict[int, tuple[str, ...]] = {
     POLICIES_VERSION: (),
     TIMES_VERSION: ("ALTER TABLE messages ADD COLUMN at_ms INTEGER", *_OF_LINKS.values()),
     WORKERS_VERSION: tuple(_OF_WORKERS.values()),
-    FORMAT_VERSION: (_TURNS,),
+    TAKE_TURNS_VERSION: (_TURNS,),
+    FORMAT_VERSION: (),
 }
 
 # In a table without rowids, a row with a longer chunk needs a page of its own.

@@ -121,7 +121,7 @@ async def test_an_unclear_request_is_refused(
     assert said in answer.json["detail"]
 
 
-async def test_it_needs_an_admin_of_the_function_and_level_9(
+async def test_it_needs_an_admin_of_the_function_and_level_10(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tokens = new_token(), new_token()
@@ -137,6 +137,6 @@ async def test_it_needs_an_admin_of_the_function_and_level_9(
         assert (await shipper.post("/v1/run_actions?function=ship", json=body)).status == 200
         assert (await shipper.post("/v1/run_actions?function=bill", json=body)).status == 403
         assert (await operator.post("/v1/run_actions?function=ship", json=body)).status == 403
-        monkeypatch.setattr(Gateway, "level", 8)
+        monkeypatch.setattr(Gateway, "level", 9)
         refused = await shipper.post("/v1/run_actions?function=ship", json=body)
-        assert "needs level 9" in refused.json["detail"]
+        assert "needs level 10" in refused.json["detail"]

@@ -51,7 +51,7 @@ from ritornello_state.members import (
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
     LINKS_LEVEL,
-    TURNS_LEVEL,
+    RESULTS_LEVEL,
     Listed,
     Members,
     encode_members,
@@ -271,7 +271,7 @@ def test_the_variable_limit_of_old_sqlite_releases_is_respected(
         (DEFAULTS_LEVEL, POLICIES_VERSION),
         (LINKS_LEVEL, TIMES_VERSION),
         (DECLARATIONS_LEVEL, WORKERS_VERSION),
-        (TURNS_LEVEL, FORMAT_VERSION),
+        (RESULTS_LEVEL, FORMAT_VERSION),
     ],
 )
 def test_a_list_of_members_raises_the_format_version(

@@ -23,6 +23,7 @@ from ritornello_cluster.storage.state_schema import (
     SCHEMA,
     TABLE_BY_KIND,
     TABLES,
+    TAKE_TURNS_VERSION,
     TIMES_VERSION,
     WORKERS_VERSION,
     Row,
@@ -36,6 +37,7 @@ from ritornello_state.layout import (
     DEFAULTS_VERSION,
     FUNCTIONS_VERSION,
     LINKS_VERSION,
+    RESULTS_VERSION,
     TURNS_VERSION,
     fields_of,
 )
@@ -45,6 +47,7 @@ from ritornello_state.members import (
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
     LINKS_LEVEL,
+    RESULTS_LEVEL,
     TURNS_LEVEL,
     Listed,
     Members,
@@ -70,7 +73,7 @@ from tests.cluster.storage.state_files import (
     listing,
     listing_of,
 )
-from tests.state.driver import LEVEL_9, RICH_NOW_MS, Driver, replay, rich_batches
+from tests.state.driver import LEVEL_10, RICH_NOW_MS, Driver, replay, rich_batches
 
 INT63 = 2**63 - 1
 
@@ -100,7 +103,8 @@ def test_the_schema_of_each_version_is_stable(
             POLICIES_VERSION: DEFAULTS_LEVEL,
             TIMES_VERSION: LINKS_LEVEL,
             WORKERS_VERSION: DECLARATIONS_LEVEL,
-            FORMAT_VERSION: TURNS_LEVEL,
+            TAKE_TURNS_VERSION: TURNS_LEVEL,
+            FORMAT_VERSION: RESULTS_LEVEL,
         }[version]
         machine.apply(1, encode_members(Members("a1", level, (listed,))))
     checkpoint(file, machine)
@@ -120,11 +124,11 @@ def test_the_schema_of_each_version_is_stable(
 def test_a_new_layout_needs_a_new_format() -> None:
     # After a change of ritornello_state.layout, existing files must still be readable.
     assert (LAYOUT_VERSION, FUNCTIONS_VERSION, DEFAULTS_VERSION, LINKS_VERSION) == (4, 5, 6, 7)
-    assert (DECLARATIONS_VERSION, TURNS_VERSION, FORMAT_VERSION) == (8, 9, 10)
+    assert (DECLARATIONS_VERSION, TURNS_VERSION, RESULTS_VERSION, FORMAT_VERSION) == (8, 9, 10, 11)
 
 
 def test_columns_are_the_fields_of_the_records(file: StateFile, tmp_path: Path) -> None:
-    checkpoint(file, replay([LEVEL_9]))
+    checkpoint(file, replay([LEVEL_10]))
     file.copy(str(tmp_path / "copy"))
     for table in TABLES:
         columns = read(tmp_path / "copy", f"PRAGMA table_info({table.name})")
