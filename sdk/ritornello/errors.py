@@ -384,7 +384,13 @@ class StepFailed(RitornelloError):
 
 # Answers of an older server to an unknown route, method, field or option.
 _UNKNOWN_CODES = frozenset({"not_found", "method_not_allowed"})
-_UNKNOWN_TEXTS = ("unknown field", "unknown option", "there is no option", "at `$.op`")
+_UNKNOWN_TEXTS = (
+    "unknown field",
+    "unknown option",
+    "there is no option",
+    "at `$.op`",
+    "at `action`",
+)
 _NEWER = "this may need a newer server"
 
 # The server's errors explain how to send a token and an epoch. Python users need other advice,

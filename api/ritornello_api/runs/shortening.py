@@ -1,5 +1,6 @@
 """Shortens the `keep` of a function's results. It reads the state, as the history has gaps."""
 
+from ritornello_api.functions.declarations import undeclared
 from ritornello_api.http.calls import Call, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.http.workers import function_theme
@@ -27,6 +28,8 @@ async def shorten(
     if call.front.gateway.level < ShortenKeep.since:
         raise bad_request("shorten_keep needs level 10: upgrade all nodes, and hold no level")
     runs, steps = function_theme(call, name), theme_number(KEPT_STEPS + name) or -1
+    if "cursor" not in given and runs not in state.functions and state.theme(runs) is None:
+        raise bad_request(undeclared(call.front.gateway, call.principal, name))
     is_steps, after = cursor_in(given, 0, 0)
     limit = number_in(given, "limit", PAGE, 1, PAGE_MAX)
     page, last = state.listed(steps if is_steps else runs, after, limit, (Phase.DONE,))

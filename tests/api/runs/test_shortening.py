@@ -110,6 +110,7 @@ async def test_results_and_kept_steps_stay_for_the_new_keep_and_for_parents(
         ("function=ship", {"keep_ms": -1}, "keep_ms"),
         ("function=ship&group=a", {"keep_ms": 1}, "no other filter"),
         ("function=ship&ended=false", {"keep_ms": 1}, "for ended runs"),
+        ("function=shp", {"keep_ms": 1}, "no worker has declared shp"),
     ],
 )
 async def test_an_unclear_request_is_refused(
@@ -119,6 +120,13 @@ async def test_an_unclear_request_is_refused(
     answer = await http.post(f"/v1/run_actions?{query}", json=body)
     assert answer.status == 400
     assert said in answer.json["detail"]
+
+
+@pytest.mark.parametrize("keep", ["2", "10", "0.5"])
+def test_the_command_needs_a_unit(ritornello_server: LocalServer, keep: str) -> None:
+    said = Shell(ritornello_server.url)("runs", "shorten-keep", "ship", keep)
+    assert said.status == 2
+    assert f"needs a unit, such as {keep}h" in said.errors
 
 
 async def test_it_needs_an_admin_of_the_function_and_level_10(
@@ -134,6 +142,7 @@ async def test_it_needs_an_admin_of_the_function_and_level_10(
         client(node, token=tokens[1]) as shipper,
     ):
         await until(lambda: node.front.gateway.knows_declarations)
+        await shipper.post("/v1/themes/ship/pause")
         assert (await shipper.post("/v1/run_actions?function=ship", json=body)).status == 200
         assert (await shipper.post("/v1/run_actions?function=bill", json=body)).status == 403
         assert (await operator.post("/v1/run_actions?function=ship", json=body)).status == 403

@@ -299,6 +299,8 @@ def shorten_keep(routes: Routes, *, keep: str, **options: Any) -> None:  # noqa:
     Examples:
       ritornello runs shorten-keep ship 2h
     """
+    if keep.strip("0. ").replace(".", "").isdigit():  # seconds instead of hours would delete all
+        raise click.UsageError(f"KEEP needs a unit, such as {keep.strip()}h or {keep.strip()}d")
     try:
         fields = {"action": "shorten_keep", "keep_ms": round(duration_of(keep, "KEEP") * 1000)}
     except ValueError as error:
