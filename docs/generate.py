@@ -20,7 +20,7 @@ _HEAD = """\
 
 | Phase | The session |
 | --- | --- |
-| stored | waits until it is due |
+| stored | waits until it is due; a message does not wake it |
 | waiting | waits for a message, or until it is due; clients see `stored` |
 | ready | is due, and waits for a consumer |
 | active | is held by a consumer |
@@ -59,12 +59,14 @@ def diagram(rows: tuple[Transition, ...]) -> str:
 
 
 def table(rows: tuple[Transition, ...]) -> str:
-    """A Markdown table of all transitions."""
+    """A Markdown table of all transitions. Those that differ only in their source share a row."""
+    sources: dict[str, list[str]] = {}
+    for row in rows:
+        target = "same" if row.target is row.source else name(row.target)
+        rest = f"{row.act} | {row.actor} | {target} | {row.when}"
+        sources.setdefault(rest, []).append(name(row.source))
     lines = ["| From | Operation | By | To | When |", "| --- | --- | --- | --- | --- |"]
-    lines.extend(
-        f"| {name(row.source)} | {row.act} | {row.actor} | {name(row.target)} | {row.when} |"
-        for row in rows
-    )
+    lines.extend(f"| {', '.join(phases)} | {rest} |" for rest, phases in sources.items())
     return "\n".join(lines)
 
 
