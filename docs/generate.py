@@ -59,7 +59,7 @@ def diagram(rows: tuple[Transition, ...]) -> str:
 
 
 def table(rows: tuple[Transition, ...]) -> str:
-    """A Markdown table of all transitions. Those that differ only in their source share a row."""
+    """A Markdown table of all transitions. A row can have several source phases."""
     sources: dict[str, list[str]] = {}
     for row in rows:
         target = "same" if row.target is row.source else name(row.target)

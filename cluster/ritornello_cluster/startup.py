@@ -2,7 +2,8 @@
 
 Two nodes that restart one after the other may each get the other's old address from a DNS cache.
 Both can follow the leader, but they cannot elect a new one together. So the later node is not ready
-yet, and a rolling restart waits before it stops the next node.
+yet, and a rolling restart waits before it stops the next node. Nodes could pass on the IP addresses
+that they see, but these are wrong behind a proxy or NAT.
 
 Only voters that a peer is connected to count, so a dead node keeps no other from being ready. Peers
 of earlier releases do not report their connections; with only such peers, all voters count. The

@@ -14,7 +14,9 @@ themes have no line. So a change of this setting takes time for each session tha
 
 With the policy `take_turns`, the sessions that the groups offer are in a second queue too. There, a
 session counts as due since its group's last `Turn`. This queue decides whenever the first session
-in the theme's queue has a group. So the theme's queue still tells how long sessions have waited.
+in the theme's queue has a group. So the theme's queue still tells how long sessions have waited. A
+pointer that goes round the groups would need no records, but new groups or urgent sessions could
+keep it from coming back.
 
 Only the turns are stored. The rest is rebuilt from the sessions, their group names and the policy.
 """

@@ -1,7 +1,8 @@
 """An index of the links from parents to the sessions that they wait for, their *children*.
 
 A link keeps the child's result, and can ask for a message when the child ends. It is dropped with
-its child.
+its child. No limit refuses the message, because a child's end must fail neither the child nor its
+parent. A result that stays only for links is never due, so it costs no time.
 
 A parent can have 100,000 links, which all stop counting when it ends or its data is replaced. That
 must take constant time. So the links of a parent belong to a *generation*, and its `Parent` record

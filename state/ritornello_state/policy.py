@@ -1,7 +1,8 @@
 """The policy of a theme: retries, leases, and limits for the number of sessions.
 
 The jitter of the backoff is derived from the session's id and attempt. So all nodes compute the
-same delay, but sessions that failed together are not all due together.
+same delay, but sessions that failed together are not all due together. It is added after the cap,
+so that this holds there too.
 """
 
 from dataclasses import dataclass
@@ -109,7 +110,8 @@ class Defaults(NamedTuple):
     """The settings that workers have brought for a theme. Both fields are sorted by name."""
 
     settings: tuple[tuple[str, int], ...]  # not empty
-    manual: tuple[str, ...]  # settings that an operator has set; defaults do not change them
+    # Set by an operator, so defaults do not change them. Their values may equal the defaults.
+    manual: tuple[str, ...]
 
 
 POLICY_RANGES = ranges(Policy)

@@ -138,7 +138,7 @@ class Theme(Record):
         # that is dropped whenever it is empty would always come first.
         self.served = turn
         # When the next session would start if all earlier ones had kept the policy's pace; 0
-        # without a pace.
+        # without a pace. This is a leaky bucket, as in the generic cell rate algorithm.
         self.started_us = 0
         self.grouped: Shards[int, SessionGroup] = Shards()  # by the ids of sessions with a group
         # Derived from the sessions, and not stored:
@@ -253,7 +253,11 @@ class Consumer(Record):
 
 
 class Window(Record):
-    """The recent batches of a proposer, all of its current incarnation."""
+    """The recent batches of a proposer, all of its current incarnation.
+
+    A window never expires, or a late retry would be applied twice. It is checked before any limit,
+    so an applied batch is always answered as applied. The lowest sequence is dropped first.
+    """
 
     __slots__ = ("answers", "floor", "incarnation", "proposer", "result_count")
     kind = WINDOW
@@ -471,7 +475,10 @@ class Session(Record):
 
 
 class Message(Record):
-    """A message to a session. Messages never change, and are dropped when the session is done."""
+    """A message to a session. Messages never change, and are dropped when the session is done.
+
+    Until then, the newest one stays, because the number of the next one follows from it.
+    """
 
     __slots__ = ("at_ms", "data", "name", "number", "session_id")
     kind = MESSAGE

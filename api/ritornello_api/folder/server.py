@@ -1,4 +1,8 @@
-"""A single node in the current directory, which ends with the last program that has used it."""
+"""A single node in the current directory, which ends with the last program that has used it.
+
+Programs use a Unix socket, because another user could take over the port of a dead server. The
+server watches their process ids: a shared lock would be inherited by forks that never use it.
+"""
 
 import asyncio
 import socket

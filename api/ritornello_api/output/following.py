@@ -1,4 +1,8 @@
-"""Takes live output from holders, relays it to the other nodes, and gives it to waiting readers."""
+"""Takes live output from holders, relays it to the other nodes, and gives it to waiting readers.
+
+All nodes get all output, even without readers. So nodes need no subscriptions, and a reader can
+continue at any node. A relay is dropped if it would delay replication.
+"""
 
 import asyncio
 from collections import deque

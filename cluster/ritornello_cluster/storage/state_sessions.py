@@ -3,6 +3,7 @@
 The ids are split into *spans*, and each helper prepares every n-th span. The node takes the results
 in order, so a helper is never more than one pipe ahead. If a helper gives no result for a span, the
 node reads that span itself. So helpers only save time: all errors come from the node's own reading.
+Packed rows in the file would load faster, but nobody could read a backup with `sqlite3`.
 """
 
 import contextlib

@@ -4,7 +4,7 @@ Other connections cannot see the rows in the transaction of a `TestCase` or of p
 And with SQLite in memory, they fail at once if a table is locked. So the threads of runs are guests
 of the test's connection. They take turns, and their transactions are savepoints. To its code, a
 guest is a connection of its own: an error does not break the test's transaction, and `on_commit`
-works.
+works. If guests shared Django's object for the connection, their `atomic` blocks would mix.
 """
 
 import sys

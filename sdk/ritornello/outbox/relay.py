@@ -10,7 +10,8 @@ last. A relay repeats this:
    fails if the receipt has changed since step 1.
 
 So each row that was ever started is deleted, or is in the receipt. Relays need no locks and no
-leases, and can die or hang anywhere. Idempotency keys would expire in a long outage.
+leases, and can die or hang anywhere. Idempotency keys would expire in a long outage. A run's key
+may be gone too. No transaction of the database waits for the cluster, but relays must take turns.
 
 A copy of the database has the same receipt. So the receipt lists rows by *place*, and steps 2 and 4
 concern only the relay's own. A table can have many places, so step 3 deletes any listed row.

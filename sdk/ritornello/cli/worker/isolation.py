@@ -1,8 +1,9 @@
 """The worker's side of `--isolate`: one run at a time, and a parent that knows when to kill it.
 
-The worker cannot do that itself, because C code may hold the GIL. It sends lines of JSON, as to a
-witness, and each changes some fields of what the parent knows: see `killing`. After a run, the
-worker waits until the parent has read that. So no kill meets the next run.
+The worker cannot do that itself, because C code may hold the GIL. A process for each step is no
+option: steps can be closures, and a fork is unsafe beside the client's threads. It sends lines of
+JSON, as to a witness, and each changes some fields of what the parent knows: see `killing`. After a
+run, the worker waits until the parent has read that. So no kill meets the next run.
 """
 
 import os

@@ -1,6 +1,7 @@
 """The parent's side of `--isolate`: kills a worker when its run must stop, then stores the run.
 
-In that order, so that two attempts never overlap. The worker's side is in `isolation`.
+In that order, so that two attempts never overlap. The end of a lease kills too, because another
+worker then gets the run. A lost connection does not. The worker's side is in `isolation`.
 """
 
 import asyncio

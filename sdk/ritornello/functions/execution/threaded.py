@@ -1,7 +1,8 @@
 """Does `def` steps of `async def` functions in threads.
 
 A thread cannot be interrupted. So whoever cancels such a step waits until it has ended, and so does
-the next activation of its run in this process.
+the next activation of its run in this process. The limit of threads is for each run, so that no run
+waits for another. Threads are optional, because a `def` step may use objects of the event loop.
 """
 
 import asyncio

@@ -1,7 +1,8 @@
 """Seals and opens the parts of a run. This module decides what nodes can read.
 
 A run is sealed if its call is, and its worker seals with the call's secret. So step keys stay the
-same when the app gets a new secret. Fields and reasons are hidden unless they are listed here.
+same when the app gets a new secret. Fields and reasons are hidden unless they are listed here. A
+type for secret arguments would miss the results and errors that are derived from them.
 """
 
 import re
