@@ -6,12 +6,13 @@ import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from queue import Empty, SimpleQueue
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
+from ritornello.core.conversation import Conversation
 from ritornello.core.core import Core
 from ritornello.core.frames import Message
 from ritornello.core.mailbox import Mailbox
-from ritornello.core.requests import Held, Home, Request
+from ritornello.core.requests import Held, Request
 from ritornello.errors import LeaseLost, RitornelloError
 
 T = TypeVar("T")
@@ -21,24 +22,6 @@ T = TypeVar("T")
 LOOK_S = 0.5
 
 _Answer = tuple[asyncio.Future[Message], Request, Message | RitornelloError]
-
-
-class Front(Protocol):
-    """Passes requests to a core.
-
-    While its coroutines wait for an answer, they either suspend in an event loop, or block their
-    thread.
-    """
-
-    @property
-    def core(self) -> Core:
-        """The core that sends the requests."""
-
-    async def ask(self, request: Request, home: Home | None = None) -> Message:
-        """Send a request, and wait for the answer. Raises `RitornelloError`."""
-
-    async def wait(self, future: Future[T]) -> T:
-        """Wait for a future of the core's thread, and cancel it if the wait is interrupted."""
 
 
 class LoopFront:
@@ -59,7 +42,7 @@ class LoopFront:
         self._mailbox = mailbox
         return mailbox
 
-    async def ask(self, request: Request, home: Home | None = None) -> Message:
+    async def ask(self, request: Request, home: Conversation | None = None) -> Message:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Message] = loop.create_future()
         mailbox, settle = self._mailbox, self._settle
@@ -120,7 +103,7 @@ class ThreadFront:
     def __init__(self, core: Core) -> None:
         self.core = core
 
-    async def ask(self, request: Request, home: Home | None = None) -> Message:
+    async def ask(self, request: Request, home: Conversation | None = None) -> Message:
         """Send a request, and return the answer. Raises `RitornelloError`."""
         answer: SimpleQueue[Message | RitornelloError] = SimpleQueue()
         request.done = answer.put
@@ -152,6 +135,9 @@ class ThreadFront:
         except BaseException:
             future.cancel()
             raise
+
+
+Front = LoopFront | ThreadFront
 
 
 def _get(answer: SimpleQueue[T]) -> T:

@@ -79,7 +79,7 @@ class Conversation:
     _must_reconnect: bool = False  # heartbeats may renew sessions that the client gave up
     _begun_s: float = 0.0  # when this connection began
     node: str = ""  # the current or last node
-    level: int = levels.FIRST_LEVEL  # the cluster has reached at least this level
+    level: int = levels.FIRST_LEVEL  # the cluster has reached at least this; any thread can read it
     trouble: str = ""  # why there is no connection
     _connections: int = 0  # opened so far
     # By error code: when to log the error again

@@ -18,14 +18,14 @@ import aiohttp
 
 from ritornello.core import redirects
 from ritornello.core.clock import now_s
-from ritornello.core.conversation import OnSession
+from ritornello.core.conversation import Conversation, OnSession
 from ritornello.core.folder import FolderConnector
 from ritornello.core.frames import Message
 from ritornello.core.link import Link
 from ritornello.core.mailbox import Mailbox
 from ritornello.core.nodes import Nodes, folder_of
 from ritornello.core.outage import Outage
-from ritornello.core.requests import Held, Home, Request, Slot, Stage
+from ritornello.core.requests import Held, Request, Slot, Stage
 from ritornello.core.resolver import new_resolver
 from ritornello.core.rest import Ask, EventStream, Rest, check
 from ritornello.core.thread import CoreThread, run_in_thread
@@ -386,7 +386,7 @@ class Core:
     def ask(
         self,
         request: Request,
-        home: Home | None = None,
+        home: Conversation | None = None,
         here: asyncio.AbstractEventLoop | None = None,
     ) -> None:
         """Send a request, over the connection that holds its session or over the main one.
@@ -401,7 +401,7 @@ class Core:
             self.post(home.ask, request, here, is_urgent=True)
 
     def submit(
-        self, request: Request, home: Home | None = None
+        self, request: Request, home: Conversation | None = None
     ) -> "Future[Message | RitornelloError]":
         """Like `ask`. Returns a future for the answer or the error, which cannot be cancelled."""
         answer: Future[Message | RitornelloError] = Future()
@@ -414,7 +414,7 @@ class Core:
         self._main.start()
         self._main.conversation.ask(request)
 
-    def cancel(self, request: Request, home: Home | None = None) -> None:
+    def cancel(self, request: Request, home: Conversation | None = None) -> None:
         """Stop waiting for a request. An unsent request is dropped."""
         self.post_if_open((home or self._main.conversation).cancel, request)
 

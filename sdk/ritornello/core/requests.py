@@ -9,7 +9,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
-from typing import Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from ritornello.core.frames import Message, Result
 from ritornello.errors import (
@@ -22,6 +22,9 @@ from ritornello.errors import (
 )
 from ritornello.models import SessionView
 
+if TYPE_CHECKING:
+    from ritornello.core.conversation import Conversation
+
 # Requests that can be repeated safely, even if an unanswered copy was done.
 _HARMLESS = frozenset({"get", "link", "follow", "acquire", "resume", "touch", "reset_failures"})
 
@@ -32,28 +35,6 @@ Done = Callable[[Message | RitornelloError], None]
 
 def ignore(_result: Message | RitornelloError) -> None:
     """Ignore an answer."""
-
-
-class Home(Protocol):
-    """The connection that holds a session. All calls are made in the core's thread."""
-
-    level: int  # the cluster has reached at least this level; any thread can read it
-    worker_id: str
-
-    def ask(self, request: "Request") -> None:
-        """Send a request."""
-
-    def cancel(self, request: "Request") -> None:
-        """Stop waiting for a request."""
-
-    def give_back(self, held: "Held", reason: str = "") -> None:
-        """Give a session back to the cluster, without counting the attempt."""
-
-    def give_back_unused(self, held: "Held", reason: str = "") -> None:
-        """Give a session back to the cluster, unless it has a user or is about to get one."""
-
-    def bound(self, held: "Held", progress_s: float, total_s: float) -> None:
-        """Set time limits for the work on a session."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -89,7 +70,7 @@ class Request:
     # Set by the core:
     seq: int = -1
     sent_s: float = 0.0
-    is_asked: bool = False  # `Home.ask` was called with this request
+    is_asked: bool = False  # `Conversation.ask` was called with this request
     is_queued: bool = False  # waiting to be sent
     is_sent: bool = False  # in flight over the current connection
     is_over: bool = False  # the caller has the answer, or no longer waits
@@ -167,7 +148,7 @@ class Held:
     changes were done.
     """
 
-    home: Home
+    home: "Conversation"  # call its methods in the core's thread
     id: str
     epoch: int
     revision: int  # last known revision

@@ -14,7 +14,7 @@
 
 import logging
 from collections.abc import Iterable
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from ritornello import limits
 from ritornello.core.frames import Message, Result
@@ -31,45 +31,17 @@ from ritornello.errors import (
     WrongPhase,
 )
 
+if TYPE_CHECKING:
+    from ritornello.core.conversation import Conversation
+
 VERDICTS = frozenset({"remove", "finish", "store", "park"})
 _OVER = (LeaseLost, SessionNotFound, WrongPhase)
-
-
-class Host(Protocol):
-    """Sends requests to the cluster, and passes answers to callers."""
-
-    def queue(self, request: Request) -> None:
-        """Queue a request to be sent."""
-
-    def answer(self, request: Request, result: Message | RitornelloError) -> None:
-        """Answer the caller, unless it has left."""
-
-    def too_late(self, request: Request) -> RitornelloError:
-        """Create the error for a request that has reached its deadline."""
-
-    def may_try_again(self, request: Request, error: RequestError) -> bool:
-        """Whether to repeat a request after this error."""
-
-    def try_later(self, request: Request, error: RequestError) -> None:
-        """Repeat a request after a pause."""
-
-    def check_verdict(self, request: Request) -> None:
-        """Read the session of a verdict, and call `Turns.verdict_checked`."""
-
-    def recall(self, request: Request) -> None:
-        """Remove a request from the queue. If it was sent already, ignore its answer."""
-
-    def ended(self, held: Held) -> None:
-        """Forget a session that has ended."""
-
-    def give_back_unused(self, held: Held) -> None:
-        """Give a session back to the cluster, unless it has a user or is about to get one."""
 
 
 class Turns:
     """Orders the requests of held sessions by the rules above."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: "Conversation") -> None:
         self._host = host
 
     # From callers

@@ -9,7 +9,7 @@ import pytest
 import ritornello.sync
 from ritornello import Client, Opening, Options, Session, WorkerOptions, limits
 from ritornello.core.conversation import Conversation
-from ritornello.core.requests import Held, Home, Request
+from ritornello.core.requests import Held, Request
 from ritornello.errors import (
     DeadlineExceeded,
     LeaseLost,
@@ -235,7 +235,7 @@ def test_a_verdict_is_done_even_if_its_call_is_interrupted(
     core = sync_client.core
     ask = core.ask
 
-    def interrupted(request: Request, home: Home | None = None) -> None:
+    def interrupted(request: Request, home: Conversation | None = None) -> None:
         if is_posted:
             ask(request, home)
         raise KeyboardInterrupt
