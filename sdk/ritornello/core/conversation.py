@@ -688,7 +688,7 @@ class Conversation:
         since_s = request.sent_s
         match request.op:
             case "acquire":
-                for view in frames.sessions_of(message):
+                for view in frames.sessions_of(message.sessions):
                     request.given.append((self._hold_view(view), view))
             case "take" if message.session is not None:
                 request.given.append((self._hold_view(message.session), message.session))

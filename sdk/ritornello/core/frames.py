@@ -3,8 +3,8 @@
 Requests are encoded one by one and joined, so that the size of a frame is known while it grows.
 """
 
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar, cast
 
 import msgspec
 from msgspec import Raw, Struct
@@ -14,8 +14,7 @@ from ritornello.models import SessionView
 
 SUBPROTOCOL = "ritornello.msgpack.v1"
 
-_FIXARRAY_MAX = 15
-_ARRAY16_MAX = 65_535
+T = TypeVar("T")
 
 
 class Linked(Struct, frozen=True):
@@ -71,47 +70,30 @@ class Message(Result, kw_only=True):
     cause: str = ""
 
 
-encode = msgspec.msgpack.Encoder().encode
+def _decoder(kind: type[T], what: str) -> Callable[[bytes | Raw], T]:
+    """Make a decoder that raises `ProtocolError`."""
+    decode = msgspec.msgpack.Decoder(kind).decode
 
-_decode = msgspec.msgpack.Decoder(Message | list[Message]).decode
-_sessions = msgspec.msgpack.Decoder(list[SessionView]).decode
-_results = msgspec.msgpack.Decoder(list[Result]).decode
+    def decoded(data: bytes | Raw) -> T:
+        try:
+            return decode(data)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise ProtocolError(f"cannot decode {what}: {error}") from error
+
+    return decoded
+
+
+encode = msgspec.msgpack.Encoder().encode
+sessions_of = _decoder(list[SessionView], "a list of sessions")  # of an `acquire`
+results_of = _decoder(list[Result], "a list of results")  # of a transaction or a `resume`
+_decode = _decoder(cast("Any", Message | list[Message]), "a frame")
 
 
 def decode(frame: bytes) -> list[Message]:
-    """Decode a frame. Raises `ProtocolError`."""
-    try:
-        found = _decode(frame)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ProtocolError(f"cannot decode a frame: {error}") from error
+    found = _decode(frame)
     return found if isinstance(found, list) else [found]
-
-
-def sessions_of(message: Message) -> list[SessionView]:
-    """Decode the sessions in the answer to an `acquire`. Raises `ProtocolError`."""
-    try:
-        return _sessions(message.sessions)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ProtocolError(f"cannot decode a list of sessions: {error}") from error
-
-
-def results_of(raw: Raw) -> list[Result]:
-    """Decode the results in the answer to a transaction or a `resume`. Raises `ProtocolError`."""
-    try:
-        return _results(raw)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ProtocolError(f"cannot decode a list of results: {error}") from error
 
 
 def together(requests: Sequence[bytes]) -> bytes:
     """Join encoded requests into one frame."""
-    count = len(requests)
-    if count == 1:
-        return requests[0]
-    if count <= _FIXARRAY_MAX:
-        head = bytes((0x90 | count,))
-    elif count <= _ARRAY16_MAX:
-        head = b"\xdc" + count.to_bytes(2, "big")
-    else:
-        raise ValueError(f"{count} requests are too many for a frame")
-    return b"".join((head, *requests))
+    return requests[0] if len(requests) == 1 else encode([*map(Raw, requests)])

@@ -316,19 +316,11 @@ class EventStream:
         self._failures += 1
 
     def _event(self, part: bytes) -> Event | None:
-        kind, data = "", b""
-        for line in part.split(b"\n"):
-            name, _, value = line.partition(b":")
-            value = value.removeprefix(b" ")
-            match name:
-                case b"id":
-                    self.place = value.decode()
-                case b"event":
-                    kind = value.decode()
-                case b"data":
-                    data = value
-                case _:
-                    pass
+        lines = (line.partition(b":") for line in part.split(b"\n"))
+        values = {name: value.removeprefix(b" ") for name, _, value in lines}
+        if b"id" in values:
+            self.place = values[b"id"].decode()
+        kind, data = values.get(b"event", b"").decode(), values.get(b"data")
         if not kind or not data or kind == "draining":
             return None
         try:
