@@ -29,7 +29,6 @@ class LoopFront:
 
     def __init__(self, core: Core) -> None:
         self.core = core
-        self._mailbox: Mailbox | None = None  # the mailbox of the last used loop
         self._mailboxes: dict[asyncio.AbstractEventLoop, Mailbox] = {}
 
     def _mailbox_of(self, loop: asyncio.AbstractEventLoop) -> Mailbox:
@@ -39,15 +38,12 @@ class LoopFront:
             # Create a new dict, because other threads may be reading the old one.
             open_ = {one: box for one, box in self._mailboxes.items() if not one.is_closed()}
             self._mailboxes = {**open_, loop: mailbox}
-        self._mailbox = mailbox
         return mailbox
 
     async def ask(self, request: Request, home: Conversation | None = None) -> Message:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Message] = loop.create_future()
-        mailbox, settle = self._mailbox, self._settle
-        if mailbox is None or mailbox.loop is not loop:
-            mailbox = self._mailbox_of(loop)
+        mailbox, settle = self._mailboxes.get(loop) or self._mailbox_of(loop), self._settle
 
         def done(
             result: Message | RitornelloError,

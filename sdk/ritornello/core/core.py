@@ -324,15 +324,11 @@ class Core:
         """Call a function in the core's thread. Raises `ClientClosed`.
 
         With `here`, the caller's event loop, this may happen after the current turn of that loop:
-        see `Mailbox.post_soon`.
+        see `Mailbox.post`.
         """
         self._check_process()
-        mailbox = self._thread.mailbox
         try:
-            if here is None:
-                mailbox.post(call, argument)
-            else:
-                mailbox.post_soon(call, argument, here, is_urgent=is_urgent)
+            self._thread.mailbox.post(call, argument, here, is_urgent=is_urgent)
         except RuntimeError as error:
             raise ClientClosed("the client is closed") from error
 
@@ -355,7 +351,7 @@ class Core:
         else:
             if mailbox.has_calls:  # several tasks go on, so their next requests can share a commit
                 self._thread.mailbox.gather()
-            mailbox.post_soon(call, argument, self._thread.loop)
+            mailbox.post(call, argument, self._thread.loop)
 
     def run(
         self, call: Callable[[], Awaitable[T]], outcome: Outcome = Outcome.NOT_APPLIED

@@ -42,25 +42,17 @@ class Mailbox:
         if self._gathering is None:
             self._gathering = self.loop.call_later(GATHER_S, self.run_calls)
 
-    def post(self, call: Callable[[Any], object], argument: Any) -> None:  # noqa: ANN401 - of any type
-        """Schedule a call in the loop. Raises RuntimeError if the loop is closed."""
-        one = (call, argument)
-        self._calls.append(one)
-        if self._is_closed:
-            self._refuse(one)
-        elif not self._is_woken:
-            self._wake_for(one)
-
-    def post_soon(
+    def post(
         self,
         call: Callable[[Any], object],
         argument: Any,  # noqa: ANN401 - of any type
-        here: asyncio.AbstractEventLoop,
+        here: asyncio.AbstractEventLoop | None = None,
         *,
         is_urgent: bool = False,
     ) -> None:
-        """Like `post`, but wake the loop after this turn of `here`, the loop of the caller.
+        """Schedule a call in the loop. Raises RuntimeError if the loop is closed.
 
+        With `here`, the loop of the caller, the wake-up follows after this turn of that loop.
         So all tasks that post a call in this turn cause one wake-up. If one of them blocks `here`,
         the call is late. An urgent call waits only after `gather`, which limits that delay.
         """
@@ -70,18 +62,16 @@ class Mailbox:
             self._refuse(one)
         elif self._is_woken:
             return
-        elif is_urgent and self._gathering is None:  # after `append`, or the timer could miss it
-            self._wake_for(one)
+        # After `append`, or the timer could miss the call.
+        elif here is None or (is_urgent and self._gathering is None):
+            try:
+                self._wake()
+            except RuntimeError:
+                self._refuse(one)
         elif self._waker is not here:
             self._waker = here
             # In the caller's context, these turns would count as activity of its function.
             here.call_soon(self._wake_late, here, _GATHER_TURNS, context=Context())
-
-    def _wake_for(self, one: tuple[Callable[..., object], Any]) -> None:
-        try:
-            self._wake()
-        except RuntimeError:
-            self._refuse(one)
 
     def _wake_late(self, here: asyncio.AbstractEventLoop, turns: int) -> None:
         if turns and self._gathering is not None:

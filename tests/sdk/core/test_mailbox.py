@@ -29,7 +29,7 @@ async def test_calls_of_several_tasks_cause_one_wake_up() -> None:
     mailbox = Mailbox(loop)
 
     async def post(number: int) -> None:
-        mailbox.post_soon(done.append, number, asyncio.get_running_loop())
+        mailbox.post(done.append, number, asyncio.get_running_loop())
         assert loop.woken == 0
 
     await asyncio.gather(*map(post, range(3)))
@@ -42,7 +42,7 @@ async def test_calls_of_several_tasks_cause_one_wake_up() -> None:
 async def test_an_immediate_call_takes_earlier_ones_along() -> None:
     loop, done = Loop(), list[int]()
     mailbox = Mailbox(loop)
-    mailbox.post_soon(done.append, 1, asyncio.get_running_loop())
+    mailbox.post(done.append, 1, asyncio.get_running_loop())
     mailbox.post(done.append, 2)
     assert loop.woken == 1
     await asyncio.sleep(0)
@@ -57,19 +57,19 @@ async def test_gathered_calls_of_several_turns_cause_one_wake_up() -> None:
     mailbox.gather()
     for number in range(4):
         assert loop.woken == 0
-        mailbox.post_soon(done.append, number, here, is_urgent=True)
+        mailbox.post(done.append, number, here, is_urgent=True)
         await asyncio.sleep(0)
     assert loop.woken == 1
     mailbox.run_calls()
     assert done == [0, 1, 2, 3]
-    mailbox.post_soon(done.append, 4, here, is_urgent=True)
+    mailbox.post(done.append, 4, here, is_urgent=True)
     assert loop.woken == 2, "no timer would run this call"
 
 
 async def test_a_gathered_call_is_run_although_its_caller_blocks() -> None:
     mailbox, done = Mailbox(asyncio.get_running_loop()), asyncio.Future[int]()
     mailbox.gather()
-    mailbox.post_soon(done.set_result, 1, Mock(), is_urgent=True)
+    mailbox.post(done.set_result, 1, Mock(), is_urgent=True)
     assert await asyncio.wait_for(done, 20) == 1
 
 
