@@ -417,7 +417,8 @@ class Conversation:
             if request is None:
                 break
             if request.doubts and now_s >= request.known_until_s:
-                self._give_up(request, _not_answered("it is too late to repeat the request"))
+                fail = self._turns.fail if request.held else self.answer
+                fail(request, _not_answered("it is too late to repeat the request"))
                 continue
             try:
                 part = self._encoded(request, now_s)
@@ -455,13 +456,6 @@ class Conversation:
         return min(later_s, self._soonest_s, self._expiring_s, self._bounding_s, beat_s)
 
     # Sending
-
-    def _give_up(self, request: Request, error: RitornelloError) -> None:
-        """Fail a request that may have been done, and must not be repeated."""
-        if request.held:
-            self._turns.fail(request, error)
-        else:
-            self.answer(request, error)
 
     def queue(self, request: Request) -> None:
         """Queue a request to be sent."""
@@ -613,10 +607,7 @@ class Conversation:
             request.last_refusal = error
             self._log_refusal(request, error)
         after_s = error.retry_after_s if error is not None else None
-        if request.is_own:
-            again = partial(self._send_first_again, request, self._connections)
-        else:
-            again = partial(self._again, request)
+        again = partial(self._again, request, self._connections)
         due_s = self.now() + pause_s + (after_s or 0)
         heapq.heappush(self._later, (due_s, next(self._laters), again))
         self.wake()
@@ -629,17 +620,15 @@ class Conversation:
             self._log_refusals_s[error.code] = now_s + _LOG_AGAIN_S
             _log.warning("refused, trying again: %s: %s", error.code, one_line(error.detail))
 
-    def _again(self, request: Request) -> None:
-        if request.held:
-            if not all(one.current is request and one.is_resumed for one in request.held):
-                return
-        elif request.is_over:
-            return
-        self.queue(request)
-
-    def _send_first_again(self, request: Request, connection: int) -> None:
-        if self.is_connected and self._connections == connection:
-            self._send_first(request)
+    def _again(self, request: Request, connection: int) -> None:
+        if request.is_own:
+            if self.is_connected and self._connections == connection:
+                self._send_first(request)
+        elif request.held:
+            if all(one.current is request and one.is_resumed for one in request.held):
+                self.queue(request)
+        elif not request.is_over:
+            self.queue(request)
 
     def recall(self, request: Request) -> None:
         """Remove a request from the queue. If it was sent already, ignore its answer."""
@@ -903,7 +892,6 @@ class Conversation:
                 self.level = message.level
             case "draining":
                 self.is_draining = True
-                self.wake()
             case _:
                 pass
 

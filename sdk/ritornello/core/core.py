@@ -28,8 +28,8 @@ from ritornello.core.outage import Outage
 from ritornello.core.requests import Held, Request, Slot, Stage
 from ritornello.core.resolver import new_resolver
 from ritornello.core.rest import Ask, EventStream, Rest, check
-from ritornello.core.thread import CoreThread, run_in_thread
-from ritornello.errors import ClientClosed, NotConnected, Outcome, RitornelloError
+from ritornello.core.thread import CoreThread
+from ritornello.errors import ClientClosed, Outcome, RitornelloError
 from ritornello.limits import Options
 
 T = TypeVar("T")
@@ -225,7 +225,7 @@ class Core:
         chance = random.Random()  # noqa: S311 - for jitter
         nodes = Nodes(self.urls, chance)
         outage = Outage(_FOLDER_S if folder_of(self.urls[0]) else 0)
-        self._rest = Rest(self._http, nodes, self.options, self._token_now, chance, outage)
+        self._rest = Rest(self._http, nodes, self.options, self._token, chance, outage)
         self._main = self._new_link()
 
     def close(self) -> "Future[None]":
@@ -274,19 +274,6 @@ class Core:
     def is_in_parent(self) -> bool:
         """Whether the core belongs to the parent of this process: threads do not survive a fork."""
         return self._forks != process.forks
-
-    async def _token_now(self) -> str | None:
-        """Get the current token. Raises `NotConnected` if that fails."""
-        if not callable(self._token):
-            return self._token
-        try:
-            # In a separate thread, because the function may block, and leases must still be renewed
-            # meanwhile. Not with `wait_for`, because it may swallow a cancellation.
-            async with asyncio.timeout(self.options.connect_s):
-                return await run_in_thread(self._token)
-        except Exception as error:
-            detail = f"cannot get the token: {type(error).__name__}: {error}"
-            raise NotConnected(detail) from error
 
     def _new_link(self) -> Link:
         link = Link(self._rest)

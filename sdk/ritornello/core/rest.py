@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import random
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
@@ -18,6 +18,7 @@ import msgspec
 from ritornello import limits
 from ritornello.core.nodes import Nodes, http_url
 from ritornello.core.outage import Outage, cause_of
+from ritornello.core.thread import run_in_thread
 from ritornello.errors import (
     DeadlineExceeded,
     NotConnected,
@@ -67,7 +68,7 @@ class Rest:
     http: aiohttp.ClientSession
     nodes: Nodes
     options: Options
-    token: Callable[[], Awaitable[str | None]]
+    token: str | Callable[[], str | None] | None
     chance: random.Random
     outage: Outage
 
@@ -132,7 +133,16 @@ class Rest:
 
     async def credentials(self) -> dict[str, str]:
         """The header with the current token, if there is one. Raises `NotConnected`."""
-        token = await self.token()
+        token = self.token
+        if callable(token):
+            try:
+                # In a thread, because the function may block, and leases must still be renewed
+                # meanwhile. Not with `wait_for`, because it may swallow a cancellation.
+                async with asyncio.timeout(self.options.connect_s):
+                    token = await run_in_thread(token)
+            except Exception as error:
+                detail = f"cannot get the token: {type(error).__name__}: {error}"
+                raise NotConnected(detail) from error
         return {} if token is None else {"Authorization": f"Bearer {token}"}
 
     async def _once(self, url: str, ask: Ask) -> bytes:

@@ -14,10 +14,10 @@
 
 import logging
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ritornello import limits
-from ritornello.core.frames import Message, Result
+from ritornello.core.frames import Message
 from ritornello.core.requests import Held, Request, Stage, own_error
 from ritornello.errors import (
     LeaseLost,
@@ -283,19 +283,14 @@ class Turns:
         for operation, result in zip(operations, results, strict=True):
             held = by_id.get(operation.get("id"))
             if held is not None and held.stage is not Stage.OVER:
-                self._part_done(request, held, operation, result)
+                held.revision = result.revision
+                held.is_doubtful &= not operation.get("data")  # only data makes it a change
+                if not request.doubts:  # a repeat may get an old answer, which renews no lease
+                    held.lasts_until(request.sent_s + held.lease_s)
+                if operation["op"] in VERDICTS:
+                    self._end(held)
         self._host.answer(request, message)
         self._free(request)
-
-    def _part_done(
-        self, request: Request, held: Held, operation: dict[str, Any], result: Result
-    ) -> None:
-        held.revision = result.revision
-        held.is_doubtful &= not operation.get("data")  # only an operation with data is a change
-        if not request.doubts:  # a repeated request may get an old answer, which renews no lease
-            held.lasts_until(request.sent_s + held.lease_s)
-        if operation["op"] in VERDICTS:
-            self._end(held)
 
     def _mismatched(self, request: Request, held: Held, error: RevisionMismatch) -> None:
         """Handle an unexpected revision. An earlier copy of the same request may have caused it."""

@@ -174,16 +174,16 @@ async def test_a_client_closes_even_if_its_token_function_swallows_the_cancellat
 ) -> None:
     is_asked = threading.Event()
 
-    async def token() -> str | None:
+    async def credentials() -> dict[str, str]:
         is_asked.set()
         with contextlib.suppress(asyncio.CancelledError):
             await asyncio.sleep(60)
-        return None
+        return {}
 
     async with local.client(Options(close_s=0.1)) as client:
         main = client.core._main  # noqa: SLF001
         assert main is not None
-        client.core._rest.token = token  # noqa: SLF001
+        client.core._rest.credentials = credentials  # noqa: SLF001
         with pytest.raises(DeadlineExceeded):
             await client.get((7, "x"), timeout=0.01)
         assert await asyncio.to_thread(is_asked.wait, 20)
