@@ -27,7 +27,7 @@ from ritornello.calls import (
 from ritornello.core.core import Core, Token, process
 from ritornello.core.frames import Message
 from ritornello.core.nodes import node_urls
-from ritornello.core.requests import Done, Held, Request
+from ritornello.core.requests import Done, Request
 from ritornello.core.rest import Ask, EventStream
 from ritornello.errors import (
     ClientClosed,
@@ -83,6 +83,7 @@ class ClientBase(Generic[S]):
 
     _blocks = False  # whether its coroutines block their thread, and need no event loop
     _front: Front | None = None  # set at first use
+    _session: type[S]
     _is_entered = False
     _owner: "ClientBase[Any] | None" = None  # the client whose core this one uses
 
@@ -173,15 +174,12 @@ class ClientBase(Generic[S]):
         self._is_entered = True
         return self
 
-    def _session(self, held: Held, view: SessionView) -> S:
-        raise NotImplementedError
-
     async def _given(self, request: Request) -> list[S]:
         """Request sessions, and return them to the cluster if the caller fails or is cancelled."""
         try:
             await self.front.ask(request)
             return [
-                self._session(held, view or view_of_new(held, request.fields))
+                self._session(self.front, held, view or view_of_new(held, request.fields))
                 for held, view in request.given
             ]
         except BaseException:
@@ -247,6 +245,9 @@ class ClientBase(Generic[S]):
     async def _begun(self, fields: Fields, key: str | None, timeout: Seconds | None) -> S:
         request = self._calls.once({**fields}, key, timeout)
         request.gives = True
+        return await self._taken(request)
+
+    async def _taken(self, request: Request) -> S:
         (session,) = await self._given(request)
         return session
 
@@ -257,7 +258,7 @@ class ClientBase(Generic[S]):
             held = resumed(request)
             reading = self._calls.get(id, stale=False, timeout=timeout)
             reading.deadline_s = request.deadline_s
-            return self._session(held, session_of(await self.front.ask(reading)))
+            return self._session(self.front, held, session_of(await self.front.ask(reading)))
         finally:
             self.core.give_back_all(request)
 
@@ -286,6 +287,8 @@ class Client(ClientBase[Session]):
     Every call takes a `timeout` in seconds, which includes retries. Calls raise `RitornelloError`,
     or ValueError and TypeError for invalid arguments.
     """
+
+    _session = Session
 
     async def __aenter__(self) -> Self:
         return self._enter()
@@ -408,12 +411,7 @@ class Client(ClientBase[Session]):
 
     def take(self, target: Target, *, timeout: Seconds | None = None) -> Opening[Session]:
         """Take one session, even if it is not due. The session must not be active or parked."""
-
-        async def begin() -> Session:
-            (session,) = await self._given(self._calls.take(target, timeout))
-            return session
-
-        return Opening("take", begin)
+        return Opening("take", lambda: self._taken(self._calls.take(target, timeout)))
 
     def resume(self, id: str, epoch: int, *, timeout: Seconds | None = None) -> Opening[Session]:
         """Continue with a session that you hold, for example after a restart of your program."""
@@ -734,9 +732,6 @@ class Client(ClientBase[Session]):
         """
         ask = Ask("DELETE", rest.member_path(node_id), {"force": "true"} if force else None)
         await self._rest(ask, MemberList, timeout)
-
-    def _session(self, held: Held, view: SessionView) -> Session:
-        return Session(self.front, held, view)
 
 
 class Txn(Operations):

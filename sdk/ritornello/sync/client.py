@@ -8,10 +8,9 @@ from ritornello import client as waiting
 from ritornello import fields as say
 from ritornello.calls import Operations
 from ritornello.client import ClientBase
-from ritornello.core.requests import Held
 from ritornello.fields import Data, OnConflict, Seconds, Target, Theme
 from ritornello.front import run
-from ritornello.models import Created, SessionView, Trace
+from ritornello.models import Created, Trace
 from ritornello.sync.front import blocking, iterating
 from ritornello.sync.session import Session
 
@@ -28,6 +27,7 @@ class Client(ClientBase[Session]):
     """
 
     _blocks = True
+    _session = Session
 
     def __enter__(self) -> Self:
         return self._enter()
@@ -94,17 +94,7 @@ class Client(ClientBase[Session]):
     ) -> Session | Created:
         """Create a session and hold it. With `after`, the session is stored instead, for a worker.
 
-        `theme` is the kind of work, such as `"ship"`. `data` is the first chunk, if it is not
-        empty. Sessions with a lower `priority` (0 to 65535, 128 by default) are handed out first.
-        `on_conflict` says what to do if another session of the theme has the key: `reject` raises
-        `KeyConflict`, `return_existing` returns that session, and `bring_forward` appends the data
-        to it and makes it due now. `trace` is stored with the session; by default, it is the result
-        of `Options.trace`. The theme's policy can limit how many sessions of a `group`, such as
-        those of a customer, are active at a time.
-
-        Calls with the same `idempotency_key` within 24 hours create only one session. These calls
-        must have the same arguments. So `after` cannot be a date: the time until then would differ
-        between calls.
+        `ritornello.Client.new` explains the arguments.
         """
         fields = say.new(
             theme,
@@ -144,8 +134,7 @@ class Client(ClientBase[Session]):
 
     def take(self, target: Target, *, timeout: Seconds | None = None) -> Session:
         """Take one session, even if it is not due. The session must not be active or parked."""
-        (session,) = run(self._given(self._calls.take(target, timeout)))
-        return session
+        return run(self._taken(self._calls.take(target, timeout)))
 
     def resume(self, id: str, epoch: int, *, timeout: Seconds | None = None) -> Session:
         """Continue with a session that you hold, for example after a restart of your program."""
@@ -192,9 +181,6 @@ class Client(ClientBase[Session]):
     members = blocking(waiting.Client.members)
     add_member = blocking(waiting.Client.add_member)
     remove_member = blocking(waiting.Client.remove_member)
-
-    def _session(self, held: Held, view: SessionView) -> Session:
-        return Session(self.front, held, view)
 
 
 class Txn(Operations):
