@@ -8,7 +8,7 @@ notices the proxy.
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, cast
 
@@ -36,6 +36,10 @@ _HOP = frozenset(
 _BROKEN = 4000  # close code for the server: the client is gone, but may reconnect
 _CLOSE_S = 2.0
 _ACCEPT_TURNS = 3
+_DECODERS: dict[WSMsgType, Any] = {
+    WSMsgType.BINARY: msgspec.msgpack.decode,
+    WSMsgType.TEXT: msgspec.json.decode,
+}
 
 _Close = tuple[int, str]
 
@@ -245,30 +249,27 @@ class _Conversation:
         """Forward everything from the client to the server at once."""
         while True:
             message = await self._here.receive()
-            if message.type in {WSMsgType.BINARY, WSMsgType.TEXT}:
-                for one in _decoded(message):
-                    self._asked[one.get("seq", 0)] = _names(one)
-            elif (end := _end(message)) is not None:
+            if (end := _end(message)) is not None:
                 return end
+            for one in _decoded(message):
+                self._asked[one.get("seq", 0)] = _names(one)
             with contextlib.suppress(ConnectionError):  # `_read_there` handles the lost connection
                 await _send(self._there, message)
 
     async def _read_there(self) -> _Close:
         """Queue frames from the server for the client, and apply the faults."""
-        last_s = 0.0
         while True:
             message: WSMessage = await self._there.receive()
-            late_s, times = 0.0, 1
-            if message.type in {WSMsgType.BINARY, WSMsgType.TEXT}:
-                found = self._apply_faults(message)
-                if found is None:
-                    return 0, ""
-                message, late_s, times = found
-            elif (end := _end(message)) is not None:
+            if (end := _end(message)) is not None:
                 return end
-            last_s = max(last_s, now_s() + late_s)  # keep the order
-            for _ in range(times):
-                self._line.put_nowait((last_s, message))
+            kept, applied = self._apply_faults(message)
+            if _has(applied, DROP):
+                return 0, ""
+            if _has(applied, WITHHOLD) or _has(applied, DUPLICATE):
+                if not kept:
+                    continue
+                message = _encoded(message, kept)
+            self._line.put_nowait((now_s() + _late_s(applied), message))
 
     async def _write_here(self) -> _Close:
         while True:
@@ -281,11 +282,8 @@ class _Conversation:
             finally:
                 self._line.task_done()
 
-    def _apply_faults(self, message: WSMessage) -> tuple[WSMessage, float, int] | None:
-        """Apply the faults to a frame. Returns the frame, its delay, and how often to send it.
-
-        None if the connection must break.
-        """
+    def _apply_faults(self, message: WSMessage) -> tuple[list[dict[str, Any]], list[Fault]]:
+        """Returns the answers that are left of a frame, and the faults that affect it."""
         kept: list[dict[str, Any]] = []
         applied: list[Fault] = []
         for one in _decoded(message):
@@ -298,13 +296,7 @@ class _Conversation:
                 kept.append(one)
             if _has(of_this, DUPLICATE):
                 kept.append(one)
-        if _has(applied, DROP):
-            return None
-        if _has(applied, WITHHOLD) or _has(applied, DUPLICATE):
-            if not kept:
-                return message, 0.0, 0
-            message = _encoded(message, kept)
-        return message, _late_s(applied), 1
+        return kept, applied
 
 
 class _Refusal(asyncio.Protocol):
@@ -343,12 +335,9 @@ async def _send(
 
 def _decoded(message: WSMessage) -> list[dict[str, Any]]:
     """Decode the messages of a frame. Empty for an invalid frame: the receiver will refuse it."""
-    decode: Callable[[Any], Any] = msgspec.json.decode
-    if message.type is WSMsgType.BINARY:
-        decode = msgspec.msgpack.decode
     try:
-        found = decode(message.data)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+        found = _DECODERS[message.type](message.data)
+    except (KeyError, msgspec.DecodeError, UnicodeDecodeError):  # KeyError: a ping or a pong
         return []
     return [one for one in (found if isinstance(found, list) else [found]) if isinstance(one, dict)]
 
