@@ -59,19 +59,13 @@ _CONTROLS = {code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0
 request_id: ContextVar[str | None] = ContextVar("request_id", default=None)
 
 
-def configure(format: str, level: str, node_id: str, stream: TextIO | None = None) -> None:  # noqa: A002 - the setting's name
-    """Log to standard error from a thread, or to `stream` at once.
-
-    `format` and `level` are values of the settings.
+def configure(format: str, level: str, node_id: str) -> None:  # noqa: A002 - the setting's name
+    """Log to standard error from a thread. `format` and `level` are values of the settings.
 
     A second call replaces the handler of the first call, and keeps handlers of other code.
     """
-    handler: logging.Handler
-    if stream is None:
-        stream = sys.stderr
-        handler = LogThread(stream.fileno(), stream.encoding)
-    else:
-        handler = _Handler(stream)
+    stream = sys.stderr
+    handler = LogThread(stream.fileno(), stream.encoding)
     is_console = format == "console" or (format == "auto" and stream.isatty())
     processors: list[Processor] = [
         structlog.stdlib.add_logger_name,
@@ -83,7 +77,7 @@ def configure(format: str, level: str, node_id: str, stream: TextIO | None = Non
     ]
     handler.setFormatter(ProcessorFormatter(processors=processors))
     root = logging.getLogger()
-    for old in [one for one in root.handlers if isinstance(one, _Handler | LogThread)]:
+    for old in [one for one in root.handlers if isinstance(one, LogThread)]:
         root.removeHandler(old)
         old.close()
     root.addHandler(handler)
@@ -100,10 +94,6 @@ def flush() -> None:
 def dropped_lines() -> int:
     """The number of lines that could not be written."""
     return sum(one.dropped for one in logging.getLogger().handlers if isinstance(one, LogThread))
-
-
-class _Handler(logging.StreamHandler[TextIO]):
-    """The handler of `configure`, with its own class so that the next call can find it."""
 
 
 def _add_common_fields(node_id: str, _logger: WrappedLogger, _method: str, line: Line) -> Line:

@@ -42,16 +42,26 @@ def _restore_logging(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     logging.captureWarnings(capture=False)
 
 
+def configure(form: str, level: str, stream: io.StringIO) -> None:
+    """Configure the log as if `stream` were standard error, and write each line to it at once."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sys, "stderr", stream)
+        patch.setattr(stream, "fileno", lambda: 2)
+        logs.configure(form, level, "node-1")
+    handler = logging.getLogger().handlers[-1]
+    handler.emit = lambda record: print(handler.format(record), file=stream)
+
+
 def logged(act: Callable[[], None], level: str = "info") -> list[dict[str, Any]]:
     stream = io.StringIO()
-    logs.configure("json", level, "node-1", stream)
+    configure("json", level, stream)
     act()
     return [json.loads(line) for line in stream.getvalue().splitlines()]
 
 
 def shown(act: Callable[[], None], stream: io.StringIO | None = None) -> str:
     stream = io.StringIO() if stream is None else stream
-    logs.configure("console", "info", "node-1", stream)
+    configure("console", "info", stream)
     act()
     return stream.getvalue()
 
@@ -138,7 +148,7 @@ def test_any_bound_value_gives_one_line_of_json(value: object) -> None:
         raise AssertionError(text)
 
     stream = io.StringIO()
-    logs.configure("json", "info", "node-1", stream)
+    configure("json", "info", stream)
     PLAIN.info("odd", extra={"value": value})
     text = stream.getvalue()
     assert text.isascii()
@@ -234,7 +244,7 @@ def test_colours(
 @pytest.mark.parametrize(("stream", "is_json"), [(Terminal, False), (io.StringIO, True)])
 def test_auto_is_the_console_format_on_a_terminal(stream: type[io.StringIO], is_json: bool) -> None:
     sink = stream()
-    logs.configure("auto", "info", "node-1", sink)
+    configure("auto", "info", sink)
     PLAIN.info("hello")
     assert sink.getvalue().startswith("{") is is_json
 
@@ -242,7 +252,7 @@ def test_auto_is_the_console_format_on_a_terminal(stream: type[io.StringIO], is_
 def test_the_last_configuration_counts(capfd: pytest.CaptureFixture[str]) -> None:
     first = io.StringIO()
     others = list(logging.getLogger().handlers)
-    logs.configure("json", "info", "node-1", first)
+    configure("json", "info", first)
     logs.configure("json", "info", "node-1")
     PLAIN.info("hello")
     logs.flush()
