@@ -135,6 +135,7 @@ class Gateway:
         self.survey = node.survey
         self.copy_state = node.copy_state
         self.transfer = node.transfer
+        self.consumer = node.consumer
         self.members = node.members
         self.add_member = node.add_member
         self.remove_member = node.remove_member
@@ -395,8 +396,7 @@ class Gateway:
     def epoch(self, session_id: int) -> int:
         """The epoch of a session; 0 if it is not active."""
         session = self.state.session(session_id)
-        is_active = session is not None and session.phase is ACTIVE
-        return session.epoch if is_active and session is not None else 0
+        return session.epoch if session is not None and session.phase is ACTIVE else 0
 
     def session_id(self, target: Target) -> int:
         """The id of a session; 0 if this node knows no such session."""
@@ -412,7 +412,7 @@ class Gateway:
 
     def is_held(self, session_id: int, epoch: int, consumer: bytes | None) -> bool:
         """Whether a session is active in this epoch, and held by this consumer, or by none."""
-        return _is_held(self.state.session(session_id), epoch, consumer)
+        return self.held_ms(session_id, epoch, consumer) > 0
 
     def theme_of(self, session_id: int) -> int | None:
         """The theme of a session; None if the session does not exist."""
@@ -426,7 +426,10 @@ class Gateway:
     def held_ms(self, session_id: int, epoch: int, consumer: bytes | None) -> int:
         """The lease of a session, if `is_held`; otherwise 0."""
         session = self.state.session(session_id)
-        return session.lease_ms if session and _is_held(session, epoch, consumer) else 0
+        if session is None or session.phase is not ACTIVE or session.epoch != epoch:
+            return 0
+        holder = None if session.consumer is None else session.consumer.consumer_id
+        return session.lease_ms if holder == consumer else 0
 
     def answer(self, result: Result, consumer: bytes | None, seq: Seq = UNSET) -> Answer:
         """The answer to an operation, with the leases of sessions that this consumer now holds."""
@@ -641,10 +644,6 @@ class Gateway:
         """Operations that wait for a batch."""
         return self._queue.depth
 
-    def consumer(self, name: bytes) -> bytes:
-        """Make the name that the cluster uses for a consumer with a connection to this node."""
-        return self._node.consumer(name)
-
     # Events of the node
 
     def on_applied(self, applied: Applied) -> None:
@@ -661,9 +660,3 @@ class Gateway:
     def on_installed(self) -> None:
         for one in (*self.watchers, *self.work_watchers):
             one.on_installed()
-
-
-def _is_held(session: Session | None, epoch: int, consumer: bytes | None) -> bool:
-    if session is None or session.phase is not ACTIVE or session.epoch != epoch:
-        return False
-    return (None if session.consumer is None else session.consumer.consumer_id) == consumer

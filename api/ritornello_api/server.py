@@ -167,7 +167,7 @@ class Server:
             self._front.warnings.tls = tls
         if metrics.files:
             self._watch = FileWatch(*metrics.files.values())
-            await self._watch.start()
+            self._tasks.append(asyncio.create_task(self._watch.run()))
         if operation.tracing == "otlp":
             endpoint, node_id = operation.tracing_endpoint, self.settings.node.node_id
             self._front.tracing = Tracing.to_otlp(endpoint, node_id)
@@ -320,5 +320,3 @@ class Server:
             self._front.metrics.loop_lag.stop()
             if self._front.tracing is not None:
                 await self._front.tracing.stop()
-        if self._watch is not None:
-            await self._watch.stop()

@@ -13,7 +13,6 @@ import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
 
 from ritornello_api.commands.refusals import CommandError
 from ritornello_cluster import MisalignedError
@@ -109,21 +108,14 @@ def rolled_back(path: Path) -> Iterator[Path]:
         yield copy
 
 
-class Checkpoint(NamedTuple):
-    """The content of a complete checkpoint."""
-
-    machine: StateMachine
-    summary: Summary
-
-
-def read_checkpoint(path: Path, cluster_id: str | None = None) -> Checkpoint:
+def read_checkpoint(path: Path, cluster_id: str | None = None) -> tuple[StateMachine, Summary]:
     """Load a checkpoint, which checks all of it. Raises `StorageError`.
 
     Without `cluster_id`, accepts a checkpoint of any cluster.
     """
     with rolled_back(path) as file:
         try:
-            return Checkpoint(*receive(os.fspath(file), cluster_id))
+            return receive(os.fspath(file), cluster_id)
         except DamagedError as error:  # name the original file, not the copy
             raise DamagedError(os.fspath(path), error.problem, error.offset) from error
 

@@ -186,11 +186,8 @@ def check_empty(directory: Path) -> None:
     except OSError as error:
         raise DiskError.of(os.fspath(directory), "list", error) from error
     if names:
-        with (
-            contextlib.suppress(DiskError),
-            OsDirectory(os.fspath(directory / JOURNAL), is_read_only=True),
-        ):
-            pass
+        with contextlib.suppress(DiskError):
+            OsDirectory(os.fspath(directory / JOURNAL), is_read_only=True).close()
         shown = ", ".join(names[:3]) + (", ..." if len(names) > 3 else "")  # noqa: PLR2004
         raise CommandError(
             f"{directory} is not empty (it has {shown}); use another --data-directory, or move "

@@ -232,7 +232,7 @@ class LocalCluster:
     async def stop(self, timeout_s: float = STOP_TIMEOUT_S) -> None:
         """Stop all nodes at the same time. Kill the nodes that still run after `timeout_s`."""
         self._is_stopping = True
-        await asyncio.gather(*(self._stop(node, timeout_s) for node in self.nodes.values()))
+        await asyncio.gather(*(self.stop_node(name, timeout_s) for name in self.nodes))
         self._lock.close()
 
     async def hopeless(self) -> LocalNode:
@@ -256,13 +256,24 @@ class LocalCluster:
 
     async def stop_node(self, name: str, timeout_s: float = STOP_TIMEOUT_S) -> int:
         """Stop a node. Returns its exit status."""
-        return await self._stop(self.nodes[name], timeout_s)
+        node = self.nodes[name]
+        was_paused = node.state is State.PAUSED
+        node.state = State.STOPPED
+        node.send(signal.SIGTERM)
+        if was_paused:
+            node.send(signal.SIGCONT)
+        if node.process is not None:
+            try:
+                await asyncio.wait_for(node.process.wait(), timeout_s)
+            except TimeoutError:
+                self._give_up(node, f"within {timeout_s:.0f} s")
+        return await self._ended(node)
 
     async def restart(self, name: str) -> None:
         """Start a node again. If it is running, stop it first."""
         node = self.nodes[name]
         if node.is_alive:
-            await self._stop(node, STOP_TIMEOUT_S)
+            await self.stop_node(name)
         await self._ended(node)
         await self._start(node)
 
@@ -406,19 +417,6 @@ class LocalCluster:
             await self._start(node)
         except OSError as error:
             self._report(f"{node.name} cannot be started: {error}")
-
-    async def _stop(self, node: LocalNode, timeout_s: float) -> int:
-        was_paused = node.state is State.PAUSED
-        node.state = State.STOPPED
-        node.send(signal.SIGTERM)
-        if was_paused:
-            node.send(signal.SIGCONT)
-        if node.process is not None:
-            try:
-                await asyncio.wait_for(node.process.wait(), timeout_s)
-            except TimeoutError:
-                self._give_up(node, f"within {timeout_s:.0f} s")
-        return await self._ended(node)
 
     def _give_up(self, node: LocalNode, in_time: str) -> None:
         if node.is_alive:

@@ -136,7 +136,6 @@ async def show_all(call: Call) -> web.Response:
         may_see = call.principal.may_theme(theme)
         return may_see and (is_paused is None or gateway.is_paused(theme) == is_paused)
 
-    cursor = None
     if order is None:
         found = gateway.theme_ids(after, limit + 1, is_wanted)
         cursor = str(found[limit - 1]) if len(found) > limit else None

@@ -30,9 +30,6 @@ class MemoryGateway(Gateway):
     def _queue(self) -> DoubleQueue:
         return self.memory.queue
 
-    def tell_members(self, notes: bytes) -> None:
-        """Do nothing: there are no other members."""
-
     def _listen(self) -> None:
         """Do nothing: there are no other nodes."""
 

@@ -20,12 +20,10 @@ from ritornello_api.words.problems import Problem, Refusal
 class Unauthenticated(Refusal):
     """The request has no valid token."""
 
-    code: ClassVar[str] = "unauthenticated"
-
     def __init__(self, detail: str, *, has_token: bool = True) -> None:
         # `WWW-Authenticate` has an error only if the request had a token (RFC 6750, 3).
         challenge = 'Bearer realm="ritornello"' + (', error="invalid_token"' if has_token else "")
-        problem = Problem(401, self.code, "not_applied", retryable=False, detail=detail)
+        problem = Problem(401, "unauthenticated", "not_applied", retryable=False, detail=detail)
         super().__init__(problem, {"WWW-Authenticate": challenge})
 
 

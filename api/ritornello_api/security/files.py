@@ -139,10 +139,6 @@ class FileWatch:
         self._check_s = check_ms / SECOND_MS
         self._wake = asyncio.Event()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="files")
-        self._task: asyncio.Task[None] | None = None
-
-    async def start(self) -> None:
-        self._task = asyncio.create_task(self._run())
 
     def reload(self) -> None:
         """Check the files at once, for SIGHUP. Call it in the loop's thread."""
@@ -157,16 +153,14 @@ class FileWatch:
             except Exception:  # noqa: BLE001 - continue to watch, even after a bug
                 _log.exception("checking files for changes failed")
 
-    async def stop(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait({self._task})
-        self._thread.shutdown(wait=False)
-
-    async def _run(self) -> None:
-        while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._check_s):
-                    await self._wake.wait()
-            self._wake.clear()
-            await self.check()
+    async def run(self) -> None:
+        """Check the files, until the task is cancelled."""
+        try:
+            while True:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(self._check_s):
+                        await self._wake.wait()
+                self._wake.clear()
+                await self.check()
+        finally:
+            self._thread.shutdown(wait=False)

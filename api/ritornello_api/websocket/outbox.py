@@ -15,6 +15,7 @@ import fcntl
 import sys
 import termios
 from collections.abc import Callable
+from contextlib import suppress
 from time import perf_counter
 from typing import Any
 
@@ -185,11 +186,8 @@ class Outbox:
 
     def _in_system(self, question: int) -> int:
         if self._raw_socket is not None:
-            try:
+            with suppress(OSError, ValueError):  # it is closed, or the kernel lacks this call
                 answer = fcntl.ioctl(self._raw_socket.fileno(), question, bytes(4))
-            except (OSError, ValueError):
-                pass  # the socket is closed, or the kernel does not support this
-            else:
                 return int.from_bytes(answer, sys.byteorder)
         return 0
 

@@ -83,8 +83,6 @@ class Command(click.Group):
         kwargs["windows_expand_args"] = False
         try:
             sys.exit(super().main(*args, **kwargs) or 0)
-        except click.exceptions.Exit as error:
-            sys.exit(error.exit_code)
         except click.ClickException as error:
             self._helped(error).show(sys.stderr)
             sys.exit(error.exit_code)

@@ -151,15 +151,14 @@ def test_a_file_that_others_can_access_causes_one_warning_each_time(
 async def test_a_watch_notices_changes(path: Path) -> None:
     watched = words(path)
     watch = FileWatch(watched, check_ms=10)
-    await watch.start()
+    watching = asyncio.create_task(watch.run())
     swap(path, "two")
     await until(lambda: watched.value == ["two"])
     swap(path, "bad")
     await until(lambda: watched.problem != "")
     swap(path, "three")
     await until(lambda: watched.value == ["three"])
-    await watch.stop()
-    await watch.stop()
+    watching.cancel()
 
 
 async def test_a_watch_checks_on_request(tmp_path: Path, path: Path) -> None:
@@ -167,7 +166,7 @@ async def test_a_watch_checks_on_request(tmp_path: Path, path: Path) -> None:
     swap(other, "uno")
     first, second = words(path), words(other)
     watch = FileWatch(first, second, check_ms=3_600_000)
-    await watch.start()
+    watching = asyncio.create_task(watch.run())
     swap(path, "two")
     swap(other, "due")
     await watch.check()
@@ -181,7 +180,7 @@ async def test_a_watch_checks_on_request(tmp_path: Path, path: Path) -> None:
             await until(lambda content=content: first.value == [content])  # type: ignore[misc]
     finally:
         loop.remove_signal_handler(signal.SIGHUP)
-    await watch.stop()
+    watching.cancel()
 
 
 async def test_one_request_causes_one_check(path: Path) -> None:
@@ -196,13 +195,13 @@ async def test_one_request_causes_one_check(path: Path) -> None:
     watch = FileWatch(
         Counted("words", (path,), lambda contents: contents[0], private=path), check_ms=3_600_000
     )
-    await watch.start()
+    watching = asyncio.create_task(watch.run())
     watch.reload()
     await until(lambda: checks > 0)
     for _ in range(10):
         await asyncio.sleep(0.001)
     assert checks == 1
-    await watch.stop()
+    watching.cancel()
 
 
 async def test_a_defect_does_not_end_a_watch(path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -211,9 +210,9 @@ async def test_a_defect_does_not_end_a_watch(path: Path, caplog: pytest.LogCaptu
 
     watched = Watched("numbers", (path,), load, private=path)
     watch = FileWatch(watched, check_ms=10)
-    await watch.start()
+    watching = asyncio.create_task(watch.run())
     swap(path, "?")
     await until(lambda: "ZeroDivisionError" in caplog.text)
     swap(path, "z")
     await until(lambda: watched.value == 35)
-    await watch.stop()
+    watching.cancel()

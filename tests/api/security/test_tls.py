@@ -116,13 +116,13 @@ async def test_a_watch_loads_renewed_files(tmp_path: Path, authority: trustme.CA
     tls = ServerTls(certificate, key)
     context = client_context(authority)
     watch = FileWatch(tls.files, check_ms=10)
-    await watch.start()
+    watching = asyncio.create_task(watch.run())
     async with serving(tls) as port:
         before = await shown(port, context)
         write_pair(tmp_path, authority, "localhost")
         await until(lambda: tls.files.problem == "" and tls.files.reloads > 0)
         assert await shown(port, context) == serial_of(certificate) != before
-    await watch.stop()
+    watching.cancel()
 
 
 @pytest.mark.slow
