@@ -339,7 +339,6 @@ class Gateway:
         return self.state.functions.get(theme_id)
 
     def has_declaration(self, theme_id: int, body_hash: str) -> bool:
-        """Whether a function has the declaration with this hash."""
         function = self.function(theme_id)
         return function is not None and function.find(body_hash) is not None
 

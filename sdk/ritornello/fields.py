@@ -136,7 +136,6 @@ def new(
     trace: Trace | None = None,
     group: str | None = None,
 ) -> Fields:
-    """The fields of a `new` request."""
     fields: Fields = {"op": "new", "theme": theme_of(theme), "data": data_of(data)}
     if key is not None:
         fields["key"] = key_of(key)
@@ -175,7 +174,6 @@ def named(op: str, target: Target, if_revision: int | None) -> Fields:
 
 
 def send(target: Target, name: str, data: Data, start: Data | None) -> Fields:
-    """The fields of a `send` request."""
     fields = {"op": "send", **target_of(target), "name": name, "data": data_of(data)}
     if start is not None:
         if isinstance(target, str):

@@ -40,7 +40,6 @@ def of_theme(
 
 
 def remove_worker(id: str) -> Ask:
-    """Remove the record of a worker."""
     return Ask("DELETE", f"/v1/workers/{id}")
 
 

@@ -13,6 +13,7 @@ import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 from ritornello_api.commands.refusals import CommandError
 from ritornello_cluster import MisalignedError
@@ -108,14 +109,21 @@ def rolled_back(path: Path) -> Iterator[Path]:
         yield copy
 
 
-def read_checkpoint(path: Path, cluster_id: str | None = None) -> tuple[StateMachine, Summary]:
+class Checkpoint(NamedTuple):
+    """The content of a complete checkpoint."""
+
+    machine: StateMachine
+    summary: Summary
+
+
+def read_checkpoint(path: Path, cluster_id: str | None = None) -> Checkpoint:
     """Load a checkpoint, which checks all of it. Raises `StorageError`.
 
     Without `cluster_id`, accepts a checkpoint of any cluster.
     """
     with rolled_back(path) as file:
         try:
-            return receive(os.fspath(file), cluster_id)
+            return Checkpoint(*receive(os.fspath(file), cluster_id))
         except DamagedError as error:  # name the original file, not the copy
             raise DamagedError(os.fspath(path), error.problem, error.offset) from error
 

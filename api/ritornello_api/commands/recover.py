@@ -224,7 +224,6 @@ def _kind_of(error: StorageError, damage: Kind) -> Kind:
 
 
 def lines(report: Report) -> Iterator[str]:
-    """Format a report."""
     directory = report.directory
     whose = "a node" if report.identity is None else str(report.identity)
     yield f"{directory}: {whose}"

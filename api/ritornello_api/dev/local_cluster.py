@@ -355,7 +355,6 @@ class LocalCluster:
     # Processes
 
     def command(self, node: LocalNode) -> list[str]:
-        """The command line of a node."""
         peers = ",".join(f"{one.name}={HOST}:{one.peer_port}" for one in self.nodes.values())
         cluster = ["--node-peers", peers] if len(self.nodes) > 1 else []
         return [

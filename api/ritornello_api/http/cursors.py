@@ -10,7 +10,6 @@ _NUMBER_BYTES = 8
 
 
 def cursor_text(*numbers: int) -> str:
-    """Encode a cursor."""
     data = b"".join(one.to_bytes(_NUMBER_BYTES, "big") for one in numbers)
     return base64.urlsafe_b64encode(bytes([len(numbers)]) + data).decode()
 

@@ -307,7 +307,6 @@ def body_of(route: Route) -> Any:  # noqa: ANN401 - a type
 
 
 def _query(route: Route) -> Iterator[Option]:
-    """The fields of a route's query."""
     yield from route.options
     if route.asks is not None and route.asks is not ask.Txn:
         for one in structs.fields(body_of(route)):

@@ -35,7 +35,6 @@ class Schemas:
             self.components[title] = self._convert(one | {"title": title})
 
     def of(self, type_: Any) -> Schema:  # noqa: ANN401 - any type that msgspec knows
-        """The schema of a body."""
         return self._convert(self._schemas[type_])
 
     def of_text(self, type_: Any) -> Schema:  # noqa: ANN401 - as above
@@ -62,7 +61,6 @@ class Schemas:
         return {"type": [one["type"] for one in options], "anyOf": [text]}
 
     def _convert(self, schema: Schema) -> Schema:
-        """Convert a schema of msgspec."""
         if schema.keys() <= {"description"}:
             return _ANY | schema
         if "$ref" in schema:

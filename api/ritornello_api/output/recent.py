@@ -121,7 +121,6 @@ class Recent:
     def add(
         self, session_id: int, theme: int, first: Place, chunks: Sequence[bytes], *, has_more: bool
     ) -> None:
-        """Add chunks to the output of a session."""
         output = self.outputs.pop(session_id, None) or Output(theme)
         self._filled.pop(session_id, None)
         self.outputs[session_id] = self._filled[session_id] = output

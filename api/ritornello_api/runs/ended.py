@@ -107,7 +107,6 @@ def summary_of(row: rows.Summary, function: str) -> Run:
 
 
 def add_result(run: Run, data: bytes) -> None:
-    """Add a result to a run."""
     if (reference := reference_in(data)) is not None:
         run.result_reference = reference
     elif (result := json_of(data)) is not None:

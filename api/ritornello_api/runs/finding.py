@@ -85,7 +85,6 @@ async def session_of(call: Call, target: Target, wait_ms: int = 0) -> SessionVie
 
 
 async def run_of(session: SessionView) -> OpenRun | EndedRun | None:
-    """The run in a session, if it is one."""
     if session.phase == "done":
         return EndedRun.of_session(session)
     return await open_run(session, Turns())

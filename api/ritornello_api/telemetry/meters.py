@@ -39,7 +39,6 @@ class RefusalMeter:
         self.counts = dict.fromkeys((*STATUSES, OTHER), 0)
 
     def count(self, code: str) -> None:
-        """Count an error."""
         self.counts[code if code in self.counts else OTHER] += 1
 
 

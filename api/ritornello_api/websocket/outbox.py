@@ -93,7 +93,6 @@ class Outbox:
         self.trace: ConnectionTrace | None = None
 
     def answer(self, answer: Any) -> None:  # noqa: ANN401 - any of them
-        """Answer a request."""
         self._answers += 1
         if answer.seq in self.timed:
             seconds, begin_s, times = self.timed.pop(answer.seq)

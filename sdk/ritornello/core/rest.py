@@ -340,7 +340,6 @@ class EventStream:
             raise ProtocolError(f"cannot decode an event: {error}") from error
 
     def _close(self) -> None:
-        """Close the connection."""
         self._rest.outage.over(self)
         response, self._response = self._response, None
         if response is not None:

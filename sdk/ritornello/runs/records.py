@@ -236,7 +236,6 @@ def is_progress(record: Record, failing: str = "") -> bool:
 
 
 def encoded(record: Record, at_ms: int, worker: str) -> bytes:
-    """Encode a record with its time and worker."""
     if record.line and format_of(record):
         return _encode({"n": record.line})
     return _encode(replace(record, at=at_ms, worker=worker))

@@ -44,7 +44,6 @@ THEME_COLUMNS = (
 
 
 def theme_row(one: ThemeView) -> tuple[object, ...]:
-    """A theme as a row of a table."""
     return (
         one.theme_name or theme_name(one.theme) or one.theme,
         one.ready,

@@ -214,7 +214,6 @@ def _became(handled: Handled) -> tuple[str, str]:
 
 
 async def run(session: Session, command: tuple[str, ...]) -> Verdict:
-    """Run a command for a session. Returns the verdict."""
     environment = os.environ | {
         "RITORNELLO_SESSION": session.id,
         "RITORNELLO_THEME": str(session.theme),
