@@ -148,7 +148,6 @@ class Found:
 
     @property
     def last_index(self) -> int:
-        """The index of the last entry."""
         return self.log.base_index + len(self.log.entries)
 
     def replay(self, to_index: int) -> None:

@@ -1,11 +1,5 @@
 """The server in memory: the front end of a real server, and a node in memory.
 
-    server = MemoryServer()
-    await server.start()
-    ...                          # send requests to `server.url`
-    await server.advance(3600)   # an hour later
-    await server.stop()
-
 It answers like a real server. The docstring of `ritornello_api.memory` lists the differences.
 """
 

@@ -1,31 +1,8 @@
 """Errors as clients get them.
 
 The codes of failed operations come from the state machine (`ritornello_state.errors`) and from the
-cluster (`ritornello_cluster.failures`). The front end adds the codes below. Each code has an HTTP
+cluster (`ritornello_cluster.failures`). The front end adds its own codes. Each code has an HTTP
 status; over a WebSocket, the same fields are sent without the status.
-
-    bad_request           400   not_applied   no          the request is invalid
-    unauthenticated       401   not_applied   no
-    forbidden             403   not_applied   no
-    not_found             404   not_applied   no          no such route
-    member_not_found      404   not_applied   no
-    method_not_allowed    405   not_applied   no
-    not_acceptable        406   not_applied   no
-    request_timeout       408   not_applied   retryable   the request did not arrive in time
-    member_change_refused 409   not_applied   no
-    skipped               409   not_applied   retryable   an earlier operation of the same
-                                                          session failed
-    too_large             413   not_applied   no          a body or a frame exceeds its limit
-    unsupported_media     415   not_applied   no
-    expectation_failed    417   not_applied   no
-    upgrade_required      426   not_applied   no          the route is only for WebSockets
-    rate_limited          429   not_applied   retryable
-    header_too_large      431   not_applied   no
-    internal              500   unknown       no
-    copy_failed           503   not_applied   retryable   the disk refuses a copy of the state
-    draining              503   not_applied   retryable   the node stops: use another one
-    loading               503   not_applied   retryable   the node has just started
-    too_many_connections  503   not_applied   retryable
 """
 
 import re
@@ -50,7 +27,7 @@ STATUSES: Mapping[str, int] = {
     "not_stale": 400,  # only the reaper gets this error
     "unauthenticated": 401,
     "forbidden": 403,
-    "not_found": 404,
+    "not_found": 404,  # no such route
     "session_not_found": 404,
     "member_not_found": 404,
     "function_not_found": 404,
@@ -63,7 +40,7 @@ STATUSES: Mapping[str, int] = {
     "key_conflict": 409,
     "lease_lost": 409,
     "member_change_refused": 409,
-    "skipped": 409,
+    "skipped": 409,  # an earlier operation of the same session failed
     "question_closed": 409,
     "run_begun": 409,
     "run_changed": 409,
@@ -88,7 +65,7 @@ STATUSES: Mapping[str, int] = {
     "rate_limited": 429,
     "header_too_large": 431,
     "internal": 500,
-    "copy_failed": 503,  # or 507
+    "copy_failed": 503,  # or 507; the disk refuses a copy of the state
     "draining": 503,
     "history_unavailable": 503,
     "loading": 503,
