@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from ritornello_api.gateway import Gateway
@@ -49,43 +50,37 @@ class Draining(Protocol):
         """Close the connection now."""
 
 
+@dataclass(eq=False, repr=False)
 class FrontEnd:
     """The objects that serve the requests of a node."""
 
-    def __init__(
-        self,
-        gateway: Gateway,
-        node_id: str,
-        settings: HttpSettings,
-        *,
-        budget: ErrorBudget,
-        health: Health,
-        tokens: Authenticator,
-        events_max: int = 10_000,
-    ) -> None:
-        self.gateway = gateway
+    gateway: Gateway
+    node_id: str
+    settings: HttpSettings
+    budget: ErrorBudget
+    health: Health
+    tokens: Authenticator
+    events_max: int = 10_000
+
+    def __post_init__(self) -> None:
+        gateway, settings = self.gateway, self.settings
         self.audit = Audit(gateway)
-        self.health = health
         self.names = Names(gateway)
-        self.tokens = tokens
-        self.node_id = node_id
-        self.settings = settings
         loop = asyncio.get_running_loop()
-        self.budget = budget
         self.waiters = Waiters(gateway, loop)
         self.endings = Endings(gateway, loop)
         self.following = Following(gateway, loop)
         self.questions = Questions(gateway)
         self.histories = Histories(gateway)
-        self.history = History(gateway, events_max=events_max)
+        self.history = History(gateway, events_max=self.events_max)
         idle_period_s = settings.ping_ms / 1000
-        self.consumers = Consumers(gateway, loop, budget=budget, idle_period_s=idle_period_s)
+        self.consumers = Consumers(gateway, loop, budget=self.budget, idle_period_s=idle_period_s)
         self.connections: set[Draining] = set()
         self.websockets = WebSocketMeters()
         is_open = settings.metrics_open or is_loopback(settings.bind)
         self.metrics = Metrics(self, gateway, is_open=is_open)
         self.activity = Activity(gateway, self.metrics, self.websockets)
-        self.warnings = WarningList(gateway, node_id, self.metrics.files)
+        self.warnings = WarningList(gateway, self.node_id, self.metrics.files)
         self.tracing: Tracing | None = None  # None: off
         self.owner_token = ""  # for requests over the Unix socket of a folder
         self.login: Login | None = None  # None: off; otherwise it is also `tokens`

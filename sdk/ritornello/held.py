@@ -470,6 +470,5 @@ class HeldSession:
                 self.seen_failures = max(self.seen_failures, number)
 
     def _note(self, request: Request, error: RitornelloError) -> None:
-        """Record that the caller knows of a failure, so that later requests are not skipped."""
-        self.catch_up(request)
+        self.catch_up(request)  # so that later requests are not skipped
         _log.debug("session %s: %s", self.id, error)

@@ -64,11 +64,8 @@ def _read(said: float | timedelta | datetime | str, name: str, also: str) -> flo
 
 
 def _read_text(text: str, name: str, also: str) -> float | datetime:
-    try:
+    with suppress(ValueError):
         found = float(text)
-    except ValueError:
-        pass
-    else:
         if isfinite(found) and not _COMPACT_DATE.fullmatch(text):  # `float` accepts `nan`, `inf`
             return found
     parts, end, plain = [], 0, text.lower()

@@ -5,6 +5,7 @@ continue at any node. A relay is dropped if it would delay replication.
 """
 
 import asyncio
+import re
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -14,7 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ritornello_api.gateway import REMOVED, Gateway
-from ritornello_api.output.recent import START, Page, Place, Recent
+from ritornello_api.output.recent import PLACE_PATTERN, START, Page, Place, Recent
 from ritornello_api.security import Principal
 from ritornello_api.words.problems import DRAINING, Refusal, bad_request, of_failure
 from ritornello_cluster.failures import Overloaded
@@ -265,10 +266,9 @@ class Following:
 
 def place_in(text: str, name: str) -> Place:
     """Parse the place in a field of a request. Raises `Refusal`."""
-    place = Place.of(text)
-    if place is None:
+    if not re.fullmatch(PLACE_PATTERN, text):
         raise bad_request(f"{name} is {text[:40]!a}; send a place that you got, such as 3.17")
-    return place
+    return Place(*map(int, text.split(".")))
 
 
 def _is_json(value: object, depth: int) -> bool:

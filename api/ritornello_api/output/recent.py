@@ -5,7 +5,6 @@ node, and a gap in the numbers shows how many chunks are missing. Readers have n
 keeps its place, and asks for the chunks after that place.
 """
 
-import re
 from bisect import bisect_left
 from collections import OrderedDict, deque
 from collections.abc import Sequence
@@ -31,11 +30,6 @@ class Place(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.epoch}.{self.number}"
-
-    @classmethod
-    def of(cls, text: str) -> "Place | None":
-        """Parse a place. Returns None if the text is not one."""
-        return cls(*map(int, text.split("."))) if re.fullmatch(PLACE_PATTERN, text) else None
 
 
 START = Place()

@@ -24,6 +24,7 @@ _WORDS = {
     **dict.fromkeys(("true", "yes", "on", "1"), True),
     **dict.fromkeys(("false", "no", "off", "0"), False),
 }
+_NOT_IN_PATH = re.compile(r"[\0\ud800-\udfff]")  # surrogates stand for bytes that are not UTF-8
 _BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")
 _UNITS: Mapping[str, tuple[tuple[str, int], ...]] = {
     "bytes": (("GiB", GIB), ("MiB", MIB), ("KiB", KIB)),
@@ -65,9 +66,7 @@ def read_toml(setting: Setting, value: object) -> Value:
             return value
         case (Kind.INTEGER, int()) if not isinstance(value, bool):
             return _checked_number(setting, value)
-        case (Kind.INTEGER | Kind.BOOLEAN, _):
-            pass
-        case (_, str()):
+        case (kind, str()) if kind not in {Kind.INTEGER, Kind.BOOLEAN}:
             return read_text(setting, value)
         case (Kind.TEXTS, list()) if _are_texts(value):
             return _checked_texts(setting, value)
@@ -76,8 +75,7 @@ def read_toml(setting: Setting, value: object) -> Value:
         case (Kind.PEERS, dict()) if _are_texts(value.values()):
             return _checked_peers(value.items())
         case _:
-            pass
-    raise InvalidValueError(f"is {show(value)}; write {_toml_says(setting)}")
+            raise InvalidValueError(f"is {show(value)}; write {_toml_says(setting)}")
 
 
 def _are_texts(values: Iterable[object]) -> bool:
@@ -105,14 +103,12 @@ def to_text(value: Value) -> str:
             return ""
         case bool():
             return "true" if value else "false"
-        case Address():
+        case int() | str() | Path() | Address():
             return str(value)
         case tuple():
             return ",".join(map(str, value))
         case Mapping():
             return ",".join(f"{name}={address}" for name, address in value.items())
-        case int() | str() | Path():
-            return str(value)
 
 
 def in_words(setting: Setting, value: int) -> str:
@@ -170,10 +166,11 @@ def _checked_text(setting: Setting, text: str) -> str | Path | Bind | None:
     match setting.kind:
         case Kind.CHOICE:
             if text not in setting.choices:
-                raise InvalidValueError(f"is {show(text)}; write {_either(setting.choices)}")
+                *others, last = setting.choices
+                raise InvalidValueError(f"is {show(text)}; write {', '.join(others)} or {last}")
             return text
         case Kind.PATH:
-            if "\0" in text or not _is_unicode(text):
+            if _NOT_IN_PATH.search(text):
                 raise InvalidValueError(f"is {show(text)}; write a path in UTF-8")
             return _path(text)
         case Kind.ADDRESS:
@@ -197,15 +194,6 @@ def _checked_addresses(text: str) -> Bind:
         found[address] = None
     first, *others = found
     return (first, *others) if others else first
-
-
-def _is_unicode(text: str) -> bool:
-    """Whether a text can be encoded. Arguments and variables may contain invalid UTF-8."""
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        return False
-    return True
 
 
 def _formed(setting: Setting, text: str) -> str:
@@ -254,10 +242,6 @@ def _pair(text: str) -> tuple[str, str]:
 def _split(text: str) -> list[str]:
     """Split a text at its commas. An empty text has no parts."""
     return [part.strip() for part in text.split(",")] if text.strip() else []
-
-
-def _either(choices: tuple[str, ...]) -> str:
-    return " or ".join((", ".join(choices[:-1]), choices[-1]))
 
 
 def _key(name: str) -> str:

@@ -101,9 +101,7 @@ def read_sources(
 
 def _read_environment(reading: Reading, environment: Mapping[str, str]) -> None:
     for name, said in sorted(environment.items()):
-        if not name.startswith(VARIABLE_PREFIX) or name == CONFIG_VARIABLE:
-            continue
-        if name in _CLIENT_VARIABLES:
+        if not name.startswith(VARIABLE_PREFIX) or name in {CONFIG_VARIABLE, *_CLIENT_VARIABLES}:
             continue
         if (setting := _VARIABLES.get(name)) is not None:
             reading.set(setting, f"variable {name}", said, is_typed=False)
@@ -165,14 +163,8 @@ def _read_document(reading: Reading, path: Path, text: str, document: Mapping[st
                     reading.set(setting, origin(group, name), said, is_typed=True)
                 else:
                     shown = f"{group}.{show(name)[1:-1]}"
-                    reading.refuse(
-                        origin(group, name), f"unknown setting {shown}{_near(name, full_name)}"
-                    )
-
-
-def _near(name: str, full_name: str) -> str:
-    """Suggest settings of this name in other groups, or else the most similar one."""
-    return _in_groups(name) or _nearest(full_name, SETTINGS)
+                    near = _in_groups(name) or _nearest(full_name, SETTINGS)
+                    reading.refuse(origin(group, name), f"unknown setting {shown}{near}")
 
 
 def _in_groups(name: str) -> str:

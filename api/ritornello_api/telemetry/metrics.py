@@ -181,11 +181,6 @@ def _peer_lags(r: Reading) -> dict[str, float]:
     }
 
 
-def _requests(r: Reading) -> dict[str, float]:
-    """WebSocket requests by operation."""
-    return {op_name(kind): count for kind, count in r.front.websockets.requests.items()}
-
-
 def _durations(r: Reading) -> dict[str, HistogramValues]:
     """Durations of WebSocket requests, for operations that had requests."""
     found = {op_name(kind): one.values() for kind, one in r.front.websockets.seconds.items()}
@@ -212,10 +207,6 @@ def _traffic(what: str) -> Read:
 _TOLD = frozenset(
     {"frames_in", "frames_out", "bytes_in", "bytes_out", "tls_reloads", "tls_reload_failures"}
 )
-
-
-def _transport_events(r: Reading) -> dict[str, float]:
-    return {name: value for name, value in r.node.transport.items() if name not in _TOLD}
 
 
 METRICS: tuple[Declared, ...] = (
@@ -314,7 +305,7 @@ METRICS: tuple[Declared, ...] = (
     _counter(
         "transport_events_total{event}",
         "Other events on connections between nodes, such as dials, refusals and losses.",
-        _transport_events,
+        lambda r: {name: value for name, value in r.node.transport.items() if name not in _TOLD},
     ),
     # The double queue
     _gauge("intake_operations", "Operations that wait for a batch."),
@@ -554,7 +545,7 @@ METRICS: tuple[Declared, ...] = (
     _counter(
         "websocket_requests_total{op}",
         "Requests over WebSockets by operation; other means invalid.",
-        _requests,
+        lambda r: {op_name(kind): count for kind, count in r.front.websockets.requests.items()},
     ),
     _histogram(
         "websocket_request_seconds{op}",

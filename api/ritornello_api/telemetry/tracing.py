@@ -45,10 +45,6 @@ _PARENT = ("traceparent", "tracestate")
 _SERVER_ERROR = 500
 
 
-class TracingUnavailableError(Exception):
-    """Traces are on, but the packages for them are not installed."""
-
-
 def tracing_problem(tracing: str) -> str | None:
     """Why this value of `operation.tracing` cannot be used, or None if it can be used."""
     if tracing == "off" or all(map(_is_installed, _PACKAGES)):
@@ -97,10 +93,7 @@ class Tracing:
 
     @classmethod
     def to_otlp(cls, endpoint: str, node_id: str) -> Self:
-        """Send spans to an endpoint from a thread. Raises `TracingUnavailableError`."""
-        problem = tracing_problem("otlp")
-        if problem is not None:
-            raise TracingUnavailableError(f"operation.tracing {problem}")
+        """Send spans to an endpoint from a thread. The settings have checked the packages."""
         from opentelemetry.exporter.otlp.proto.http.trace_exporter import (  # noqa: PLC0415
             OTLPSpanExporter,
         )
@@ -128,10 +121,8 @@ class Tracing:
         is_failed = status >= _SERVER_ERROR
         if is_failed:
             attributes["error.type"] = str(status)
-        end_ns = time.time_ns()
-        begin_ns = end_ns - round(seconds * 1e9)
         name, parent = f"{method} {route}", self._parent(headers)
-        self._span(name, parent, begin_ns, end_ns, attributes, is_failed=is_failed)
+        self._span(name, parent, round(seconds * 1e9), attributes, is_failed=is_failed)
 
     def connection(self, headers: Mapping[str, str]) -> "ConnectionTrace":
         """Trace the requests over a WebSocket; `headers` are from the request that opened it."""
@@ -161,14 +152,14 @@ class Tracing:
         self,
         name: str,
         parent: "Context",
-        begin_ns: int,
-        end_ns: int,
+        lasted_ns: int,
         attributes: Mapping[str, Any],
         *,
         is_failed: bool,
     ) -> None:
+        end_ns = time.time_ns()
         span = self._tracer.start_span(
-            name, parent, kind=self._kind, attributes=attributes, start_time=begin_ns
+            name, parent, kind=self._kind, attributes=attributes, start_time=end_ns - lasted_ns
         )
         if is_failed:
             span.set_status(self._failed)
@@ -193,15 +184,11 @@ class ConnectionTrace:
         if begun is None:
             return
         kind, begin_ns = begun
+        lasted_ns = time.time_ns() - begin_ns
         op = op_name(kind)
         attributes = {"ritornello.op": op}
         if code is not None:
             attributes["error.type"] = code
         self._tracing._span(  # noqa: SLF001 - its other half
-            f"websocket {op}",
-            self._parent,
-            begin_ns,
-            time.time_ns(),
-            attributes,
-            is_failed=code == "internal",
+            f"websocket {op}", self._parent, lasted_ns, attributes, is_failed=code == "internal"
         )

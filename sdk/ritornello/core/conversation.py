@@ -119,18 +119,15 @@ class Conversation:
         if request.held:
             self._check_leases(self.now())
         error = self._refusal(request)
-        if error is not None:
-            count_failure(request)
-            self.answer(request, error)
-            return
-        self._open.add(request)
-        self._soonest_s = min(self._soonest_s, request.deadline_s)
-        if not request.held:
-            self.queue(request)
-            return
-        for held in request.held:
-            held.moved_s = self.now()
-        error = self._turns.ask(request)
+        if error is None:
+            self._open.add(request)
+            self._soonest_s = min(self._soonest_s, request.deadline_s)
+            if not request.held:
+                self.queue(request)
+                return
+            for held in request.held:
+                held.moved_s = self.now()
+            error = self._turns.ask(request)
         if error is not None:
             count_failure(request)
             self.answer(request, error)
@@ -430,7 +427,8 @@ class Conversation:
                 if parts:
                     self._put_back(request)
                     break
-                self._failed(request, _too_large(len(part), self._frame_bytes))
+                detail = f"the request has {len(part)} bytes; the limit is {self._frame_bytes}"
+                self._failed(request, own_error("too_large", detail))
                 size_bytes = _HEAD_BYTES
                 continue
             request.sent_s = now_s
@@ -949,8 +947,3 @@ def _too_many_followers() -> RequestError:
     bound = _FOLLOWERS_MAX
     detail = f"a client can wait for output in {bound:,} calls of `follow`: use another client"
     return own_error("limit_exceeded", detail, limit="followers", bound=bound, value=bound + 1)
-
-
-def _too_large(size_bytes: int, bound_bytes: int) -> RequestError:
-    detail = f"the request has {size_bytes} bytes; the limit is {bound_bytes}"
-    return own_error("too_large", detail)

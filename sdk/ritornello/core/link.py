@@ -178,7 +178,11 @@ class Link:
             if socket is not None:
                 begun_s = self._loop.time()
                 self._outage.over(self, socket.url)
-                socket = await self._serve_somehow(socket)
+                try:
+                    socket = await self._serve(socket)
+                except Exception:  # noqa: BLE001 - a bug ends this connection, not the client
+                    _log.exception("internal error in a connection of the client; reconnecting")
+                    socket = None
                 if socket is not None:
                     continue
                 if not self._is_closing:
@@ -277,14 +281,6 @@ class Link:
         task.add_done_callback(self._background.discard)
 
     # Connected
-
-    async def _serve_somehow(self, socket: Socket) -> Socket | None:
-        """Call `_serve`. A bug in the handling of messages ends this connection, not the client."""
-        try:
-            return await self._serve(socket)
-        except Exception:  # noqa: BLE001 - the client must reconnect
-            _log.exception("internal error in a connection of the client; reconnecting")
-            return None
 
     async def _serve(self, socket: Socket) -> Socket | None:
         """Use a connection until it ends. Returns the next connection if it is already open."""

@@ -16,7 +16,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind, StatusCode, format_span_id, format_trace_id
 
 from ritornello_api.settings.build import OperationSettings
-from ritornello_api.telemetry.tracing import Tracing, TracingUnavailableError, tracing_problem
+from ritornello_api.telemetry.tracing import Tracing, tracing_problem
 from ritornello_api.websocket.frames import JSON, InvalidRequest
 from ritornello_api.words import requests as ask
 from tests.api.servers import server
@@ -276,5 +276,3 @@ def test_missing_packages_are_reported_with_the_name_of_the_extra(
         "is 'otlp', which needs packages that are not installed; install them with "
         "pip install 'ritornello-server[otel]', or set it to 'off'"
     )
-    with pytest.raises(TracingUnavailableError, match=r"operation\.tracing is 'otlp', which needs"):
-        Tracing.to_otlp("http://127.0.0.1:4318/v1/traces", "node-1")
