@@ -213,11 +213,17 @@ async def test_a_server_says_why_it_cannot_start_and_ends_with_its_folder() -> N
     with pytest.raises(FolderError, match=r"server\.log says: .*did you mean http\.bind"):
         await app.count_runs()
     (DATA / "server.toml").unlink()
-    async with await app.opened(), app.working():
-        assert await (await greet.start()).result() == "hello"
-    started = Path(f"/proc/{server()}")
-    shutil.rmtree(DATA, ignore_errors=True)
-    await asyncio.to_thread(until, lambda: not started.exists())
+    async with await app.opened():
+        async with app.working():
+            assert await (await greet.start()).result() == "hello"
+        started = Path(f"/proc/{server()}")
+        shutil.rmtree(DATA, ignore_errors=True)
+        await asyncio.to_thread(until, lambda: not started.exists())
+        with pytest.raises(FolderError, match="was deleted or replaced"):
+            await greet.start()  # it would get the id of the first run
+        (DATA / "journal").mkdir(0o700, parents=True, exist_ok=True)  # as another program would
+        with pytest.raises(FolderError, match="was deleted or replaced"):
+            await app.count_runs()
 
 
 @pytest.mark.slow

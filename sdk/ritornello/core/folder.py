@@ -10,6 +10,7 @@ import os
 import socket
 import subprocess
 import sys
+import weakref
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
@@ -33,11 +34,12 @@ class FolderConnector(aiohttp.BaseConnector):
     def __init__(self, folder: Path) -> None:
         super().__init__()
         self._folder = folder
+        self._journal: int | None = None  # kept open, so that no other directory gets its inode
         self._starting: asyncio.Task[None] | None = None  # shared, and outlasts a request's timeout
 
     async def _create_connection(self, *_: object, **__: object) -> ResponseHandler:
         try:
-            while (connected := _connect(self._folder)) is None:
+            while (connected := self._connect_to_same()) is None:
                 if self._starting is None or self._starting.done():
                     self._starting = asyncio.create_task(_start(self._folder))
                     self._starting.add_done_callback(lambda one: one.cancelled() or one.exception())
@@ -45,6 +47,17 @@ class FolderConnector(aiohttp.BaseConnector):
         except OSError as error:
             raise FolderError(f"cannot use the folder {self._folder}: {error}") from error
         return (await self._loop.create_unix_connection(self._factory, sock=connected))[1]
+
+    def _connect_to_same(self) -> socket.socket | None:
+        """Refuse new data: its ids begin again, so a run would get the result of another."""
+        journal, known = self._folder / "journal", self._journal
+        if known is not None and not (journal.exists() and os.path.samefile(known, journal)):  # noqa: PTH121 - a descriptor
+            raise FolderError(f"{self._folder} was deleted or replaced: restart this program")
+        connected = _connect(self._folder)
+        if connected is not None and known is None:
+            self._journal = os.open(journal, os.O_PATH)
+            weakref.finalize(self, os.close, self._journal).atexit = False
+        return connected
 
 
 def _connect(folder: Path) -> socket.socket | None:
