@@ -7,12 +7,13 @@ import msgspec
 
 from ritornello.errors import InvalidMessage
 from ritornello.fields import Seconds
-from ritornello.functions.core.waits import Wait
+from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import Task
 from ritornello.functions.values.encoding import check_kind, decode
 from ritornello.functions.values.messages import read_message, too_deep
-from ritornello.runs.values import is_too_deep
+from ritornello.runs.records import Record
+from ritornello.runs.values import is_too_deep, reference_in
 
 
 class Message(NamedTuple):
@@ -40,18 +41,32 @@ def receive(
     for name, one in kinds.items():
         if one is not Any:
             check_kind(one, f"the message {name}")
-    wait = operations.receiving(task, tuple(sorted(kinds)))  # a set has no stable order
+    accepted = tuple(sorted(kinds))  # a set has no stable order
+    record = Record(task.count(), task.path, receive=" or ".join(accepted))
+    # A wait for a message may never end, so only the undoing of a cancellation is spared.
+    wait = Wait(For.MESSAGE, task, record, None, task.is_undoing() and task.undoes, accepted)
     return _receive(task, wait, timeout, kinds, has_one=isinstance(names, str))
 
 
 async def _receive(
     task: Task, wait: Wait, timeout: Seconds | None, kinds: dict[str, Any], *, has_one: bool
 ) -> Any:  # noqa: ANN401
-    found = await operations.receive(task, wait, timeout)
-    if found is None:
+    activation = task.activation
+    if timeout is not None:
+        wait.length_ms = operations.length_ms(task, timeout, "timeout")
+    activation.ask(wait)
+    await activation.wait(wait)
+    number = operations.event_of(activation, wait).message
+    if not isinstance(number, int):
         return None
+    if activation.anew is not None:
+        activation.unused.append(number)
+    found = activation.inbox[number]
+    reference = reference_in(found.data)
+    json = found.data if reference is None else activation.large_value(reference)
+    activation.known.add(json)
     try:
-        data = _read(found.data, kinds[found.name], f"message {found.number}, named {found.name},")
+        data = _read(json, kinds[found.name], f"message {number}, named {found.name},")
     except TypeError as error:
         invalid = InvalidMessage(str(error))
         invalid.name, invalid.number = found.name, found.number

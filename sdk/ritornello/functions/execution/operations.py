@@ -1,4 +1,4 @@
-"""The operations of a function: steps, sleeps, and waits for messages and for other runs.
+"""The operations of a function: steps, sleeps, and waits for other runs.
 
 Each gets its number when the function calls it, and begins when the function awaits it.
 """
@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from math import ceil
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NoReturn
 
 import msgspec
 from msgspec.structs import replace
@@ -36,19 +36,10 @@ from ritornello.functions.values.mutations import (
 )
 from ritornello.runs.checksums import call_key
 from ritornello.runs.records import Call, Record
-from ritornello.runs.values import reference_in
 from ritornello.times import seconds_of
 from ritornello.verdicts import Park
 
 OF_RUNS = (RunParked, SessionNotFound, DeadlineExceeded)  # errors of a wait for other runs
-
-
-class Received(NamedTuple):
-    """A message, with its data in place of a reference."""
-
-    number: int
-    name: str
-    data: bytes
 
 
 def step_of(
@@ -115,7 +106,7 @@ def _note_changes(work: Work, event: Record, reachable: dict[str, Contents]) -> 
             warn_of_loss(activation, event, name, contents)
 
 
-def _event_of(activation: Activation, wait: Wait) -> Record:
+def event_of(activation: Activation, wait: Wait) -> Record:
     """Return the event of a wait that is over. Raises `Cancelled`, or the error of its step."""
     event = wait.event
     if event is None:
@@ -136,7 +127,7 @@ def _result_of(
     kind: Any,  # noqa: ANN401 - any type
     final: tuple[type[Exception], ...],
 ) -> Any:  # noqa: ANN401
-    record = _event_of(activation, wait)
+    record = event_of(activation, wait)
     what = f"the result of the step {record.step}"
     value = msgspec.Raw(activation.large_value(record.large)) if record.large else record.value
     if record.lost:
@@ -177,33 +168,7 @@ async def _sleep(task: Task, wait: Wait, time: Seconds) -> None:
     wait.length_ms = length_ms(task, time, "time")
     task.activation.ask(wait)
     await task.activation.wait(wait)
-    _event_of(task.activation, wait)
-
-
-def receiving(task: Task, names: tuple[str, ...]) -> Wait:
-    """Create the wait for a message with one of these names, for `receive`."""
-    record = Record(task.count(), task.path, receive=" or ".join(names))
-    # A wait for a message may never end, so only the undoing of a cancellation is spared.
-    return Wait(For.MESSAGE, task, record, None, task.is_undoing() and task.undoes, names)
-
-
-async def receive(task: Task, wait: Wait, timeout: Seconds | None) -> Received | None:
-    """Wait for the next message. None after the timeout."""
-    activation = task.activation
-    if timeout is not None:
-        wait.length_ms = length_ms(task, timeout, "timeout")
-    activation.ask(wait)
-    await activation.wait(wait)
-    number = _event_of(activation, wait).message
-    if not isinstance(number, int):
-        return None
-    if activation.anew is not None:
-        activation.unused.append(number)
-    message = activation.inbox[number]
-    reference = reference_in(message.data)
-    data = message.data if reference is None else activation.large_value(reference)
-    activation.known.add(data)
-    return Received(number, message.name, data)
+    event_of(task.activation, wait)
 
 
 async def await_runs(task: Task, step: str, args: Arguments, awaited: Awaited) -> Any:  # noqa: ANN401 - any JSON
