@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from contextlib import asynccontextmanager
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import partial
 from random import random
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, overload
@@ -19,11 +19,11 @@ from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.calling.function import Function
 from ritornello.functions.calling.lists import RunFilter, RunSummary, checked_queries, list_runs
 from ritornello.functions.calling.results import Ends, results_of
-from ritornello.functions.calling.run import Run, as_step, check_name, step_for
+from ritornello.functions.calling.run import Run, as_step, check_name, step_for, until_ms_of
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution import asking, operations
-from ritornello.functions.execution.activation import Activation, current, doing
+from ritornello.functions.execution.activation import Activation, Task, current, doing
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.execution.current import step_key
 from ritornello.functions.execution.elsewhere import check_thread, refuse_elsewhere
@@ -33,8 +33,7 @@ from ritornello.functions.messages import receive
 from ritornello.functions.options import FunctionOptions
 from ritornello.functions.steps import Step
 from ritornello.functions.values.arguments import Arguments
-from ritornello.functions.values.encoding import encode
-from ritornello.functions.values.readers import write
+from ritornello.functions.values.encoding import write_plain
 from ritornello.functions.working.shell import WorkerShell
 from ritornello.functions.world.large import Cleaned
 from ritornello.functions.world.rehearsal import world_of
@@ -127,11 +126,7 @@ class App(AppBase):
         Outside of a run, it does nothing.
         """
         check_name(name, "value")
-        try:
-            data = write(value)
-        except Exception:
-            encode(value, Any, f"the value {name}")  # raises an error that names the field
-            raise
+        data = write_plain(value, f"the value {name}")
         task = current.get()
         caller = task or doing.get()
         if caller is None:
@@ -152,11 +147,7 @@ class App(AppBase):
         So each replay gets the same time. Outside of a run, it is the time of this machine. In a
         test, it is always the time of the test's clock.
         """
-        if current.get() is None and doing.get() is None:
-            return _recorded(
-                "app.now", lambda: datetime.fromtimestamp(self.parts.now_ms / 1000, UTC)
-            )
-        return _recorded("app.now", _cluster_time)
+        return _recorded("app.now", self._cluster_time)
 
     def uuid(self) -> Coroutine[Any, Any, UUID]:
         """Return a random UUID. In a function, this is a step, so each replay gets the same."""
@@ -178,7 +169,7 @@ class App(AppBase):
         task = current.get()
         if task is None:
             raise RuntimeError("only a run can ask questions: start one with `start`")
-        asking = _ask(self, task.activation, text, questions.checked(text, choices), timeout)
+        asking = _ask(self, task, text, questions.checked(text, choices), timeout)
         return task.activation.awaitable(asking, "app.ask")
 
     async def as_completed(
@@ -323,19 +314,10 @@ def _recorded(name: str, make: Callable[[], R]) -> Coroutine[Any, Any, R]:
     return fresh()
 
 
-def _cluster_time() -> datetime:
-    work = doing.get()
-    assert work is not None  # noqa: S101 - for mypy
-    return datetime.fromtimestamp(work.activation.world.now_ms / 1000, UTC)
-
-
 async def _ask(
-    app: App, activation: Activation, text: str, choices: list[str], timeout: Seconds | None
+    app: App, task: Task, text: str, choices: list[str], timeout: Seconds | None
 ) -> str | None:
-    until_ms = None
-    if timeout is not None:
-        now_ms = activation.world.now_ms
-        until_ms = now_ms + round(1000 * seconds_of(timeout, "timeout", now_ms / 1000))
+    activation, until_ms = task.activation, until_ms_of(task, timeout)
 
     async def post() -> dict[str, Any]:
         return await asking.post(activation, step_key(), text, choices, until_ms)

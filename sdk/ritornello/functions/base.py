@@ -5,6 +5,7 @@ import os
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, cast
 
 from ritornello.core.core import Token
@@ -95,6 +96,10 @@ class AppBase:
     @property
     def _access(self) -> Access:
         return self.parts.aio if self.is_async else self.parts.sync
+
+    def _cluster_time(self) -> datetime:
+        clock = self.parts if (work := doing.get()) is None else work.activation.world
+        return datetime.fromtimestamp(clock.now_ms / 1000, UTC)
 
     def add_hooks(self, hooks: Hooks) -> None:
         """Add hooks inside the earlier hooks of the app. Do this before a worker starts."""

@@ -17,7 +17,6 @@ from contextvars import ContextVar
 from functools import partial
 from hashlib import blake2b
 from inspect import CORO_CREATED, getcoroutinestate, isawaitable, iscoroutinefunction
-from pathlib import Path
 from types import CoroutineType, FrameType
 from typing import Any, NoReturn, TypeVar
 from zlib import crc32
@@ -47,6 +46,7 @@ from ritornello.functions.core.waits import (
     Write,
 )
 from ritornello.functions.definition import Definition
+from ritornello.functions.execution.blocked import callers
 from ritornello.functions.execution.children import Children
 from ritornello.functions.execution.tries import ONCE, PutOff, Tries
 from ritornello.functions.hooks import Around
@@ -72,7 +72,6 @@ from ritornello.runs.values import reference_in
 from ritornello.signals import may_be_ctrl_c
 from ritornello.verdicts import Park, Store
 
-_PACKAGE = str(Path(__file__).parents[2])
 _NOTED_BYTES = 256  # longer published values would fill the journal
 _NOTABLE_S = 0.1
 _OTHERS_MS = 120_000  # so long does a run that could go on wait for a worker that may know more
@@ -525,10 +524,8 @@ class Activation(ABC):
         """If the code has changed, add the user's line to the error."""
         error = self.order.end
         if isinstance(error, Diverged) and not hasattr(error, "__notes__"):
-            frame: FrameType | None = sys._getframe()  # noqa: SLF001 - as `traceback` does
-            while frame is not None and _is_ours(frame.f_code.co_filename):
-                frame = frame.f_back
-            if frame is not None:
+            frames = (one for one in callers() if one.f_code.co_filename != contextlib.__file__)
+            if frame := next(frames, None):
                 error.add_note(f"in {frame.f_code.co_filename}, line {frame.f_lineno}")
 
     def _decide(self) -> Decision:
@@ -936,7 +933,3 @@ def _with_value(record: Record, found: Any, kind: Any, took_ms: int) -> Record: 
 
 def _ms_since(time_s: float) -> int:
     return round(1000 * (time.monotonic() - time_s))
-
-
-def _is_ours(file: str) -> bool:
-    return file.startswith(_PACKAGE) or file == contextlib.__file__

@@ -36,10 +36,9 @@ from ritornello.functions.core.order import ROOM
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution import asking
 from ritornello.functions.execution.activation import Activation
-from ritornello.functions.execution.blocked import is_guarded
+from ritornello.functions.execution.blocked import callers, is_guarded
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.execution.giving_up import give_up
-from ritornello.functions.execution.losses import callers
 from ritornello.functions.execution.rounds import Rounds
 from ritornello.functions.hooks import Around
 from ritornello.functions.values.encoding import encode
@@ -47,6 +46,7 @@ from ritornello.functions.values.final import mark_final, summary_of
 from ritornello.functions.world.interface import World
 from ritornello.functions.world.kept_steps import keep_steps
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES
+from ritornello.functions.world.suspects import last_end
 from ritornello.models import SessionView
 from ritornello.runs import questions
 from ritornello.runs.failures import LOSS, failures_in_a_row
@@ -136,7 +136,8 @@ class Attempt:
             assert ending.failure is not None  # noqa: S101 - for mypy
             if world.loss is None:
                 self._error = ending.failure
-                gives_up = ending.next is Next.VERDICT or self._was_parked
+                last = last_end(world.view)
+                gives_up = ending.next is Next.VERDICT or (last and last.cause == "parked")
                 if gives_up and await self._misses_cancel():
                     return await self._remove_cancelled(summary_of(ending.failure))
                 await self._fail(ending, ending.failure)
@@ -344,11 +345,6 @@ class Attempt:
         messages = await activation.read_messages() if self._world.has_mail else activation.messages
         return is_cancel_in((*self._world.view.messages, *messages), activation.journal.taken)
 
-    @property
-    def _was_parked(self) -> bool:
-        causes = [one.cause for one in self._world.view.history if one.cause != "shutdown"]
-        return causes[-1:] == ["parked"]
-
     async def _misses_cancel(self) -> bool:
         """Whether the run is cancelled, but its function has stopped before it could be told.
 
@@ -465,8 +461,7 @@ class Attempt:
             )
 
     def _last_failure(self) -> str:
-        history = self._world.view.history
-        last = next((one for one in reversed(history) if one.cause != "shutdown"), None)
+        last = last_end(self._world.view)
         if last is not None and last.cause == "failed" and last.reason:
             return last.reason
         return LOSS

@@ -11,11 +11,9 @@ from msgspec.structs import replace
 from ritornello.core.frames import Linked
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.functions.execution.children import Awaited, Children
-from ritornello.functions.values.final import raised_of
+from ritornello.functions.values.final import RECORD_BYTES, raised_of
 from ritornello.functions.world.access import Access, OtherRun
 from ritornello.runs.records import Record
-
-_RECORD_BYTES = 900_000  # leaves room for other fields: a record can have up to 1 MiB
 
 Value = Callable[[], Awaitable[Any]]
 
@@ -126,7 +124,7 @@ class Page(Awaited):
                 found = msgspec.to_builtins(raised_of(error))
             data = msgspec.json.encode(found)
             size_bytes += len(data) + 1
-            if results and size_bytes > _RECORD_BYTES:
+            if results and size_bytes > RECORD_BYTES:
                 break
             results.append(msgspec.json.decode(data))
         return results

@@ -7,9 +7,11 @@ import ast
 import asyncio
 import gc
 import linecache
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
-from inspect import isasyncgen, iscoroutine
+from inspect import CO_COROUTINE, isasyncgen, iscoroutine
+from pathlib import Path
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -17,6 +19,8 @@ from ritornello.functions.core.interruptions import follows_cancel
 from ritornello.functions.core.waits import Outside
 from ritornello.runs.records import IO
 
+_PACKAGE = str(Path(__file__).parents[2])
+_ASYNCIO = str(Path(asyncio.__file__).parent)
 _LIBRARIES = ("asyncio", "anyio", "contextlib", "ritornello.")
 _RUNTIME = ("asyncio.", "anyio.", "threading", "ritornello.")
 _HARMLESS = ("asyncio.timeout", "asyncio.TaskGroup")  # context managers that hold nothing
@@ -181,6 +185,18 @@ def _handled_in(coroutines: list[Any]) -> BaseException | None:
 
 def _frame_of(coroutine: object) -> FrameType | None:
     return getattr(coroutine, "cr_frame", None) or getattr(coroutine, "ag_frame", None)
+
+
+def callers() -> Iterator[FrameType]:
+    """Find the user's frames in the current task, from the innermost one."""
+    frame: FrameType | None = sys._getframe()  # noqa: SLF001 - as `traceback` does
+    while frame is not None:
+        code = frame.f_code
+        if not code.co_filename.startswith((_PACKAGE, _ASYNCIO)):
+            yield frame
+        elif code.co_filename.startswith(_ASYNCIO) and not code.co_flags & CO_COROUTINE:
+            return  # the event loop
+        frame = frame.f_back
 
 
 def frames_of(task: asyncio.Task[Any]) -> Iterator[FrameType]:

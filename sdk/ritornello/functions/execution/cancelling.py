@@ -15,8 +15,7 @@ from typing import Any
 
 from ritornello.functions.core.interruptions import Cancelled, found_in
 from ritornello.functions.execution.activation import Activation, Task
-from ritornello.functions.execution.blocked import cleans_up, handles_cancel, is_in_wait
-from ritornello.functions.execution.losses import callers
+from ritornello.functions.execution.blocked import callers, cleans_up, handles_cancel, is_in_wait
 from ritornello.functions.execution.unread import Unread
 from ritornello.runs.records import Record
 

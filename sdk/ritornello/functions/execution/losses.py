@@ -1,22 +1,17 @@
 """Warns of a change that a step has made in a value, because a replay skips the step."""
 
-import asyncio
 import linecache
 import logging
-import sys
 import warnings
 from collections.abc import Iterator
 from contextlib import suppress
-from inspect import CO_COROUTINE
-from pathlib import Path
 from types import FrameType
 
 from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.blocked import callers
 from ritornello.functions.values.mutations import Contents, contents_of, is_argument
 from ritornello.runs.records import Record
 
-_PACKAGE = str(Path(__file__).parents[2])
-_ASYNCIO = str(Path(asyncio.__file__).parent)
 _LOST = (
     "%s of %s changes %s. A replay skips the step, so the function goes on without the change. "
     "Let the step return a changed copy, and use its result"
@@ -64,15 +59,3 @@ def _holders(frames: list[FrameType], parts: set[int], *, has_result: bool) -> I
                 contents += contents_of(object.__getattribute__(value, "__dict__"))
             if any(id(one) in parts for one, _ in contents):
                 yield name
-
-
-def callers() -> Iterator[FrameType]:
-    """Find the user's frames in the current task, from the innermost one."""
-    frame: FrameType | None = sys._getframe()  # noqa: SLF001 - as `traceback` does
-    while frame is not None:
-        code = frame.f_code
-        if not code.co_filename.startswith((_PACKAGE, _ASYNCIO)):
-            yield frame
-        elif code.co_filename.startswith(_ASYNCIO) and not code.co_flags & CO_COROUTINE:
-            return  # the event loop
-        frame = frame.f_back

@@ -53,11 +53,7 @@ def encode(value: Any, kind: Any, what: str) -> msgspec.Raw:  # noqa: ANN401 - o
 
     `what` names the value in errors.
     """
-    try:
-        found = msgspec.Raw(write(value))
-    except Exception as error:  # of any class
-        why = _searched(unwritable, value, error)
-        raise NotKept(f"{what} cannot be written as JSON: {why}") from error
+    found = msgspec.Raw(write_plain(value, what))
     if type(value) in _SAFE and (kind is Any or kind is type(value)):
         return found
     try:
@@ -71,6 +67,15 @@ def encode(value: Any, kind: Any, what: str) -> msgspec.Raw:  # noqa: ANN401 - o
     if changed is not None:
         raise NotKept(f"{what}: {changed}", found)
     return found
+
+
+def write_plain(value: Any, what: str) -> bytes:  # noqa: ANN401 - of any type
+    """Write a value for readers that get plain JSON values. Raises `NotKept`."""
+    try:
+        return write(value)
+    except Exception as error:  # of any class
+        why = _searched(unwritable, value, error)
+        raise NotKept(f"{what} cannot be written as JSON: {why}") from error
 
 
 def _searched(search: Callable[..., str | None], *args: Any) -> str | None:  # noqa: ANN401

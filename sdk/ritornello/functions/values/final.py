@@ -18,7 +18,7 @@ from ritornello.runs.records import Raised
 Final = type[Exception] | tuple[type[Exception], ...]
 
 _VALUE_BYTES = 65_536  # limit for an attribute: some are large, such as `JSONDecodeError.doc`
-_RECORD_BYTES = 900_000  # leaves room for other fields: a record can have up to 1 MiB
+RECORD_BYTES = 900_000  # leaves room for other fields: a record can have up to 1 MiB
 _MARK = "_ritornello_final"
 _NO_JSON = (msgspec.MsgspecError, TypeError, ValueError, RecursionError)
 
@@ -36,7 +36,7 @@ def raised_of(error: Exception) -> Raised:
         with suppress(*_NO_JSON):
             plain = _plain({name: one})
             size += len(msgspec.json.encode(plain))
-            if size <= _RECORD_BYTES:
+            if size <= RECORD_BYTES:
                 kept |= plain
     return Raised(_names(type(error)), text, args, kept)
 

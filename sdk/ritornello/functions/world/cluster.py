@@ -227,9 +227,10 @@ class ClusterWorld(World):
                 look()
 
     async def admit(self, attempts: int, *, is_task: bool = False) -> bool:
-        if self.is_test or self.failures > attempts or not suspects.has_lost_worker(self.view):
+        last = suspects.last_end(self.view) if self.view.history else None
+        if last is None or not suspects.is_death(last) or self.is_test or self.failures > attempts:
             return True
-        is_suspect = suspects.is_suspect(self.failures, attempts)
+        is_suspect = self.failures >= min(suspects.SUSPECT_ATTEMPT, attempts)
         if not suspects.enter(self, is_suspect=is_suspect):
             return False
         if is_suspect or is_task:  # other tasks need time to learn that they are suspects

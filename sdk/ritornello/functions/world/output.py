@@ -11,8 +11,7 @@ import msgspec
 from ritornello.core.frames import Message
 from ritornello.core.requests import Request
 from ritornello.errors import BadRequest, ClientClosed, RitornelloError
-from ritornello.functions.values.encoding import encode
-from ritornello.functions.values.readers import write
+from ritornello.functions.values.encoding import write_plain
 from ritornello.held import HeldSession
 
 CHUNK_BYTES = 64 * 1024
@@ -28,11 +27,7 @@ _log = logging.getLogger("ritornello.functions")
 
 def chunk_of(value: Any) -> tuple[Any, int]:  # noqa: ANN401 - any value
     """Copy a value as plain JSON values, and return their size. Raises TypeError and ValueError."""
-    try:
-        json = write(value)
-    except Exception:
-        encode(value, Any, "the chunk")  # raises an error that names the field
-        raise
+    json = write_plain(value, "the chunk")
     if len(json) > CHUNK_BYTES:
         raise ValueError(
             f"the chunk has {len(json):,} bytes, and the limit is {CHUNK_BYTES:,}: emit it in parts"

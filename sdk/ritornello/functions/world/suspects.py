@@ -17,7 +17,7 @@ PAUSE_S = 0.25
 
 # The reasons with which `ritornello run` stores the runs of a dead worker
 _DEATHS = ("the worker was killed", "the worker exited", "the worker's process", "its lease has")
-_SUSPECT_ATTEMPT = 3
+SUSPECT_ATTEMPT = 3
 
 _here: dict[Hashable, bool] = {}  # the runs whose last worker died, and whether each is a suspect
 _lock = threading.Lock()
@@ -28,17 +28,9 @@ def is_death(end: Cause) -> bool:
     return end.cause in LOST or (end.cause == "failed" and end.reason.startswith(_DEATHS))
 
 
-def has_lost_worker(view: SessionView) -> bool:
-    """Whether the last attempt of a run has ended with the death of its worker."""
-    for one in reversed(view.history):
-        if one.cause != "shutdown":
-            return is_death(one)
-    return False
-
-
-def is_suspect(attempt: int, attempts: int) -> bool:
-    """For a run that has lost its worker."""
-    return attempt >= min(_SUSPECT_ATTEMPT, attempts)
+def last_end(view: SessionView) -> Cause | None:
+    """How the last attempt of a run has ended. A hand-back is no attempt."""
+    return next((one for one in reversed(view.history) if one.cause != "shutdown"), None)
 
 
 def enter(run: Hashable, *, is_suspect: bool) -> bool:
