@@ -19,7 +19,7 @@ from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.calling.function import Function
 from ritornello.functions.calling.lists import RunFilter, RunSummary, checked_queries, list_runs
 from ritornello.functions.calling.results import Ends, results_of
-from ritornello.functions.calling.run import Run, as_step, check_name, step_for, until_ms_of
+from ritornello.functions.calling.run import Run, as_step, check_value_name, step_for, until_ms_of
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution import asking, operations
@@ -125,7 +125,7 @@ class App(AppBase):
         Readers get plain JSON values. In a function, this is a step. A step can call it too.
         Outside of a run, it does nothing.
         """
-        check_name(name, "value")
+        check_value_name(name)
         data = write_plain(value, f"the value {name}")
         task = current.get()
         caller = task or doing.get()

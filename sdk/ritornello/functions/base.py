@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, cast
 
 from ritornello.core.core import Token
 from ritornello.core.nodes import folder_url
-from ritornello.functions.calling.function import FunctionBase, function_for
+from ritornello.functions.calling.function import KINDS as FUNCTION_KINDS
+from ritornello.functions.calling.function import FunctionBase
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import current, doing
@@ -217,7 +218,7 @@ class AppBase:
                 )
             made = Definition(call, self._access, self.hooks, **options)
             self.parts.add(made)
-            return function_for(self._access, made)
+            return FUNCTION_KINDS[self.is_async](self._access, made)
 
         return define if call is None else define(call)
 

@@ -60,12 +60,11 @@ class Checker:
 
     def __init__(self, definition: Definition) -> None:
         self._definition = definition
-        self._is_async = definition.is_async
         self._slow = 0  # slow runs in a row
 
     def check(self, runs: Sequence[SessionView]) -> list[Obstacle | None]:
         """Return for each run why it cannot continue, or None if it can."""
-        if not self._is_async:
+        if not self._definition.is_async:
             return [self._check_alone(one) for one in runs]
         # Each function may sleep up to a second, so they run concurrently to save time. If one
         # function blocks the event loop, the others time out, too. So all slow functions are
@@ -79,7 +78,7 @@ class Checker:
     def _check_alone(self, one: SessionView) -> Obstacle | None:
         if self._slow == _SLOW_MAX:
             return _UNTRIED
-        if self._is_async:
+        if self._definition.is_async:
             (obstacle,) = self._check_together([one])
         else:
             with _alarm():

@@ -89,7 +89,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
     @property
     def sync(self) -> "ritornello.sync.Function[P, R]":
         """This function for callers without an event loop: `ship.sync.start(order)`."""
-        found = function_for(self.access.backend.sync, self._definition)
+        found = KINDS[False](self.access.backend.sync, self._definition)
         return cast("ritornello.sync.Function[P, R]", found)
 
     def _run(self, id: str, key: str | None, *, created: bool = False) -> Run[R]:
@@ -303,8 +303,3 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
 
 
 KINDS[True] = Function
-
-
-def function_for(access: Access, definition: Definition) -> FunctionBase:
-    """A function for callers in the style of `access`."""
-    return KINDS[access.is_async](access, definition)

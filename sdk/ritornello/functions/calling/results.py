@@ -51,7 +51,7 @@ class Ends(Generic[R]):
             timeout_s = seconds_of(timeout, "timeout", now_ms / 1000)
             self._end_s = time.monotonic() + timeout_s
             self._end_ms = now_ms + round(1000 * timeout_s)
-        self._unasked: deque[R] | None = None  # runs to query, in order
+        self._unasked = deque(self._runs)  # runs to query, in order
         self._unseen = len(self._runs)  # number of runs that were never queried
         self._asked = 0  # requests in flight
         self._answers: deque[tuple[R, Message | RitornelloError]] = deque()
@@ -72,10 +72,7 @@ class Ends(Generic[R]):
         else:
             found = await self._next()
         del self._runs[found]
-        left = self._by_id[found.id]
-        left.remove(found)
-        if not left:
-            del self._by_id[found.id]
+        self._by_id[found.id].remove(found)
         return found
 
     async def _next_in(self, task: Task) -> R:
@@ -87,11 +84,8 @@ class Ends(Generic[R]):
             return run.id if is_clear else f"{run.id}@{children.cluster_of(run.access)}"
 
         if self._awaited is None:
-            cluster, until_ms = (
-                cluster_of_all(children, self._accesses),
-                until_ms_of(task, self._timeout),
-            )
-            self._awaited = Next(cluster, self._runs, until_ms, name_of)
+            cluster = cluster_of_all(children, self._accesses)
+            self._awaited = Next(cluster, self._runs, until_ms_of(task, self._timeout), name_of)
         self._awaited.text = f"{len(self._runs):,} run" + "s" * (len(self._runs) > 1)
         name: str = await await_runs(task, "as_completed", Arguments({}), self._awaited)
         id, has_cluster, where = name.partition("@")
@@ -119,8 +113,6 @@ class Ends(Generic[R]):
 
     def _ask(self) -> None:
         """Query as many runs as possible; after the timeout, only those that were never queried."""
-        if self._unasked is None:
-            self._unasked = deque(self._runs)
         while self._unasked and self._asked < _ASKED_MAX:
             left_s = self._end_s - time.monotonic()
             if left_s <= 0 and not self._unseen:
@@ -145,7 +137,7 @@ class Ends(Generic[R]):
             raise answer
         elif answer.session is not None and answer.session.phase in _ENDED:
             self._ended.append(run)
-        elif self._unasked is not None:
+        else:
             self._unasked.append(run)
 
     async def _next_by(self, rehearsal: Rehearsal) -> R:

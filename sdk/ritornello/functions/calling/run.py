@@ -191,20 +191,16 @@ class RunBase(CallerBase):
     def typed(self, result: Any) -> Any:  # noqa: ANN401 - of any function
         """Convert a result to the function's return type. Not for users."""
         kind, what = self._definition.result_type, f"the result of {self._definition.name}"
-        return (
-            result if kind is Any else decode(msgspec.Raw(msgspec.json.encode(result)), kind, what)
-        )
+        return result if kind is Any else decode(Raw(msgspec.json.encode(result)), kind, what)
 
     async def _read(self) -> SessionView:
-        client = self.access.client
         with if_missing(self._gone):
-            return await client.get(self.id)
+            return await self.access.client.get(self.id)
 
     async def _repair(self, name: str, which: int | str, plan: Plan) -> None:
         async def work() -> None:
-            client = self.access.client
             with if_missing(self._gone):
-                await repair(client, self.id, plan)
+                await repair(self.access.client, self.id, plan)
 
         await self._change(name, work, which)
 
@@ -249,7 +245,7 @@ class Run(RunBase, Generic[R]):
         Returns None after the `timeout`, and if the run has returned without this value. With
         `timeout=0`, the call only looks. Otherwise, it raises the same errors as `result`.
         """
-        check_name(name, "value")
+        check_value_name(name)
         task = current.get()
         if task is None:
             found = await self._wait(timeout, name)
@@ -458,12 +454,11 @@ async def advance_until(
     return found
 
 
-def check_name(name: object, of: str) -> None:
-    """Raise an error unless this can be the name of a message or value."""
+def check_value_name(name: object) -> None:
     if not isinstance(name, str):
-        raise TypeError(f"the name of a {of} must be text, not {type(name).__name__}")
+        raise TypeError(f"the name of a value must be text, not {type(name).__name__}")
     if not 0 < len(name) <= _NAME_CHARS:
-        raise ValueError(f"the name of a {of} must have 1 to {_NAME_CHARS} characters")
+        raise ValueError(f"the name of a value must have 1 to {_NAME_CHARS} characters")
 
 
 def until_ms_of(task: Task, timeout: Seconds | None) -> int | None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 
 import msgspec
 
@@ -83,10 +84,7 @@ class Journal:
     is_overlooked = False  # as in `Record`
     is_cancelled = False  # whether the run's cancellation has had its turn
     has_doubts = False  # whether `check` may refuse an operation after the replay
-    _steps: dict[str | None, list[Entry]] | None = None  # unnamed, by function
     _by_exact: dict[object, Record] | None = None
-    _amounts: dict[int, int] | None = None
-    _variants: dict[int, tuple[int, int]] | None = None
 
     def __init__(
         self, chunks: Sequence[bytes], as_stored: Callable[[Record], Record] = lambda one: one
@@ -206,26 +204,22 @@ class Journal:
         """
         return [max(self.taken)] if self.taken else []
 
-    @property
+    @cached_property
     def amounts(self) -> dict[int, int]:
         """The `amounts` of the first record of each step, also if a rewind has dropped it."""
-        if self._amounts is None:
-            self._amounts = amounts_of(self.call, [*map(self._as_stored, self._records)])
-        return self._amounts
+        return amounts_of(self.call, [*map(self._as_stored, self._records)])
 
     def has_other_amounts(self, asked: Record) -> bool:
         """Whether this step was done with other decimal numbers before a rewind."""
         asked = self._as_stored(asked)
         return bool(asked.amounts) and self.amounts.get(digest(asked), 0) not in {0, asked.amounts}
 
-    @property
+    @cached_property
     def variants(self) -> dict[int, tuple[int, int]]:
         """The exact checksums of each variant of each step. Empty if the run was never rewound."""
-        if self._variants is None:
-            is_rewound = any(one.rewind is not None for one in self._records)
-            records = [*map(self._as_stored, self._records)] if is_rewound else []
-            self._variants = variants_of(self.call, records)
-        return self._variants
+        is_rewound = any(one.rewind is not None for one in self._records)
+        records = [*map(self._as_stored, self._records)] if is_rewound else []
+        return variants_of(self.call, records)
 
     def variant_of(self, asked: Record, checksums: tuple[int, int]) -> tuple[int, bool]:
         """Return the variant of a step's values. The first values are variant 0.
@@ -279,17 +273,17 @@ class Journal:
         self.has_doubts = True
         self._mistaken.add((found.step, found.exact))
 
-    def _of(self, step: str | None) -> list[Entry]:
-        """Find the steps without a name that call this function."""
-        if self._steps is None:
-            self._steps = {}
-            for entry in self._places.values():
-                self._steps.setdefault(entry.record.step, []).append(entry)
-        return self._steps.get(step, [])
+    @cached_property
+    def _steps(self) -> dict[str | None, list[Entry]]:
+        """The steps without a name, by the function that they call."""
+        found: dict[str | None, list[Entry]] = {}
+        for entry in self._places.values():
+            found.setdefault(entry.record.step, []).append(entry)
+        return found
 
     def results_of(self, step: str) -> list[msgspec.Raw]:
         """The recorded results of the steps without a name that call this function."""
-        return [one.record.value for one in self._of(step) if one.record.value]
+        return [one.record.value for one in self._steps.get(step, ()) if one.record.value]
 
     def has_named_after(self, turn: float) -> bool:
         """Whether a named step was recorded after this turn, and was not called yet."""
@@ -310,7 +304,7 @@ class Journal:
         if was is not None and not was.is_asked and was.record.step == asked.step:
             return self._claim(was)
         unclear = []
-        for entry in self._of(asked.step):
+        for entry in self._steps.get(asked.step, ()):
             one = entry.record
             if entry.is_asked or _change(one, asked) or not (everywhere or one.task == asked.task):
                 continue

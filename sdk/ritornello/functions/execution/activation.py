@@ -427,10 +427,6 @@ class Activation(ABC):
         """Tell steps apart by the ids and times in a call, but not by those in its context."""
         self.known.add(msgspec.json.encode(call.with_context({})))
 
-    def _close(self, raised: BaseException | None) -> None:
-        """Tell `Order` that the function has ended."""
-        self.order.close(has_failed=isinstance(raised, Exception))
-
     @property
     def order(self) -> Order:
         """The rules of this activation."""
@@ -533,10 +529,10 @@ class Activation(ABC):
         if self._reads or self.world.has_mail:
             order.announced()
         now_ms, self._known_ms = self._known_ms or self.clock_ms, 0
-        self._check_stay()
+        self._check_leaving()
         return order.decide(now_ms, self)
 
-    def _check_stay(self) -> None:
+    def _check_leaving(self) -> None:
         """Tell `Order` if the run must leave its worker."""
         timeout_s = self.definition.timeout_s
         if self.world.is_stopping:
@@ -567,8 +563,6 @@ class Activation(ABC):
                     await self.cancel_others(decision.waits)
                 case Asleep():
                     await self._stay(decision)
-                case _:
-                    pass
         except Exception as error:  # noqa: BLE001 - also of any store for large values
             # After a failed write, later records would leave a gap.
             self._broken(error, at_once=isinstance(decision, Write | Give))
@@ -605,7 +599,7 @@ class Activation(ABC):
 
     def begin_alone(self, step: Wait) -> bool:
         """Whether a new step takes the short way. Then `do_alone` must follow."""
-        self._check_stay()
+        self._check_leaving()
         return self.is_alone() and self.order.begin_alone(step)
 
     async def do_alone(self, step: Wait) -> None:
@@ -751,7 +745,7 @@ class Activation(ABC):
         while True:
             if self.definition.can_undo and self.world.has_mail:
                 await self._read()
-            self._check_stay()
+            self._check_leaving()
             now_ms = self.clock_ms
             if not self.order.may_repeat(step, now_ms):
                 raise PutOff

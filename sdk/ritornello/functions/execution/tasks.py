@@ -194,7 +194,7 @@ class TaskActivation(Activation):
                 return False
             if self.is_open and (unread := self.unread()) is not None:
                 raised = self.order.unawaited = unread
-        self._close(raised)
+        self.order.close(has_failed=isinstance(raised, Exception))
         return True
 
     async def _cancel_all(self, main: asyncio.Task[Any]) -> None:

@@ -23,7 +23,7 @@ class ThreadActivation(Activation):
     _left = 0  # how often `leave` has raised
 
     async def _call(self, function: Callable[[], Any]) -> Any:  # noqa: ANN401 - of any function
-        return function()
+        return function()  # the coroutine turns a `StopIteration` into a RuntimeError
 
     async def _run(self, function: Callable[[], Any]) -> BaseException | None:
         raised: BaseException | None = None
@@ -46,7 +46,7 @@ class ThreadActivation(Activation):
             raised = wrong
         if self.is_blank:
             return raised
-        self._close(raised)
+        self.order.close(has_failed=isinstance(raised, Exception))
         self._known_ms = 0
         while type(decision := self._decide()) is not Stop:
             await self._perform(decision)

@@ -66,12 +66,8 @@ class Tries(NamedTuple):
         for attempt in count(1):
             try:
                 return await once()
-            except (Park, Later, PutOff):
-                raise
-            except final:
-                raise
             except Exception as error:
-                if self.attempts is None:
+                if self.attempts is None or isinstance(error, (Park, Later, PutOff, *final)):
                     raise
                 said = summary_of(error)
                 if attempt >= self.attempts:

@@ -85,7 +85,7 @@ class Schedule:
         every_ms = None
         self.every_s = 0.0  # 0 with `cron`
         if cron is not None:
-            self._next = _cron(cron, zone or "UTC")
+            self.after_ms = _cron(cron, zone or "UTC")  # gives the scheduled time after a time
         elif every is not None:
             if zone is not None:
                 raise ValueError("zone is only for schedules with cron")
@@ -93,7 +93,7 @@ class Schedule:
             if every_s < _EVERY_MIN_S:
                 raise ValueError(f"every is {every}; it must be a second or more")
             every_ms = round(every_s * 1000)
-            self._next = partial(add, every_ms)
+            self.after_ms = partial(add, every_ms)
         self.declared = Declared(every_ms, cron, zone, missed, bool(give_way))
 
     @classmethod
@@ -108,17 +108,13 @@ class Schedule:
             return None
         return made
 
-    def after_ms(self, time_ms: int) -> int:
-        """Return the scheduled time that follows a time."""
-        return self._next(time_ms)
-
     def first_ms(self, now_ms: int) -> int:
         """Return the time of the first run. With `every`, the first run is due now."""
-        return now_ms if self.every_s else self._next(now_ms)
+        return now_ms if self.every_s else self.after_ms(now_ms)
 
     def has(self, at_ms: int, now_ms: int, *, is_changed: bool) -> bool:
         """Whether a run planned for `at_ms` fits this schedule, not an earlier version of it."""
-        next_ms = self._next(now_ms)
+        next_ms = self.after_ms(now_ms)
         # With `every`, any earlier time may be right, because the last run may have taken long.
         may_fit = self.every_s > 0 and at_ms < next_ms and not is_changed
         return at_ms <= now_ms or at_ms == next_ms or may_fit
@@ -126,8 +122,8 @@ class Schedule:
     def moved_ms(self, ended_ms: int | None, planned_ms: int, now_ms: int) -> int:
         """Return the time for a run that does not fit. The last one has ended at `ended_ms`."""
         if not self.every_s:  # the right time may have passed since the wrong one was planned
-            return self._next(max(planned_ms, now_ms - _LATE_MS))
-        return now_ms if ended_ms is None else max(self._next(ended_ms), now_ms)
+            return self.after_ms(max(planned_ms, now_ms - _LATE_MS))
+        return now_ms if ended_ms is None else max(self.after_ms(ended_ms), now_ms)
 
     def is_skipped(self, at_ms: int, now_ms: int) -> bool:
         """Whether a run that was planned for `at_ms` is now too late, and must be skipped."""
@@ -135,10 +131,10 @@ class Schedule:
 
     def next_ms(self, at_ms: int, now_ms: int) -> int:
         """Return the next scheduled time after the run for `at_ms`, which has just ended."""
-        next_ms = self._next(at_ms)
+        next_ms = self.after_ms(at_ms)
         if next_ms > now_ms:
             return next_ms
-        return now_ms if self.declared.missed == "once" else self._next(now_ms)
+        return now_ms if self.declared.missed == "once" else self.after_ms(now_ms)
 
 
 def _cron(said: str, zone: str) -> Callable[[int], int]:

@@ -193,11 +193,8 @@ class ClusterWorld(World):
         if self._emitter is not None:
             await self._emitter.close()
 
-    def step_begins(self, step: Wait, if_slow: Callable[[Wait], None]) -> None:
-        slow_steps.begin(step, if_slow)
-
-    def step_ends(self, step: Wait) -> None:
-        slow_steps.end(step)
+    step_begins = staticmethod(slow_steps.begin)
+    step_ends = staticmethod(slow_steps.end)
 
     def limit(self, seconds: float) -> None:
         if self.session.limiter is not None:

@@ -59,11 +59,9 @@ async def remove(client: Client, id: str) -> None:
         except WrongPhase as error:
             if error.phase != "active":
                 raise
-        try:
+        with suppress(LeaseLost):  # another worker has just taken the run: try again
             epoch = (await client.get(id)).epoch
             return await client.remove(id, epoch=epoch)
-        except LeaseLost:
-            pass  # another worker has just taken the run: try again
 
 
 async def remove_open(client: Client, id: str) -> bool:
