@@ -1,6 +1,5 @@
 """Surrounds a worker that runs in the background of a program."""
 
-import logging
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -8,12 +7,11 @@ from typing import TYPE_CHECKING
 
 from ritornello.cli.worker.witness import Witness
 from ritornello.core.core import process
+from ritornello.functions.log import log
 from ritornello.handlers import WorkerOptions
 
 if TYPE_CHECKING:
     from ritornello.functions.base import AppBase
-
-_log = logging.getLogger("ritornello.functions")
 
 OPTIONS = WorkerOptions(failures_max=None)  # nobody would restart a worker that gives up
 
@@ -28,7 +26,7 @@ def watched(app: "AppBase") -> Iterator[None]:
     try:
         yield
     except (Exception, SystemExit):
-        _log.exception("the worker of this program has failed, and takes no more runs")
+        log.exception("the worker of this program has failed, and takes no more runs")
         raise
     finally:
         if witness is not None:

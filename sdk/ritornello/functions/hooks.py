@@ -1,7 +1,6 @@
 """Hooks: code of a program that runs around workers, attempts and steps."""
 
 import inspect
-import logging
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING
@@ -9,14 +8,13 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from ritornello.functions.core.interruptions import Later, found_in
+from ritornello.functions.log import log
 from ritornello.verdicts import Park
 
 if TYPE_CHECKING:
     from ritornello.functions.execution.current import CurrentRun
 
 CONTEXT_BYTES = 16_384
-
-_log = logging.getLogger("ritornello.functions")
 
 
 class Hooks:
@@ -152,7 +150,7 @@ class Around:
                     self.leave(own)
                     raise
                 if own is not error:
-                    _log.exception("a hook of %s has failed at its end", type(hooks).__name__)
+                    log.exception("a hook of %s has failed at its end", type(hooks).__name__)
             if error is not None:
                 error.__traceback__ = trace
 

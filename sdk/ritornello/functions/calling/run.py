@@ -4,7 +4,6 @@ Apps with and without an event loop use the same coroutines. When a durable func
 calls become steps of its run.
 """
 
-import logging
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -26,6 +25,7 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Task, current, doing
 from ritornello.functions.execution.awaited import One
 from ritornello.functions.execution.operations import await_runs, do, length_ms, step_of
+from ritornello.functions.log import log
 from ritornello.functions.values.arguments import arguments_of
 from ritornello.functions.values.encoding import decode
 from ritornello.functions.views import RunView, StepView, parked_error, status_of
@@ -48,8 +48,6 @@ T = TypeVar("T")
 WAIT_S = 5.0  # timeout of the first request that waits for a run, to report a missing worker early
 _NAME_CHARS = 100  # the cluster's limit
 _LATE_S = 1.0  # added to the timeout of a request, so that its answer can arrive
-
-_log = logging.getLogger("ritornello.functions")
 
 
 class CallerBase:
@@ -149,7 +147,7 @@ class RunBase(CallerBase):
                 return view
             if view.phase == "ready" and not self._definition.has_warned:
                 self._definition.has_warned = True
-                _log.warning("%s still waits for a worker: is `ritornello run` running?", self)
+                log.warning("%s still waits for a worker: is `ritornello run` running?", self)
 
     async def _wait_by(
         self, rehearsal: Rehearsal, ask: Callable[[], Awaitable[Message]], timeout: Seconds | None

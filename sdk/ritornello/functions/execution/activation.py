@@ -5,7 +5,6 @@ The subclasses run functions with an event loop (`tasks`) and without one (`thre
 
 import asyncio
 import contextlib
-import logging
 import os
 import sys
 import threading
@@ -50,6 +49,7 @@ from ritornello.functions.execution.blocked import callers
 from ritornello.functions.execution.children import Children
 from ritornello.functions.execution.tries import ONCE, PutOff, Tries
 from ritornello.functions.hooks import Around
+from ritornello.functions.log import log
 from ritornello.functions.values.arguments import Known
 from ritornello.functions.values.encoding import NotKept, encode
 from ritornello.functions.values.exact import exact_checksums
@@ -97,8 +97,6 @@ _UNORDERED = (
 _STOPPING = Store(0, "its worker is stopping", "shutdown")
 # From half of a run's 16 MiB on, the store gets so many results that 10,000 records still fit.
 _CROWDED_BYTES, _SMALL_BYTES = 8 << 20, 500
-
-_log = logging.getLogger("ritornello.functions")
 
 C = TypeVar("C", bound=Coroutine[Any, Any, Any])
 
@@ -189,11 +187,11 @@ class Work(msgspec.Struct, eq=False):
             self.compare()
             self._key = self._new_key()
             if self._is_doubtful:
-                _log.warning(_SAME_KEY, self.record, self.activation.world.view.id)
+                log.warning(_SAME_KEY, self.record, self.activation.world.view.id)
             trouble, mine = self.activation.journal.trouble, self.used_key
             was = trouble.key if trouble and trouble.step == self.record.step else None
             if was and mine and was[:2] == mine[:2] and was != mine:
-                _log.warning(_OTHER_KEY, self.record, self.activation.world.view.id)
+                log.warning(_OTHER_KEY, self.record, self.activation.world.view.id)
         return self._key
 
     @property
@@ -704,7 +702,7 @@ class Activation(ABC):
         finally:
             self.world.limit_step(step, None)
             if time.monotonic() - begun_s > timeout_s + CANCEL_S:
-                _log.warning("%s went on after its timeout; --isolate would stop it", step.record)
+                log.warning("%s went on after its timeout; --isolate would stop it", step.record)
 
     def _hooks_of(self, step: Wait) -> Around | nullcontext[None]:
         if self.around_step is None:
@@ -791,7 +789,7 @@ class Activation(ABC):
             left_s -= time.monotonic() - begun_s
             if left_s <= 0:
                 break
-            _log.warning("the result of %s is not stored yet: %s", record, one_line(why))
+            log.warning("the result of %s is not stored yet: %s", record, one_line(why))
             await self._pause(min(pause_s, left_s))
             left_s, pause_s = left_s - pause_s, 2 * pause_s
         fits = len(record.value) <= LARGE_BYTES

@@ -41,6 +41,7 @@ from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.execution.giving_up import give_up
 from ritornello.functions.execution.rounds import Rounds
 from ritornello.functions.hooks import Around
+from ritornello.functions.log import log
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import mark_final, summary_of
 from ritornello.functions.world.interface import World
@@ -66,7 +67,6 @@ from ritornello.runs.records import (
 from ritornello.tracebacks import hide_ours
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 
-_log = logging.getLogger("ritornello.functions")
 _UPGRADE_S = 10.0  # retry delay for storing a result while the cluster is being upgraded
 _RESULT_BYTES = 1 << 20  # default, if the cluster does not report its limit
 _TRACE_CHARS = 8_000
@@ -189,7 +189,7 @@ class Attempt:
         except SecretMissing as error:
             return await self._lacks_secret(error)
         if definition.is_sealed and world.seal is None and not journal.length:
-            _log.warning(_NOT_SEALED, self._run)
+            log.warning(_NOT_SEALED, self._run)
         world.failing = journal.failing
         if journal.failures is not None:
             view = world.view
@@ -218,7 +218,7 @@ class Attempt:
             reason = in_a_row(world.failures - 1, self._last_failure())
             ending = given_up(reason, self._circumstances())
             if ending.next is Next.NEXT_TIME:
-                _log.error("%s waits for its next scheduled time: %s", self._run, one_line(reason))
+                log.error("%s waits for its next scheduled time: %s", self._run, one_line(reason))
             return ending
         messages = world.view.messages
         was_cancelled = bool(messages) and is_cancel_in(messages, journal.taken)
@@ -255,9 +255,9 @@ class Attempt:
         if parks_as_overdue and self._is_late(activation) and await self._blocks_group():
             return Ending(Next.VERDICT, await self._leave_group(activation, outcome.overdue))
         if outcome.overdue and ending.next is Next.NEXT_TIME and ending.reason == outcome.overdue:
-            _log.error("%s waits for its next scheduled time: %s", self._run, ending.reason)
+            log.error("%s waits for its next scheduled time: %s", self._run, ending.reason)
         if outcome.leaves is not None and outcome.leaves.cause == "failed":
-            _log.warning("%s was interrupted, and has failed: %s", self._run, outcome.leaves.reason)
+            log.warning("%s was interrupted, and has failed: %s", self._run, outcome.leaves.reason)
             self._error = TimeoutError(outcome.leaves.reason)
         is_put_off = outcome.error is not None and isinstance(ending.verdict, Store)
         if is_put_off and journal.call.at is not None and not activation.order.length:
@@ -281,7 +281,7 @@ class Attempt:
         """Hand the run back, however long it takes until a worker has the secret."""
         reason, history = NEEDS_SECRET + error.secret_id, self._world.view.history
         if not history or history[-1].reason != reason:
-            _log.warning("%s is handed back, because %s", self._run, error.detail)
+            log.warning("%s is handed back, because %s", self._run, error.detail)
         await self._world.decline()
         return Ending(Next.VERDICT, Store(HAND_BACK.after, reason, "shutdown"))
 
@@ -334,7 +334,7 @@ class Attempt:
         if not self._world.view.history:  # the history reads errors only of runs that were stored
             return Store(0, reason)
         self._error = error
-        _log.error("%s is removed, so that its group goes on: %s", self._run, reason)
+        log.error("%s is removed, so that its group goes on: %s", self._run, reason)
         return None if await self._give_up(activation, Remove(), reason) else Remove()
 
     async def _has_cancel(self) -> bool:
@@ -364,7 +364,7 @@ class Attempt:
         """End a cancelled run that would otherwise be parked after each cancellation."""
         if self.activation is not None:
             await self.activation.cancel_others([])
-        _log.warning(
+        log.warning(
             "%s was cancelled without undoing its steps, because it stops before its next one: %s",
             self._run,
             one_line(reason),
@@ -375,7 +375,7 @@ class Attempt:
         """Do what was decided. Returns the verdict, unless it is given already."""
         activation, verdict = self.activation, ending.verdict
         if ending.next is Next.REMOVE:
-            _log.info("%s was cancelled", self._run)
+            log.info("%s was cancelled", self._run)
             return Remove()
         has_ended = ending.next in {Next.FINISH, Next.NEXT_TIME}
         if activation is not None and has_ended and isinstance(activation.answer, Verdict):
@@ -392,7 +392,7 @@ class Attempt:
             self._error = verdict
             if await self._misses_cancel():
                 return await self._remove_cancelled(verdict.reason)
-            _log.error("%s is parked: %s", self._run, one_line(verdict.reason))
+            log.error("%s is parked: %s", self._run, one_line(verdict.reason))
             if self._world.seal and activation is not None and activation.order.length < ROOM:
                 with suppress(RitornelloError):  # a reason has no room for a sealed text
                     await self._world.append([Record(0, parked=reason_of(verdict.reason))])
@@ -413,7 +413,7 @@ class Attempt:
         hide_ours(error)
         # In a test, attempts follow each other at once, so log only the first and last traceback.
         is_news = not world.is_test or world.failures in {1, attempts}
-        _log.log(
+        log.log(
             logging.WARNING if ending.next is Next.RETRY else logging.ERROR,
             "%s failed, and %s; this was attempt %d of %d",
             self._run,
@@ -447,14 +447,14 @@ class Attempt:
         loss = self._world.loss
         if loss is None:
             if not isinstance(error, Exception):
-                _log.info("%s was interrupted, and will continue later", self._run)
+                log.info("%s was interrupted, and will continue later", self._run)
         elif loss.cause == "removed":
-            _log.info("%s was cancelled", self._run)
+            log.info("%s was cancelled", self._run)
         elif loss.cause == "overdue":
-            _log.warning("%s was interrupted, and has failed: %s", self._run, loss)
+            log.warning("%s was interrupted, and has failed: %s", self._run, loss)
             self._error = TimeoutError(str(loss))
         else:
-            _log.warning(
+            log.warning(
                 "this worker has lost %s, which will continue on any worker: %s",
                 self._run,
                 str(loss).replace("the session", "it"),
@@ -493,7 +493,7 @@ class Attempt:
             if error.retryable:
                 raise
             if needs_newer_server(error):
-                _log.warning("%s cannot be stored yet, and the run is retried: %s", what, error)
+                log.warning("%s cannot be stored yet, and the run is retried: %s", what, error)
                 return Store(_UPGRADE_S, "its result could not be stored yet")
             # Another attempt would not help.
             return Park(f"{what} {_refused(len(data), definition.keep_s, error)}")
@@ -539,7 +539,7 @@ class Attempt:
         try:
             await self._world.give(verdict)
         except BadRequest as error:
-            _log.warning("%s continues later, but its group is not paused: %s", self._run, error)
+            log.warning("%s continues later, but its group is not paused: %s", self._run, error)
             return Store(verdict.after, "it continues later")
         return None
 

@@ -5,7 +5,6 @@ And when the first task ends with it, they cancel the others, before these have 
 """
 
 import asyncio
-import logging
 import sys
 from collections.abc import Callable, Iterable
 from contextvars import Context
@@ -17,6 +16,7 @@ from ritornello.functions.core.interruptions import Cancelled, found_in
 from ritornello.functions.execution.activation import Activation, Task
 from ritornello.functions.execution.blocked import callers, cleans_up, handles_cancel, is_in_wait
 from ritornello.functions.execution.unread import Unread
+from ritornello.functions.log import log
 from ritornello.runs.records import Record
 
 _TIMEOUTS = ("asyncio.timeouts", "anyio.", "async_timeout")
@@ -25,8 +25,6 @@ _SKIPPED = (
     "case, write app.step.options(always=True)"
 )
 _UNSEEN = "run %s was cancelled, and `except Cancelled` in its function was not entered: %s"
-
-_log = logging.getLogger("ritornello.functions")
 
 
 class _CancelledToo(Cancelled, asyncio.CancelledError):
@@ -102,11 +100,11 @@ class Cancellation:
         if self._activation.order.end is not None or main.undoes:
             return raised
         if isinstance(raised, BaseExceptionGroup) and found_in(raised, Cancelled):
-            _log.warning(_UNSEEN, id, "it is in an exception group, so write `except*`")
+            log.warning(_UNSEEN, id, "it is in an exception group, so write `except*`")
         has_read = any(self._ended[one] is main and not error for one, error in errors.items())
         unread = next(filter(None, errors.values()), None)
         if raised is None and unread is not None and not has_read and task not in self.told:
-            _log.warning(_UNSEEN, id, "only other tasks have got it, so await them")
+            log.warning(_UNSEEN, id, "only other tasks have got it, so await them")
             return unread
         return raised
 
@@ -199,4 +197,4 @@ def warn_if_clean_up(activation: Activation, operation: Record) -> None:
     frame = next(filter(cleans_up, chain(callers(), *activation.frames()[:1])), None)
     if frame is not None:
         line = frame.f_code.co_filename, frame.f_lineno
-        _log.warning(_SKIPPED, operation, activation.world.view.id, *line)
+        log.warning(_SKIPPED, operation, activation.world.view.id, *line)

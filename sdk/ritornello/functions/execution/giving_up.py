@@ -1,21 +1,18 @@
 """Starts the function in `on_give_up`, in one transaction with the change that gives a run up."""
 
-import logging
-
 import msgspec
 
 from ritornello.errors import BadRequest, Forbidden, LimitExceeded, SecretMissing, TxnAborted
 from ritornello.fields import reason_of
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation
+from ritornello.functions.log import log
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.views import GivenUp
 from ritornello.functions.world.cluster import ClusterWorld
 from ritornello.functions.world.interface import World
 from ritornello.runs.records import error_in
 from ritornello.verdicts import Park, Remove
-
-_log = logging.getLogger("ritornello.functions")
 
 
 async def give_up(
@@ -54,6 +51,6 @@ async def give_up(
             key, chunk = f"{view.id}-{view.epoch}", msgspec.json.encode(handler.as_stored(call))
             txn.new(handler.theme, chunk, key=key, on_conflict="return_existing")
     except (BadRequest, Forbidden, LimitExceeded, SecretMissing, TxnAborted, TypeError) as error:
-        _log.error("%s is not started for run %s: %s", handler.name, view.id, error)
+        log.error("%s is not started for run %s: %s", handler.name, view.id, error)
         return False
     return True

@@ -1,7 +1,6 @@
 """Warns of a change that a step has made in a value, because a replay skips the step."""
 
 import linecache
-import logging
 import warnings
 from collections.abc import Iterator
 from contextlib import suppress
@@ -9,6 +8,7 @@ from types import FrameType
 
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.blocked import callers
+from ritornello.functions.log import log
 from ritornello.functions.values.mutations import Contents, contents_of, is_argument
 from ritornello.runs.records import Record
 
@@ -17,7 +17,6 @@ _LOST = (
     "Let the step return a changed copy, and use its result"
 )
 
-_log = logging.getLogger("ritornello.functions")
 _warned: set[tuple[object, ...]] = set()
 
 
@@ -40,7 +39,7 @@ def warn_of_loss(activation: Activation, step: Record, name: str, changed: Conte
     if found:
         _warned.add(place)
         text = _LOST % (step, function, found[0])
-        _log.warning("%s (%s, line %d)", text, file, line)
+        log.warning("%s (%s, line %d)", text, file, line)
         if activation.world.is_test:
             # Pytest hides the log of a test that passes. `warn` could raise, and fail the run.
             warnings.showwarning(RuntimeWarning(text), RuntimeWarning, file, line)

@@ -1,6 +1,5 @@
 """Decides whether a round of a schedule runs now, and plans the next round."""
 
-import logging
 from contextlib import suppress
 
 import msgspec
@@ -10,6 +9,7 @@ from ritornello.fields import reason_of
 from ritornello.functions.core.ending import Ending, Next, longest_pause_ms
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.definition import Definition, time_text
+from ritornello.functions.log import log
 from ritornello.functions.schedules.times import HAND_BACK_S, Schedule
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.world.interface import World
@@ -18,7 +18,6 @@ from ritornello.runs.lines import one_line
 from ritornello.runs.records import HANDED_BACK, NO_VALUE, Call, Round
 from ritornello.verdicts import Remove, Store, Verdict
 
-_log = logging.getLogger("ritornello.functions")
 _RESULT_BYTES = 4_096
 _MISSED = Ending(Next.NEXT_TIME, reason="it missed its time", is_skipped=True)
 
@@ -49,7 +48,7 @@ class Rounds:
         give_way_ms = self._give_way_ms(at_ms)
         if world.failures > 1 and give_way_ms is not None and give_way_ms <= now_ms:
             run = f"run {world.view.key} of {self._definition.name}"
-            _log.error("%s gives way to its next scheduled time: %s", run, one_line(failure))
+            log.error("%s gives way to its next scheduled time: %s", run, one_line(failure))
             return Ending(Next.NEXT_TIME, reason=failure)
         has_failed = bool(history) and history[-1].cause not in PAUSES
         if journal.has_begun or journal.call.by_hand or has_failed:
@@ -100,7 +99,7 @@ class Rounds:
         if self._times_handed_back < HAND_BACK_S or self._definition.newest.is_scheduled:
             return Store(1, HANDED_BACK)
         name, time = self._definition.name, time_text(HAND_BACK_S)
-        _log.warning("ended the schedule of %s, because no worker has had it for %s", name, time)
+        log.warning("ended the schedule of %s, because no worker has had it for %s", name, time)
         return Remove()
 
     def _next_call(self, journal: Journal, ending: Ending, answer: object, at_ms: int) -> bytes:

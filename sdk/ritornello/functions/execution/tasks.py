@@ -6,7 +6,6 @@ until the function is at rest before each decision, and each step has a task of 
 """
 
 import asyncio
-import logging
 from collections import Counter
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import suppress
@@ -38,6 +37,7 @@ from ritornello.functions.execution.loop import Coro, WatchedLoop
 from ritornello.functions.execution.threaded import THREADS_PER_RUN, InThread, left_by, may_block
 from ritornello.functions.execution.timers import Timers
 from ritornello.functions.execution.unread import Unread
+from ritornello.functions.log import log
 from ritornello.functions.world.interface import World
 from ritornello.runs.records import IO, Record
 from ritornello.verdicts import Park
@@ -49,8 +49,6 @@ _UNREAD = "this error has ended a task, and the function has not read it"
 _ABANDONED = "run %s leaves its worker, but its function goes on: it must not catch CancelledError"
 
 _abandoned: list[object] = []  # tasks that catch everything: collecting one would resume its loop
-
-_log = logging.getLogger("ritornello.functions")
 
 C = TypeVar("C", bound=Coroutine[Any, Any, Any])
 
@@ -217,7 +215,7 @@ class TaskActivation(Activation):
             await asyncio.wait(steps)
         if not main.done():
             _abandoned.append(main)
-            _log.warning(_ABANDONED, self.world.view.id)
+            log.warning(_ABANDONED, self.world.view.id)
 
     def _missing_await(self) -> Park | None:
         """The verdict if the function has not awaited one of its calls."""
@@ -537,7 +535,7 @@ class TaskActivation(Activation):
 
     def _log_thread(self, step: Wait) -> None:
         if self.world.loss is not None or self.world.is_stopping:
-            _log.warning(
+            log.warning(
                 "%s of run %s is in a thread, and cannot be interrupted: another worker may do it "
                 "again before it has ended",
                 step.record,
@@ -569,7 +567,7 @@ class TaskActivation(Activation):
 
     def _called(self, step: str, seconds: float) -> None:
         if seconds > _BLOCKED_S:
-            _log.warning(
+            log.warning(
                 "the step %s has blocked all runs of this worker for %.1f s: give it a thread, "
                 "with App(thread_steps=True) or app.step.options(thread=True)",
                 step,

@@ -1,7 +1,6 @@
 """How often and how long a step is tried."""
 
 import inspect
-import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import count
@@ -10,12 +9,11 @@ from typing import Any, NamedTuple
 from ritornello.errors import Outcome, StepFailed
 from ritornello.fields import Seconds
 from ritornello.functions.core.interruptions import Later
+from ritornello.functions.log import log
 from ritornello.functions.values.final import summary_of
 from ritornello.runs.lines import one_line
 from ritornello.times import duration_of
 from ritornello.verdicts import Park
-
-_log = logging.getLogger("ritornello.functions")
 
 _PAUSE_MAX_S = 60.0
 
@@ -74,7 +72,7 @@ class Tries(NamedTuple):
                     times = "once" if attempt == 1 else f"{attempt} times, the last time"
                     what = f"the step {name} has failed {times} with {said}"
                     raise StepFailed(what, outcome=Outcome.UNKNOWN) from error
-                _log.warning("the step %s failed in attempt %d: %s", name, attempt, one_line(said))
+                log.warning("the step %s failed in attempt %d: %s", name, attempt, one_line(said))
             await pause(pause_s)
             pause_s = max(min(2 * pause_s, _PAUSE_MAX_S), pause_s)
         raise AssertionError("`count` never ends")

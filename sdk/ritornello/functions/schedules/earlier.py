@@ -5,19 +5,17 @@ handed-back run to a worker with its schedule.
 """
 
 import asyncio
-import logging
 from contextlib import suppress
 
 from ritornello import rest
 from ritornello.calls import Calls
 from ritornello.core.core import Intake
 from ritornello.errors import RequestError
+from ritornello.functions.log import log
 from ritornello.functions.schedules.planning import Planned, Planner
 from ritornello.functions.schedules.times import HAND_BACK_S, Schedule
 from ritornello.models import ThemeView
 from ritornello.runs.records import HANDED_BACK
-
-_log = logging.getLogger("ritornello.functions")
 
 _TAKE_MS = 1_000  # a restored run waits this long for the worker that has restored it
 _TIMEOUT_S = 3.0
@@ -32,7 +30,7 @@ async def restore(
         return  # it was ended on purpose
     made = await planner.create(at_ms, max(at_ms - now_ms, 0 if planner.is_new else _TAKE_MS))
     if made.created:
-        _log.warning("restored the schedule of %s, which a worker had removed", planner.name)
+        log.warning("restored the schedule of %s, which a worker had removed", planner.name)
         if at_ms <= now_ms and intake is not None:
             await fetch(planner, intake, is_restored=True)
 

@@ -1,6 +1,5 @@
 """Makes the session of a schedule agree with what the cluster has decided."""
 
-import logging
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -16,12 +15,11 @@ from ritornello.core.frames import Message
 from ritornello.errors import SessionNotFound, TxnAborted
 from ritornello.front import LoopFront
 from ritornello.functions.core.journal import Journal
+from ritornello.functions.log import log
 from ritornello.functions.schedules.times import Schedule
 from ritornello.models import SessionView
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import SCHEDULE, Call
-
-_log = logging.getLogger("ritornello.functions")
 
 _TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
 
@@ -83,7 +81,7 @@ class Planner:
             return
         call = Journal(view.chunks).call
         if view.phase == "parked" and self.is_new:
-            _log.warning(
+            log.warning(
                 "the schedule of %s is parked: %s; to continue: ritornello runs unpark %s/%s",
                 self.name,
                 one_line(view.history[-1].reason),
@@ -91,7 +89,7 @@ class Planner:
                 SCHEDULE,
             )
         elif call.at is None and self.is_new:
-            _log.error(
+            log.error(
                 "the schedule of %s is not planned, because another run has the key %s: end that "
                 "run, and then restart a worker",
                 self.name,

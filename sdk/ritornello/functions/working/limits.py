@@ -1,7 +1,6 @@
 """At the start of a worker: sends the limits of its functions, and logs what does not fit."""
 
 import asyncio
-import logging
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -15,10 +14,9 @@ from ritornello.client import Client
 from ritornello.core.rest import Ask
 from ritornello.errors import RitornelloError
 from ritornello.functions.definition import Definition, time_text
+from ritornello.functions.log import log
 from ritornello.models import ThemePage, ThemeView
 from ritornello.names import OUTBOX_THEME, theme_number
-
-_log = logging.getLogger("ritornello.functions")
 
 _TELL_S = 60.0
 _AGAIN_S = 0.5
@@ -45,14 +43,14 @@ def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
             if one.stored and not one.ready and not one.active
         ]
         if asleep:
-            _log.info(
+            log.info(
                 "this app has no function for the sleeping runs of %s: another app must run them. "
                 "If a function was renamed, keep its old name with function(name=...)",
                 ", ".join(asleep),
             )
         found = [f"{one.theme_name} ({one.ready})" for one in others if one.lacks_worker]
         if found:
-            _log.warning(
+            log.warning(
                 "no worker takes the due runs of %s: start one. If a function was renamed, keep "
                 "its old name with function(name=...)",
                 ", ".join(found),
@@ -77,7 +75,7 @@ def _log_long_times(client: Client, definitions: list[Definition]) -> None:
             times_s = {"keep": one.newest.keep_s, "every": schedule.every_s if schedule else 0}
             for name, time_s in times_s.items():
                 if time_s > most_s:
-                    _log.error(
+                    log.error(
                         '%s has %s="%s", but the cluster allows only %s, so its runs cannot end: '
                         "shorten the time, or raise the cluster's limit repeat_after_ms",
                         one.name,
@@ -132,9 +130,7 @@ async def _send_defaults(
                     raise
                 if time.monotonic() > told_s + _TELL_S:
                     told_s = time.monotonic()
-                    _log.warning(
-                        "no run begins until the limits of %s are set: %s", one.name, error
-                    )
+                    log.warning("no run begins until the limits of %s are set: %s", one.name, error)
             else:
                 unsent.remove(one)
         if unsent:
@@ -148,6 +144,6 @@ def send_limits_again(client: Client, definition: Definition, is_over: Callable[
         try:
             asyncio.run(send_limits(client, [definition], is_over))  # the client may be blocking
         except Exception:  # noqa: BLE001 - nothing waits for this thread
-            _log.exception("cannot send the new limits of %s", definition.name)
+            log.exception("cannot send the new limits of %s", definition.name)
 
     Thread(target=work, name="ritornello-plan", daemon=True).start()

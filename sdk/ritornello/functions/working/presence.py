@@ -22,6 +22,7 @@ from ritornello.core.levels import DECLARATIONS_LEVEL
 from ritornello.core.rest import Ask
 from ritornello.errors import ClientClosed, DeadlineExceeded, NotConnected, RitornelloError
 from ritornello.functions.definition import Definition
+from ritornello.functions.log import log
 from ritornello.functions.schedules.earlier import fetch, restore
 from ritornello.functions.schedules.planning import Planned, Planner
 from ritornello.functions.schedules.times import Schedule
@@ -29,8 +30,6 @@ from ritornello.functions.working.cluster_declaration import declaration_of
 from ritornello.functions.working.limits import TOO_OLD
 from ritornello.handlers import AnyWorker
 from ritornello.runs.lines import one_line
-
-_log = logging.getLogger("ritornello.functions")
 
 _TEXT_CHARS = 200
 _TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
@@ -116,7 +115,7 @@ class Presence:
             except ClientClosed:
                 return
             except Exception:  # noqa: BLE001 - nothing waits for this task
-                _log.exception("cannot plan the schedules of this worker")
+                log.exception("cannot plan the schedules of this worker")
                 is_due = False
 
     async def _renew(self) -> bool:
@@ -137,7 +136,7 @@ class Presence:
         late = [one for one in new if self._definitions[one].newest.schedule]
         if late and not self._is_late:
             self._is_late = True
-            _log.warning("cannot plan the schedule of %s yet: %s", min(late), error)
+            log.warning("cannot plan the schedule of %s yet: %s", min(late), error)
 
     async def _tell(self) -> _Answer | None:
         """Declare or renew. Returns None if there is no answer to plan by."""
@@ -201,7 +200,7 @@ class Presence:
         if error.code != self._refusal:
             self._refusal = error.code
             level = logging.DEBUG if error.code in TOO_OLD else logging.WARNING
-            _log.log(level, "this worker runs its functions without declaring them: %s", error)
+            log.log(level, "this worker runs its functions without declaring them: %s", error)
 
     async def _plan(self, answer: _Answer | None) -> None:
         """Plan new schedules, and check the others. Raises the first error, after trying all."""

@@ -1,7 +1,6 @@
 """The world of a run that a worker holds in a cluster."""
 
 import asyncio
-import logging
 import threading
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
@@ -15,6 +14,7 @@ from ritornello.core.requests import Request, Stay
 from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
 from ritornello.functions.core.waits import Wait
+from ritornello.functions.log import log
 from ritornello.functions.world import suspects
 from ritornello.functions.world.interface import CANCEL_S, Refusal, World
 from ritornello.functions.world.output import Emitter
@@ -36,7 +36,6 @@ _UNSTOPPED = (
     "effects, even beside its next attempt. To stop such runs, use `ritornello run --isolate`"
 )
 
-_log = logging.getLogger("ritornello.functions")
 _making = threading.Lock()
 
 
@@ -215,7 +214,7 @@ class ClusterWorld(World):
         def look() -> None:
             if self._watch_overdue in self._held.watchers:
                 view = self.view
-                _log.warning(_UNSTOPPED, one_line(view.key or view.id), self.session.theme_name)
+                log.warning(_UNSTOPPED, one_line(view.key or view.id), self.session.theme_name)
 
         if loss.cause == "overdue":
             if (left_s := self._held.bound_s + CANCEL_S - now_s()) > 0:

@@ -10,7 +10,6 @@ which is true for earlier releases. If that entry of run 5d has the number 3001,
 the key `5d.3001`.
 """
 
-import logging
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -26,6 +25,7 @@ from ritornello.errors import (
     SessionNotFound,
 )
 from ritornello.fields import Fields
+from ritornello.functions.log import log
 from ritornello.functions.views import StepView, steps_of
 from ritornello.models import SessionView
 from ritornello.names import theme_name, theme_number
@@ -36,7 +36,6 @@ _VALUES_BYTES = 1_000_000  # of all values of a run; one of this size still fits
 _PAGE_BYTES = 500_000  # unless the page has only one entry
 
 _encode = msgspec.json.encode
-_log = logging.getLogger("ritornello.functions")
 
 
 def theme_of_steps(name: str) -> int:
@@ -59,7 +58,7 @@ async def keep_steps(client: Client, name: str, id: str, keep_s: float, now_ms: 
                 await _write(client, theme, key, [_rest(number, len(steps))], keep_s)
                 raise
     except RitornelloError as error:
-        _log.warning("cannot store the steps of run %s of %s: %s", id, name, error)
+        log.warning("cannot store the steps of run %s of %s: %s", id, name, error)
 
 
 def _fitted(steps: list[StepView]) -> list[StepView]:
@@ -138,7 +137,7 @@ async def read_steps(client: Client, view: SessionView) -> list[StepView]:
     except ValueError:  # the name is too long
         return []
     except Forbidden:  # the server is older, or the token has only the number of the function
-        _log.warning("to read the kept steps of %s, the token needs the theme steps.%s", name, name)
+        log.warning("to read the kept steps of %s, the token needs the theme steps.%s", name, name)
         return []
 
 
@@ -149,7 +148,7 @@ async def forget_steps(client: Client, theme: int, id: str) -> None:
             with suppress(SessionNotFound):
                 await _remove(client, one)
     except Forbidden as error:  # the run is gone already
-        _log.warning("cannot delete the kept steps of run %s: %s", id, error)
+        log.warning("cannot delete the kept steps of run %s: %s", id, error)
 
 
 async def _remove(client: Client, page: SessionView) -> None:

@@ -1,6 +1,5 @@
 """Sends the live output of a run to the cluster, without making the function wait."""
 
-import logging
 from collections import deque
 from concurrent.futures import Future
 from threading import RLock
@@ -11,6 +10,7 @@ import msgspec
 from ritornello.core.frames import Message
 from ritornello.core.requests import Request
 from ritornello.errors import BadRequest, ClientClosed, RitornelloError
+from ritornello.functions.log import log
 from ritornello.functions.values.encoding import write_plain
 from ritornello.held import HeldSession
 
@@ -21,8 +21,6 @@ _REQUEST_CHUNKS = 1024
 _WAITING_BYTES = 4 << 20  # if more output waits, the oldest chunks are dropped
 _OVERHEAD_BYTES = 100  # of each waiting chunk
 _TIMEOUT_S = 2.0
-
-_log = logging.getLogger("ritornello.functions")
 
 
 def chunk_of(value: Any) -> tuple[Any, int]:  # noqa: ANN401 - any value
@@ -117,7 +115,7 @@ class Emitter:
             self._is_sending = False
             if isinstance(answer, BadRequest) and not self._has_warned:
                 self._has_warned = True
-                _log.warning("cannot send the output of run %s: %s", self._session.id, answer)
+                log.warning("cannot send the output of run %s: %s", self._session.id, answer)
             has_failed = isinstance(answer, RitornelloError)
             if self._is_closed and (has_failed or not self._has_more):
                 self._flushed.set_result(None)  # output must not delay the run

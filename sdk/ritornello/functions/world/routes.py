@@ -1,6 +1,5 @@
 """The server's HTTP routes for runs. Only the server knows the runs that have ended."""
 
-import logging
 import secrets
 from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any, TypeVar
@@ -12,6 +11,7 @@ from msgspec import Raw, Struct
 from ritornello.client import Client
 from ritornello.core.rest import Ask
 from ritornello.errors import ProtocolError, RequestError, SessionNotFound
+from ritornello.functions.log import log
 from ritornello.functions.views import RunView, StepView, run_view, status_of, step_view, steps_of
 from ritornello.functions.world.kept_steps import read_steps
 from ritornello.models import SessionView
@@ -23,8 +23,6 @@ T = TypeVar("T")
 
 NO_HISTORY = frozenset(("not_found", "no_history"))  # codes of an old server, and of a low level
 _NOT_KNOWN = NO_HISTORY | {"run_not_found", "forbidden"}
-
-_log = logging.getLogger("ritornello.functions")
 
 
 class Answer(answers.Run, kw_only=True):
@@ -69,7 +67,7 @@ def path_of(id: str) -> str:
 class Routes:
     """Sends requests about runs. `tell` gets the warnings that come with answers."""
 
-    def __init__(self, client: Client, tell: Callable[[str], object] = _log.warning) -> None:
+    def __init__(self, client: Client, tell: Callable[[str], object] = log.warning) -> None:
         self.client = client
         self._tell = tell
 

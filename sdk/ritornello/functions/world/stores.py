@@ -2,7 +2,6 @@
 
 import atexit
 import errno
-import logging
 import os
 import shutil
 import tempfile
@@ -15,7 +14,7 @@ from typing import Any, Protocol
 from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
-_log = logging.getLogger("ritornello.functions")
+from ritornello.functions.log import log
 
 _WRITING = ".writing-"
 _WRITE_MAX_S = 86_400.0  # an older unfinished file belongs to a writer that was killed
@@ -193,7 +192,7 @@ class Bucket:
                 raise
             if has is None and not self._has_warned:
                 self._has_warned = True
-                _log.warning(
+                log.warning(
                     "%s refuses to read %s, so it counts as missing there. Allow s3:GetObject, "
                     "and s3:ListBucket to tell missing files from forbidden ones",
                     self,
