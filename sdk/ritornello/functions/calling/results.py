@@ -23,7 +23,7 @@ from ritornello.functions.execution.children import PAGE
 from ritornello.functions.execution.operations import OF_RUNS, await_runs
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.final import error_of
-from ritornello.functions.world.access import Backend, OtherRun
+from ritornello.functions.world.access import Backend, OtherRun, state_of
 from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.runs.records import Raised
 from ritornello.times import seconds_of
@@ -145,10 +145,7 @@ class Ends(Generic[R]):
 
         async def find() -> R | None:
             for run in self._runs:
-                try:
-                    if (await run.access.client.get(run.id)).phase in _ENDED:
-                        return run
-                except SessionNotFound:
+                if (await state_of([run]))[0].phase != "open":
                     return run
             return None
 

@@ -1054,8 +1054,7 @@ class Order:
                 self.unawaited = next(iter(self._waits.failed)).error
             return self._fail(now_ms, None)
         self.phase = Phase.OVER
-        self._forget()
-        return _STOP
+        return None
 
     def _forget(self) -> None:
         """Drop the references to waits, so that the run's data is freed at once."""

@@ -123,18 +123,14 @@ class World(ABC):
     async def read_messages(self, first: int) -> Sequence[SessionMessage]:
         """Read the messages from the number `first` on. May return earlier ones too."""
 
+    @abstractmethod
     async def link(
-        self,
-        to: Sequence[str | Fields],  # noqa: ARG002
-        *,
-        notify: bool = False,  # noqa: ARG002
-        value: str = "",  # noqa: ARG002
+        self, to: Sequence[str | Fields], *, notify: bool = False, value: str = ""
     ) -> Sequence[Linked] | None:
         """Keep the results of other runs, and read their state: see `link` in the protocol.
 
         Returns None if the cluster cannot do that.
         """
-        return None
 
     # Changes
 

@@ -121,9 +121,8 @@ async def _read(client: Client, theme: int, id: str) -> tuple[list[StepView], li
         while True:
             pages.append(await client.get((theme, _key(id, number))))
             steps[-1:] = msgspec.json.decode(pages[-1].data, type=list[StepView])
-            if not steps or steps[-1].name or not steps[-1].is_left_out:
-                break
-            if steps[-1].number <= number:
+            is_rest = steps and not steps[-1].name and steps[-1].is_left_out
+            if not is_rest or steps[-1].number <= number:
                 break
             number = steps[-1].number
     return steps, pages
