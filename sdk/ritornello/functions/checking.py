@@ -126,7 +126,6 @@ class Checker:
 
 
 def _obstacle(activation: Activation, outcome: Outcome) -> Obstacle | None:
-    """Tell why a run cannot continue after its replay."""
     definition, end = activation.definition, activation.order.end
     if isinstance(end, Store | Asleep):
         return _UNREACHED if activation.journal.unasked and end is _GOES_ON else None

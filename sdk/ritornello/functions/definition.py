@@ -28,8 +28,6 @@ _MANY = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
 
 class Definition:
-    """A durable function with its options."""
-
     def __init__(
         self,
         call: Callable[..., Any],
@@ -134,7 +132,6 @@ class Definition:
                 )
 
     def _handler(self, function: object) -> "Definition":
-        """Check the function in `on_give_up`."""
         found = getattr(function, "_definition", None)
         if not isinstance(found, Definition) or found.access.backend is not self.access.backend:
             raise TypeError("on_give_up must be a durable function of the same app")
@@ -166,7 +163,6 @@ class Definition:
 
     @property
     def newest(self) -> "Definition":
-        """The latest definition of the function."""
         found = self
         while found.successor is not None:
             found = found.successor
@@ -198,12 +194,10 @@ class Definition:
 
     @property
     def now_ms(self) -> int:
-        """The wall clock of this machine, or the clock of a test."""
         return self.access.backend.now_ms
 
     @property
     def result_type(self) -> Any:  # noqa: ANN401 - any type
-        """The function's return annotation."""
         return self._types.get("return", Any)
 
     @cached_property

@@ -71,7 +71,6 @@ class NotDone(Park):
 
 
 def check_hooks(hooks: object) -> None:
-    """Raise TypeError for hooks that could not work."""
     if not isinstance(hooks, Hooks):
         if isinstance(hooks, type) and issubclass(hooks, Hooks):
             raise TypeError(f"hooks must be objects: write {hooks.__name__}(), with parentheses")

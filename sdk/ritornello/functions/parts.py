@@ -28,7 +28,6 @@ class AppParts(Backend):
 
     @property
     def definitions(self) -> list[Definition]:
-        """The functions of the app."""
         return list(self.by_theme.values())
 
     @property

@@ -96,14 +96,12 @@ def _fields_of(answer: Run | Step, view: type[Struct]) -> dict[str, Any]:
 
 
 def step_view(step: Step) -> StepView:
-    """Convert an entry of a timeline."""
     value = read_message(bytes(step.value)) if step.value else None
     found: dict[str, Any] = {"value": step.value_reference or step.value_base64 or value}
     return StepView(**_fields_of(step, StepView) | found)
 
 
 def run_view(run: Run, steps: list[StepView], messages: tuple[SessionMessage, ...]) -> RunView:
-    """Convert the status of a run."""
     last = next((one for one in reversed(steps) if one.is_over), None)
     waits_for = tuple(one for one in steps if not one.is_over and not run.ended_ms)
     fields = _fields_of(run, RunView)
@@ -112,7 +110,6 @@ def run_view(run: Run, steps: list[StepView], messages: tuple[SessionMessage, ..
 
 
 def steps_of(run: OpenRun) -> list[StepView]:
-    """Return the timeline of an open run."""
     return [step_view(run.steps.view(*one)) for one in enumerate(run.timeline.entries, 1)]
 
 

@@ -38,13 +38,11 @@ class First(NamedTuple):
 
 
 def check_key(definition: Definition, key: str | None) -> None:
-    """Refuse the key of the function's schedule."""
     if key == SCHEDULE and definition.schedule is not None:
         raise ValueError(f"the key {SCHEDULE!r} is reserved for the schedule of {definition.name}")
 
 
 def check_group(definition: Definition, group: str | None) -> None:
-    """Refuse a run without a group if the function needs one."""
     if not group and definition.defaults.get("in_order"):
         raise ValueError(f"{definition.name} has in_order=True, so start its runs with group=...")
 

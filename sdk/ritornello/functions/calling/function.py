@@ -1,8 +1,4 @@
-"""Starts, finds and cancels runs of durable functions, and sends them messages.
-
-Apps with and without an event loop use the same coroutines. When a durable function calls them, the
-calls become steps of its run.
-"""
+"""Starts, finds and cancels runs of durable functions, and sends them messages."""
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress

@@ -460,7 +460,6 @@ def check_value_name(name: object) -> None:
 
 
 def until_ms_of(task: Task, timeout: Seconds | None) -> int | None:
-    """Convert the timeout of a wait to its deadline."""
     if timeout is None:
         return None
     return task.activation.world.now_ms + length_ms(task, timeout, "timeout")

@@ -69,7 +69,6 @@ _FINISH = Ending(Next.FINISH)
 
 
 def ending_of(outcome: Outcome, run: Circumstances) -> Ending:
-    """Decide how an attempt ends."""
     error = outcome.error
     if error is None:
         if outcome.leaves is not None:

@@ -14,7 +14,6 @@ _MESSAGE = -1  # the number of each message's event: at equal times, messages co
 
 
 def earliest(*times_ms: int | None) -> int | None:
-    """The earliest of the times that are not None."""
     return min((one for one in times_ms if one is not None), default=None)
 
 
@@ -51,7 +50,6 @@ class Events:
             self._match(name)
 
     def remove_receiver(self, wait: Wait) -> None:
-        """Undo `add_receiver`, if it was called."""
         for name in wait.names:
             self._receivers.get(name, {}).pop(wait, None)
 
@@ -71,7 +69,6 @@ class Events:
         return number
 
     def clear(self) -> None:
-        """Drop all events."""
         self.steps.clear()
         self._timed.clear()
 

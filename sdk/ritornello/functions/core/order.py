@@ -198,7 +198,6 @@ class Order:
             self.stop(_noted(*wait.branch.failure))
 
     def task_begun(self) -> None:
-        """Note that the function has started a task."""
         self._has_tasks = True
 
     def read_clock(self, alarm: Alarm, time_ms: int) -> None:
@@ -716,7 +715,6 @@ class Order:
         return self._give(wait, now_ms)
 
     def _precedes(self, event: Event | None, cancel_ms: int) -> bool:
-        """Whether an event comes before the cancellation."""
         if event is None or cancel_ms < event[0]:
             return False
         # An old message or result is too late for a wait that began after the cancellation's turn.
@@ -887,7 +885,6 @@ class Order:
     # The replay
 
     def _find(self, asked: Record) -> Entry | None:
-        """Find the record of an operation."""
         entry = self.journal.find(asked) if self.journal.length else None
         if entry is None and asked.name is not None:
             entry = self._adopt(asked)
@@ -922,7 +919,6 @@ class Order:
             self.note(Record(0, wait.record.task, of=wait.record.n, message=message.number))
 
     def _adopt(self, asked: Record, *, everywhere: bool = False) -> Entry | None:
-        """Find the record of a step that was recorded before it had a name."""
         entry = self.journal.adopt(asked, everywhere=everywhere)
         if entry is not None and asked.name is not None:
             record = entry.record

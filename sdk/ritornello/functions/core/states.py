@@ -66,7 +66,6 @@ class Waits:
         self.open[wait] = self.new[wait] = None
 
     def move(self, wait: Wait, to: State) -> None:
-        """Change the state of a wait."""
         was = wait.state
         if to is not State.OVER and (was, to) not in MOVES:
             raise AssertionError(f"a wait cannot go from {was} to {to}")
@@ -117,7 +116,6 @@ class Waits:
         return recorded[0][2] if recorded else None
 
     def of(self, *kinds: For) -> list[Wait]:
-        """The open waits of these kinds."""
         return [one for one in self.open if one.kind in kinds]
 
     def clear(self) -> None:

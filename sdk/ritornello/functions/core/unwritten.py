@@ -43,7 +43,6 @@ class Unwritten:
     _followed: int = 0  # how many of them an event has followed
 
     def add(self, item: Item) -> None:
-        """Add an item after the others."""
         self.items.append(item)
         self.is_needed = self.is_needed or item.alarm is None or item.is_newer
         if item.is_firm:
@@ -113,7 +112,6 @@ class Unwritten:
         return records
 
     def _describe(self, records: list[Record], line: str) -> None:
-        """Add the fields `wait_for`, `awaits` and `line` to the records."""
         if self.wait_for and not self._journal.unasked:
             records[0], self.wait_for = replace(records[0], wait_for=self.wait_for), ""
         if self._waits.listening and (runs := self._waits.of(For.RUN)):

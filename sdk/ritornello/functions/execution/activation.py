@@ -224,7 +224,6 @@ doing: ContextVar[Work | None] = ContextVar("ritornello_step", default=None)
 
 @contextmanager
 def within(task: Task | None) -> Iterator[None]:
-    """Set the current task for the calls in this block."""
     token = current.set(task)
     try:
         yield
@@ -238,7 +237,7 @@ def exit_error(error: SystemExit) -> RuntimeError:
 
 
 class Activation(ABC):
-    """One execution of a function, from the top."""
+    """One execution of a function, from the top. It is the `Driver` of its `Order`."""
 
     around_step: "Callable[[Activation, str], Around] | None" = None  # set if there are hooks
     stay: "Callable[[Activation, Store], Awaitable[SessionView | None]] | None" = None
@@ -335,7 +334,6 @@ class Activation(ABC):
         """Read new messages now, unless that happens in the background."""
 
     async def publish(self, name: str, data: bytes) -> None:
-        """Set a named value of the run."""
         await self.world.publish(name, data)
         if (work := doing.get()) is not None:  # so that a rewind can take the value back
             published = dict(work.record.published)
@@ -343,19 +341,15 @@ class Activation(ABC):
             work.record = replace(work.record, published=tuple(published.items()))
 
     def outside(self) -> tuple[Outside, str]:
-        """See `Driver`."""
         return Outside.NOTHING, ""
 
     def blocked(self) -> Iterable[Wait]:
-        """See `Driver`."""
         return ()
 
     def unread(self) -> BaseException | None:
-        """See `Driver`."""
         return None
 
     def failures(self) -> tuple[int, int]:
-        """See `Driver`."""
         return self.world.failures - 1, self.world.view.attempts
 
     def _give(self, wait: Wait) -> None:  # noqa: B027 - for event loops
@@ -375,7 +369,6 @@ class Activation(ABC):
     # The activation
 
     async def execute(self, function: Callable[[], Any]) -> Outcome:
-        """Run the function."""
         journal, messages = self.journal, self.world.view.messages
         if journal.call.context:
             self.know(journal.call)
@@ -427,7 +420,6 @@ class Activation(ABC):
 
     @property
     def order(self) -> Order:
-        """The rules of this activation."""
         if self._order is None:
             self._order = Order(
                 self.journal,
@@ -448,7 +440,6 @@ class Activation(ABC):
 
     @property
     def children(self) -> Children:
-        """The other runs that the function has started, or waits for."""
         if self._children is None:
             self._children = Children(self.world, self.definition.access, self.order)
         return self._children
@@ -531,7 +522,6 @@ class Activation(ABC):
         return order.decide(now_ms, self)
 
     def _check_leaving(self) -> None:
-        """Tell `Order` if the run must leave its worker."""
         timeout_s = self.definition.timeout_s
         if self.world.is_stopping:
             self.order.must_leave(_STOPPING)
@@ -539,7 +529,6 @@ class Activation(ABC):
             self.order.must_leave(Store(None, f"not done within {timeout_s:g} s", "failed"))
 
     async def _perform(self, decision: Decision) -> None:
-        """Do what `Order` has decided."""
         try:
             match decision:
                 case Give():
@@ -907,7 +896,6 @@ class Activation(ABC):
 
 
 def not_stored(record: Record) -> Park:
-    """The verdict for a run whose step has a result that is lost."""
     return Park(
         f"the step {record.step} was done, but its result could not be stored: {record.lost}"
     )

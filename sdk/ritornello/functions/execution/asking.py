@@ -56,7 +56,6 @@ async def close(activation: Activation, number: int) -> str | None:
 
 
 async def close_all(activation: Activation, but: Collection[int] = ()) -> None:
-    """Close the open questions of a run."""
     answered = answers_in(activation.messages)
     for number in questions_in(activation.messages):
         if number not in answered and number not in but:

@@ -102,8 +102,6 @@ async def function_of(activation: Activation) -> Callable[[], Any]:
 
 
 class Attempt:
-    """Handles a run that a worker has taken."""
-
     def __init__(self, definition: Definition, world: World, activate: Activate) -> None:
         self._definition = definition.newest
         self._rounds = Rounds(self._definition, world)

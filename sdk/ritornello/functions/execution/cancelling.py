@@ -110,7 +110,6 @@ class Cancellation:
 
 
 def _is_by_timeout() -> bool:
-    """Whether a timeout has called `Task.cancel`."""
     caller = sys._getframe(1)  # noqa: SLF001 - as `logging` does
     while caller.f_back and caller.f_code.co_name in {"cancel", "_cancel"}:
         caller = caller.f_back  # a task cancels what it waits for

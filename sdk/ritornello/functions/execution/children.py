@@ -41,7 +41,6 @@ class Awaited(ABC):
         self.wait: Wait | None = None
 
     def wanted(self) -> list[OtherRun]:
-        """Return the runs in `unasked`, and empty it."""
         found, self.unasked = self.unasked, []
         return found
 

@@ -61,7 +61,6 @@ class WatchedLoop:
         return getattr(loop, "_ritornello", None) or cls(loop)
 
     def create_task(self, coro: Coro, **how: Any) -> asyncio.Task[Any]:  # noqa: ANN401 - by version
-        """Stands in for the loop's method."""
         context = how.get("context")
         parent = current.get() if context is None else context.get(current)
         # Tasks that close unused async generators can start at any time, so they are not numbered.
@@ -70,10 +69,9 @@ class WatchedLoop:
         return _activation(parent).start_task(parent, coro, how, _caller())
 
     def get_task_factory(self) -> Any:  # noqa: ANN401 - as asyncio has it
-        """Stands in for the loop's method.
+        """In a function, the constructor in an eager factory must be ours.
 
-        To avoid an eager start, anyio calls the constructor in an eager factory. So in a function,
-        that constructor must be ours.
+        anyio calls that constructor to avoid an eager start.
         """
         factory = self._get_task_factory()
         eager = getattr(asyncio, "eager_task_factory", None)
@@ -93,7 +91,6 @@ class WatchedLoop:
     def call_later(
         self, delay: float, callback: Callback, *args: object, context: Context | None = None
     ) -> object:
-        """Stands in for the loop's method."""
         if (task := current.get()) is not None:
             when, call = self.real_time() + delay, (callback, *args)
             timers = _activation(task).open_timers()
@@ -104,7 +101,6 @@ class WatchedLoop:
     def call_at(
         self, when: float, callback: Callback, *args: object, context: Context | None = None
     ) -> object:
-        """Stands in for the loop's method."""
         task, call = current.get(), (callback, *args)
         timers = task and _activation(task).open_timers()
         if task and timers and (timer := timers.start(task, when, call, context, _caller(), None)):
@@ -112,14 +108,12 @@ class WatchedLoop:
         return self._call_at(when, callback, *args, context=context)
 
     def time(self) -> float:
-        """Stands in for the loop's method."""
         task = current.get()
         if task is None or asyncio._get_running_loop() is not self._loop:  # noqa: SLF001 - a thread
             return self.real_time()
         return _activation(task).read_clock(task, self.real_time(), _caller())
 
     def run_in_executor(self, executor: Any, func: Callback, *args: object) -> asyncio.Future[Any]:  # noqa: ANN401
-        """Stands in for the loop's method."""
         job, task = self._run_in_executor(executor, func, *args), current.get()
         if task is None or not _activation(task).is_open:
             return job

@@ -159,7 +159,6 @@ def length_ms(task: Task, time: Seconds, name: str) -> int:
 
 
 def sleep(task: Task, time: Seconds) -> Coroutine[Any, Any, None]:
-    """Sleep. After a long sleep, the function runs again from the top."""
     wait = Wait(For.SLEEP, task, Record(task.count(), task.path, sleep=0), None, task.is_undoing())
     return _sleep(task, wait, time)
 

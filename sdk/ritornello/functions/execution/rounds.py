@@ -23,8 +23,6 @@ _MISSED = Ending(Next.NEXT_TIME, reason="it missed its time", is_skipped=True)
 
 
 class Rounds:
-    """Makes the decisions of an attempt that depend on its function's schedule."""
-
     def __init__(self, definition: Definition, world: World) -> None:
         self._definition = definition
         self._world = world

@@ -65,8 +65,6 @@ class _Turn(asyncio.Future[None]):
 
 
 class TaskActivation(Activation):
-    """An activation of an `async def`."""
-
     _main: asyncio.Task[Any] | None = None
     _is_simple = True  # whether the function has had one task, and no timer
     _is_inline = False  # whether that task drives now
@@ -459,7 +457,6 @@ class TaskActivation(Activation):
             self._cancellation.ended(task, error, parent, branch)
 
     def read_clock(self, task: Task, real_s: float, caller: FrameType) -> float:
-        """Return the loop's time."""
         # A timeout that has passed cancels its task without a timer.
         task.handles_error()
         timers = self.open_timers()

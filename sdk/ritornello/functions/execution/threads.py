@@ -18,8 +18,6 @@ _LEFT_MAX = 1_000
 
 
 class ThreadActivation(Activation):
-    """An activation of a `def`."""
-
     _left = 0  # how often `leave` has raised
 
     async def _call(self, function: Callable[[], Any]) -> Any:  # noqa: ANN401 - of any function

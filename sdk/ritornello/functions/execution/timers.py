@@ -49,15 +49,12 @@ class Timer:
     _is_cancelled: bool = False
 
     def when(self) -> float:
-        """As in `TimerHandle`."""
         return self._when
 
     def cancelled(self) -> bool:
-        """As in `TimerHandle`."""
         return self._is_cancelled
 
     def cancel(self) -> None:
-        """As in `TimerHandle`."""
         wait, self.wait, self._is_cancelled = self.wait, None, True
         if wait is not None:
             self._timers.drop(wait)
@@ -77,8 +74,6 @@ class _Origin(NamedTuple):
 
 
 class Timers:
-    """The timers of one activation."""
-
     def __init__(
         self, activation: Activation, time: Callable[[], float], wake: Callable[[], None]
     ) -> None:
@@ -182,7 +177,6 @@ class Timers:
     # The clock
 
     def read(self, task: Task, real_s: float, caller: FrameType) -> float:
-        """Return the loop's time to a caller in the function."""
         module, name = str(caller.f_globals.get("__name__")), caller.f_code.co_qualname
         if name in _CHECKS:
             return self._before_deadline(caller, real_s)

@@ -30,7 +30,6 @@ class Unread:
         self.of_steps: dict[int, BaseException] = {}  # errors that the function has got, by id
 
     def watch(self, task: asyncio.Task[Any]) -> None:
-        """Add a task."""
         self._tasks[task] = None
         own: Any = task
         own.cancel = partial(self._cancel, task, task.cancel)

@@ -112,7 +112,6 @@ class Planner:
             await self._ask(self._calls.once(txn, None, _TIMEOUT_S))
 
     async def read(self) -> SessionView | None:
-        """The session of the schedule."""
         get = self._calls.get((self._theme, SCHEDULE), stale=False, timeout=_TIMEOUT_S)
         with suppress(SessionNotFound):
             return (await self._ask(get)).session

@@ -126,7 +126,6 @@ class Schedule:
         return now_ms if ended_ms is None else max(self.after_ms(ended_ms), now_ms)
 
     def is_skipped(self, at_ms: int, now_ms: int) -> bool:
-        """Whether a run that was planned for `at_ms` is now too late, and must be skipped."""
         return self.declared.missed == "skip" and now_ms - at_ms > _LATE_MS
 
     def next_ms(self, at_ms: int, now_ms: int) -> int:

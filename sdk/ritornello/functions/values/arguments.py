@@ -71,7 +71,6 @@ class Known:
         self._unread.append(answer)
 
     def __contains__(self, found: str) -> bool:
-        """Whether the run has got this id, time or token."""
         while self._unread:
             self._found.update(MADE.findall(bytes(self._unread.pop()).decode()))
         return found in self._found
@@ -132,8 +131,6 @@ class Known:
 
 
 class Arguments(NamedTuple):
-    """The checksums of a call."""
-
     checksums: dict[str, int]  # by position or name
     data: int = 0  # checksum of all values without new ids and times; 0 if not needed
     exact: int = 0  # checksum of all values with new ids and times

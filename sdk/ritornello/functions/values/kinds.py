@@ -36,7 +36,6 @@ def _fault_in(info: Any) -> str | None:  # noqa: ANN401 - of `msgspec.inspect`
 
 @remembered
 def info_of(kind: Any) -> Any:  # noqa: ANN401 - any type
-    """Return msgspec's description of a type, or None."""
     with suppress(Exception):
         return msgspec.inspect.type_info(reader_of(kind).type)
     return None

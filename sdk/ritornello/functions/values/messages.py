@@ -11,7 +11,6 @@ from ritornello.runs.values import DEPTH_MAX, is_too_deep
 
 
 def too_deep(what: str) -> str:
-    """The text of the error for such data."""
     return f"{what} is nested too deeply: it can have {DEPTH_MAX} levels of lists and objects"
 
 

@@ -39,7 +39,6 @@ def _to_json(value: Any) -> Any:  # noqa: ANN401 - msgspec's
 
 
 write = msgspec.json.Encoder(enc_hook=_to_json).encode
-"""Write a value as JSON."""
 
 
 def remembered(call: Callable[[Any], T]) -> Callable[[Any], T]:
@@ -76,7 +75,6 @@ def _from_json(kind: Any, value: Any) -> Any:  # noqa: ANN401 - msgspec's
 
 
 def no_data(kind: Any) -> str:  # noqa: ANN401
-    """Return the error for a type that cannot be stored."""
     return f"values of type {getattr(kind, '__name__', kind)} cannot be stored; use a dataclass"
 
 

@@ -41,7 +41,6 @@ class WorkerShell(Generic[A]):
         self.prepare: Callable[[AnyWorker], object] | None = None  # before `run`. Not for users
 
     async def _work(self, worker: Worker, *, handle_signals: bool) -> None:
-        """Run a worker on the current event loop."""
         try:
             await self._begin(worker, self._parts.aio)
             await worker.run(handle_signals=handle_signals)

@@ -46,7 +46,6 @@ class Backend:
         return node_urls(self.urls)
 
     def new_client(self) -> Client:
-        """A separate client for the cluster."""
         return Client(self.urls, token=self.token, tls=self.tls, options=self.options)
 
     @cached_property
@@ -88,19 +87,16 @@ class Access:
         self.is_async = is_async
 
     def in_style(self, *, is_async: bool) -> "Access":
-        """The same backend, for callers with or without an event loop."""
         return self.backend.aio if is_async else self.backend.sync
 
     @property
     def client(self) -> Client:
-        """The client for the cluster."""
         client = self.backend.client(is_async=self.is_async)
         if in_test.get():
             warn_unless_local(client.addresses)
         return client
 
     def large_of(self, function: str) -> LargeValues:
-        """The large values of a function."""
         backend = self.backend
         return LargeValues(backend.store, backend.secrets, function, is_async=self.is_async)
 

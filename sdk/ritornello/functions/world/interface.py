@@ -154,11 +154,9 @@ class World(ABC):
         return None
 
     async def cancel_runs(self, client: Client, ids: Sequence[str], *, asks: bool) -> None:
-        """Cancel those of the runs that have not returned, or ask them to undo."""
         await cancel_open(client, ids, asks=asks)
 
     async def cancel_descendants(self, client: Client) -> None:
-        """Cancel the children of the run, their children, and so on."""
         await cancel_descendants(client, self.view)
 
     async def publish(self, name: str, data: bytes) -> None:  # noqa: ARG002
@@ -203,5 +201,4 @@ class World(ABC):
 
     @property
     def is_stopping(self) -> bool:
-        """Whether the worker is about to stop."""
         return False

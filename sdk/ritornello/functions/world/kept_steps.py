@@ -141,7 +141,6 @@ async def read_steps(client: Client, view: SessionView) -> list[StepView]:
 
 
 async def forget_steps(client: Client, theme: int, id: str) -> None:
-    """Delete the steps of a run, if they were kept."""
     try:
         for one in reversed((await _read(client, theme, id))[1]):
             with suppress(SessionNotFound):

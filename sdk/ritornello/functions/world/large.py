@@ -48,8 +48,6 @@ class Cleaned(NamedTuple):
 
 
 class LargeValues:
-    """The large values of one function."""
-
     def __init__(
         self, store: Store | None, secrets: Secrets, function: str, *, is_async: bool
     ) -> None:
@@ -63,7 +61,6 @@ class LargeValues:
 
     @property
     def has_store(self) -> bool:
-        """Whether the app has a store."""
         return self._store is not None
 
     def new_seal(self) -> Seal:

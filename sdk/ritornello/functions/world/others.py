@@ -41,7 +41,6 @@ async def read_all(asked: Sequence[tuple[Client, str]]) -> list[SessionView | No
 
 
 def linked_of(id: str, view: SessionView | None) -> Linked:
-    """Convert the view of a run to the answer of a `link`."""
     if view is None:
         return Linked(id, "removed")
     if view.value is not None:

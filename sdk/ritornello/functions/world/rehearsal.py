@@ -88,14 +88,12 @@ class RehearsedWorld(ClusterWorld):
 def world_of(
     session: HeldSession, worker: WorkerBase[Any, Any], rehearsal: Rehearsal | None
 ) -> World:
-    """Create the world of a run that a worker has taken."""
     if rehearsal is None:
         return ClusterWorld(session, worker)
     return RehearsedWorld(session, worker, rehearsal)
 
 
 def warn_unless_local(addresses: str) -> None:
-    """Warn if a function in a test uses a cluster on another machine."""
     if not all(_LOCAL.match(one) for one in addresses.split(",")):
         warnings.warn(
             f"a function in a test uses the real cluster at {addresses}: run that app in the test "

@@ -91,7 +91,6 @@ class Routes:
         return await self._ask(ask, kind)
 
     async def delete(self, id: str) -> None:
-        """Delete a run that has ended."""
         await self._ask(Ask("DELETE", path_of(id), is_json=True), Raw)
 
     async def erase(self, id: str) -> None:

@@ -30,14 +30,12 @@ class SlowSteps:
         self._is_watching = False  # the thread stays in the parent
 
     def begin(self, step: Wait, if_slow: Callable[[Wait], None]) -> None:
-        """Register a step that begins."""
         self._since_s[step] = time.monotonic(), if_slow
         if not self._is_watching:
             self._is_watching = True
             threading.Thread(target=self._watch, name="ritornello-steps", daemon=True).start()
 
     def end(self, step: Wait) -> None:
-        """Remove a step that has ended."""
         self._since_s.pop(step, None)
 
     def _watch(self) -> None:

@@ -24,7 +24,6 @@ _lock = threading.Lock()
 
 
 def is_death(end: Cause) -> bool:
-    """Whether an attempt has ended with the death of its worker."""
     return end.cause in LOST or (end.cause == "failed" and end.reason.startswith(_DEATHS))
 
 
