@@ -8,7 +8,7 @@ from typing import Any, Literal, get_args
 from ritornello.errors import InvalidMessage, StepFailed
 from ritornello.fields import Seconds
 from ritornello.functions.hooks import Hooks
-from ritornello.functions.options import defaults_of
+from ritornello.functions.options import defaults_of, timeout_of
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.values.encoding import decode, encode, types_of
 from ritornello.functions.values.final import Final, checked
@@ -91,9 +91,7 @@ class Definition:
             max_active_per_group=max_active_per_group,
             max_starts_per_minute=max_starts_per_minute,
         )
-        self.timeout_s = None if timeout is None else duration_of(timeout, "timeout")
-        if self.timeout_s == 0:
-            raise ValueError("timeout is 0, so no attempt could succeed")
+        self.timeout_s = timeout_of(timeout)
         self.cancels_children = cancel_children or cancel_descendants
         self.cancels_descendants = cancel_descendants
         self.can_undo = undo or self.cancels_children  # whether a cancellation is a message
@@ -121,9 +119,8 @@ class Definition:
         self.origin = Origin(call)
         self.successor: Definition | None = None  # a newer definition of the function
         self.signature = inspect.signature(call)
-        kinds = {one.kind for one in self.signature.parameters.values()}
-        self._is_simple = kinds <= {inspect.Parameter.POSITIONAL_OR_KEYWORD}
         parameters = self.signature.parameters.values()
+        self._is_simple = all(one.kind is one.POSITIONAL_OR_KEYWORD for one in parameters)
         self.keywords = [one.name for one in parameters if one.kind is one.KEYWORD_ONLY]
         for one in parameters:
             if schedule and one.default is one.empty and one.kind not in _MANY:

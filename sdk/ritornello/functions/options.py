@@ -42,6 +42,13 @@ class FunctionOptions(TypedDict, total=False):
     sealed: bool
 
 
+def timeout_of(timeout: Seconds | None) -> float | None:
+    timeout_s = None if timeout is None else duration_of(timeout, "timeout")
+    if timeout_s == 0:
+        raise ValueError("timeout is 0, so no attempt could succeed")
+    return timeout_s
+
+
 def defaults_of(
     pause: Seconds | None,
     pause_max: Seconds | None,

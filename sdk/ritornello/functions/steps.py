@@ -13,8 +13,10 @@ from ritornello.functions.execution.elsewhere import refuse_elsewhere
 from ritornello.functions.execution.operations import do, step_of
 from ritornello.functions.execution.threaded import InThread, may_block
 from ritornello.functions.execution.tries import ONCE, Tries
+from ritornello.functions.options import timeout_of
 from ritornello.functions.values.arguments import arguments_of, captured_by
 from ritornello.functions.values.encoding import name_of
+from ritornello.times import duration_of
 from ritornello.verdicts import Park
 
 P = ParamSpec("P")
@@ -31,6 +33,16 @@ def bind_call(call: Any, /, *args: Any, **kwargs: Any) -> partial[Any]:  # noqa:
         f"a step takes a function and its arguments, not {type(call).__name__}: "
         "write app.step(charge, order), not app.step(charge(order))"
     )
+
+
+def check_timeout(task: Task | None, work: partial[Any]) -> None:
+    """Raise `Park` if a timeout could not interrupt this step."""
+    can_kill = task is not None and task.activation.world.can_kill
+    if not can_kill and not inspect.iscoroutinefunction(work.func):
+        raise Park(
+            f"the step {name_of(work)} cannot have a timeout, because it is not an `async def`: "
+            "use a timeout of the library that it calls, or `ritornello run --isolate`"
+        )
 
 
 def is_on(option: object, name: str, *, default: bool) -> bool:
@@ -97,7 +109,9 @@ class StepBase:
             raise ValueError("the name of a step must not be empty")
         in_thread = is_on(thread, "thread", default=self._tries.in_thread)
         always = is_on(always, "always", default=False)
-        tries = Tries.of(attempts, pause, timeout)._replace(in_thread=in_thread, always=always)
+        if attempts is not None and (type(attempts) is not int or attempts < 1):
+            raise ValueError(f"attempts is {attempts!r}; it must be a whole number from 1 on")
+        tries = Tries(attempts, duration_of(pause, "pause"), timeout_of(timeout), in_thread, always)
         return type(self)(name, tries)
 
 
@@ -126,13 +140,11 @@ class Step(StepBase):
         """
         work = bind_call(call, *args, **kwargs)
         task = current.get()
-        tries = self._tries
-        if tries.timeout_s is not None:
-            can_kill = task is not None and task.activation.world.can_kill
-            tries.check(work, name_of(work), can_kill=can_kill)
+        if self._tries.timeout_s is not None:
+            check_timeout(task, work)
         if task is None:
             refuse_elsewhere()
-            return _simply(work, tries)
+            return _simply(work, self._tries)
         return task.activation.awaitable(self._do(task, work), "app.step")
 
 

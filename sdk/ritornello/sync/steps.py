@@ -7,7 +7,7 @@ from typing import ParamSpec, TypeVar
 from ritornello.front import run
 from ritornello.functions.execution.activation import current
 from ritornello.functions.execution.elsewhere import check_thread
-from ritornello.functions.steps import StepBase, bind_call
+from ritornello.functions.steps import StepBase, bind_call, check_timeout
 from ritornello.functions.values.encoding import name_of
 from ritornello.sync.styles import check_style
 from ritornello.verdicts import Park
@@ -37,8 +37,7 @@ class Step(StepBase):
             )
         work = bind_call(call, *args, **kwargs)
         if self._tries.timeout_s is not None:
-            can_kill = task is not None and task.activation.world.can_kill
-            self._tries.check(work, name_of(work), can_kill=can_kill)
+            check_timeout(task, work)
         if task is None:
             check_thread()
             return call(*args, **kwargs)

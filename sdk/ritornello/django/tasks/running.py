@@ -45,8 +45,7 @@ from ritornello.functions.core.interruptions import Later, found_in
 from ritornello.functions.execution.activation import current, within
 from ritornello.functions.values.final import is_final, mark_final
 from ritornello.functions.world.cluster import ClusterWorld
-from ritornello.functions.world.suspects import is_death
-from ritornello.models import Cause
+from ritornello.functions.world.suspects import is_death, last_end
 from ritornello.runs.failures import LOSS, LOST
 from ritornello.runs.records import KEPT_APART, in_a_row
 from ritornello.verdicts import Park, Store
@@ -141,13 +140,9 @@ class _Execution:
 
     def _check_losses(self) -> None:
         """Give up before the task's module is imported, because that may be what kills workers."""
-        last = self._last_cause()
+        last = last_end(self._world.view)
         if last and is_death(last) and min(last.times, self._world.failures - 1) >= _LOSSES_MAX:
             raise Park(in_a_row(self._world.failures - 1, LOSS))
-
-    def _last_cause(self) -> Cause | None:
-        history = reversed(self._world.view.history)
-        return next((one for one in history if one.cause != "shutdown"), None)
 
     def _find(self) -> None:
         """Find the task, and give its options to this attempt."""
@@ -165,7 +160,7 @@ class _Execution:
 
     async def _check_attempts(self) -> None:
         """Give up if a timeout or the death of a worker has used up the attempts."""
-        last, failures = self._last_cause(), self._world.failures - 1
+        last, failures = last_end(self._world.view), self._world.failures - 1
         if last is None or not failures:
             return
         if last.cause == "failed" and _OVERDUE.match(last.reason):

@@ -17,7 +17,6 @@ The code may be older than the run, or it may be newer and have dropped that. So
 knows more, the run goes on.
 """
 
-from enum import auto
 from typing import NamedTuple
 
 from ritornello.functions.core.events import earliest
@@ -34,7 +33,6 @@ from ritornello.functions.core.waits import (
     State,
     Wait,
 )
-from ritornello.runs.choices import Choices
 from ritornello.runs.records import NEEDS_OTHER_CODE, Record
 from ritornello.verdicts import Store
 
@@ -62,13 +60,8 @@ class Admit(NamedTuple):
     waits: list[Wait]
 
 
-class Fit(Choices):
-    """The code fits the journal."""
-
-    SO_FAR = auto()  # new operations may come before the recorded ones
-
-
-Way = Admit | Fit | Give | Idle | Asleep | Diverged
+Way = Admit | Give | Idle | Asleep | Diverged | None
+"""None: the code fits so far, and new operations may come before the recorded ones."""
 
 
 def after_uncalled(replay: Stuck, pace: Pace, inspect: Inspect) -> Way:
@@ -89,11 +82,11 @@ def after_uncalled(replay: Stuck, pace: Pace, inspect: Inspect) -> Way:
         return Admit(named)
     missing = journal.missing(new[0].record if new else None)
     if new and missing is None:
-        return Fit.SO_FAR
+        return None
     if sleep is not None and (way := _after_sleep(sleep, others, replay.now_ms, pace)) is not None:
         return way
     if missing is None:
-        return Fit.SO_FAR
+        return None
     advice = f"a task waits too long at {line}, or else the code has changed"
     return Diverged(missing.what, advice) if line else missing
 
@@ -132,7 +125,9 @@ def _first_sleep(waits: list[Wait]) -> Wait | None:
     return min(filter(_is_sleeping, waits), key=lambda one: one.until_ms or 0, default=None)
 
 
-def _after_sleep(sleep: Wait, waits: list[Wait], now_ms: int, pace: Pace) -> Way | None:
+def _after_sleep(
+    sleep: Wait, waits: list[Wait], now_ms: int, pace: Pace
+) -> Give | Idle | Asleep | None:
     """The end of a sleep has no record if nothing could overtake it, or in release 0.1.0."""
     left_ms = (sleep.until_ms or 0) - now_ms
     if left_ms <= 0:

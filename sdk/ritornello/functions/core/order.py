@@ -46,14 +46,7 @@ from msgspec.structs import replace
 
 from ritornello.core.levels import LINKS_LEVEL, NEWEST_LEVEL
 from ritornello.functions.core.events import Event, earliest
-from ritornello.functions.core.fitting import (
-    Admit,
-    Fit,
-    Stuck,
-    Way,
-    after_uncalled,
-    after_uncancelled,
-)
+from ritornello.functions.core.fitting import Admit, Stuck, Way, after_uncalled, after_uncancelled
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.core.journal import Diverged, Entry, Journal
 from ritornello.functions.core.leaving import Lull, extra_ticks, stay_or_leave
@@ -964,7 +957,7 @@ class Order:
                 return self._give(sleep, now_ms)
             case Admit(waits):
                 self._admit(waits)
-            case Fit.SO_FAR:
+            case None:
                 self._is_past = True
             case _:
                 self.stop(way)

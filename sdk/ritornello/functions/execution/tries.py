@@ -1,18 +1,14 @@
 """How often and how long a step is tried."""
 
-import inspect
 from collections.abc import Awaitable, Callable
-from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
 
 from ritornello.errors import Outcome, StepFailed
-from ritornello.fields import Seconds
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.log import log
 from ritornello.functions.values.final import summary_of
 from ritornello.runs.lines import one_line
-from ritornello.times import duration_of
 from ritornello.verdicts import Park
 
 _PAUSE_MAX_S = 60.0
@@ -30,24 +26,6 @@ class Tries(NamedTuple):
     timeout_s: float | None = None  # for each attempt
     in_thread: bool = False  # whether a `def` leaves the event loop
     always: bool = False  # whether it is done even if the run is cancelled
-
-    @classmethod
-    def of(cls, attempts: int | None, pause: Seconds, timeout: Seconds | None) -> "Tries":
-        """Check the options as users write them. Raises TypeError and ValueError."""
-        if attempts is not None and (type(attempts) is not int or attempts < 1):
-            raise ValueError(f"attempts is {attempts!r}; it must be a whole number from 1 on")
-        timeout_s = None if timeout is None else duration_of(timeout, "timeout")
-        if timeout_s == 0:
-            raise ValueError("timeout is 0, so no attempt could succeed")
-        return cls(attempts, duration_of(pause, "pause"), timeout_s)
-
-    def check(self, work: "partial[Any]", name: str, *, can_kill: bool) -> None:
-        """Raise `Park` if the timeout could not interrupt this function."""
-        if not can_kill and not inspect.iscoroutinefunction(work.func):
-            raise Park(
-                f"the step {name} cannot have a timeout, because it is not an `async def`: use a "
-                "timeout of the library that it calls, or `ritornello run --isolate`"
-            )
 
     async def call(
         self,

@@ -12,13 +12,12 @@ from ritornello.calls import Calls
 from ritornello.core.core import Intake
 from ritornello.errors import RequestError
 from ritornello.functions.log import log
-from ritornello.functions.schedules.planning import Planned, Planner
+from ritornello.functions.schedules.planning import TIMEOUT_S, Planned, Planner
 from ritornello.functions.schedules.times import HAND_BACK_S, Schedule
 from ritornello.models import ThemeView
 from ritornello.runs.records import HANDED_BACK
 
 _TAKE_MS = 1_000  # a restored run waits this long for the worker that has restored it
-_TIMEOUT_S = 3.0
 
 
 async def restore(
@@ -40,8 +39,8 @@ async def fetch(planner: Planner, intake: Intake, *, is_restored: bool = False) 
     with suppress(RequestError):  # another worker was quicker
         view = await planner.read()
         if view and (view.history[-1].reason == HANDED_BACK if view.history else is_restored):
-            theme = planner.core.rest(rest.of_theme("GET", view.theme), ThemeView, _TIMEOUT_S)
+            theme = planner.core.rest(rest.of_theme("GET", view.theme), ThemeView, TIMEOUT_S)
             if not (await asyncio.wrap_future(theme)).paused:  # a `take` ignores that
-                take = Calls(planner.core.options).take(view.id, _TIMEOUT_S)
+                take = Calls(planner.core.options).take(view.id, TIMEOUT_S)
                 take.fields["if_revision"] = view.revision
                 intake.fetch(take)

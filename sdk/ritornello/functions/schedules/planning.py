@@ -21,7 +21,7 @@ from ritornello.models import SessionView
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import SCHEDULE, Call
 
-_TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
+TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
 
 
 class Planned(Struct):
@@ -72,7 +72,7 @@ class Planner:
             on_conflict="return_existing",
             trace=self._calls.trace(None),
         )
-        return await self._ask(self._calls.once(fields, None, _TIMEOUT_S))
+        return await self._ask(self._calls.once(fields, None, TIMEOUT_S))
 
     async def _move(self, schedule: Schedule, now_ms: int) -> None:
         """Give the planned run a new time, unless it fits the schedule."""
@@ -109,10 +109,10 @@ class Planner:
         # In one transaction, so that a crash cannot leave the new call with the old time.
         txn = {"op": "txn", "operations": [change, store]}
         with suppress(TxnAborted):  # another worker was quicker
-            await self._ask(self._calls.once(txn, None, _TIMEOUT_S))
+            await self._ask(self._calls.once(txn, None, TIMEOUT_S))
 
     async def read(self) -> SessionView | None:
-        get = self._calls.get((self._theme, SCHEDULE), stale=False, timeout=_TIMEOUT_S)
+        get = self._calls.get((self._theme, SCHEDULE), stale=False, timeout=TIMEOUT_S)
         with suppress(SessionNotFound):
             return (await self._ask(get)).session
         return None

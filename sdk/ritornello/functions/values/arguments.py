@@ -30,7 +30,7 @@ from zlib import crc32
 
 import msgspec
 
-from ritornello.functions.values.copies import Edit, as_in_replay
+from ritornello.functions.values.copies import ITEMS_MAX, Edit, as_in_replay
 from ritornello.functions.values.mutations import Contents, contents_of
 from ritornello.functions.values.readers import write
 
@@ -50,7 +50,6 @@ _DEPTH_MAX = 4
 _SMALL = 10**8  # smaller numbers are never treated as times
 _TEXT_CHARS = 1000  # longer texts are cut, because searching them for ids is slow
 _PARTS_MAX = 16  # maximum number of checksums per call
-_ITEMS_MAX = 100  # longer lists and dicts are skipped, because encoding them is slow
 _LEAVES = frozenset((str, int, float, bool, type(None), Decimal, UUID, datetime, date))
 UNKNOWN = -1  # used in place of a checksum if the value is not compared
 _PARTS = re.compile(r"[\[\]{},:]+")
@@ -91,7 +90,7 @@ class Known:
     def checksum_of(self, contents: Contents) -> int:
         """Compute a checksum of the plain items of a value, without new ids and times."""
         plain = [one for _, items in contents for one in items if type(one) in _LEAVES]
-        del plain[2 * _ITEMS_MAX :]  # the keys and values of the longest dict that counts
+        del plain[2 * ITEMS_MAX :]  # the keys and values of the longest dict that counts
         texts = [one[:_TEXT_CHARS] if type(one) is str else _json_of(one) for one in plain]
         found = _sorted_checksum(",".join(map(self.without_new, texts)))
         return found ^ _amounts_in(",".join(texts))
@@ -221,7 +220,7 @@ def _json_of(value: Any) -> str:  # noqa: ANN401 - of any type
     if isinstance(value, bytes):
         return value.decode(errors="replace")
     with suppress(Exception):  # of any class
-        if not isinstance(value, dict | list | set | frozenset) or len(value) <= _ITEMS_MAX:
+        if not isinstance(value, dict | list | set | frozenset) or len(value) <= ITEMS_MAX:
             return write(value).decode()
     return type(value).__qualname__
 

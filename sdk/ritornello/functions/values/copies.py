@@ -12,7 +12,7 @@ from typing import Any
 from ritornello.functions.values.mutations import Contents
 from ritornello.functions.values.readers import write
 
-_ITEMS_MAX = 100  # keys do not depend on the items of longer dicts and lists
+ITEMS_MAX = 100  # keys skip the items of longer dicts and lists, because encoding them is slow
 _DEPTH_MAX = 5
 _MISSING = object()
 
@@ -25,7 +25,7 @@ def edits_in(before: Contents, result: bytes) -> Iterator[Edit]:
     If it has also returned a value, a copy is probably one of that result, which a replay has too.
     """
     for one, items in before:
-        if type(one) in {dict, list} and items and 0 < len(one) <= _ITEMS_MAX:
+        if type(one) in {dict, list} and items and 0 < len(one) <= ITEMS_MAX:
             with suppress(Exception):  # of any class
                 pairs = zip(items[::2], items[1::2], strict=True)
                 was = dict(pairs) if type(one) is dict else items
@@ -44,7 +44,7 @@ def as_in_replay(
     kind = type(value)
     if kind not in {dict, list, tuple} or id(value) in changed:
         return value
-    if len(value) > _ITEMS_MAX or depth > _DEPTH_MAX:
+    if len(value) > ITEMS_MAX or depth > _DEPTH_MAX:
         return value
     for before, after in reversed(edits):
         if type(after) is kind and _is_copy(value, after):

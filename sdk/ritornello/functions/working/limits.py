@@ -15,6 +15,7 @@ from ritornello.core.rest import Ask
 from ritornello.errors import RitornelloError
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.log import log
+from ritornello.functions.schedules.planning import TIMEOUT_S
 from ritornello.models import ThemePage, ThemeView
 from ritornello.names import OUTBOX_THEME, theme_number
 
@@ -22,7 +23,6 @@ _TELL_S = 60.0
 _AGAIN_S = 0.5
 _AT_ONCE = 32  # requests for limits; they must leave connections for other requests
 TOO_OLD = frozenset(("not_found", "unknown_operation"))  # errors until the cluster is upgraded
-_TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
 
 
 def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
@@ -121,7 +121,7 @@ async def _send_defaults(
     """Send the defaults of the functions' policies. No run may begin before its limits count."""
     told_s = -inf
     while unsent and not is_over():
-        for one, answer in [(one, _put(client, one, _TIMEOUT_S)) for one in unsent]:
+        for one, answer in [(one, _put(client, one, TIMEOUT_S)) for one in unsent]:
             try:
                 await client.front.wait(answer)
             except RitornelloError as error:

@@ -24,7 +24,7 @@ from ritornello.errors import ClientClosed, DeadlineExceeded, NotConnected, Rito
 from ritornello.functions.definition import Definition
 from ritornello.functions.log import log
 from ritornello.functions.schedules.earlier import fetch, restore
-from ritornello.functions.schedules.planning import Planned, Planner
+from ritornello.functions.schedules.planning import TIMEOUT_S, Planned, Planner
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.working.cluster_declaration import declaration_of
 from ritornello.functions.working.limits import TOO_OLD
@@ -32,7 +32,6 @@ from ritornello.handlers import AnyWorker
 from ritornello.runs.lines import one_line
 
 _TEXT_CHARS = 200
-_TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
 _AGAIN_S = 0.5  # after a request without an answer
 _LEAVE_S = 2.0
 _NO_WORKERS = ("unknown_operation", "limit_exceeded")  # a worker goes on without its record
@@ -176,7 +175,7 @@ class Presence:
 
     async def _ask(self, method: str, what: str, fields: dict[str, Any]) -> _Answer:
         ask = Ask(method, f"/v1/workers/{self.id}{what}", fields=fields, final=_NO_WORKERS)
-        return await asyncio.wrap_future(self._core.rest(ask, _Answer, _TIMEOUT_S))
+        return await asyncio.wrap_future(self._core.rest(ask, _Answer, TIMEOUT_S))
 
     def _adopt(self, answer: _Answer) -> _Answer:
         self._renew_s = answer.renew_ms / 1000

@@ -52,16 +52,13 @@ class LargeValues:
         self, store: Store | None, secrets: Secrets, function: str, *, is_async: bool
     ) -> None:
         self._store = store
+        self.has_store = store is not None
         self._secrets = secrets
         self._function = function
         self._is_async = is_async  # whether the caller has an event loop
 
     async def _blocking(self, call: Callable[[], T]) -> T:
         return await asyncio.to_thread(call) if self._is_async else call()
-
-    @property
-    def has_store(self) -> bool:
-        return self._store is not None
 
     def new_seal(self) -> Seal:
         """The seal with the app's first secret. Raises `SecretMissing`."""
