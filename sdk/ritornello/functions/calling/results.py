@@ -141,7 +141,6 @@ class Ends(Generic[R]):
             self._unasked.append(run)
 
     async def _next_by(self, rehearsal: Rehearsal) -> R:
-        """Advance the clock of a test until the next run ends."""
 
         async def find() -> R | None:
             for run in self._runs:

@@ -473,7 +473,6 @@ def step_for(
     args: tuple[Any, ...],
     kwargs: Mapping[str, Any] | None = None,
 ) -> Wait:
-    """Create the step for a call that uses the cluster of `access`."""
     activation = task.activation
     checksums = arguments_of(args, kwargs or {}, activation.known)
     return step_of(task, name, checksums, call, cluster=activation.children.cluster_of(access))

@@ -55,8 +55,6 @@ class Next(Choices):
 
 
 class Ending(NamedTuple):
-    """The decision about a run."""
-
     next: Next
     verdict: Verdict | None = None  # for `VERDICT`
     reason: str = ""  # for `NEXT_TIME`: why the run has failed, or was skipped

@@ -53,7 +53,6 @@ def is_cancel_in(messages: Iterable[SessionMessage], taken: Container[int]) -> b
 
 
 def found_in(error: BaseException | None, kind: type[E]) -> E | None:
-    """Find an exception of this kind in an error or exception group."""
     if isinstance(error, BaseExceptionGroup):
         return next(filter(None, (found_in(one, kind) for one in error.exceptions)), None)
     return error if isinstance(error, kind) else None

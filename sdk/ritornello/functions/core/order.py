@@ -948,7 +948,6 @@ class Order:
         return self._take(after_uncancelled(replay, cancelled, driver.outside), now_ms)
 
     def _take(self, way: Way, now_ms: int) -> Decision | None:
-        """Go on with a replay that was stuck."""
         match way:
             case Idle():
                 return way
@@ -1067,7 +1066,6 @@ def _is_undoing(wait: Wait) -> bool:
 
 
 def _is_before(step: Wait, event: Event | None) -> bool:
-    """Whether a step was called before an event happened."""
     return event is None or (step.asked_ms, step.number) <= event[:2]
 
 

@@ -109,7 +109,6 @@ class Waits:
         heappush(self._recorded, (turn, wait.number, wait))
 
     def first_recorded(self) -> Wait | None:
-        """The wait in `RECORDED` with the earliest turn."""
         recorded = self._recorded
         while recorded and recorded[0][2].state is not State.RECORDED:
             heappop(recorded)

@@ -550,6 +550,8 @@ class Activation(ABC):
                     await self.cancel_others(decision.waits)
                 case Asleep():
                     await self._stay(decision)
+                case _:
+                    pass
         except Exception as error:  # noqa: BLE001 - also of any store for large values
             # After a failed write, later records would leave a gap.
             self._broken(error, at_once=isinstance(decision, Write | Give))
@@ -576,7 +578,6 @@ class Activation(ABC):
             await self.children.cancel(doomed)
 
     def _broken(self, error: Exception, *, at_once: bool) -> None:
-        """End the activation because of an error of its world."""
         if isinstance(error, Interrupted):
             self.order.stop(error.verdict)
         else:
@@ -841,7 +842,6 @@ class Activation(ABC):
 
     @property
     def messages(self) -> list[SessionMessage]:
-        """The messages that the run is known to have."""
         return [*self.inbox.values()]
 
     async def read_messages(self) -> Sequence[SessionMessage]:

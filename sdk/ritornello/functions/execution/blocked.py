@@ -80,7 +80,6 @@ def _awaited_in(frame: FrameType) -> list[Any]:
 
 
 def is_in_wait(task: asyncio.Task[Any], awaited: asyncio.Task[Any]) -> bool:
-    """Whether a task is in an `asyncio.wait` for another one."""
     frames = [*frames_of(task)][-1:]
     waits = [one for one in frames if one.f_code is vars(asyncio.tasks)["_wait"].__code__]
     return any(awaited in one.f_locals["fs"] for one in waits)

@@ -12,7 +12,7 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
 from types import FrameType, coroutine
-from typing import Any, NoReturn, TypeVar, cast
+from typing import Any, NoReturn, cast
 from weakref import WeakSet
 from zlib import crc32
 
@@ -24,6 +24,7 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.execution import numbering
 from ritornello.functions.execution.activation import (
     Activation,
+    C,
     Left,
     Task,
     Work,
@@ -49,8 +50,6 @@ _UNREAD = "this error has ended a task, and the function has not read it"
 _ABANDONED = "run %s leaves its worker, but its function goes on: it must not catch CancelledError"
 
 _abandoned: list[object] = []  # tasks that catch everything: collecting one would resume its loop
-
-C = TypeVar("C", bound=Coroutine[Any, Any, Any])
 
 
 class _Turn(asyncio.Future[None]):
@@ -616,7 +615,6 @@ def _ends_by_itself(wait: str) -> bool:
 
 
 def _has_turn(task: asyncio.Task[Any]) -> bool:
-    """Whether a task waits for an event of its run."""
     future = getattr(task, "_fut_waiter", None)
     return type(future) is _Turn and not future.done()
 

@@ -56,7 +56,6 @@ class Unread:
         return exception()
 
     def error_of(self, task: asyncio.Task[Any]) -> BaseException | None:
-        """The error of a task, if it is unread."""
         error: BaseException | None = getattr(task, "_exception", None)
         skimmed = self._tasks.get(task)
         if error is not None and skimmed is not None:

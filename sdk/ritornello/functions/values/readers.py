@@ -42,7 +42,6 @@ write = msgspec.json.Encoder(enc_hook=_to_json).encode
 
 
 def remembered(call: Callable[[Any], T]) -> Callable[[Any], T]:
-    """Cache the results of a function that takes a type."""
     cached = lru_cache(1024)(call)
 
     def found(kind: Any) -> T:  # noqa: ANN401 - any type
@@ -79,8 +78,6 @@ def no_data(kind: Any) -> str:  # noqa: ANN401
 
 
 class StandIn(type):
-    """The metaclass of all stand-ins."""
-
     read: Callable[[Any], Any]
 
     def __instancecheck__(cls, _: object) -> bool:

@@ -111,7 +111,6 @@ class Seal(NamedTuple):
 
 
 def only_type(error: str) -> str:
-    """Hide the text in the summary of an error."""
     return f"{error.partition(': ')[0]}: {HIDDEN}"
 
 
@@ -124,7 +123,6 @@ def readable_reason(reason: str, error: str, earlier: Sequence[str]) -> str:
 
 
 def sealed_call(chunk: bytes) -> Call | None:
-    """Decode a first chunk if its run is sealed."""
     call = call_of(chunk) if _MARK in chunk else None
     return call if call is not None and is_sealed(call.args) else None
 

@@ -34,7 +34,6 @@ _DATED = ((datetime, _DATE_TIME), (datetime | None, _DATE_TIME | None))
 
 
 def declaration_of(definition: Definition) -> dict[str, Any]:
-    """Return the declaration of a function, as the route for workers takes it."""
     parameters = [
         {
             "name": one.name,

@@ -69,7 +69,10 @@ class LargeValues:
         if seal is not None:
             data = seal.value(kind, data).encode()
         assert self._store is not None  # noqa: S101 - for mypy
-        return await self._blocking(partial(self._put, self._store, data))
+        digest = await self._blocking(lambda: sha256(data).hexdigest())
+        # Also if it exists: a clean-up may be about to delete that copy.
+        await self._blocking(partial(self._store.put, f"{self._function}/{digest}", data))
+        return LARGE + digest
 
     async def fitted(self, data: bytes, kind: Kind, seal: Seal | None) -> bytes:
         """Return a result or message as the cluster gets it. A large one goes to the store."""
@@ -95,12 +98,6 @@ class LargeValues:
             whole = msgspec.json.decode(await self.get(call.args, "call"), type=Call)
             call = replace(call, args=whole.args, kwargs=whole.kwargs)
         return call
-
-    def _put(self, store: Store, data: bytes) -> str:
-        digest = sha256(data).hexdigest()
-        # Also if it exists: a clean-up may be about to delete that copy.
-        store.put(f"{self._function}/{digest}", data)
-        return LARGE + digest
 
     async def plain(self, data: bytes, kind: Kind) -> bytes:
         """Undo `fitted`. Raises the same errors as `get`."""

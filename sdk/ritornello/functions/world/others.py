@@ -87,7 +87,6 @@ async def ask_to_cancel(client: Client, id: str) -> None:
 
 
 async def cancel_open(client: Client, ids: Sequence[str], *, asks: bool) -> None:
-    """Cancel those of the runs that have not returned."""
     for start in range(0, len(ids), _PAGE):
         views = await read_all([(client, one) for one in ids[start : start + _PAGE]])
         found = [one for one in views if one is not None and one.phase != "done"]

@@ -94,7 +94,6 @@ class Routes:
         await self._ask(Ask("DELETE", path_of(id), is_json=True), Raw)
 
     async def erase(self, id: str) -> None:
-        """Erase a run with its descendants."""
         for gap in (await self.post(f"{path_of(id)}/erase", answers.RunChanges)).gaps:
             self._tell(f"descendants of run {id} may be left: {_lacking(gap)}")
 
