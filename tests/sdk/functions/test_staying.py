@@ -12,6 +12,7 @@ import pytest
 
 import ritornello
 from ritornello.core.conversation import Conversation
+from ritornello.core.requests import Request
 from ritornello.functions.world import cluster
 from ritornello.testing import LocalServer
 from ritornello_api.holding import stays
@@ -196,6 +197,25 @@ async def test_a_rewind_is_not_missed(chat: Chat) -> None:
         await client.resume_theme("chat")
         assert await run.result(timeout=60) == ["hi"]
     assert chat.steps == ["hi", "hi"]
+
+
+async def test_an_erased_run_gives_nothing_to_the_next_one_with_its_key(chat: Chat) -> None:
+    async with _working(chat.app, 1):
+        await (await chat.start("a", "secret")).erase()
+        assert await chat.end(await chat.start("a", "anew")) == ["anew"]
+        await _until(lambda: not chat.here)
+
+
+async def test_it_stays_although_an_earlier_server_refuses_the_request(
+    chat: Chat, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def unknown(fields: dict[str, Any], until_s: float) -> Request:
+        return Request(fields | {"op": "unknown"}, until_s)
+
+    monkeypatch.setattr(cluster, "Request", unknown)
+    async with _working(chat.app, 1):
+        assert await chat.end(await chat.start("a", *"abc")) == [*"abc"]
+    assert chat.begun == {"a": 1}
 
 
 @pytest.mark.parametrize("undo", [False, True])
