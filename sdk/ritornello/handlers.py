@@ -86,6 +86,7 @@ class WorkerBase(Generic[Handle, Around]):
 
     hears_messages = False  # whether the server pushes messages: see `Held.has_mail`. Not for users
     worker_id = ""  # with which it declares functions. Not for users
+    is_held_back = False  # whether it asks for no sessions yet. Not for users
 
     def __init__(self, concurrency: int | None, options: WorkerOptions | None) -> None:
         options = options or WorkerOptions()
@@ -145,7 +146,7 @@ class WorkerBase(Generic[Handle, Around]):
         with self._counting, suppress(RitornelloError):
             self._prepare(self._slots + count)
             self._slots += count
-            if self.intake is not None:
+            if self.intake is not None and not self.is_held_back:
                 self.intake.subscribe(self._themes, self._slots, messages=self.hears_messages)
 
     def _prepare(self, slots: int) -> None:

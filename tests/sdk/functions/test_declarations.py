@@ -6,6 +6,7 @@ import socket
 import time
 from dataclasses import dataclass, make_dataclass, replace
 from datetime import datetime
+from itertools import count
 from pathlib import Path
 from typing import Any, Literal
 from urllib.request import urlopen
@@ -15,6 +16,8 @@ import pydantic
 import pytest
 
 import ritornello
+from ritornello.errors import NotConnected
+from ritornello.functions.working.presence import Presence
 from ritornello.testing import LocalServer
 from ritornello_state.members import LINKS_LEVEL
 from tests.api.servers import REPLICA, server
@@ -171,3 +174,29 @@ async def test_below_level_7_a_worker_runs_its_schedule_without_declaring(
         async with await app.opened(), working(app), asyncio.timeout(60):
             await done.wait()
     assert not [one for one in caplog.records if one.name == "ritornello.functions"]
+
+
+@pytest.mark.parametrize(("unanswered", "is_declared"), [(1, True), (1_000, False)])
+async def test_runs_wait_a_while_for_a_late_declaration(
+    ritornello_server: LocalServer,
+    monkeypatch: pytest.MonkeyPatch,
+    unanswered: int,
+    *,
+    is_declared: bool,
+) -> None:
+    app, ask, tries = ritornello.App(ritornello_server.url), vars(Presence)["_ask"], count()
+
+    async def ask_late(*args: Any) -> Any:
+        if next(tries) < unanswered:
+            raise NotConnected("the server is still starting")
+        return await ask(*args)
+
+    @app.function
+    async def ship() -> bool:
+        return bool((await asyncio.to_thread(get, ritornello_server, "functions"))["functions"])
+
+    monkeypatch.setattr(Presence, "_ask", ask_late)
+    monkeypatch.setattr("ritornello.functions.working.presence.TIMEOUT_S", 60)
+    run = await ship.start()
+    async with working(app):
+        assert await run.result(timeout=60) is is_declared

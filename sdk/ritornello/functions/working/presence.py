@@ -109,6 +109,7 @@ class Presence:
                 ):
                     await self._changed.wait()
             self._changed.clear()
+            was_connected = self._worker.intake is not None and self._worker.intake.node
             try:
                 is_due = not await self._renew()
             except ClientClosed:
@@ -116,6 +117,10 @@ class Presence:
             except Exception:  # noqa: BLE001 - nothing waits for this task
                 log.exception("cannot plan the schedules of this worker")
                 is_due = False
+            # If only the declaration gets no answer, the runs must not wait for ever.
+            if self._worker.is_held_back and (was_connected or not is_due):
+                self._worker.is_held_back = False
+                self._worker.add_slots(0)
 
     async def _renew(self) -> bool:
         async with self._turn:

@@ -65,7 +65,8 @@ class WorkerShell(Generic[A]):
             is_done = await client.front.wait(presence.renew())
             # The server of a new folder is still starting, and its history needs the declaration.
             if not (folder_of(client.addresses) or any(one.newest.schedule for one in definitions)):
-                break  # its runs need no declaration
+                break  # it can connect meanwhile
+        worker.is_held_back = not is_done  # a run that ends before its declaration has no history
         # In a test, only the test's clock counts.
         presence.keep(is_due=not is_done, has_timer=self._parts.rehearsal is None)
         if self.prepare is not None:
