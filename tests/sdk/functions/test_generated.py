@@ -160,7 +160,7 @@ RULES: dict[str, tuple[Any, Check, int]] = {
         115,
     ),
     "9: leaving": (patch.object(leaving, "_is_soon", lambda *_: True), oracle.check, 5),
-    "10: stops": (patch.object(Activation, "_check_stay", lambda _: None), changed.check, 0),
+    "10: stops": (patch.object(Activation, "_check_leaving", lambda _: None), changed.check, 0),
     "as_completed": (patch.object(numbering, "maker_of", lambda it: ("", it)), oracle.check, 7),
     "absolute times": (patch.object(Timers, "_origin_of", lambda *_: None), oracle.check, 21),
     "changed values": (patch.object(Known, "add_changed", lambda *_: None), changed.check, 231),

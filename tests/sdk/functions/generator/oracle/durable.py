@@ -211,11 +211,11 @@ class _Operations:
         run, kind = self._run, text.partition(" ")[0]
         if notes and run.clock.now_ms - notes[-1][1] > _IDLE_MAX_MS:
             since_ms = max(notes[-1][1], self._life.held_ms)
-            self._check_stay(run.unexcused_ms(since_ms, run.clock.now_ms))
+            self._check_leaving(run.unexcused_ms(since_ms, run.clock.now_ms))
         (self._open.append if text.endswith("begins") else self._open.remove)(kind)
         self._page.note(text)
 
-    def _check_stay(self, idle_ms: int) -> None:
+    def _check_leaving(self, idle_ms: int) -> None:
         works = {"step", "named", "decline", "flaky", "fallback"}.intersection(self._open)
         waits = {"sleep", "receive", "poll", "insist", "end"}.intersection(self._open)
         if waits and not works and idle_ms > _IDLE_MAX_MS:
