@@ -17,7 +17,7 @@ from ritornello.cli.main import ritornello as main
 from ritornello.errors import BadRequest, Forbidden, RitornelloError
 from ritornello.names import theme_number
 from ritornello.testing import LocalServer
-from ritornello_api.gateway import Gateway
+from ritornello_api.questions import Questions
 from ritornello_api.security import new_token
 from tests.api.security.files import entry
 from tests.api.servers import server
@@ -144,8 +144,8 @@ async def test_the_questions_of_one_run_are_found_without_reading_others(
     async with ritornello_server.client() as client, ClientSession(ritornello_server.url) as http:
         for key in "abc":
             await client.send(("refund", key), "ritornello.question", question, start="")
-        id, read, messages = (await client.get(("refund", "b"))).id, set(), Gateway.messages
-        monkeypatch.setattr(Gateway, "messages", lambda it, id: read.add(id) or messages(it, id))
+        id, read, of = (await client.get(("refund", "b"))).id, set(), Questions.of
+        monkeypatch.setattr(Questions, "of", lambda it, id: read.add(id) or of(it, id))
         async with http.get("/v1/questions", params={"session": id}) as answer:
             assert [one["key"] for one in (await answer.json())["questions"]] == ["b"]
         assert read == {int(id, 16)}
