@@ -194,7 +194,7 @@ def test_a_wrong_version_and_a_wrong_digest_are_detected() -> None:
     items, digest = rich_state()
     meta = items[0]
     assert meta.fields is not None
-    for version in (0, 1, 2, 3, 10, None, "4"):
+    for version in (0, 1, 2, 3, 11, None, "4"):
         with pytest.raises(DamagedStateError, match="version"):
             load([meta._replace(fields=(version, *meta.fields[1:])), *items[1:]])
     for wrong in (digest ^ 1, 0, digest + 2**60):
