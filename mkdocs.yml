@@ -28,10 +28,11 @@ theme:
     - navigation.tabs
     - search.highlight
 extra_css: [docs/website.css]
+extra_javascript: [docs/website.js]
 
 plugins:
   - search:
-      separator: '[\s\-,:;=\[\](){}"`/*]+|\.(?!\d)'  # `step` finds `app.step(call)`
+      separator: '[\s\-,:;=\[\](){}"`/*]+|(?<!\bapp)\.(?!\d)'  # `app.sleep` is one word
 
 markdown_extensions:
   - pymdownx.highlight

@@ -22,6 +22,7 @@ _UNCHANGED = (".md", ".png", ".svg")
 _ROW = re.compile(r"^- \[(.*?)\]\((.*?)\)", re.MULTILINE)
 # Code is matched too, so that nothing inside it is taken for a link.
 _LINK = re.compile(r"(?s:(`+).*?\1)|\]\((?P<target>[^)#:\s]+)(?=[)#])")
+_CELL = re.compile(r"<td.*?</td>")
 _DIAGRAM = re.compile(r"^```mermaid\n.*?^```\n", re.MULTILINE | re.DOTALL)
 
 
@@ -37,7 +38,7 @@ def on_config(config: MkDocsConfig) -> None:
 def on_files(files: Files, config: MkDocsConfig) -> Files:
     """Follow the links from the table of contents. MkDocs reports those without a target."""
     found = Files(one for one in files if one.src_dir != config.docs_dir)  # those of the theme
-    for path in (config.theme["logo"], *config.extra_css):
+    for path in (config.theme["logo"], *config.extra_css, *config.extra_javascript):
         found.append(File.generated(config, path, abs_src_path=str(ROOT / path)))
     waiting = [CONTENTS]
     while waiting:
@@ -64,6 +65,11 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
         page.meta["search"] = {"boost": 0.2}  # it names every feature, but explains none
     # The theme would load Mermaid from another host. A table has the same facts as the diagram.
     return _LINK.sub(link, _DIAGRAM.sub("", markdown))
+
+
+def on_page_content(html: str, **_: object) -> str:
+    """GitHub needs a backslash before a bar in a table, even in code. MkDocs would show it."""
+    return _CELL.sub(lambda cell: cell[0].replace(r"\|", "|"), html)
 
 
 def _read(path: str) -> str:

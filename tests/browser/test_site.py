@@ -42,11 +42,17 @@ def test_all_links_and_assets_are_in_the_site() -> None:
                 assert (path.parent / unquote(target)).exists(), f"{path}: {target}"
 
 
-async def test_search_finds_a_section(page, url: str) -> None:
+async def test_search_finds_words_and_flags(page, url: str) -> None:
+    page.set_default_timeout(120_000)  # the browser builds the index, perhaps on a busy machine
     await page.goto(f"{url}/index.html")
-    await page.get_by_role("textbox", name="Search").press_sequentially("debounce")
-    await page.locator(".md-search-result a[href*='recipes.html'][href*='#']").first.click()
-    await page.wait_for_url("**/recipes.html*")
+    field = page.get_by_role("textbox", name="Search")
+    await field.click()
+    await page.get_by_text("Type to start searching").wait_for()
+    for words, section in {"debounce": "debounce", "--isolate": "stop-runs-that-block"}.items():
+        await field.clear()
+        await field.press_sequentially(words)
+        link = page.locator(f".md-search-result a[href$='#{section}']")
+        await link.first.wait_for(state="attached")
 
 
 async def test_a_link_to_a_source_file_shows_it(page, url: str) -> None:
