@@ -9,7 +9,8 @@ from docs.interface import MODULES, Member, Thing, module_doc, things
 _HEAD = (
     "# Reference of the Python client\n\n"
     "New to Ritornello? Start with the [tutorial](functions.md).\n\n"
-    "Declarations leave out `self`, and mark read-only attributes with `# read`. "
+    "Declarations leave out `self` and what a class inherits from another one on this page. "
+    "`# read` marks read-only attributes. "
     "`make docs` writes this page from the docstrings of `sdk/ritornello`.\n"
 )
 
@@ -29,30 +30,45 @@ _FIELD = re.compile(r"[\w.]+(: | = )")
 def reference_page() -> str:
     """The page `python/reference.md`."""
     parts = [_HEAD, _contents()]
+    known: dict[str, Thing] = {}
     for module in MODULES:
         parts.append(f"## {module}\n\n{module_doc(module)}\n")
         if module in _SEE:
             parts.append(f"{_SEE[module]}\n")
-        found = {one.name: one for one in things(module) if module != _SYNC}
-        parts += [_section(module, _without_inherited(one, found)) for one in found.values()]
-    return "\n".join(parts)
+        found = _described(module)
+        known |= {one.name: one for one in found}
+        parts += [_section(module, _without_inherited(one, known)) for one in found]
+    # Declarations without text between them share a block.
+    return "\n".join(parts).replace("```\n\n```py\n", "\n")
+
+
+def _described(module: str) -> list[Thing]:
+    """The exports that have a section under this module, and not under `ritornello`."""
+    if module == _SYNC:
+        return []
+    above = () if module == MODULES[0] else list(things(MODULES[0]))
+    return [one for one in things(module) if one not in above]
 
 
 def _without_inherited(found: Thing, others: dict[str, Thing]) -> Thing:
-    """Drop members that the page already shows with a base class."""
-    _, _, bases = found.shown[0].partition(f"class {found.name}(")
-    names = set(re.findall(r"\w+", bases)) & others.keys()
-    shown = {member for name in names for member in others[name].members}
-    return replace(found, members=tuple(one for one in found.members if one not in shown))
+    """Drop the constructor and the members that the page already shows with a base class."""
+    _, _, names = found.shown[0].partition(f"class {found.name}(")
+    bases = [others[name] for name in re.findall(r"\w+", names) if name in others]
+    inherited = {one for base in bases for one in (*base.shown, *base.members)}
+    return replace(
+        found,
+        shown=tuple(one for one in found.shown if one not in inherited),
+        members=tuple(one for one in found.members if one not in inherited),
+    )
 
 
 def _contents() -> str:
     """The table of contents."""
     lines = ["| Module | Content |", "| --- | --- |"]
     for module in MODULES:
-        shown = MODULES[0] if module == _SYNC else module
-        links = [f"[{one.name}](#{_anchor(shown, one.name)})" for one in things(module)]
-        lines.append(f"| [{module}](#{module.replace('.', '')}) | {', '.join(links)} |")
+        links = [f"[{one.name}](#{_anchor(module, one.name)})" for one in _described(module)]
+        content = ", ".join(links) or "the same, without asyncio"
+        lines.append(f"| [{module}](#{module.replace('.', '')}) | {content} |")
     return "\n".join(lines) + "\n"
 
 
@@ -69,11 +85,9 @@ def _section(module: str, found: Thing) -> str:
     """The section about a class or function, with its members."""
     fields = [one for one in found.members if _FIELD.match(one.shown[0])]
     others = [one for one in found.members if one not in fields]
-    parts = [f"### {_title(module, found.name)}\n", _code(found.shown)]
+    parts = [f"### {_title(module, found.name)}\n", _code([*found.shown, *map(_field, fields)])]
     if found.doc:
         parts.append(f"{found.doc}\n")
-    if fields:
-        parts.append(_code([_field(one) for one in fields]))
     for one in others:
         parts.append(_code(one.shown))
         if one.doc:

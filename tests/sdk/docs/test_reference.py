@@ -16,8 +16,10 @@ def test_the_reference_is_up_to_date() -> None:
 
 @pytest.mark.parametrize("module", [one for one in MODULES if one != "ritornello.sync"])
 def test_the_reference_has_all_public_names_and_docstrings(module: str) -> None:
+    main = list(things("ritornello"))
     for one in things(module):
-        assert f"### {module}.{one.name}\n" in PAGE
+        assert f"### {'ritornello' if one in main else module}.{one.name}\n" in PAGE
+        assert all(shown in PAGE for shown in one.shown)
         assert one.doc in PAGE
         for member in one.members:
             assert all(shown in PAGE for shown in member.shown)
