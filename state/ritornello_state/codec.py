@@ -10,7 +10,7 @@ The decoded values need memory in proportion to the length of the bytes.
 
 import hashlib
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
@@ -86,20 +86,13 @@ _packer: Final = msgpack.Packer(use_bin_type=True, strict_types=False)
 _pack: Final[Callable[[Any], bytes]] = _packer.pack
 
 
-def _readers() -> dict[type[Operation], Callable[[Operation], tuple[Any, ...]]]:
-    """For each type of operation, a function that returns all its fields as a tuple."""
-    found: dict[type[Operation], Callable[[Operation], tuple[Any, ...]]] = {}
-    for operation in OPERATIONS:
-        names = field_names(operation)
-        if len(names) > 1:
-            found[operation] = attrgetter(*names)
-        else:  # with a single name, attrgetter returns the value, not a tuple
-            found[operation] = lambda one, names=names: tuple(  # type: ignore[misc]
-                getattr(one, name) for name in names
-            )
-    for operation in GROWN:
-        found[operation] = partial(_without_empty_end, found[operation])
-    return found
+def _reader(kind: type[Operation]) -> Callable[[Operation], tuple[Any, ...]]:
+    """A function that returns the code and the fields of such an operation."""
+    names = field_names(kind)
+    if not names:  # with a single name, attrgetter returns the value, not a tuple
+        return lambda one: (one.code,)
+    read = attrgetter("code", *names)
+    return partial(_without_empty_end, read) if kind in GROWN else read
 
 
 def _without_empty_end(
@@ -109,7 +102,7 @@ def _without_empty_end(
     return fields if fields[-1] else fields[:-1]
 
 
-_read_fields: Final = _readers()
+_READERS: Final = {kind: _reader(kind) for kind in OPERATIONS}
 # The index of `consumer` in an encoded New; `trace` follows it. Index 0 has the operation's code.
 _CALLER_PLACE: Final = field_names(New).index("consumer") + 1
 # These contain operations. Other types have only plain values.
@@ -118,8 +111,7 @@ _NESTING: Final = frozenset((Txn, Idempotent))
 
 def plain(operation: Operation) -> tuple[Any, ...]:
     """Convert an operation to the tuple that `decode` returns for its bytes."""
-    values = _read_fields[type(operation)](operation)
-    return (operation.code, *map(_plain_value, values))
+    return tuple(map(_plain_value, _READERS[type(operation)](operation)))
 
 
 def _plain_value(value: Any) -> Any:  # noqa: ANN401 - any field of any operation
@@ -135,7 +127,7 @@ def encode(operation: Operation) -> bytes:
     kind = type(operation)
     if kind in _NESTING:
         return _pack(plain(operation))
-    return _pack((operation.code, *_read_fields[kind](operation)))
+    return _pack(_READERS[kind](operation))
 
 
 def encode_fields(kind: type[Operation], fields: tuple[Any, ...]) -> bytes:
@@ -275,16 +267,11 @@ def decode(data: bytes) -> Any:  # noqa: ANN401 - any decoded value
         raise Refused(Malformed("not msgpack")) from error
 
 
-# Faster than `decode`, for what `encode_values` has returned in this process.
+# Faster than `decode`, for what `encode_value` has returned in this process.
 decode_values: Final[Callable[[bytes], Any]] = partial(msgpack.unpackb, use_list=False)
 
 
-def encode_values(values: Iterable[Any]) -> bytes:
-    """Encode plain values as one msgpack array, for checkpoints and digests."""
-    return _pack(tuple(values))
-
-
-# Encodes one plain value as it is. `encode_values` makes an array of several.
+# Encodes a plain value, for checkpoints and digests.
 encode_value: Final[Callable[[Any], bytes]] = _pack
 
 

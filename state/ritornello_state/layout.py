@@ -229,7 +229,7 @@ def fields_of(record: records.Record) -> tuple[Any, ...]:
             policy = policy_fields(record.policy, record.started_us, record.defaults)
             return (record.theme_id, policy, record.paused, record.served)
         case records.Answers():
-            results = codec.encode_values(map(pack_result, record.results))
+            results = codec.encode_value(tuple(map(pack_result, record.results)))
             return (record.proposer, record.sequence, results, pack_result(record.failure))
         case records.Receipt():
             result = pack_result(record.result)
@@ -302,12 +302,12 @@ def _session_fields(session: records.Session) -> tuple[Any, ...]:
 def digest_of(one: Item) -> int:
     """The digest of META, without the applied index."""
     version, _, *values = one.fields or ()
-    return _hash(codec.encode_values((records.META, version, *values)))
+    return _hash(codec.encode_value((records.META, version, *values)))
 
 
 def digest_of_fields(kind: int, fields: tuple[Any, ...]) -> int:
     """The digest of a record without chunks."""
-    return _hash(codec.encode_values((kind, fields)))
+    return _hash(codec.encode_value((kind, fields)))
 
 
 def digest(record: records.Record, fields: tuple[Any, ...]) -> int:

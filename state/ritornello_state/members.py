@@ -80,7 +80,7 @@ def is_members(entry: bytes) -> bool:
 
 def encode_members(members: Members) -> bytes:
     """Encode a list of members."""
-    return codec.encode_values((_NAME, *members))
+    return codec.encode_value((_NAME, *members))
 
 
 def decode_members(data: bytes) -> Members:

@@ -16,16 +16,7 @@ from enum import IntEnum
 from functools import cache
 from itertools import product
 from types import NoneType, UnionType
-from typing import (
-    ClassVar,
-    TypeVar,
-    Union,
-    cast,
-    dataclass_transform,
-    get_args,
-    get_origin,
-    get_type_hints,
-)
+from typing import ClassVar, TypeVar, cast, dataclass_transform, get_args, get_origin
 
 from ritornello_state.limits import PRIORITY_DEFAULT
 from ritornello_state.members import LEVEL
@@ -559,8 +550,7 @@ def shapes(operation: type[Operation], level: int = LEVEL) -> tuple[tuple[type, 
     """
     if operation.since > level:
         return ()
-    hints = get_type_hints(operation)
-    wire_types = [_wire_types(hints[name]) for name in field_names(operation)]
+    wire_types = [_wire_types(one.type) for one in fields(operation)]
     found = [(int, *combination) for combination in product(*wire_types)]
     if operation in GROWN:
         found = [one[:-1] for one in found] + (found if level >= GROWN_SINCE else [])
@@ -568,7 +558,7 @@ def shapes(operation: type[Operation], level: int = LEVEL) -> tuple[tuple[type, 
 
 
 def _wire_types(hint: object) -> tuple[type, ...]:
-    if get_origin(hint) in (UnionType, Union):
+    if isinstance(hint, UnionType):
         return tuple(one for member in get_args(hint) for one in _wire_types(member))
     if get_origin(hint) is tuple or hint is Operation:
         return (tuple,)

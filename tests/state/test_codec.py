@@ -40,7 +40,7 @@ from ritornello_state.codec import (
     decode_batch,
     decode_header,
     decode_operations,
-    encode_values,
+    encode_value,
     fingerprint,
     plain,
 )
@@ -292,7 +292,7 @@ def _batch_bytes() -> dict[str, tuple[object, bytes]]:
 
 def _packed(samples: Iterable[tuple[str, Result]]) -> dict[str, tuple[object, bytes]]:
     """Each result as the state records it: packed, in the array of a batch's results."""
-    return {name: (one, encode_values((pack_result(one),))) for name, one in samples}
+    return {name: (one, encode_value((pack_result(one),))) for name, one in samples}
 
 
 GOLDEN_FILES: dict[str, Callable[[], dict[str, tuple[object, bytes]]]] = {

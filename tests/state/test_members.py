@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ritornello_state import StateMachine, encode_batch, load
-from ritornello_state.codec import encode_values
+from ritornello_state.codec import encode_value
 from ritornello_state.errors import Malformed, Refused
 from ritornello_state.members import (
     Listed,
@@ -58,7 +58,7 @@ def test_the_disk_of_a_removed_member_stays_listed() -> None:
 )
 def test_an_inconsistent_list_is_refused(values: tuple[object, ...]) -> None:
     with pytest.raises(Refused):
-        decode_members(encode_values(("members", *values)))
+        decode_members(encode_value(("members", *values)))
 
 
 @given(st.binary(max_size=40))
