@@ -544,9 +544,6 @@ class Executor:
         session.attempts = 0
         return Stored(session.session_id, session.revision, session.due_ms, parked=False)
 
-    def abandon(self, operation: tuple[Any, ...]) -> int:
-        return self.remove(operation, is_abandoned=True)
-
     def remove(self, operation: tuple[Any, ...], *, is_abandoned: bool = False) -> int:
         _, target, epoch, if_revision = operation
         session = self._find(target, epoch, _REMOVE, if_revision)

@@ -127,20 +127,9 @@ Identity = int | bytes | str | tuple[str, int] | tuple[int, int] | tuple[int, st
 _IDENTITY_OF: Final[dict[int, Callable[[records.Record], Any]]] = {
     kind: attrgetter(*names) for kind, names in KEYS.items()
 }
-# Records whose fields are their attributes with the same names, unchanged.
-_PLAIN: Final = (
-    records.CONSUMER,
-    records.WINDOW,
-    records.NAME,
-    records.GROUP,
-    records.VALUE,
-    records.PARENT,
-    records.DECLARATION,
-    records.PULSE,
-    records.TURN,
-)
+# For records whose fields are their attributes with the same names, unchanged.
 _FIELDS_OF: Final[dict[int, Callable[[records.Record], tuple[Any, ...]]]] = {
-    kind: attrgetter(*FIELDS[kind]) for kind in _PLAIN
+    kind: attrgetter(*names) for kind, names in FIELDS.items()
 }
 
 _ITEM_BYTES: Final = 200
@@ -175,11 +164,6 @@ def level_with_declarations(members: Members | None) -> int:
     return MARKERS_LEVEL if has_risen else DECLARATIONS_LEVEL
 
 
-def meta(values: tuple[Any, ...]) -> Item:
-    """The item with the fields of the state that are not in a record."""
-    return Item(records.META, 0, values)
-
-
 def check(digest: int, header: Item) -> Item:
     """The last item of a capture. It proves that the capture is complete."""
     _, applied_index, *_ = header.fields or ()
@@ -190,11 +174,6 @@ def identity_of(record: records.Record) -> Identity:
     """The values of a record's `KEYS`."""
     identity: Identity = _IDENTITY_OF[record.kind](record)
     return identity
-
-
-def deletion(record: records.Record) -> Item:
-    """The item that deletes a record."""
-    return Item(record.kind, identity_of(record), None)
 
 
 def item(record: records.Record, fields: tuple[Any, ...], first_chunk: int) -> Item:

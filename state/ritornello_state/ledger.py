@@ -135,7 +135,7 @@ class Capture:
     def _in_order(self) -> Iterator[Item]:
         yield self._header
         for record in self._deleted:
-            yield layout.deletion(record)
+            yield Item(record.kind, layout.identity_of(record), None)
         for records, rescued in zip(self._records, self._rescued, strict=True):
             for record in records:
                 if record.captured != self.number:

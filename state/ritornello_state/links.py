@@ -87,10 +87,6 @@ class Links:
             self.by_child.pop(link.session_id)
         self.ordered.remove(_place(link))
 
-    def add_parent(self, parent: Parent) -> None:
-        """Let the links of a generation count."""
-        self.parents.put(parent.session_id, parent)
-
     def remove_parent(self, parent: Parent) -> None:
         """Let the links of a parent stop counting."""
         self.parents.pop(parent.session_id)

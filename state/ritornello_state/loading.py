@@ -24,6 +24,7 @@ from ritornello_state.limits import (
     SEQUENCE_MAX,
     THEME_MAX,
     TIME_MAX_MS,
+    Range,
 )
 from ritornello_state.links import ON_VALUE
 from ritornello_state.machine import StateMachine
@@ -205,12 +206,8 @@ def _tables(fields: tuple[Any, ...]) -> Tables:
     if version not in (layout.LAYOUT_VERSION, *layout.LEVEL_BY_VERSION):
         raise ValueError(f"layout version {version} is not supported")
     last_session_id, key_epoch, turn, limits = counters
-    settings = {}
-    for name, value in limits:
-        one = LIMIT_RANGES[name]
-        require(one.minimum <= checked_int(value, one.maximum), f"limit {name} is out of range")
-        settings[name] = value
-    tables = Tables(replace(LIMITS, **settings))
+    _check_settings(limits, LIMIT_RANGES)
+    tables = Tables(replace(LIMITS, **dict(limits)))
     tables.applied_index = checked_int(applied_index, SEQUENCE_MAX)
     tables.term = checked_int(term, SEQUENCE_MAX)
     tables.now_ms = checked_int(now_ms, TIME_MAX_MS)
@@ -236,7 +233,7 @@ def _theme(tables: Tables, fields: tuple[Any, ...]) -> records.Theme:
     if newest:
         settings.update(zip(layout.LATER_SETTINGS, newest, strict=False))
         require(bool(newest[-1]), "the policy has unnecessary settings")
-    _check_settings(settings.items())
+    _check_settings(settings.items(), POLICY_RANGES)
     tables.set_policy(theme, Policy(**settings))
     if later:
         started_us, *defaults = later
@@ -252,14 +249,14 @@ def _theme(tables: Tables, fields: tuple[Any, ...]) -> records.Theme:
     return theme
 
 
-def _check_settings(settings: Iterable[tuple[str, Any]]) -> None:
+def _check_settings(settings: Iterable[tuple[str, Any]], ranges: dict[str, Range]) -> None:
     for name, value in settings:
-        one = POLICY_RANGES[name]
+        one = ranges[name]
         require(one.minimum <= checked_int(value, one.maximum), f"{name} is out of range")
 
 
 def _defaults(settings: tuple[Any, ...], manual: tuple[Any, ...]) -> Defaults:
-    _check_settings(settings)
+    _check_settings(settings, POLICY_RANGES)
     found = Defaults(
         tuple(sorted(dict(settings).items())), tuple(sorted(POLICY_RANGES.keys() & manual))
     )
@@ -313,7 +310,6 @@ def _receipt(tables: Tables, fields: tuple[Any, ...]) -> records.Receipt:
     checked_int(unused_id, tables.last_session_id)
     expires_ms = checked_int(expires_ms, DUE_MAX_MS)
     receipt = records.Receipt(key, fingerprint, expires_ms, unpack_result(result), unused_id)
-    tables.receipts.put(key, receipt)
     tables.index(receipt)
     return receipt
 

@@ -57,6 +57,7 @@ from ritornello_state.records import (
     HELD_MS,
     ID_BITS,
     ID_MASK,
+    META,
     Function,
     Message,
     Pulse,
@@ -175,7 +176,7 @@ class StateMachine:
             op.Pause: upkeep.pause,
             op.Resume: upkeep.resume,
             op.Txn: self._txn,
-            op.Abandon: executor.abandon,
+            op.Abandon: partial(executor.remove, is_abandoned=True),
             op.Declare: declaring.declare,
             op.Renew: declaring.renew,
             op.Leave: declaring.leave,
@@ -646,7 +647,8 @@ class StateMachine:
     def ready_ids(self, theme_id: int) -> Iterator[int]:
         """The ids of a theme's ready sessions, ordered by priority, due time and id."""
         theme = self._tables.themes.get(theme_id)
-        return iter(()) if theme is None else self._tables.ready_ids(theme)
+        places = () if theme is None else set(theme.ready).union(*theme.groups.queues())
+        return (place & ID_MASK for place in sorted(places))
 
     def stale(self, count: int) -> list[tuple[int, int]]:
         """Find up to `count` active sessions with an expired lease, as (id, epoch), for the reaper.
@@ -747,20 +749,19 @@ class StateMachine:
         tables = self._tables
         limits = tuple((name, getattr(tables.limits, name)) for name in LIMIT_RANGES)
         members = tables.members
-        return layout.meta(
-            (
-                layout.version_at(tables.level),
-                tables.applied_index,
-                tables.term,
-                tables.now_ms,
-                (tables.horizon >> ID_BITS, tables.horizon & ID_MASK),
-                tables.last_session_id,
-                tables.key_epoch,
-                tables.turn,
-                limits,
-                *(() if members is None else (members,)),
-            )
+        fields = (
+            layout.version_at(tables.level),
+            tables.applied_index,
+            tables.term,
+            tables.now_ms,
+            (tables.horizon >> ID_BITS, tables.horizon & ID_MASK),
+            tables.last_session_id,
+            tables.key_epoch,
+            tables.turn,
+            limits,
+            *(() if members is None else (members,)),
         )
+        return layout.Item(META, 0, fields)
 
 
 def _skip_failed(

@@ -285,10 +285,7 @@ class Answers(Record):
         results: tuple[Result, ...],
         failure: Failure | None,
     ) -> None:
-        self.mark = 0
-        self.digest = 0
-        self.captured = 0
-        self.saved = NEVER
+        super().__init__()
         self.proposer = proposer
         self.sequence = sequence
         self.results = results

@@ -16,7 +16,7 @@ for both. Use `open_session` for a session that may change, and `session` to rea
 Call `Ledger.will_change` before methods that change a session or theme, such as `add_chunk`.
 """
 
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain
 from typing import Final
@@ -552,11 +552,6 @@ class Tables:
         session.theme.size_bytes += by_bytes
         self.size_bytes += by_bytes
 
-    def ready_ids(self, theme: Theme) -> Iterator[int]:
-        """The ids of a theme's ready sessions, ordered by priority, due time and id."""
-        ranks = set(theme.ready).union(*theme.groups.queues())
-        return (rank & ID_MASK for rank in sorted(ranks))
-
     # Values, links, deletions and turns
 
     def values_of(self, session_id: int) -> Mapping[str, Value]:
@@ -584,7 +579,7 @@ class Tables:
             values[record.name] = record
             self.values.put(record.session_id, values)
         elif isinstance(record, Parent):
-            self.links.add_parent(record)
+            self.links.parents.put(record.session_id, record)
             self.size_bytes += PARENT_BYTES
         elif isinstance(record, Deletion):
             self.deletions.add(record)
@@ -710,19 +705,14 @@ class Tables:
     @property
     def next_expiry_ms(self) -> int | None:
         """When the next receipt, worker, deletion or parked session expires, or None."""
-        receipt, deletion = self.first_to_expire(), self.deletions.first_to_expire()
-        worker = self.worker_expiries.first()
-        found_ms = None if receipt is None else receipt.expires_ms
-        if deletion is not None and deletion.session_id == ERASURE:
-            deletion = None
-        if deletion is not None and (found_ms is None or deletion.expires_ms < found_ms):
-            found_ms = deletion.expires_ms
-        if worker is not None and (found_ms is None or worker[0] < found_ms):
-            found_ms = worker[0]
+        times_ms = [one[0] for one in (self.expiries.first(), self.worker_expiries.first()) if one]
+        deletion = self.deletions.first_to_expire()
+        if deletion is not None and deletion.session_id != ERASURE:
+            times_ms.append(deletion.expires_ms)
         parked = self.expiring.first()
-        if parked is not None and (found_ms is None or parked >> _THEME_BITS < found_ms):
-            found_ms = parked >> _THEME_BITS
-        return found_ms
+        if parked is not None:
+            times_ms.append(parked >> _THEME_BITS)
+        return min(times_ms, default=None)
 
     # Themes and consumers
 
@@ -837,14 +827,10 @@ class Tables:
             self.ledger.created(consumer)
             self.idle[consumer] = None
         elif consumer.seen_ms != self.now_ms:
-            self.renew_leases(consumer)
+            if consumer.mark != self.ledger.mark:
+                self.ledger.will_change(consumer)
+            consumer.seen_ms = self.now_ms
         return consumer
-
-    def renew_leases(self, consumer: Consumer) -> None:
-        """Renew all leases of a consumer."""
-        if consumer.mark != self.ledger.mark:
-            self.ledger.will_change(consumer)
-        consumer.seen_ms = self.now_ms
 
     # Windows
 
@@ -889,7 +875,6 @@ class Tables:
     def keep_receipt(self, receipt: Receipt) -> None:
         """Add a receipt, or replace the earlier receipt with the same key."""
         self.drop_receipt(receipt.key)
-        self.receipts.put(receipt.key, receipt)
         self.ledger.created(receipt)
         self.index(receipt)
 
@@ -928,17 +913,11 @@ class Tables:
 
     def expire_receipts(self, count: int) -> None:
         """Drop up to `count` expired idempotency keys."""
-        while count > 0:
-            receipt = self.first_to_expire()
-            if receipt is None or receipt.expires_ms > self.now_ms:
+        for _ in range(count):
+            first = self.expiries.first()
+            if first is None or first[0] > self.now_ms:
                 break
-            self.drop_receipt(receipt.key)
-            count -= 1
-
-    def first_to_expire(self) -> Receipt | None:
-        """The receipt that expires next."""
-        first = self.expiries.first()
-        return None if first is None else self.receipts.get(first[1])
+            self.drop_receipt(first[1])
 
     # Batches and transactions
 
@@ -1074,7 +1053,8 @@ class Tables:
     # The whole state
 
     def index(self, receipt: Receipt) -> None:
-        """Add a stored receipt to the indexes."""
+        """Add a new or loaded receipt to the indexes."""
+        self.receipts.put(receipt.key, receipt)
         self.size_bytes += receipt.size_bytes
         self.expiries.add(receipt.expires_ms, receipt.key)
         if receipt.unused_id:

@@ -71,12 +71,9 @@ class Upkeep:
 
     def heartbeat(self, operation: tuple[Any, ...]) -> int:
         _, consumer_id = operation
-        consumer = self._tables.consumers.get(consumer_id)
-        if consumer is None:
+        if consumer_id not in self._tables.consumers:
             return 0
-        if consumer.seen_ms != self._tables.now_ms:
-            self._tables.renew_leases(consumer)
-        return consumer.population
+        return self._tables.open_consumer(consumer_id).population
 
     def barrier(self, _operation: tuple[Any, ...]) -> int:
         return self._tables.applied_index
