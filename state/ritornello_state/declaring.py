@@ -154,8 +154,7 @@ class Declaring:
         return 1
 
     def _extend(self, pulse: Pulse, by_ms: int) -> None:
-        if pulse.mark != self._ledger.mark:
-            self._ledger.will_change(pulse)
+        self._ledger.will_change(pulse)
         self._tables.worker_expiries.remove(pulse.expires_ms, pulse.worker_id)
         pulse.expires_ms = self._tables.now_ms + by_ms
         self._tables.worker_expiries.add(pulse.expires_ms, pulse.worker_id)
@@ -233,8 +232,7 @@ class Declaring:
             function = self._tables.functions[theme_id]
             live = function.live
             if live and live[0].body_hash != function.deciding_hash:
-                if function.mark != self._ledger.mark:
-                    self._ledger.will_change(function)
+                self._ledger.will_change(function)
                 function.deciding_hash = live[0].body_hash
             self._tables.follow_declaration(theme_id)
             earlier = [one for one in function.declarations if not one.worker_count]

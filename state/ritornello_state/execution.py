@@ -260,8 +260,7 @@ class Executor:
         """Free the key of a session that is done. The session stays only if a parent needs it."""
         if self._links.holds(done.session_id):
             _NEW.check(DONE, DONE)
-            if done.mark != self._ledger.mark:
-                self._ledger.will_change(done)
+            self._ledger.will_change(done)
             self._tables.free_key(done)
         else:
             _NEW.check(DONE, NOTHING)
@@ -407,8 +406,7 @@ class Executor:
         if consumer_id is not None:
             self._tables.check_consumer(consumer_id)
             consumer = self._tables.open_consumer(consumer_id)
-        if session.mark != self._ledger.mark:
-            self._ledger.will_change(session)
+        self._ledger.will_change(session)
         if consumer is not session.consumer:
             self._tables.rebind(session, consumer)
             self.moved.append(session.session_id)
@@ -578,8 +576,7 @@ class Executor:
         for theme_id in schedules:
             function = tables.functions.get(theme_id)
             if function is not None and function.removal is not None:
-                if function.mark != self._ledger.mark:
-                    self._ledger.will_change(function)
+                self._ledger.will_change(function)
                 function.removal = function.removal._replace(call=b"")
         tables.delete(Deletion(ERASURE, index, HELD_MS, only_details=False))
 
@@ -595,8 +592,7 @@ class Executor:
             done = tables.open_session(session_id)
             due_ms = max(done.updated_ms + keep_ms, tables.now_ms + 1)  # after the horizon
             if due_ms < done.due_ms < HELD_MS:
-                if done.mark != self._ledger.mark:
-                    self._ledger.will_change(done)
+                self._ledger.will_change(done)
                 tables.leave(done)
                 done.due_ms = due_ms
                 tables.enter(done)
@@ -629,8 +625,7 @@ class Executor:
         function = tables.functions.get(session.theme.theme_id)
         if function is None:
             return
-        if function.mark != self._ledger.mark:
-            self._ledger.will_change(function)
+        self._ledger.will_change(function)
         is_cancelled = CANCEL in [one.name for one in tables.messages_of(session)]
         call = session.chunks[0] if session.chunks else b""
         function.removal = Removal(
@@ -714,8 +709,7 @@ class Executor:
 
     def _deliver(self, session: Session, name: str, data: bytes) -> int:
         """Add a message, and wake the session if it waits for one. Returns the message's number."""
-        if session.mark != self._ledger.mark:
-            self._ledger.will_change(session)
+        self._ledger.will_change(session)
         number = self._tables.add_message(session, name, data)
         self._emit(_MESSAGE, session)
         if session.phase is WAITING:
@@ -804,8 +798,7 @@ class Executor:
         self._tables.add(link)
 
     def _set_notify(self, link: SessionLink, notify: int) -> None:
-        if link.mark != self._ledger.mark:
-            self._ledger.will_change(link)
+        self._ledger.will_change(link)
         link.notify = notify
 
     def _notify_parents(self, child: Session, occasion: int) -> None:
@@ -857,7 +850,7 @@ class Executor:
         self._check_state(growth_bytes)
         if session.phase is ACTIVE:
             self._renew(session)
-        elif session.mark != self._ledger.mark:
+        else:
             self._ledger.will_change(session)
         if tables.unused:
             tables.mark_used(session, epoch)

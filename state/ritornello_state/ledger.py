@@ -11,10 +11,7 @@
 
 Before a record changes, its mark is compared with the ledger's. If the marks are equal, the record
 is already known as changed for all these purposes. The ledger's mark rises when a capture, a digest
-or a transaction starts. So in most cases, a change costs only this comparison:
-
-    if record.mark != ledger.mark:
-        ledger.will_change(record)  # before the change
+or a transaction starts. So in most cases, a change costs only this comparison.
 
 The state's digest is the sum of the digests of its records (a multiset hash, Bellare and Micciancio
 1997, AdHash), so only changed records are hashed again. The digest detects accidents, not attacks.
@@ -187,7 +184,9 @@ class Ledger:
             self.undo.append(Undo(record, None, 0, dirty=False))
 
     def will_change(self, record: Record) -> None:
-        """Prepare for a change of a record whose mark differs from the ledger's."""
+        """Prepare for a change of a record. The most frequent callers compare the marks first."""
+        if record.mark == self.mark:
+            return
         capture = self._capture
         if capture is not None and capture.wants(record):
             capture.rescue(record)

@@ -470,7 +470,7 @@ class Tables:
             self.sleeping.add(place)  # `drop` removes the session from there
             self.drop(session)
         else:
-            if source is WAITING and session.mark != self.ledger.mark:
+            if source is WAITING:
                 self.ledger.will_change(session)  # its phase in checkpoints changes to STORED
             session.theme.counts[source] -= 1
             if session.theme.grouped.size:
@@ -483,8 +483,7 @@ class Tables:
     def _hold(self, session: Session) -> None:
         """Keep an expired result for a parent."""
         _TICK.check(DONE, DONE)
-        if session.mark != self.ledger.mark:
-            self.ledger.will_change(session)
+        self.ledger.will_change(session)
         self.expire_key(session)
         session.due_ms = HELD_MS
         self.sleeping.add(session.place)
@@ -827,8 +826,7 @@ class Tables:
             self.ledger.created(consumer)
             self.idle[consumer] = None
         elif consumer.seen_ms != self.now_ms:
-            if consumer.mark != self.ledger.mark:
-                self.ledger.will_change(consumer)
+            self.ledger.will_change(consumer)
             consumer.seen_ms = self.now_ms
         return consumer
 
@@ -850,8 +848,7 @@ class Tables:
         while len(window.answers) > limits.window_batches or (
             window.result_count > limits.window_results and len(window.answers) > 1
         ):
-            if window.mark != self.ledger.mark:
-                self.ledger.will_change(window)
+            self.ledger.will_change(window)
             window.floor += 1
             if window.floor not in window.answers:  # sequences can have gaps
                 window.floor = min(window.answers)
@@ -861,8 +858,7 @@ class Tables:
 
     def clear(self, window: Window, incarnation: int, floor: int) -> None:
         """Drop all results of a proposer, and start a new window."""
-        if window.mark != self.ledger.mark:
-            self.ledger.will_change(window)
+        self.ledger.will_change(window)
         for answers in window.answers.values():
             self.ledger.removed(answers)
         window.answers = {}
@@ -890,8 +886,7 @@ class Tables:
 
     def keep_until_expiry(self, receipt: Receipt) -> None:
         """Keep a key until it expires, because its request was repeated."""
-        if receipt.mark != self.ledger.mark:
-            self.ledger.will_change(receipt)
+        self.ledger.will_change(receipt)
         del self.unused[receipt.unused_id]
         receipt.unused_id = 0
 

@@ -183,8 +183,7 @@ class Upkeep:
         """
         self._tables.check_theme(theme_id)
         theme = self._tables.open_theme(theme_id)
-        if theme.mark != self._ledger.mark:
-            self._ledger.will_change(theme)
+        self._ledger.will_change(theme)
         self._tables.idle[theme] = None
         self._tables.awake.add(theme)
         self.events.append((_POLICY_CHANGED, 0, theme.theme_id, None, 0))
