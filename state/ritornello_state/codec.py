@@ -138,7 +138,6 @@ def encode_fields(kind: type[Operation], fields: tuple[Any, ...]) -> bytes:
 def encode_batch(
     proposer: str, incarnation: int, sequence: int, term: int, operations: Sequence[bytes]
 ) -> bytes:
-    """Make a batch of encoded operations."""
     return b"".join(
         (
             _PREFIX,

@@ -18,7 +18,6 @@ def checked_int(value: Any, maximum: int) -> int:  # noqa: ANN401 - any value, t
 
 
 def require(holds: bool, problem: str) -> None:  # noqa: FBT001
-    """Raise ValueError unless a condition holds."""
     if not holds:
         raise ValueError(problem)
 

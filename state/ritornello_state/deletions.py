@@ -43,12 +43,10 @@ class Deletions:
         self.expiries.add(one.expires_ms << ID_BITS | _key_of(one))
 
     def remove(self, one: Deletion) -> None:
-        """The reverse of `add`."""
         self.by_key.pop(_key_of(one))
         self.expiries.remove(one.expires_ms << ID_BITS | _key_of(one))
 
     def first_to_expire(self) -> Deletion | None:
-        """The deletion that expires next."""
         first = self.expiries.first()
         return None if first is None else self.by_key.get(first & ID_MASK)
 
@@ -58,7 +56,6 @@ class Deletions:
         return tuple([_deleted(one) for one in fresh if self.find(one) is one])
 
     def of(self, session_id: int) -> list[Deleted]:
-        """The deletions of one session."""
         found = [self.by_key.get(session_id << 1), self.by_key.get(session_id << 1 | 1)]
         return [_deleted(one) for one in found if one is not None]
 

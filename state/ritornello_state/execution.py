@@ -1030,7 +1030,6 @@ class Executor:
         session.updated_ms = self._tables.now_ms
 
     def _renew(self, session: Session) -> None:
-        """Renew the lease of a session."""
         if session.mark != self._ledger.mark:
             self._ledger.will_change(session)
         session.touched_ms = self._tables.now_ms

@@ -26,11 +26,9 @@ class Expiries:
 
     @property
     def parts(self) -> list[dict[Expiry, None]]:
-        """The buckets."""
         return list(self._buckets.values())
 
     def add(self, expires_ms: int, key: bytes) -> None:
-        """Add a key."""
         second = expires_ms // _BUCKET_MS
         bucket = self._buckets.get(second)
         if bucket is None:

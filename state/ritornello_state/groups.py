@@ -119,7 +119,6 @@ class Groups:
         self._update_queues()
 
     def take_turns(self, *, is_on: bool) -> None:
-        """Let the groups take turns from now on, or not."""
         self.ranks = OrderedInts() if is_on else None
         for group in self.by_name.values():
             group.rank = None
@@ -150,17 +149,14 @@ class Groups:
         return bool(name) and self.line is not None and _first(self.line, name) != session_id
 
     def active(self, name: str) -> int:
-        """The number of active sessions in a group."""
         group = self.by_name.get(name)
         return 0 if group is None else group.active
 
     def is_paused(self, name: str) -> bool:
-        """Whether a session pauses this group."""
         group = self.by_name.get(name)
         return group is not None and group.pauses > 0
 
     def queues(self) -> Iterable[OrderedInts]:
-        """The queues of all groups."""
         return [group.queue for group in self.by_name.values()]
 
     def _open(self, name: str) -> _Group:

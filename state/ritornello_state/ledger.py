@@ -174,7 +174,6 @@ class Ledger:
         self._unpacked: dict[Record, None] = {}  # since the last commit, so that packing ends
 
     def created(self, record: Record) -> None:
-        """Track a new record."""
         record.mark = self.mark
         self._dirty[record.kind][record] = None
         self._undigested[record] = None
@@ -346,7 +345,6 @@ class Ledger:
             self.end_capture(self._capture)
 
     def end_capture(self, capture: Capture) -> None:
-        """End the open capture."""
         if self._capture is not capture:
             raise RuntimeError("the capture is already finished")
         self._capture = None

@@ -80,7 +80,6 @@ class Links:
             self._end(_place(link) >> ID_BITS)
 
     def remove(self, link: SessionLink) -> None:
-        """Remove a link."""
         links = self.by_child.get(link.session_id) or {}
         del links[link.parent_id]
         if not links:

@@ -393,7 +393,6 @@ class StateMachine:
         operation: Any,  # noqa: ANN401 - any decoded value
         handlers: Handlers,
     ) -> UnknownOperation | Malformed:
-        """Explain why an operation has no handler."""
         if not isinstance(operation, tuple) or not operation or type(operation[0]) is not int:
             return Malformed("not an operation")
         code: int = operation[0]
@@ -436,7 +435,6 @@ class StateMachine:
 
     @property
     def limits(self) -> Limits:
-        """The replicated limits."""
         return self._tables.limits
 
     @property
@@ -496,7 +494,6 @@ class StateMachine:
 
     @property
     def session_count(self) -> int:
-        """The number of sessions."""
         return len(self._tables.unpacked) + self._tables.packed.size
 
     @property
@@ -732,7 +729,6 @@ class StateMachine:
 
     @property
     def packed_count(self) -> int:
-        """The number of packed sessions."""
         return self._tables.packed.size
 
     def dismantle(self) -> list[object]:

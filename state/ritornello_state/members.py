@@ -46,14 +46,12 @@ class Members(NamedTuple):
     removed: tuple[int, ...] = ()
 
     def get(self, node_id: str) -> Listed | None:
-        """Return the member with this id, or None."""
         for one in self.listed:
             if one.node_id == node_id:
                 return one
         return None
 
     def voters(self) -> Iterator[str]:
-        """Iterate over the ids of all voting members."""
         return (one.node_id for one in self.listed if one.is_voter)
 
     def put(self, member: Listed) -> "Members":
@@ -79,7 +77,6 @@ def is_members(entry: bytes) -> bool:
 
 
 def encode_members(members: Members) -> bytes:
-    """Encode a list of members."""
     return codec.encode_value((_NAME, *members))
 
 

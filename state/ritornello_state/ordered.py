@@ -41,7 +41,6 @@ class OrderedInts:
 
     @property
     def parts(self) -> list[list[int]]:
-        """The sorted lists."""
         return self._lists
 
     def first(self) -> int | None:

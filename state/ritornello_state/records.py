@@ -79,7 +79,6 @@ class HistoryEntry(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
-        """How much the entry adds to the state's size."""
         return HISTORY_OVERHEAD_BYTES + len(self.reason)
 
 
@@ -467,7 +466,6 @@ class Session(Record):
 
     @property
     def data(self) -> bytes:
-        """All chunks, joined."""
         return b"".join(self.chunks)
 
 
@@ -564,7 +562,6 @@ class SessionGroup(Record):
 
     @property
     def size_bytes(self) -> int:
-        """How much the record adds to the state's size."""
         return GROUP_OVERHEAD_BYTES + len(self.name)
 
 
@@ -636,7 +633,6 @@ class Declaration(Record):
 
     @property
     def size_bytes(self) -> int:
-        """How much the record adds to the state's size."""
         return DECLARATION_OVERHEAD_BYTES + len(self.body)
 
 
@@ -664,7 +660,6 @@ class Function(Record):
         self.declarations: list[Declaration] = []  # oldest first; derived, and not stored
 
     def find(self, body_hash: str) -> Declaration | None:
-        """The declaration with this hash."""
         for one in self.declarations:
             if one.body_hash == body_hash:
                 return one
@@ -685,7 +680,6 @@ class Function(Record):
 
     @property
     def worker_count(self) -> int:
-        """The number of workers that have the function."""
         return sum([one.worker_count for one in self.declarations])
 
 

@@ -38,7 +38,6 @@ class Roll:
 
     @property
     def parts(self) -> "list[array[int]]":
-        """The blocks."""
         return self._blocks
 
     def append(self, session_id: int) -> None:

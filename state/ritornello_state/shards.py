@@ -32,7 +32,6 @@ class Shards(Generic[K, V]):
         return key in parts[(hash(key) >> _RUN_BITS) % len(parts)]
 
     def get(self, key: K) -> V | None:
-        """The value of a key, or None."""
         parts = self.parts
         return parts[(hash(key) >> _RUN_BITS) % len(parts)].get(key)
 
@@ -75,6 +74,5 @@ class Shards(Generic[K, V]):
         return value
 
     def values(self) -> Iterator[V]:
-        """All values."""
         for part in self.parts:
             yield from part.values()

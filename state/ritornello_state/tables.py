@@ -177,7 +177,6 @@ class Tables:
         return self.limits.state_bytes
 
     def count_results(self, theme: Theme, done_bytes: int, spared_bytes: int) -> None:
-        """Add to the sums of a theme's results."""
         theme.done_bytes += done_bytes
         theme.spared_bytes += spared_bytes
         self.spared_bytes += spared_bytes
@@ -189,7 +188,6 @@ class Tables:
     # Sessions
 
     def has_session(self, session_id: int) -> bool:
-        """Whether a session exists."""
         return session_id in self.unpacked or session_id in self.packed
 
     def session(self, session_id: int) -> Session | None:
@@ -369,7 +367,6 @@ class Tables:
                     self._count_result(session, -1)
 
     def enter_group(self, session: Session) -> None:
-        """Add a session to its group, if it has one."""
         theme, group = session.theme, session.group
         if group and theme.policy.in_order and session.phase is not DONE:
             theme.groups.enter_line(group, session.session_id)
@@ -381,7 +378,6 @@ class Tables:
             theme.groups.pause(group, 1)
 
     def _leave_group(self, session: Session) -> None:
-        """Remove a session from its group, if it has one."""
         theme = session.theme
         group = theme.grouped.get(session.session_id)
         if group is None:
@@ -489,7 +485,6 @@ class Tables:
         self.sleeping.add(session.place)
 
     def add_chunk(self, session: Session, data: bytes) -> None:
-        """Add a chunk to a session."""
         session.chunks.append(data)
         self.resize(session, len(data) + CHUNK_OVERHEAD_BYTES)
 
@@ -519,7 +514,6 @@ class Tables:
             self.notices.put(session_id, count)
 
     def messages_of(self, session: Session) -> Sequence[Message]:
-        """The messages of a session, oldest first."""
         return self.messages.get(session.session_id) or ()
 
     def next_message(self, session_id: int) -> int:
@@ -554,7 +548,6 @@ class Tables:
     # Values, links, deletions and turns
 
     def values_of(self, session_id: int) -> Mapping[str, Value]:
-        """The values of a session, by name."""
         return self.values.get(session_id) or _NO_VALUES
 
     def values_bytes(self, session_id: int) -> int:
@@ -642,7 +635,6 @@ class Tables:
         self.deletions.fresh.append(deletion)
 
     def expire_deletions(self, count: int) -> None:
-        """Drop up to `count` expired deletions."""
         for _ in range(count):
             first = self.deletions.first_to_expire()
             if first is None or first.expires_ms > self.now_ms:
@@ -652,7 +644,6 @@ class Tables:
     # Functions and workers. These methods index new and loaded records.
 
     def declaration(self, theme_id: int, body_hash: str) -> Declaration | None:
-        """The declaration of a function with this hash."""
         function = self.functions.get(theme_id)
         return None if function is None else function.find(body_hash)
 
@@ -662,7 +653,6 @@ class Tables:
         self.size_bytes += FUNCTION_BYTES
 
     def keep_declaration(self, declaration: Declaration) -> None:
-        """Add a declaration to its function."""
         declarations = self.functions[declaration.theme_id].declarations
         place = len([one for one in declarations if one.number < declaration.number])
         declarations.insert(place, declaration)
@@ -683,7 +673,6 @@ class Tables:
             declaration.worker_count += by
 
     def keep_pulse(self, pulse: Pulse) -> None:
-        """Add the pulse of a worker."""
         self.pulses[pulse.worker_id] = pulse
         self.worker_expiries.add(pulse.expires_ms, pulse.worker_id)
 
@@ -737,7 +726,6 @@ class Tables:
         return theme
 
     def default_policy(self, theme_id: int, *, has_name: bool = False) -> Policy:
-        """The initial policy of a theme."""
         has_name = has_name or theme_id in self.names
         return NAMED_POLICY if self.level >= LIMITS_LEVEL and has_name else DEFAULT_POLICY
 
@@ -757,7 +745,6 @@ class Tables:
         return tuple(sorted(n for n in POLICY_RANGES if getattr(policy, n) != getattr(base, n)))
 
     def set_policy(self, theme: Theme, policy: Policy) -> None:
-        """Change the policy of a theme."""
         before, theme.policy = theme.policy, policy
         self.follow_declaration(theme.theme_id)
         if policy.max_active_per_group != before.max_active_per_group:
@@ -907,7 +894,6 @@ class Tables:
         return isinstance(result, Created) and result.epoch == epoch
 
     def expire_receipts(self, count: int) -> None:
-        """Drop up to `count` expired idempotency keys."""
         for _ in range(count):
             first = self.expiries.first()
             if first is None or first[0] > self.now_ms:
