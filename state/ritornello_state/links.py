@@ -31,8 +31,6 @@ GENERATED_KEY: Final = re.compile(rb"([0-9a-f]{1,16})-[0-9a-f]{20}(?:-[0-9]+)?")
 class Links:
     """All links, and the records of their parents."""
 
-    __slots__ = ("_ended", "by_child", "is_behind", "ordered", "parents")
-
     def __init__(self) -> None:
         self.by_child: Shards[int, dict[int, SessionLink]] = Shards()  # then by parent; not empty
         self.parents: Shards[int, Parent] = Shards()

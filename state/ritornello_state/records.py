@@ -594,16 +594,6 @@ class ThemeName(Record):
 class Declaration(Record):
     """One version of a function, as its workers have described it. It never changes."""
 
-    __slots__ = (
-        "body",
-        "body_hash",
-        "first_ms",
-        "history",
-        "keep_ms",
-        "number",
-        "theme_id",
-        "worker_count",
-    )
     kind = DECLARATION
 
     def __init__(
@@ -648,7 +638,6 @@ class Removal(NamedTuple):
 class Function(Record):
     """A theme that workers have declared: see `declaring`."""
 
-    __slots__ = ("deciding_hash", "declarations", "removal", "theme_id")
     kind = FUNCTION
     changeable: ClassVar[tuple[str, ...]] = ("removal",)
 
@@ -686,7 +675,6 @@ class Function(Record):
 class Worker(Record):
     """A process that has declared functions. A change makes a new record."""
 
-    __slots__ = ("declared", "host", "name", "release", "slots", "started_ms", "worker_id")
     kind = WORKER
 
     def __init__(
@@ -718,7 +706,6 @@ class Worker(Record):
 class Pulse(Record):
     """The part of a worker that each renewal changes."""
 
-    __slots__ = ("active", "expires_ms", "seen_ms", "worker_id")
     kind = PULSE
 
     def __init__(self, worker_id: bytes, active: int, seen_ms: int, expires_ms: int) -> None:

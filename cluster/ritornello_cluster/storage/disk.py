@@ -93,8 +93,6 @@ class Directory(Protocol):
 
 
 class OsFile:
-    __slots__ = ("_descriptor", "path", "size_bytes")
-
     def __init__(self, path: str, descriptor: int, size_bytes: int) -> None:
         self.path = path
         self.size_bytes = size_bytes
