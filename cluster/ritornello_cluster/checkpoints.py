@@ -133,10 +133,18 @@ class CheckpointSettings:
 
 
 class Owner(Protocol):
-    """The parts of the replica that this module uses."""
+    """The parts of the replica that checkpoints and snapshots use."""
 
     member: Member
     machine: StateMachine
+
+    def need_turn(self) -> None: ...
+
+    def pause_for_install(self) -> None:
+        """Stop applying entries and writing checkpoints until `install`."""
+
+    def install(self, machine: StateMachine, index: int, term: int) -> None:
+        """Continue from a snapshot, which has already replaced the checkpoint on disk."""
 
     def on_failure(self, error: Exception) -> None: ...
 

@@ -14,11 +14,10 @@ connection ends the pause, because the follower may have been restarted with mor
 import logging
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
-from ritornello_cluster.checkpoints import Arrival, CheckpointSettings, Copy, Store
+from ritornello_cluster.checkpoints import Arrival, CheckpointSettings, Copy, Owner, Store
 from ritornello_cluster.consensus.host import Host
-from ritornello_cluster.consensus.member import Member
 from ritornello_cluster.consensus.messages import Chunk, ChunkWritten, Installed, Offer
 from ritornello_cluster.storage.errors import DiskFullError, StorageError, TooLargeError
 from ritornello_state import StateMachine
@@ -31,22 +30,6 @@ _PAUSE_MIN_S = 1.0  # after the first failure; doubles after each further failur
 _PAUSE_MAX_S = 60.0
 
 _log = logging.getLogger(__name__)
-
-
-class Owner(Protocol):
-    """The parts of the replica that this module uses."""
-
-    member: Member
-
-    def need_turn(self) -> None: ...
-
-    def pause_for_install(self) -> None:
-        """Stop applying entries and writing checkpoints until `install`."""
-
-    def install(self, machine: StateMachine, index: int, term: int) -> None:
-        """Continue from a snapshot, which has already replaced the checkpoint on disk."""
-
-    def on_failure(self, error: Exception) -> None: ...
 
 
 @dataclass(slots=True, eq=False)

@@ -55,7 +55,6 @@ _ARRAY_LENGTH_MAX: Final = LIMIT_RANGES["batch_operations"].maximum
 
 _FIXARRAY_6: Final = 0x96
 _PREFIX: Final = bytes((_FIXARRAY_6, BATCH_VERSION))
-_UINT64_END: Final = 2**64
 
 
 def _refuse(*_: object) -> None:
@@ -249,7 +248,7 @@ def _explain_prefix(data: bytes) -> UnsupportedVersion | Malformed:
         raise  # `Refused` is a result, which must not depend on this node's free memory
     except Exception:  # noqa: BLE001 - msgpack raises many types for invalid bytes
         return Malformed("not a batch")
-    if type(version) is not int or not BATCH_VERSION < version < _UINT64_END:
+    if type(version) is not int or version <= BATCH_VERSION:
         return Malformed("not a batch")
     return UnsupportedVersion(version, BATCH_VERSION)
 

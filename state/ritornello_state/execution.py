@@ -12,6 +12,7 @@ types inside lists (`operations.shapes`). Empty data does not add a chunk.
 import re
 from heapq import nsmallest
 from itertools import chain
+from operator import attrgetter
 from typing import Any, Final, Never
 
 from ritornello_state.deletions import ERASURE
@@ -127,6 +128,7 @@ _STORE_CAUSES: Final = {int(one): one for one in Cause if one not in {Cause.PARK
 _RELEASE_CAUSES: Final = {
     int(one): one for one in (Cause.FAILED, Cause.DISCONNECTED, Cause.SHUTDOWN)
 }
+_BY_TURN: Final = attrgetter("served", "theme_id")
 _FULL: Final = int(History.FULL)
 _CONFLICTS: Final = frozenset(OnConflict)
 _OF_OPEN_RUNS: Final = (Link.code, Park.code, Remove.code, Replace.code)
@@ -318,7 +320,7 @@ class Executor:
             return ()
         if len(queue) > 1:
             # Least recently served themes come first. In each round, every theme gives one session.
-            queue = sorted(set(queue), key=_by_turn)
+            queue = sorted(set(queue), key=_BY_TURN)
         room = limits.batch_acquired - self.handed_out
         if room < count:
             count = room
@@ -867,9 +869,7 @@ class Executor:
     def _end(self, session: Session) -> int:
         """Remove a session, and return its last revision."""
         revision = session.revision
-        self.events.append(
-            (_REMOVED, session.session_id, session.theme.theme_id, session.key, revision)
-        )
+        self._emit(_REMOVED, session)
         if self._links.parents.size:
             self._tables.end_links(session.session_id)
             self._notify_parents(session, ON_END)
@@ -1147,7 +1147,3 @@ class Executor:
 def _begins_failures(history: list[HistoryEntry]) -> bool:
     """Whether the first entry is the only pause, and at least two others could be merged."""
     return bool(history[3:]) and [one for one in history if one.cause in _PAUSES] == history[:1]
-
-
-def _by_turn(theme: Theme) -> tuple[int, int]:
-    return theme.served, theme.theme_id

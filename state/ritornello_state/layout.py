@@ -164,12 +164,6 @@ def level_with_declarations(members: Members | None) -> int:
     return MARKERS_LEVEL if has_risen else DECLARATIONS_LEVEL
 
 
-def check(digest: int, header: Item) -> Item:
-    """The last item of a capture. It proves that the capture is complete."""
-    _, applied_index, *_ = header.fields or ()
-    return Item(records.CHECK, 0, (digest, applied_index))
-
-
 def identity_of(record: records.Record) -> Identity:
     """The values of a record's `KEYS`."""
     identity: Identity = _IDENTITY_OF[record.kind](record)

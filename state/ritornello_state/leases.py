@@ -123,7 +123,9 @@ class LeaseCalendar:
             if len(found) >= count:
                 break
             if len(found) == before and not isinstance(entry, int):
-                self._postpone(entry, now_ms)
+                # Postpone the group. Each of its sessions has its own entry, so none is missed.
+                del self._overdue[entry]
+                self._move(entry, now_ms + entry[1])
 
     def _stale_of(self, entry: Entry, now_ms: int) -> Iterator[Session]:
         """Iterate over the stale sessions of an overdue entry.
@@ -147,14 +149,6 @@ class LeaseCalendar:
             else:
                 session.lease_bucket = self._schedule(session_id, deadline_ms)
 
-    def _postpone(self, group: tuple[bytes, int], now_ms: int) -> None:
-        """Check a group later. Each of its sessions has its own entry, so no session is missed."""
-        del self._overdue[group]
-        consumer_id, lease_ms = group
-        consumer = self._consumer(consumer_id)
-        if consumer is not None:
-            consumer.buckets[lease_ms] = self._schedule(group, now_ms + lease_ms)
-
     def _reschedule(self, entry: Entry, now_ms: int) -> None:
         """Move an entry to the bucket of its current deadline, or to the overdue entries.
 
@@ -165,7 +159,10 @@ class LeaseCalendar:
             return
         if deadline_ms <= now_ms:
             self._overdue[entry] = None
-            return
+        else:
+            self._move(entry, deadline_ms)
+
+    def _move(self, entry: Entry, deadline_ms: int) -> None:
         number = self._schedule(entry, deadline_ms)
         if isinstance(entry, int):
             session = self._session(entry)

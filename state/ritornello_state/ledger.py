@@ -140,7 +140,8 @@ class Capture:
             # All records of this kind are copied now, so `rescued` no longer grows.
             yield from rescued
         self._is_read = True
-        yield layout.check(self._digest & DIGEST_MASK, self._header)
+        _, applied_index, *_ = self._header.fields or ()
+        yield Item(CHECK, 0, (self._digest & DIGEST_MASK, applied_index))  # proves completeness
         if self._is_whole:
             self._ledger.end_capture(self)
 

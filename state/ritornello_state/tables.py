@@ -886,12 +886,8 @@ class Tables:
         if epoch is not None and self.ledger.undo is None:
             key = self.unused.get(session.session_id)
             receipt = None if key is None else self.receipts.get(key)
-            if receipt is not None and self._has_begun_in(epoch, receipt.result):
+            if receipt and isinstance(receipt.result, Created) and receipt.result.epoch == epoch:
                 self.drop_receipt(receipt.key)
-
-    @staticmethod
-    def _has_begun_in(epoch: int, result: Result) -> bool:
-        return isinstance(result, Created) and result.epoch == epoch
 
     def expire_receipts(self, count: int) -> None:
         for _ in range(count):

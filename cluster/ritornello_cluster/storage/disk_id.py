@@ -6,6 +6,7 @@ A journal without an id is from an earlier release, so its disk may have voted.
 
 import json
 import secrets
+from contextlib import closing
 from typing import NamedTuple
 
 from ritornello_cluster.storage.disk import Directory
@@ -50,11 +51,8 @@ def _write(directory: Directory, disk: Disk) -> None:
     preparing = f"preparing-{_NAME}"  # a journal removes such files when it opens
     if preparing in directory.names():
         directory.remove(preparing)
-    file = directory.create(preparing, _SIZE_BYTES)
-    try:
+    with closing(directory.create(preparing, _SIZE_BYTES)) as file:
         file.write(0, [text.ljust(_SIZE_BYTES - 1).encode() + b"\n"])
         file.sync()
-    finally:
-        file.close()
     directory.rename(preparing, _NAME)
     directory.sync()
