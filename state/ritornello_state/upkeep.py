@@ -6,6 +6,7 @@ As in `execution`, each method makes all its checks before it changes anything.
 from dataclasses import replace
 from typing import Any
 
+from ritornello_state import policy
 from ritornello_state.errors import (
     LimitExceeded,
     Malformed,
@@ -24,16 +25,7 @@ from ritornello_state.limits import (
     Range,
 )
 from ritornello_state.members import DECLARATIONS_LEVEL, LIMITS_LEVEL, LINKS_LEVEL, TURNS_LEVEL
-from ritornello_state.policy import (
-    DEFAULT_POLICY,
-    HISTORY_RANGES,
-    NAMED_POLICY,
-    OLDER_RANGES,
-    ORDERED_RANGES,
-    POLICY_RANGES,
-    UNORDERED_RANGES,
-    Defaults,
-)
+from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, Defaults
 from ritornello_state.records import Theme, ThemeName
 from ritornello_state.tables import Tables
 
@@ -108,11 +100,12 @@ class Upkeep:
     @property
     def _policy_ranges(self) -> dict[str, Range]:
         """The settings of a policy that the cluster's level has."""
-        if self._tables.level >= TURNS_LEVEL:
-            return POLICY_RANGES
-        if self._tables.level >= LINKS_LEVEL:
-            return HISTORY_RANGES if self._tables.level >= DECLARATIONS_LEVEL else ORDERED_RANGES
-        return UNORDERED_RANGES if self._tables.level >= LIMITS_LEVEL else OLDER_RANGES
+        level = self._tables.level
+        if level >= TURNS_LEVEL:
+            return policy.POLICY_RANGES
+        if level >= LINKS_LEVEL:
+            return policy.HISTORY_RANGES if level >= DECLARATIONS_LEVEL else policy.ORDERED_RANGES
+        return policy.UNORDERED_RANGES if level >= LIMITS_LEVEL else policy.OLDER_RANGES
 
     def _follow_defaults(self, theme: Theme, manual: tuple[str, ...]) -> None:
         """Give all settings their defaults, except those in `manual`."""

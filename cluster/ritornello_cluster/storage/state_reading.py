@@ -13,6 +13,7 @@ from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 from urllib.parse import quote
 
+from ritornello_cluster.storage import state_schema as schema
 from ritornello_cluster.storage.errors import (
     DamagedError,
     DiskError,
@@ -22,19 +23,7 @@ from ritornello_cluster.storage.errors import (
     StorageError,
     WrongIdentityError,
 )
-from ritornello_cluster.storage.state_schema import (
-    APPLICATION_ID,
-    FORMAT_VERSION,
-    GROUPS,
-    HISTORIES,
-    MESSAGES_VERSION,
-    OLDEST_VERSION,
-    SCHEMAS,
-    Row,
-    Table,
-    seal_of,
-    unsigned,
-)
+from ritornello_cluster.storage.state_schema import Row, Table
 from ritornello_state import FIELDS, Item
 from ritornello_state.layout import item_bytes
 from ritornello_state.records import SESSION
@@ -75,24 +64,24 @@ def identify(connection: sqlite3.Connection, path: str, cluster_id: str | None) 
     this release can read.
     """
     (application_id,) = connection.execute("PRAGMA application_id").fetchone()
-    if application_id != APPLICATION_ID:
+    if application_id != schema.APPLICATION_ID:
         raise DamagedError(path, "it is an SQLite database, but not a checkpoint")
     (version,) = connection.execute("PRAGMA user_version").fetchone()
     stated = _stated_version(connection)
-    is_older = 0 < version < OLDEST_VERSION and stated == version
-    if is_older or (version > FORMAT_VERSION and stated not in SCHEMAS):
-        raise OtherVersionError(path, version, FORMAT_VERSION, OLDEST_VERSION)
+    is_older = 0 < version < schema.OLDEST_VERSION and stated == version
+    if is_older or (version > schema.FORMAT_VERSION and stated not in schema.SCHEMAS):
+        raise OtherVersionError(path, version, schema.FORMAT_VERSION, schema.OLDEST_VERSION)
     tables = connection.execute("SELECT name, sql FROM sqlite_master").fetchall()
-    schema = dict(SCHEMAS.get(version, {}))
-    if GROUPS not in dict(tables) and version == MESSAGES_VERSION:
-        schema.pop(GROUPS, None)
-    if stated != version or sorted(tables, key=repr) != sorted(schema.items(), key=repr):
+    expected = dict(schema.SCHEMAS.get(version, {}))
+    if schema.GROUPS not in dict(tables) and version == schema.MESSAGES_VERSION:
+        expected.pop(schema.GROUPS, None)
+    if stated != version or sorted(tables, key=repr) != sorted(expected.items(), key=repr):
         raise DamagedError(path, "it does not have the tables of a checkpoint")
     rows = connection.execute(f"SELECT {_CLUSTER_COLUMNS} FROM cluster LIMIT 2").fetchall()  # noqa: S608
     if len(rows) != 1:
         raise DamagedError(path, f"its table `cluster` has {len(rows)} rows instead of 1")
     row: Row = rows[0]
-    if row[-1] != seal_of(row[:-1]):
+    if row[-1] != schema.seal_of(row[:-1]):
         raise DamagedError(path, "the checksum of its table `cluster` is wrong")
     if cluster_id is not None and row[0] != cluster_id:
         raise WrongIdentityError(path, f"cluster {row[0]!r}", f"cluster {cluster_id!r}")
@@ -116,7 +105,7 @@ def has_table(connection: sqlite3.Connection, name: str) -> bool:
 def chunk_tables(connection: sqlite3.Connection) -> tuple[str, ...]:
     """Return the names of the tables for chunks: for short ones first, for long ones last."""
     (version,) = connection.execute("PRAGMA user_version").fetchone()
-    return ("chunks",) if version == OLDEST_VERSION else ("short_chunks", "long_chunks")
+    return ("chunks",) if version == schema.OLDEST_VERSION else ("short_chunks", "long_chunks")
 
 
 def check_pages(connection: sqlite3.Connection, path: str) -> None:
@@ -223,7 +212,7 @@ def read_sessions(connection: sqlite3.Connection, span: Span) -> Generator[list[
             else:
                 chunks = tuple([_chunk(chunk_rows, stored_id, one) for one in range(count)])
                 size_bytes += sum(map(len, chunks))
-            fields = row if stored_id >= 0 else (unsigned(stored_id), *row[1:])
+            fields = row if stored_id >= 0 else (schema.unsigned(stored_id), *row[1:])
             piece.append((SESSION, fields[0], fields, 0, chunks))
             if len(piece) >= PIECE_ITEMS or size_bytes >= PIECE_BYTES:
                 yield piece
@@ -239,7 +228,7 @@ def read_sessions(connection: sqlite3.Connection, span: Span) -> Generator[list[
 def _reading_histories(connection: sqlite3.Connection) -> Iterator[None]:
     """Decode histories as SQLite reads them. Histories are the only text columns of a session."""
     before = connection.text_factory
-    connection.text_factory = HISTORIES.__getitem__
+    connection.text_factory = schema.HISTORIES.__getitem__
     try:
         yield
     finally:
