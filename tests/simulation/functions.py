@@ -256,6 +256,9 @@ class Held(World):
         )
         super().__init__(view)
 
+    async def link(self, *_: object, **__: object) -> None:
+        """Answer like a cluster without links."""
+
     def _messages(self) -> tuple[SessionMessage, ...]:
         if self.node.replica is None:
             raise Died
