@@ -7,8 +7,10 @@ that many functions at a time in each worker. The systems run in turns, each tim
 and workers.
 
 The first table has the functions per second if one core did all the work of the workers, the
-servers and the starter. The second has the times of single runs in an idle system. Both have
-medians of all rounds, and a dash if a system is not measured with a load. The third has the goals.
+servers and the starter. The second has those of the whole machine, and the third the times of
+single runs in an idle system. They have medians of all rounds, and a dash if a system is not
+measured with a load. The last table has the goals.
+
 Each round is also printed, to standard error, with its CPU times. Temporal has only one round.
 
 The servers run on this machine, with their data in a temporary directory, which should be on a real
@@ -98,6 +100,8 @@ def main() -> int:
         if one.missing:
             print(f"Skipping {one.name}: {one.missing}", file=sys.stderr)
     systems = [one for one in systems if not one.missing]
+    if not systems:
+        return FAILED_STATUS
     loads = [
         one._replace(size=ceil(one.size * arguments.scale))
         for one in LOADS

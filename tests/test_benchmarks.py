@@ -10,9 +10,13 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from benchmarks import run_costs
 from benchmarks.function_peers import loads, report
-from benchmarks.peers.__main__ import LOADS, compile_load, measure
+from benchmarks.function_peers.measuring import Plan, started
+from benchmarks.function_peers.serve_ritornello import AT_THE_LEADER, ritornello
+from benchmarks.peers.__main__ import LOADS, compile_load, main, measure
 from benchmarks.peers.ritornello import Ritornello
+from benchmarks.programs import SystemFailed
 from benchmarks.results import fill
 from ritornello.testing import LocalServer
 from ritornello_cluster import Node, NodeSettings
@@ -51,7 +55,30 @@ def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
     assert done.returncode == 0, done.stderr
     figures = re.findall(r"\| [\d,.]+ (?:m?s )?(?=\|)", done.stdout)
-    assert len(figures) == len(loads.LOADS), done.stdout
+    assert len(figures) == sum(2 if one.is_rate else 1 for one in loads.LOADS), done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(shutil.which("cc") is None, reason="needs a C compiler")
+def test_a_system_that_cannot_start_fails_the_comparison(monkeypatch, capsys) -> None:
+    async def start(*_):
+        raise SystemFailed("the nodes did not start")
+
+    monkeypatch.setattr(Ritornello, "start", start)
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+    monkeypatch.setattr(sys, "argv", ["peers", f"--only={Ritornello.module}"])
+    assert main() == 1
+    assert "the nodes did not start" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+async def test_the_costs_of_a_run_are_counted(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(ROOT)
+    monkeypatch.setattr(run_costs, "WARM_UP_S", 0.05)
+    system, plan = ritornello("1 node", 1, AT_THE_LEADER), Plan(tmp_path, 1, 0.05, limit_s=0)
+    async with started(system, plan, 0, run_costs.AT_A_TIME) as bench:
+        (counts,) = await run_costs.measure(bench, "plain")
+    assert all(counts[one] > 0 for one in ("Commits", "Fsyncs", "Frames of clients", "Wake-ups"))
 
 
 async def test_the_benchmark_of_results_fills_a_node(tmp_path: Path) -> None:
@@ -66,6 +93,7 @@ async def test_the_benchmark_of_results_fills_a_node(tmp_path: Path) -> None:
     [
         ("plain", loads.Rate(1, loads.Cpu(2, 2, 2), 0), "| 6.00 | 3 | met |"),
         ("plain", loads.Rate(1, loads.Cpu(1, 1, 0), 0), "| 2.00 | 3 | missed |"),
+        ("plain", loads.Rate(2, loads.Cpu(2, 2, 2), 0), "at a time | 0.50 | 1 | missed |"),
         ("long", loads.Time(4), "| 2.00 | 1 | met |"),
         ("long", loads.Time(1), "| 0.50 | 1 | missed |"),
         ("wake-up", loads.Unfinished("slow"), "| - | 1 | unknown |"),

@@ -4,7 +4,7 @@ from math import inf
 from statistics import median
 from typing import NamedTuple
 
-from benchmarks.function_peers.loads import Load, Result, Unfinished
+from benchmarks.function_peers.loads import Load, Rate, Result, Unfinished
 from benchmarks.markdown import head, row
 
 Results = dict[str, dict[Load, list[Result]]]  # system -> load -> the result of each round
@@ -16,6 +16,7 @@ class Goal(NamedTuple):
     other: str  # a system
     load: str
     ratio: float = 1.0  # how many times as fast `OURS` should be
+    per_core: bool = True  # for a rate
 
 
 GOALS = (
@@ -26,6 +27,10 @@ GOALS = (
         for load in ("plain-200", "steps-200", "message", "long", "wake-up", "fan-out")
     ),
     *(
+        Goal("Restate, 3 nodes", load, per_core=False)
+        for load in ("plain", "steps", "plain-200", "steps-200")
+    ),
+    *(
         Goal(f"Dramatiq, Redis {fsync}", load)
         for fsync in ("always", "everysec")
         for load in ("plain", "steps")
@@ -33,14 +38,20 @@ GOALS = (
 )
 
 
-def _figure(rounds: list[Result]) -> float | None:
+def _value(result: Result, *, per_core: bool) -> float:
+    if isinstance(result, Unfinished):
+        return inf
+    return result.per_second if isinstance(result, Rate) and not per_core else result.figure
+
+
+def _figure(rounds: list[Result], *, per_core: bool) -> float | None:
     """The median of the rounds. None unless most of them have finished."""
-    figures = [inf if isinstance(one, Unfinished) else one.figure for one in rounds]
+    figures = [_value(one, per_core=per_core) for one in rounds]
     return median(figures) if figures and median(figures) < inf else None
 
 
-def _cell(load: Load, rounds: list[Result]) -> str:
-    figure = _figure(rounds)
+def _cell(load: Load, rounds: list[Result], *, per_core: bool) -> str:
+    figure = _figure(rounds, per_core=per_core)
     if figure is None:
         return next((str(one) for one in rounds if isinstance(one, Unfinished)), "-")
     if load.is_rate:
@@ -51,14 +62,18 @@ def _cell(load: Load, rounds: list[Result]) -> str:
 
 
 def print_tables(results: Results, loads: list[Load]) -> None:
-    for title, columns in (
-        ("Runs per second and core", [one for one in loads if one.is_rate]),
-        ("Time", [one for one in loads if not one.is_rate]),
+    rates = [one for one in loads if one.is_rate]
+    for title, columns, per_core in (
+        ("Runs per second and core", rates, True),
+        ("Runs per second", rates, False),
+        ("Time", [one for one in loads if not one.is_rate], False),
     ):
         if names := [name for name, found in results.items() if found.keys() & columns]:
             print(head(title, *(one.heading for one in columns)))
             for name in names:
-                print(row(name, *(_cell(one, results[name].get(one, [])) for one in columns)))
+                found = results[name]
+                cells = (_cell(one, found.get(one, []), per_core=per_core) for one in columns)
+                print(row(name, *cells))
 
 
 def print_goals(results: Results) -> bool:
@@ -69,13 +84,16 @@ def print_goals(results: Results) -> bool:
         load = loads.get(goal.load)
         if load is None or load not in results.get(goal.other, {}):
             continue
-        ours, theirs = (_figure(results[one][load]) for one in (OURS, goal.other))
+        ours, theirs = (
+            _figure(results[one][load], per_core=goal.per_core) for one in (OURS, goal.other)
+        )
         if ours and theirs:
             ratio = ours / theirs if load.is_rate else theirs / ours
             said, verdict = f"{ratio:.2f}", "met" if ratio >= goal.ratio else "missed"
         else:  # the other system may be slow, or hang because of its set-up
             said, verdict = "-", "unknown"
-        rows.append((goal.other, load.heading, said, f"{goal.ratio:g}", verdict))
+        heading = f"{load.heading}, per core" if load.is_rate and goal.per_core else load.heading
+        rows.append((goal.other, heading, said, f"{goal.ratio:g}", verdict))
     if rows:
         print(head(f"{OURS}, against", "Load", "Times as fast", "Goal", "Verdict"))
         print("\n".join(row(*one) for one in rows))

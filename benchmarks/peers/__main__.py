@@ -92,16 +92,10 @@ async def compare(
     found: dict[Peer, list[Burst]] = defaultdict(list)
     for number in range(options.bursts + 1):
         for peer in peers if number % 2 else reversed(peers):
-            try:
-                # In a thread, because this one reads the logs of Ritornello's nodes meanwhile.
-                burst = await asyncio.to_thread(
-                    measure, program, peer, load, callers, options.seconds
-                )
-            except (SystemFailed, OSError, subprocess.TimeoutExpired) as error:
-                print(f"{load}, {callers} callers: {error}", file=sys.stderr)
-            else:
-                if number:
-                    found[peer].append(burst)
+            # In a thread, because this one reads the logs of Ritornello's nodes meanwhile.
+            burst = await asyncio.to_thread(measure, program, peer, load, callers, options.seconds)
+            if number:
+                found[peer].append(burst)
     return found
 
 
@@ -135,12 +129,10 @@ async def run(options: argparse.Namespace, directory: Path) -> None:
             place = directory / kind.module
             place.mkdir()
             peer = kind(place)
-            try:
-                await peer.start(stack)
-            except SystemFailed as error:
-                print(f"Leaving out {kind.name}: {error}", file=sys.stderr)
-                continue
+            await peer.start(stack)
             peers.append(peer)
+        if not peers:
+            raise SystemFailed("none of these systems is installed")
         print(", ".join(f"{one.name} {one.version()}" for one in peers))
         for load in LOADS:
             print(f"\n{load}:")
@@ -171,7 +163,7 @@ def main() -> int:
     print(describe(directory))
     try:
         asyncio.run(run(options, directory))
-    except (SystemFailed, subprocess.CalledProcessError) as error:
+    except (SystemFailed, OSError, subprocess.SubprocessError) as error:
         print(error, file=sys.stderr)
         return 1
     except KeyboardInterrupt:
