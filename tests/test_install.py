@@ -1,4 +1,4 @@
-"""Each way of the README installs Ritornello, so that it works outside of the clone."""
+"""Each way of the manual installs Ritornello, so that it works outside of the clone."""
 
 import os
 import re
@@ -12,9 +12,8 @@ import pytest
 pytestmark = pytest.mark.install
 
 ROOT = Path(__file__).parents[1]
-BLOCKS = re.findall(
-    r"^```sh\n(.*?)^```", (ROOT / "README.md").read_text("utf-8"), re.MULTILINE | re.DOTALL
-)
+PAGES = "".join((ROOT / one).read_text("utf-8") for one in ("README.md", "docs/install.md"))
+BLOCKS = set(re.findall(r"^```sh\n(.*?)^```", PAGES, re.MULTILINE | re.DOTALL))
 VENV = "python3 -m venv venv && . venv/bin/activate\n"
 WAYS = {"clone": "pip install . ", "wheels": "pip wheel", "git": "git+"}
 
