@@ -1,0 +1,1 @@
+"""`make soak`: a long load under kills."""

@@ -1,0 +1,7 @@
+"""The app of the workers."""
+
+import ritornello
+from tests.soak.functions import Functions
+
+app = ritornello.App()
+Functions(app)
