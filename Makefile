@@ -72,9 +72,17 @@ test-earlier: $(STAMP) ## Run the public tests of earlier releases against today
 test-cpython: $(STAMP) ## Run the interpreter's own tests of asyncio as functions, with a replay
 	$(BIN)/python -m tests.cpython
 
+# `.ci/release --list` shows the parts, and the commit at which each has passed.
+PARTS ?=
 .PHONY: test-release
-test-release: ## Run everything, on each version of Python, before a version is raised (hours)
-	.ci/release
+test-release: ## Run everything, or some PARTS, before a version is raised; goes on where it stopped (hours)
+	.ci/release $(PARTS:%='%')
+
+# For example: SOAK="--minutes 3 --rate 10"
+SOAK ?=
+.PHONY: soak
+soak: $(STAMP) ## Load and kill nodes and workers, and look for losses and leaks (30 minutes)
+	$(BIN)/python -m tests.soak $(SOAK)
 
 # Otherwise, each process of `pytest -n auto` would compile all tests of a new clone.
 .PHONY: compile-tests
@@ -104,6 +112,21 @@ wheel: $(STAMP) ## Compile the most used modules, and build a wheel in dist/ (ne
 	rm -f dist/ritornello_server-*.whl
 	HATCH_BUILD_HOOKS_ENABLE=1 $(BIN)/python -m pip wheel --no-deps --wheel-dir dist .
 
+# Without PIECES, it builds all: python npm chart site compiled image.
+PIECES ?=
+.PHONY: release
+release: $(STAMP) $(VENV)-release/.installed ## Build all files of a release in dist/release, and publish nothing
+	VENV=$(VENV) .ci/build $(PIECES)
+
+$(VENV)-release/.installed: .ci/build-tools.txt | $(STAMP)
+	$(BIN)/python -m venv --clear $(@D)
+	$(@D)/bin/python -m pip install -r $<
+	@touch $@
+
+.PHONY: test-packages
+test-packages: $(STAMP) tests/clients/node_modules/.installed ## Install the files of `make release`, and follow the README (needs root)
+	$(BIN)/python -m pytest -m install --timeout=1200 --verbose tests/release
+
 # Neither the tests nor the processes that they start may import the server's sources instead.
 COMPILED_TESTS = $(VENV)-compiled/bin/python -m pytest -n auto -o pythonpath=". sdk"
 
@@ -131,9 +154,15 @@ LONG = HYPOTHESIS_PROFILE=long $(BIN)/python -m pytest --timeout=$(LONG_TIMEOUT_
 	-m "not compiled and not browser and not clients and not kubernetes and not install and not s3 \
 	and not login and not postgres and not mariadb and not pgpool"
 
+# Arguments for pytest that choose some tests of `test-long` or `test-kubernetes`.
+ONLY ?=
 .PHONY: test-long
 test-long: $(STAMP) ## Run all tests, including long ones, with many more random examples
+ifneq ($(ONLY),)
+	$(LONG) $(ONLY)
+else
 	$(LONG) -n auto $(ALONE:%=--ignore=%); status=$$?; $(LONG) $(ALONE) && exit $$status
+endif
 
 .PHONY: test-faults
 test-faults: $(STAMP) ## Test power cuts, full disks and alerts (needs root)
@@ -141,10 +170,10 @@ test-faults: $(STAMP) ## Test power cuts, full disks and alerts (needs root)
 
 .PHONY: test-kubernetes
 test-kubernetes: $(STAMP) ## Test image and chart on a real Kubernetes (see tests/kubernetes/README.md)
-	$(BIN)/python -m pytest -m kubernetes --timeout=1800 --verbose tests/kubernetes
+	$(BIN)/python -m pytest -m kubernetes --timeout=1800 --verbose $(or $(ONLY),tests/kubernetes)
 
 .PHONY: test-install
-test-install: $(STAMP) ## Install the last commit in each way of the README (needs the network)
+test-install: $(STAMP) ## Install the last commit in each way of the manual (needs the network)
 	$(BIN)/python -m pytest -m install --timeout=600 tests/test_install.py
 
 .PHONY: test-browser
@@ -274,5 +303,5 @@ clean: ## Remove build output, caches and the virtual environments
 	rm -rf build dist site .hypothesis .import_linter_cache .mypy_cache .pytest_cache .ruff_cache
 	rm -rf api/answers.d.ts api/node_modules tests/clients/node_modules
 	rm -rf $(addprefix sdk/typescript/,dist node_modules src/openapi.ts)
-	for one in $(VENV) $(VENV)-bench $(VENV)-compiled $(VENV)-lowest $(VENV)-site $(VENV)-3.*; do if [ -f $$one/pyvenv.cfg ]; then rm -rf $$one; fi; done
+	for one in $(VENV) $(VENV)-bench $(VENV)-compiled $(VENV)-lowest $(VENV)-release $(VENV)-site $(VENV)-3.*; do if [ -f $$one/pyvenv.cfg ]; then rm -rf $$one; fi; done
 	find . -name .git -prune -o -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -73,3 +73,25 @@ missing_for_faults() {
 
 # Rolling upgrades begin with the source of earlier releases.
 has_history() { [ "$(git rev-parse --is-shallow-repository)" = false ]; }
+
+# The rest is for the parts of `make test-release`.
+
+lacks() { echo "Cannot test a release: this machine lacks $1" >&2; exit 1; }
+
+prepare_release() {
+    install_programs
+    has_history || lacks "the history of the repository"
+}
+
+require_faults() {
+    local missing
+    missing=$(missing_for_faults)
+    [ -z "$missing" ] || lacks "$missing"
+}
+
+# Makes targets with a version of Python: make_with 3.13 test
+make_with() {
+    local python
+    python=$(python_with_tests_of "$1") || lacks "Python $1"
+    make PYTHON="$python" VENV=".venv-$1" "${@:2}"
+}

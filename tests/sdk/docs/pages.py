@@ -141,12 +141,16 @@ def steps(block: Block) -> list[tuple[str, str]]:
 
 
 def run_shell(
-    blocks: Iterable[Block], changes: dict[str, str], timeout_s: float = _SHELL_S
+    blocks: Iterable[Block],
+    changes: dict[str, str],
+    timeout_s: float = _SHELL_S,
+    before: Iterable[str] = (),
 ) -> None:
     """Run the commands of all blocks in one shell, in the current directory.
 
     If a block is the content of a file, the shell writes that file before the next commands. Other
-    Python blocks are programs, with their output in the next block.
+    Python blocks are programs, with their output in the next block. `before` is a command that
+    starts the shell, for example in a container.
     """
     lines = ["trap 'kill $(jobs -p) 2> /dev/null; wait' EXIT"]
     wanted: list[tuple[Block, str, str]] = []
@@ -170,7 +174,7 @@ def run_shell(
     assert bash is not None, "this test needs bash"
     scripts = sysconfig.get_path("scripts")
     shell = subprocess.Popen(  # noqa: S603 - our own text
-        [bash, "-u", "-c", "\n".join(lines)],
+        [*before, bash, "-u", "-c", "\n".join(lines)],
         env={**os.environ, "PATH": f"{scripts}:{os.environ['PATH']}", "PYTHONPATH": f"{ROOT}"},
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

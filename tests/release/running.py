@@ -1,0 +1,154 @@
+# ruff: noqa: T201 - a program of its own: it prints its progress
+"""Run the parts of `make test-release` that have not passed at this commit.
+
+Parts that have passed at another commit come last. A failure does not stop the other parts. The
+exit status is 0 only if all chosen parts have passed at this commit.
+"""
+
+import argparse
+import json
+import os
+import subprocess
+import time
+from collections import Counter
+from dataclasses import asdict, dataclass
+from enum import StrEnum
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+FOLDER = ".test-release"  # a record and a log for each part
+_PRELUDE = "source .ci/machine.sh; prepare_release\n"
+# With these variables, a part tests less than it should.
+_SHORTCUTS = ("KUBE_REUSE", "MYPYC_OPT_LEVEL", "PYTEST_ADDOPTS")
+_LAST_LINES = 30
+
+
+class Status(StrEnum):
+    """In the order in which the parts are run."""
+
+    FAILED = "failed"
+    NOT_RUN = "not run"
+    SHORTENED = "passed with a shortcut"
+    OLDER = "passed at another commit"
+    PASSED = "passed"
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """The last complete run of a part."""
+
+    commit: str
+    has_passed: bool
+    minutes: int
+    shortcuts: list[str]
+
+
+class Checkout:
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.folder = root / FOLDER
+        self.commit = self._git("rev-parse", "HEAD")
+
+    def _git(self, *arguments: str) -> str:
+        command = ["git", "-C", self.root, *arguments]
+        return subprocess.check_output(command, text=True).strip()  # noqa: S603
+
+    def has_changed(self) -> bool:
+        has_moved = self._git("rev-parse", "HEAD") != self.commit
+        return has_moved or bool(self._git("status", "--porcelain"))
+
+    def record(self, name: str) -> Record | None:
+        path = self.folder / f"{name}.json"
+        return Record(**json.loads(path.read_text())) if path.exists() else None
+
+    def save(self, name: str, record: Record) -> None:
+        unfinished = self.folder / f"{name}.new"
+        unfinished.write_text(json.dumps(asdict(record)))
+        unfinished.replace(self.folder / f"{name}.json")
+
+    def status(self, name: str) -> Status:
+        record = self.record(name)
+        if record is None:
+            return Status.NOT_RUN
+        if not record.has_passed:
+            return Status.FAILED
+        if record.commit != self.commit:
+            return Status.OLDER
+        return Status.SHORTENED if record.shortcuts else Status.PASSED
+
+
+def run(checkout: Checkout, name: str, script: str) -> Record:
+    checkout.folder.mkdir(exist_ok=True)
+    log = checkout.folder / f"{name}.log"
+    print(f"{time.strftime('%H:%M')} {name}: running, see {log}", flush=True)
+    begun_s = time.monotonic()
+    with log.open("wb") as output:
+        done = subprocess.run(  # noqa: S603 - our own script
+            ["bash", "-euo", "pipefail", "-c", _PRELUDE + script],  # noqa: S607
+            cwd=checkout.root,
+            # Flags of the calling make, such as -i, would hide failures.
+            env={**os.environ, "MAKEFLAGS": "", "PYTHONUNBUFFERED": "1"},
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=subprocess.STDOUT,
+            check=False,
+        )
+    if done.returncode:
+        print(*log.read_text(errors="replace").splitlines()[-_LAST_LINES:], sep="\n")
+    print(f"{time.strftime('%H:%M')} {name}: {'FAILED' if done.returncode else 'passed'}")
+    shortcuts = [f"{one}={os.environ[one]}" for one in _SHORTCUTS if os.environ.get(one)]
+    minutes = round((time.monotonic() - begun_s) / 60)
+    return Record(checkout.commit, not done.returncode, minutes, shortcuts)
+
+
+def summarize(checkout: Checkout, names: list[str]) -> None:
+    for name in names:
+        line = f"{name:<18}{checkout.status(name):<26}"
+        if record := checkout.record(name):
+            line += f"{record.commit[:8]} {record.minutes:>3} min  {' '.join(record.shortcuts)}"
+        print(line.rstrip())
+    counts = Counter(map(checkout.status, names))
+    found = ", ".join(f"{counts[one]} {one}" for one in reversed(Status) if counts[one])
+    verdict = "is fully tested" if counts[Status.PASSED] == len(names) else "is NOT fully tested"
+    print(f"Commit {checkout.commit[:8]} {verdict}: {found}.")
+    if checkout.has_changed():
+        print("The checkout differs from this commit. No part has tested these changes.")
+
+
+def main(words: list[str], parts: dict[str, str], root: Path) -> int:
+    parser = argparse.ArgumentParser(prog=".ci/release", description=__doc__)
+    parser.add_argument("parts", nargs="*", help="names, or patterns such as 'long-*'; default all")
+    how = parser.add_mutually_exclusive_group()
+    how.add_argument("--list", action="store_true", help="show all parts, and run nothing")
+    how.add_argument("--missing", action="store_true", help="skip parts that passed at any commit")
+    how.add_argument("--again", action="store_true", help="also run parts that have passed")
+    arguments = parser.parse_intermixed_args(words)
+    checkout = Checkout(root)
+    if arguments.list:
+        summarize(checkout, [*parts])
+        return 0
+
+    chosen: list[str] = []
+    for pattern in " ".join(arguments.parts).replace(",", " ").split() or ["*"]:
+        found = [one for one in parts if fnmatchcase(one, pattern)]
+        if not found:
+            parser.error(f"there is no part '{pattern}'; choose from: {' '.join(parts)}")
+        chosen += [one for one in found if one not in chosen]
+    if checkout.has_changed():
+        parser.error("results are recorded for a commit; commit or stash your changes")
+    due = [one for one in Status if arguments.again or one is not Status.PASSED]
+    if arguments.missing:
+        due = [Status.FAILED, Status.NOT_RUN]
+
+    try:
+        for name in [one for status in due for one in chosen if checkout.status(one) is status]:
+            record = run(checkout, name, parts[name])
+            if checkout.has_changed():
+                print(f"The checkout has changed meanwhile, so {name} is not recorded.")
+                return 1
+            checkout.save(name, record)
+    except KeyboardInterrupt:
+        return 130
+    finally:
+        summarize(checkout, [*parts])
+    return 0 if all(checkout.status(one) is Status.PASSED for one in chosen) else 1

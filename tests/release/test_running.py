@@ -1,0 +1,83 @@
+"""`make test-release` goes on where it stopped, and claims no more than it has tested."""
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.release.parts import PARTS, ROOT
+from tests.release.running import FOLDER, main
+
+COMMIT = (
+    "git add . && git -c user.name=Test -c user.email=test@example.org -c commit.gpgsign=false "
+    "commit --quiet --no-verify --allow-empty --message change"
+)
+
+
+def shell(commands: str) -> None:
+    subprocess.run(["bash", "-ec", commands], check=True)  # noqa: S603, S607
+
+
+@pytest.fixture
+def release(tmp_path, monkeypatch, capsys):
+    """Runs parts in a repository. Returns the status, the parts that ran, and the summary."""
+    monkeypatch.chdir(tmp_path)
+    for name in os.environ.keys() - {"PATH", "PYTEST_CURRENT_TEST"}:
+        monkeypatch.delenv(name)
+    shell("git init --quiet; mkdir .ci; echo 'prepare_release() { :; }' > .ci/machine.sh")
+    shell(f"echo {FOLDER} > .gitignore; {COMMIT}")
+
+    def run(*words, **scripts):
+        status = main([*words], dict.fromkeys("abc", "true") | scripts, tmp_path)
+        printed = capsys.readouterr().out
+        [summary] = re.findall(r"^Commit \w+ is (.*)\.$", printed, re.MULTILINE)
+        return status, "".join(re.findall(r"(\w): running", printed)), summary
+
+    return run
+
+
+def test_it_repeats_only_what_has_failed(release):
+    assert release(b="false; true") == (1, "abc", "NOT fully tested: 2 passed, 1 failed")
+    assert release() == (0, "b", "fully tested: 3 passed")
+    assert release() == (0, "", "fully tested: 3 passed")
+    assert release("--again", "a", a="false") == (1, "a", "NOT fully tested: 2 passed, 1 failed")
+
+
+def test_a_pass_counts_only_for_its_commit(release):
+    assert release("a") == (0, "a", "NOT fully tested: 1 passed, 2 not run")
+    shell(COMMIT)
+    summary = "NOT fully tested: 1 passed, 1 passed at another commit, 1 not run"
+    assert release("--missing", "[ab]") == (1, "b", summary)
+    assert release("--list") == (0, "", summary)
+    assert release() == (0, "ca", "fully tested: 3 passed")
+
+
+def test_a_pass_with_a_shortcut_does_not_count(release, monkeypatch):
+    monkeypatch.setenv("MYPYC_OPT_LEVEL", "0")
+    assert release() == (1, "abc", "NOT fully tested: 3 passed with a shortcut")
+
+
+@pytest.mark.parametrize("change", ["touch new.py", COMMIT], ids=["file", "commit"])
+def test_a_part_is_not_recorded_if_the_checkout_changes(release, change):
+    assert release(b=change) == (1, "ab", "NOT fully tested: 1 passed, 2 not run")
+
+
+def test_unknown_parts_and_changes_are_refused(release, capsys):
+    with pytest.raises(SystemExit):
+        release("a,d")
+    assert "no part 'd'; choose from: a b c" in capsys.readouterr().err
+    Path("new.py").touch()
+    with pytest.raises(SystemExit):
+        release()
+    assert "commit or stash" in capsys.readouterr().err
+    assert not Path(FOLDER).exists()
+
+
+def test_the_parts_cover_all_targets_and_name_existing_tests():
+    scripts = "\n".join(PARTS.values())
+    targets = set(re.findall(r"^(test-[\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    within_others = {"test-quick", "test-compiled", "test-django", "test-faults"}
+    assert set(re.findall(r"test-[\w-]+", scripts)) == targets - within_others - {"test-release"}
+    assert [one for one in re.findall(r"tests/[\w/.]+", scripts) if not (ROOT / one).exists()] == []
