@@ -170,7 +170,7 @@ test-faults: $(STAMP) ## Test power cuts, full disks and alerts (needs root)
 
 .PHONY: test-kubernetes
 test-kubernetes: $(STAMP) ## Test image and chart on a real Kubernetes (see tests/kubernetes/README.md)
-	$(BIN)/python -m pytest -m kubernetes --timeout=1800 --verbose $(or $(ONLY),tests/kubernetes)
+	$(BIN)/python -m pytest -m "kubernetes and not long" --timeout=1800 --verbose $(or $(ONLY),tests/kubernetes)
 
 .PHONY: test-install
 test-install: $(STAMP) ## Install the last commit in each way of the manual (needs the network)

@@ -1,17 +1,20 @@
-"""A release of an earlier chart and image is upgraded under load."""
+"""The chart and the image of each earlier release are upgraded under load."""
 
+import json
+import re
 from pathlib import Path
 
 import pytest
 
+from ritornello_state.members import LEVEL
+from tests.earlier.releases import RELEASES
 from tests.kubernetes import readme
-from tests.kubernetes.release import admin_token, pods, settle, undisturbed
-from tests.kubernetes.shell import ROOT, inside, outside
+from tests.kubernetes.release import URL, admin_token, pods, settle, undisturbed
+from tests.kubernetes.shell import ROOT, inside, outside, until
 
-pytestmark = pytest.mark.kubernetes
+pytestmark = [pytest.mark.kubernetes, pytest.mark.long]
 
-EARLIER = "d4861e5"
-# The Dockerfile of that commit does not build.
+# The Dockerfile of d4861e5 does not build, and the later ones compile for minutes.
 DOCKERFILE = """
 FROM {image}
 USER root
@@ -22,23 +25,34 @@ USER 10001:10001
 """
 
 
+def level():
+    answer = inside(f"curl -fsS --oauth2-bearer $TOKEN {URL}/v1/cluster", TOKEN=admin_token())
+    return json.loads(answer)["level"]
+
+
 @pytest.mark.usefixtures("directory")
-def test_the_upgrade_keeps_data_tokens_and_values():
+@pytest.mark.parametrize("commit", RELEASES)
+def test_the_upgrade_keeps_data_tokens_and_values(commit):
+    inside("kubectl delete namespace work --ignore-not-found")
     image = readme.blocks("Install")[0].split()[-1]
-    earlier = f"{image.partition(':')[0]}:earlier"
-    outside(f"mkdir earlier; git -C {ROOT} archive {EARLIER} | tar -x -C earlier")
+    earlier = f"{image.partition(':')[0]}:at-{commit}"
+    outside(f"rm -rf earlier; mkdir earlier; git -C {ROOT} archive {commit} | tar -x -C earlier")
     Path("earlier/Dockerfile").write_text(DOCKERFILE.format(image=image))
     outside(f"docker build --tag {earlier} earlier; docker push {earlier}")
     inside(
         "helm install ritornello earlier/helm/ritornello --namespace work --create-namespace "
-        "--values mine.yaml --set image.tag=earlier,podLabels.team=orders"
+        f"--values mine.yaml --set image.tag=at-{commit},podLabels.team=orders"
     )
     settle()
+    source = Path("earlier/state/ritornello_state/members.py").read_text()
+    [earlier_level] = re.findall(r"^LEVEL: Final = (\d+)", source, re.MULTILINE)
+    until(lambda: level() == int(earlier_level))
     before, token = pods(), admin_token()
 
     with undisturbed():
         readme.upgrade({"image": {"tag": ""}})
         settle()
+        until(lambda: level() == LEVEL)  # a minute after the last pod
 
     assert pods("--selector team=orders").keys() == before.keys()
     assert not pods().items() & before.items()

@@ -43,6 +43,7 @@ _LONG = {
     "others": f"-n auto {_without('state', 'cluster', 'api', 'sdk', 'crash', 'simulation')}",
 }
 _KUBERNETES = {
+    "upgrades": "-m 'kubernetes and long' tests/kubernetes",
     "nodes": _NODES,
     "others": f"tests/kubernetes --ignore={_NODES}",
 }

@@ -94,6 +94,14 @@ groups:
           summary: "The last backup of Ritornello is {{ $value | humanizeDuration }} old."
           description: Check the log of the newest backup's pod. This alert needs kube-state-metrics.
           runbook: docs/operations.md#backups
+      - alert: RitornelloStateFilling
+        expr: max(ritornello_warnings{SELECTOR,code="state_filling"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The results of a function fill the state, so new runs may soon be refused.
+          description: "`ritornello status` names the function, and advises a shorter `keep`."
+          runbook: docs/operations.md#when-results-fill-the-state
       - alert: RitornelloWarning
         expr: max by (code) (ritornello_warnings{SELECTOR,code=~"(peer_)?certificate_expires|disk_full|disk_slow|backup_failed|backup_old|login_failing"}) > 0
         for: 5m
