@@ -1,6 +1,7 @@
 """A function stays on its worker while its stored run waits for a message."""
 
 import asyncio
+import runpy
 import threading
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
@@ -293,6 +294,17 @@ async def test_a_clean_up_is_not_delayed(app: ritornello.App, block: str, *, in_
     async def one() -> None:
         await (asyncio.create_task(wait()) if in_task else wait())
 
+    async with working(app):
+        await stored(app, await one.start())
+        assert not lock.locked()
+
+
+@pytest.mark.parametrize("source", ["pass", "half a ("])
+async def test_a_clean_up_is_not_delayed_if_its_file_is_replaced(app, tmp_path, source) -> None:
+    lock, file = asyncio.Lock(), tmp_path / "deployed.py"
+    file.write_text("async def one():\n async with lock:\n  await app.receive('never')\n")
+    one = app.function(runpy.run_path(str(file), {"app": app, "lock": lock})["one"])
+    file.write_text(source)
     async with working(app):
         await stored(app, await one.start())
         assert not lock.locked()

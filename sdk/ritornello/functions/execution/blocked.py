@@ -8,6 +8,7 @@ import asyncio
 import gc
 import linecache
 import sys
+import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from inspect import CO_COROUTINE, isasyncgen, iscoroutine
@@ -24,6 +25,9 @@ _ASYNCIO = str(Path(asyncio.__file__).parent)
 _LIBRARIES = ("asyncio", "anyio", "contextlib", "ritornello.")
 _RUNTIME = ("asyncio.", "anyio.", "threading", "ritornello.")
 _HARMLESS = ("asyncio.timeout", "asyncio.TaskGroup")  # context managers that hold nothing
+_STARTED_S = time.time()
+# The source has gone or changed, or Python 3.11 parses in two threads.
+_UNREADABLE = (OSError, SyntaxError, ValueError, SystemError)
 _OF_LOCKS = frozenset(("asyncio.locks", "asyncio.queues"))
 _OF_ANYIO = frozenset(("acquire", "acquire_on_behalf_of", "wait", "receive", "send"))
 
@@ -96,14 +100,23 @@ def cleans_up(frame: FrameType) -> bool:
     if str(frame.f_globals.get("__name__")).startswith(_RUNTIME):
         return False
     is_exit = code.co_name in {"__exit__", "__aexit__"}
-    return is_exit or frame.f_lineno in _lines(code.co_filename, _finally)
+    try:
+        return is_exit or frame.f_lineno in _lines(code.co_filename, _finally)
+    except _UNREADABLE:
+        return False
 
 
 def is_guarded(frame: FrameType) -> bool:
     """Whether a frame of the user's code may have to clean up if it is interrupted."""
-    is_users = not str(frame.f_globals.get("__name__")).startswith(_RUNTIME)
+    if str(frame.f_globals.get("__name__")).startswith(_RUNTIME):
+        return False
     file, top, line = frame.f_code.co_filename, frame.f_code.co_firstlineno, frame.f_lineno
-    return is_users and (not linecache.getlines(file) or _lines(file, _guarded).get(line, 0) > top)
+    try:
+        if Path(file).stat().st_ctime > _STARTED_S or not linecache.getlines(file):
+            return True  # the file may not have the code that runs
+        return _lines(file, _guarded).get(line, 0) > top
+    except _UNREADABLE:
+        return True
 
 
 def _guarded(node: Any) -> list[Any]:  # noqa: ANN401 - any node
@@ -121,10 +134,7 @@ def _finally(node: ast.AST) -> list[Any]:
 @cache
 def _lines(file: str, blocks_of: Callable[[ast.AST], list[Any]]) -> dict[int, int]:
     """The lines of a file that are in certain blocks, with the first line of the innermost one."""
-    try:
-        nodes = ast.walk(ast.parse("".join(linecache.getlines(file))))
-    except (SyntaxError, ValueError, SystemError):  # it has changed, or 3.11 parses in two threads
-        return {}
+    nodes = ast.walk(ast.parse("".join(linecache.getlines(file))))
     found = [one for node in nodes for one in blocks_of(node)]
     return {line: one.lineno for one in found for line in range(one.lineno, one.end_lineno + 1)}
 
