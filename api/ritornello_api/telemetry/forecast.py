@@ -46,6 +46,9 @@ class Forecast:
         if self._samples and abs(now_ms - self._samples[-1][0]) < MINUTE_MS:
             return
         sizes = {theme: _sizes(state, theme) for theme in state.functions}
+        last = self._samples[-1][1] if self._samples else {}
+        if any(sizes[theme][1] < last[theme][1] for theme in sizes.keys() & last):
+            self._samples.clear()  # after a snapshot, the state counts from 0 again
         self._samples.append((now_ms, sizes))
         first_ms, first = self._samples[0]
         span_ms, trends = max(now_ms - first_ms, _SPAN_MIN_MS), {}

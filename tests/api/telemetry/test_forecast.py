@@ -67,6 +67,13 @@ def test_it_says_when_new_runs_are_refused(theme: int) -> None:
     ]
 
 
+def test_the_warning_returns_soon_after_a_snapshot() -> None:
+    load = Load(DAY_MS)
+    load.run(5)
+    load.driver.machine.theme(SHIP).finished_bytes = 0  # a snapshot does not have this count
+    assert all(load.run(1)[1:])
+
+
 def test_results_that_expire_in_time_get_no_warning() -> None:
     assert not any(Load(12 * HOUR_MS).run(30))
 
