@@ -14,7 +14,6 @@ import signal
 import socket
 import sys
 import threading
-import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -47,10 +46,11 @@ class Witness:
                 stdout=subprocess.DEVNULL,
                 start_new_session=True,  # signals to the worker's group must not reach it
             )
-        tell_cluster(app, self._tell)
+        self._stop_renewing = tell_cluster(app, self._tell)
 
     def dismiss(self) -> None:
         """End the process, because the worker ends or starts again."""
+        self._stop_renewing()
         self._process.kill()
         self._process.wait()
         self._socket.close()
@@ -64,19 +64,23 @@ class Witness:
             self._socket.sendall(json.dumps(fields).encode() + b"\n", flags)
 
 
-def tell_cluster(app: "AppBase", tell: "Callable[[_Known], None]") -> None:
-    """Keep another process informed of how to reach the cluster, and of this one's connections."""
+def tell_cluster(app: "AppBase", tell: "Callable[[_Known], None]") -> "Callable[[], None]":
+    """Keep another process informed of how to reach the cluster, and of this one's connections.
+
+    Returns a function that stops passing on new tokens.
+    """
     from ritornello.core.core import process  # noqa: PLC0415 - the script does not need it
 
     def connected(link: int, addresses: str, name: str) -> None:
         tell({str(link): name and f"{name} {addresses}"})
 
     def renew(token: "Callable[[], str | None]") -> None:
-        while True:
+        while not stopped.is_set():
             with suppress(Exception):  # the client reports it
                 tell({"token": token()})
-            time.sleep(_TOKEN_S)
+            stopped.wait(_TOKEN_S)
 
+    stopped = threading.Event()
     token, tls = app.parts.token, app.parts.tls
     tell({"urls": app.parts.addresses.split(","), "trust": _trust_of(tls)})
     if callable(token):
@@ -84,6 +88,7 @@ def tell_cluster(app: "AppBase", tell: "Callable[[_Known], None]") -> None:
     else:
         tell({"token": token})
     process.on_connected = connected
+    return stopped.set
 
 
 def app_of(known: _Known) -> "AppBase":
