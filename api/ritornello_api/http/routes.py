@@ -376,7 +376,7 @@ ROUTES: tuple[Route, ...] = (
         Reply(200, functions.FunctionAnswer, "The function."),
         _CONSISTENCY,
         problems=(404, 409, *_READING),
-        gives=(JSON,),
+        gives=(JSON,),  # a schema can have numbers that are too large for msgpack
     ),
     Route(
         "DELETE /v1/functions/{function}",

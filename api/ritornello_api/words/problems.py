@@ -18,8 +18,8 @@ from ritornello_state.errors import KeyConflict, LimitExceeded, Malformed, TxnAb
 
 PROBLEM_TYPE = "application/problem+json"
 
-# HTTP statuses by code. Codes that are not listed mean that the request was wrong, so their status
-# is 400.
+# HTTP statuses by code. A failure of the state that is not listed means that the request was
+# wrong, so its status is 400.
 STATUSES: Mapping[str, int] = {
     "bad_request": 400,
     "malformed": 400,
