@@ -122,6 +122,10 @@ async def main() -> None:
         await timed(asyncio.gather(talk(function), runs[0].result()))
     elif LOAD.startswith("after"):
         await until(lambda theme: theme.stored)
+        worker.stop()  # a new worker must replay the function, which stays on this one
+        await working
+        worker = app.worker()
+        working = asyncio.create_task(worker.run())
         await timed(asyncio.gather(function.send("0", "wake"), runs[0].result()))
     else:
         await timed(runs[0].result())
