@@ -271,7 +271,7 @@ $(VENV)-site/.installed: docs/requirements.txt
 	@touch $@
 
 # The benchmarks for docs/performance.md. Others: cluster, growth, sizing, state_machine.
-BENCHMARKS ?= peers failovers front_end client functions activations operators stored history_search history_cost run_counts
+BENCHMARKS ?= peers failovers front_end client functions activations run_costs operators stored history_search history_cost run_counts
 # COMPILED=0 measures pure Python instead of the server of `make wheel` and the Docker image.
 COMPILED ?= 1
 .PHONY: bench

@@ -22,6 +22,7 @@ Why not ...
 * O_DIRECT: it avoids the copy in the page cache, but needs aligned memory, which costs a copy too.
 * asynchronous I/O, to save waking the thread: `io_submit` blocks on a frozen file system, and
   containers usually forbid io_uring.
+* O_DSYNC, or an eventfd to wake the loop: each saves under 2 % of the CPU time of a run (measured).
 * one growing file: each fsync would also have to write the new file size.
 
 There is one fsync at a time. Writes that arrive meanwhile share the next frame, so a busy disk gets
