@@ -96,3 +96,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def rewrite(pytestconfig: pytest.Config) -> bool:
     """Whether to rewrite the expectations instead of checking them."""
     return bool(pytestconfig.getoption("--rewrite"))
+
+
+@pytest.fixture
+def no_collector():
+    """Objects that exist are hidden from `gc.get_objects`, and no new cycle is freed."""
+    gc.collect()
+    gc.freeze()
+    gc.disable()
+    yield
+    gc.enable()
+    gc.unfreeze()

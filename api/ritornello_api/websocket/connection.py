@@ -139,6 +139,8 @@ class Connection:
             # Both refer to this object. The garbage collector would never free the cycle if it was
             # there during a checkpoint (see `Node`).
             del self._consumer, self._service
+            if (error := self._socket.exception()) is not None:  # its frames refer to the socket
+                error.__traceback__ = error.__context__ = None
 
     def _known(self) -> list[str]:
         gateway = self._front.gateway

@@ -304,6 +304,8 @@ class Connection(asyncio.BufferedProtocol):
             self._hub.closed(self, Ending.STOPPED, "")
 
     def _close(self, why: str = "") -> None:
+        if not self.is_closed:
+            self._handshake.close()
         self.why = why
         self.is_open = False
         self.is_closed = True

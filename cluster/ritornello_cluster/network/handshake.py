@@ -159,6 +159,10 @@ class Handshake:
         """
         return self.role is Role.ACCEPTOR or self.peer is None
 
+    def close(self) -> None:
+        """Drop the callbacks. They refer to the connection, and a node never frees old cycles."""
+        del self._vet, self._admit
+
     def opening(self) -> list[bytes]:
         """Return the messages to send first."""
         return [self._hellos[self.role]] if self.role is Role.DIALER else []

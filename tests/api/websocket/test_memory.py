@@ -1,10 +1,14 @@
 """A connection leaves nothing behind for the garbage collector, which ignores frozen objects."""
 
+import asyncio
 import gc
-from collections.abc import Iterator
+import socket
+import struct
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
+from aiohttp import web
 
 from ritornello_api.holding.consumers import Consumer
 from ritornello_api.holding.endings import Ending
@@ -13,17 +17,6 @@ from ritornello_api.websocket.connection import Connection
 from ritornello_api.websocket.service import Service
 from tests.api.servers import server, until
 from tests.api.websocket.clients import connect
-
-
-@pytest.fixture
-def no_collector() -> Iterator[None]:
-    """Objects that exist are hidden from `gc.get_objects`, and no new cycle is freed."""
-    gc.collect()
-    gc.freeze()
-    gc.disable()
-    yield
-    gc.enable()
-    gc.unfreeze()
 
 
 def parts() -> list[object]:
@@ -54,3 +47,33 @@ async def test_a_closed_connection_is_freed_without_the_garbage_collector(tmp_pa
             assert not any("error" in one for one in answers)
             assert {type(one) for one in parts()} >= {Connection, Consumer, Service}
         await until(lambda: not parts())
+
+
+_UPGRADE = (
+    "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
+    f"Sec-WebSocket-Key: {'A' * 22}==\r\nSec-WebSocket-Protocol: ritornello.json.v1\r\n"
+)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("no_collector")
+@pytest.mark.parametrize("end", ["closed", "reset"])
+@pytest.mark.parametrize("path", ["operate", "events"])
+async def test_a_lost_connection_is_freed_too(tmp_path: Path, path: str, end: str) -> None:
+    def handlers() -> int:
+        return sum(issubclass(type(one), web.RequestHandler) for one in gc.get_objects())
+
+    async with server(tmp_path) as running:
+        url, before = urlsplit(str(running.url)), handlers()
+        headers = _UPGRADE if path == "operate" else ""
+        with socket.create_connection((url.hostname, url.port), timeout=60) as one:
+            one.sendall(f"GET /v1/{path} HTTP/1.1\r\nHost: {url.netloc}\r\n{headers}\r\n".encode())
+            assert (await asyncio.to_thread(one.recv, 65536)).split()[1] in {b"101", b"200"}
+            assert handlers() == before + 1
+            if end == "reset":
+                one.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            else:
+                one.shutdown(socket.SHUT_WR)
+                while await asyncio.to_thread(one.recv, 65536):
+                    pass
+        await until(lambda: handlers() <= before)

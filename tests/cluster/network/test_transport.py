@@ -21,6 +21,7 @@ import trustme
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from ritornello_cluster.network.connection import Connection
 from ritornello_cluster.network.errors import (
     BindError,
     MalformedPayloadError,
@@ -161,6 +162,17 @@ async def test_a_restarted_peer_is_connected_again() -> None:
                 assert a.transport.send("b", b"found")
                 await later.listener.until(lambda: later.listener.payloads == [b"found"])
                 assert a.listener.events == [("+", "b", 1), ("-", "b"), ("+", "b", 2)]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("no_collector")
+async def test_a_closed_connection_is_freed_without_the_garbage_collector() -> None:
+    async with Node("b", {"a": NOWHERE}) as b:
+        for number in range(1, 9):
+            async with Node("a", {"b": b.address}, incarnation=number) as a:
+                await a.wait_connected("b")
+        # Each node may have an attempt to dial, and the last connection.
+        await until(lambda: sum(type(one) is Connection for one in gc.get_objects()) <= 4)
 
 
 async def test_stop_sends_the_remaining_payloads() -> None:
