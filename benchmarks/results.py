@@ -26,7 +26,7 @@ from ritornello_state import Failure, Operation, Result, encode
 from ritornello_state.limits import DAY_MS, GIB
 from ritornello_state.operations import Declare, Finish, New, SetLimits, SetPolicy
 
-KINDS = {"plain": "No key", "key": "A key of 36 bytes", "group": "That key, and a group"}
+KINDS = {"plain": "No key", "key": "A key of 36 bytes", "group": "A key and a group"}
 THEME = 2**31  # the themes of functions are large numbers
 CALL = b'{"function":"ship","args":["Main Street 1"]}'
 AT_ONCE = 500

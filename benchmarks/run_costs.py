@@ -2,7 +2,7 @@
 
 Profiles of Python do not show these costs. The loads are those of `benchmarks.functions` with 10 at
 a time, and the figures are means of its three placements. System calls are counted only if `perf`
-may read the kernel's tracepoints. That needs CPU time, so compare speed with `functions`.
+may read the kernel's tracepoints. Counting needs CPU time, so compare speed with `functions`.
 """
 
 import argparse

@@ -132,7 +132,7 @@ async def run(options: argparse.Namespace, directory: Path) -> None:
             await peer.start(stack)
             peers.append(peer)
         if not peers:
-            raise SystemFailed("none of these systems is installed")
+            raise SystemFailed("the chosen systems are not installed")
         print(", ".join(f"{one.name} {one.version()}" for one in peers))
         for load in LOADS:
             print(f"\n{load}:")

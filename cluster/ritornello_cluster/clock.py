@@ -4,7 +4,8 @@ The clock starts from the median of the members' wall clocks, or from the replic
 later. Then the replicated time follows the monotonic clock. So time never goes back, and correcting
 a wall clock moves no deadline. If the median stays ahead, the clock steps forward to the median.
 This happens if the machines started with clocks that were behind, or were suspended. One wrong
-clock of three has no effect. Of two middle clocks, the earlier counts, so nothing is due too soon.
+clock of three has no effect. With an even number of clocks, the lower median counts, so that
+sessions do not fall due early.
 
 Members send each other their wall clocks when they connect, and every `COMPARE_S`. All members get
 all clocks, so that a new leader knows them at once.

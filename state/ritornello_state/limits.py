@@ -68,7 +68,7 @@ DELETION_BYTES: Final = 400  # less than a session, so that removing one always 
 RECEIPT_OVERHEAD_BYTES: Final = 500  # for each result in the receipt
 SHORTENED_MAX: Final = 1000  # results in one ShortenKeep, for the same reason as `ERASED_MAX`
 
-# From level 10 on, a small result counts as what it needs once packed: see `benchmarks.results`.
+# From level 10 on, a small result counts with its packed size: see `benchmarks.results`.
 SMALL_RESULT_BYTES: Final = 3000  # a larger one may stay an object
 RESULT_OVERHEAD_BYTES: Final = 230
 RESULT_HISTORY_BYTES: Final = 20  # for each entry; a result has at least one

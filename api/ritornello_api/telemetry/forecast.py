@@ -61,7 +61,7 @@ class Forecast:
 
 
 def _sizes(state: StateMachine, theme: int) -> tuple[int, int]:
-    """The bytes of a function's results and kept steps: those that exist, and all so far."""
+    """The bytes of a function's results and kept steps: the current size, and the total added."""
     steps = theme_number(KEPT_STEPS + state.theme_name(theme)) or -1
     themes = [*filter(None, map(state.theme, (theme, steps)))]
     return sum(map(state.results_bytes, themes)), sum(one.finished_bytes for one in themes)

@@ -10,8 +10,8 @@ for an answer, within a window. If the next entry is no longer in the log, the f
 A commit needs only a majority. A follower that answers after the majority, and has no callers, is
 *spare*: it gets new entries at most once in `SPARE_PERIOD_S`. So it needs one message and one fsync
 for many batches. If a faster follower becomes slow or fails, the spare one answers first at the end
-of the period, and takes its place. That delays one commit. A client that only waits at a spare
-follower also hears of changes up to a period later.
+of the period, and takes its place. The switch delays one commit. A client that only waits at a
+spare follower also hears of changes up to a period later.
 """
 
 from collections import deque

@@ -25,7 +25,7 @@ from ritornello.runs.lines import one_line
 _log = logging.getLogger("ritornello.folder")
 
 _LOOK_S = 0.05
-_STARTS = 2  # the first server may be killed, or give way to another one that is ending
+_STARTS = 2  # the first server may be killed, or give way to a server that is ending
 
 
 class FolderConnector(aiohttp.BaseConnector):
