@@ -270,8 +270,9 @@ $(VENV)-site/.installed: docs/requirements.txt
 	$(@D)/bin/python -m pip install -r $<
 	@touch $@
 
-# The benchmarks for docs/performance.md. Others: cluster, growth, sizing, state_machine.
-BENCHMARKS ?= peers failovers front_end client functions activations run_costs operators stored history_search history_cost run_counts
+# The benchmarks for docs/performance.md.
+# Others: cluster, growth, results, run_costs, run_counts, sizing, state_machine.
+BENCHMARKS ?= peers failovers front_end client functions activations operators stored history_search history_cost
 # COMPILED=0 measures pure Python instead of the server of `make wheel` and the Docker image.
 COMPILED ?= 1
 .PHONY: bench
