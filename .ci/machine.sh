@@ -79,6 +79,7 @@ has_history() { [ "$(git rev-parse --is-shallow-repository)" = false ]; }
 lacks() { echo "Cannot test a release: this machine lacks $1" >&2; exit 1; }
 
 prepare_release() {
+    export PIP_COMPILE=0 # tests import a small part of the installed modules
     install_programs
     has_history || lacks "the history of the repository"
 }
