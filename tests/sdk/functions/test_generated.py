@@ -56,6 +56,10 @@ def test_a_run_ends_with_all_its_steps_done_or_undone() -> None:
     _try(endings.check, range(40))
 
 
+def test_a_run_undoes_its_steps_if_it_is_cancelled_after_a_task_has_failed() -> None:
+    endings.check(736691863392)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "check",

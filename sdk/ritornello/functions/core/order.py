@@ -27,7 +27,8 @@ sometimes paused. The rules:
    So the next attempt waits again. Its failures still count.
 8. A cancellation is an event. After it, each operation that is not spared raises `Cancelled`, once
    the steps in progress have ended. So does the first other wait of a task that has not got it.
-   The run ends when all its tasks have undone their steps.
+   If a step has failed before that, the next attempt gets it instead. The run ends when all its
+   tasks have undone their steps.
 9. The run leaves its worker when no step runs and no event is due soon: see `leaving`.
 10. If the run must leave its worker, no step begins, and those in progress end first. A step that
     has ended is recorded, unless the function has cancelled it and gone on.
@@ -743,6 +744,9 @@ class Order:
             wait = self._to_interrupt(driver, now_ms - max(self._moved_ms, self.cancel_ms or 0))
         if wait is None:
             return None
+        if not self.is_told and self.failure is not None and self.failure.error is not None:
+            self.stop(self.failure.error)  # a replay lacks the error, so it would undo differently
+            return Idle(0)
         if self._untold or not self._is_passed_on:
             untold, self._untold, self._is_passed_on = self._untold, [], True
             return PassOn(untold)
