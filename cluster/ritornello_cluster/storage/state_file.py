@@ -360,6 +360,8 @@ class StateFile:
         # Otherwise some builds of SQLite overwrite all free pages. These pages would first be
         # copied to the rollback journal, so a full disk would have no space to remove sessions.
         connection.execute("PRAGMA secure_delete = FAST")
+        # Otherwise the old pages of a large statement go to a file outside the data directory.
+        connection.execute("PRAGMA temp_store = MEMORY")
         connection.execute(f"PRAGMA cache_size = {-(self._cache_bytes >> 10)}")
         connection.execute("BEGIN EXCLUSIVE")  # this lock stays until the file is closed
         connection.execute("DELETE FROM cluster WHERE 0")  # fails if the file is read-only

@@ -365,6 +365,21 @@ def test_leftovers_of_an_uncommitted_first_checkpoint_are_removed(path: Path) ->
     assert names(path.parent) <= {"state.db", "state.db-journal"}
 
 
+def test_a_checkpoint_writes_nothing_outside_its_folder(path: Path) -> None:
+    def open_files() -> set[Path]:
+        return {one.resolve() for one in Path("/proc/self/fd").iterdir() if one.is_file()}
+
+    before = open_files()
+    driver = Driver()
+    ids = [driver.new(data=os.urandom(1000)) for _ in range(1000)]
+    with closing(created(path)) as file:
+        checkpoint(file, driver.machine)
+        for one in ids:
+            driver.apply(Replace(one, 1, os.urandom(1000)))
+        checkpoint(file, driver.machine)
+        assert {one.parent for one in open_files() - before} == {path.parent.resolve()}
+
+
 def test_create_never_overwrites_a_checkpoint(path: Path) -> None:
     log = Log()
     log.step()
