@@ -11,6 +11,7 @@ import ritornello
 import ritornello.sync
 from ritornello import Cancelled, Later, Message, Park
 from ritornello.errors import InvalidMessage, RunParked, SessionNotFound
+from ritornello.functions.world.cluster import ClusterWorld
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import stored, until, working
 
@@ -152,6 +153,13 @@ async def test_a_ticking_task_neither_keeps_the_worker_nor_fills_the_journal(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("ritornello.functions.core.leaving._TICKS_MAX", 3)
+    append, delays = ClusterWorld.append, iter([0.02] * 30)
+
+    async def append_slowly(world, records):
+        time.sleep(next(delays, 0))  # noqa: ASYNC251 - the next tick falls due during the write
+        return await append(world, records)
+
+    monkeypatch.setattr(ClusterWorld, "append", append_slowly)
 
     async def tick() -> None:
         while True:  # noqa: ASYNC110 - as a heartbeat does

@@ -970,11 +970,10 @@ class Order:
 
     def _write(self, *, leaves: bool = False) -> Write:
         """Rules 3 and 4: write the events, then the waits that have begun."""
-        is_slowed = leaves and any(extra_ticks(one, self._ticks) for one in self._waits.open)
         records = self._unwritten.take(
             leaves=leaves,
             has_waits=not self.journal.unasked or self._is_past,
-            line="a loop of timers, which is slowed down" if is_slowed else "",
+            line="a loop of timers, which is slowed down" if leaves and self._is_slowed() else "",
         )
         self._cut_off.clear()
         if records:
@@ -982,6 +981,9 @@ class Order:
             self._last_ms = max(self._last_ms, self._moved_ms)
             self._empty_polls.clear()
         return Write(records)
+
+    def _is_slowed(self) -> bool:
+        return any(extra_ticks(one, self._ticks) for one in self._waits.open)
 
     def _leave(self, run: Lull, driver: Driver) -> Decision | None:
         """Rule 9: leave, if that is worth it."""
@@ -994,7 +996,8 @@ class Order:
         if self.failure is not None and self.failure.error is not None:
             self.stop(self.failure.error)  # repeat the step soon, not after the wait
             return None
-        if (write := self._write(leaves=True)).records:
+        is_slowed = self._is_slowed()
+        if not is_slowed and (write := self._write(leaves=True)).records:
             return write
         if (failures := self._failures_to_note(driver)) is not None:
             self.journal.failures = failures
@@ -1003,6 +1006,9 @@ class Order:
         due_ms = earliest(leave.due_ms, self._coming_cancel_ms, self._poll_ms)
         wakes = self._waits.listening or (self.can_undo and not self._is_cancelled)
         asleep = Asleep(due_ms, self.seen if wakes else None)
+        if is_slowed and (write := self._write(leaves=True)).records:
+            self.stop(asleep)  # the next tick may fall due during each write
+            return write
         may_stay = self.may_stay and not self._is_cancelled and not self._waits.threads
         if may_stay and self._waits.of(For.MESSAGE) and driver.outside()[0] is Outside.NOTHING:
             return asleep
