@@ -222,6 +222,8 @@ class Order:
             self.note(note)
             if state in {State.RUNNING, State.ENDED}:
                 self._cut_off[wait] = note
+        elif wait.kind is For.STEP and state is State.ENDED:
+            self._cut_off[wait] = wait.record  # a failed attempt writes no note, only the result
         elif wait.kind is For.RUN and self.failure is None and self._unwritten.level < LINKS_LEVEL:
             # Workers of that level take this wait for a step, and let its timeout pass again.
             self.note(replace(wait.record, cancelled=max(now_ms - self._created_ms, 0)))
@@ -304,7 +306,8 @@ class Order:
         if self.phase is not Phase.OPEN:
             return
         waits, unwritten = self._waits, self._unwritten
-        if not waits.open and not unwritten.items and not self.journal.unasked:
+        has_results = self.failure is not None and bool(self._cut_off)
+        if not waits.open and not unwritten.items and not self.journal.unasked and not has_results:
             self.phase = Phase.CLOSING if waits.cleaning else Phase.OVER
             return
         if not has_failed and not self._admit_last():
@@ -316,7 +319,7 @@ class Order:
         if self.phase is Phase.OPEN:
             self.phase = Phase.CLOSING
         waits.unnoted.clear()
-        if not waits.starting and len(unwritten.items) > unwritten.firm:
+        if not waits.starting and (has_results or len(unwritten.items) > unwritten.firm):
             self._drop_unwritten(has_failed=has_failed)
 
     def _admit_last(self) -> bool:
