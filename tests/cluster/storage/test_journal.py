@@ -508,6 +508,7 @@ async def test_writes_wait_while_the_disk_is_full(
     for number in range(30):  # more than the spare segments have room for
         rig.write(number, size_bytes=15_000)
     await until(lambda: rig.journal.full_error is not None)
+    await asyncio.sleep(0)  # answers to earlier writes may still be in the loop's queue
     answered = len(rig.answers.got)
     await asyncio.sleep(0.05)
     assert len(rig.answers.got) == answered < 30
