@@ -27,8 +27,8 @@ sometimes paused. The rules:
    So the next attempt waits again. Its failures still count.
 8. A cancellation is an event. After it, each operation that is not spared raises `Cancelled`, once
    the steps in progress have ended. So does the first other wait of a task that has not got it.
-   If a step has failed before that, the next attempt gets it instead. The run ends when all its
-   tasks have undone their steps.
+   If a step has failed before that, the attempt ends, and the next one gets `Cancelled`. The run
+   ends when all its tasks have undone their steps.
 9. The run leaves its worker when no step runs and no event is due soon: see `leaving`.
 10. If the run must leave its worker, no step begins, and those in progress end first. A step that
     has ended is recorded, unless the function has cancelled it and gone on.
@@ -121,7 +121,7 @@ class Order:
     _waits: Waits = field(default_factory=Waits)
     # Cancelled steps whose tasks wait, the first one last
     _dropped: list[Wait] = field(default_factory=list)
-    # Cancelled after they began; with unwritten notes
+    # Cancelled after they began; with unwritten notes, or after a failure with their own records
     _cut_off: dict[Wait, Record] = field(default_factory=dict)
     _number: int = 0
     _moved_ms: int = field(init=False)  # of the function's last call or event
