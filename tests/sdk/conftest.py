@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -52,6 +53,14 @@ def sync_node(tmp_path: Path) -> Iterator[Running]:
 def sync_client(sync_node: Running) -> Iterator[ritornello.sync.Client]:
     with ritornello.sync.Client(sync_node.url) as found:
         yield found
+
+
+@pytest.fixture
+def _at_noon(ritornello_server) -> None:
+    """Move the clock to noon on a Monday, so that no cron time or change of clocks is near."""
+    now = datetime.now(UTC)
+    monday = now + timedelta(days=7 - now.weekday())
+    ritornello_server.clock.advance(monday.replace(hour=12, minute=0, second=0) - now)
 
 
 @pytest.fixture(scope="session")

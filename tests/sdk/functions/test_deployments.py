@@ -105,6 +105,7 @@ def hour_of(server: LocalServer) -> int:
     return datetime.fromtimestamp(call_of(server, "report")["at"] / 1000, UTC).hour
 
 
+@pytest.mark.usefixtures("_at_noon")
 def test_the_newest_schedule_with_a_live_worker_sets_the_times(
     ritornello_server: LocalServer,
 ) -> None:
@@ -176,6 +177,7 @@ async def test_a_schedule_follows_within_seconds_when_a_canary_leaves(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_message", [False, True])
+@pytest.mark.usefixtures("_at_noon")
 def test_the_schedule_of_a_deleted_function_ends_and_loses_nothing(
     ritornello_server: LocalServer, has_message: bool
 ) -> None:

@@ -15,6 +15,7 @@ from ritornello.testing import LocalServer
 from tests.sdk.functions.working import working
 
 
+@pytest.mark.usefixtures("_at_noon")
 async def test_a_function_reads_its_key_attempt_and_time(ritornello_server: LocalServer) -> None:
     app, seen = ritornello.App(), []
 

@@ -105,6 +105,7 @@ async def test_killing_after_an_unknown_step_fails(ritornello_server: LocalServe
             await (await ship.start("Berlin")).result()
 
 
+@pytest.mark.usefixtures("_at_noon")
 async def test_scheduled_functions_run(ritornello_server: LocalServer) -> None:
     other = ritornello.App()
 
