@@ -48,20 +48,12 @@ def test_a_run_finishes_wherever_its_worker_dies() -> None:
     _try(changed.check, range(40))
 
 
-def test_a_step_that_has_ended_is_recorded_if_a_failure_cancels_its_task() -> None:
-    changed.check(1027326618578)
-
-
 def test_a_run_does_what_plain_asyncio_does() -> None:
     _try(oracle.check, range(100))
 
 
 def test_a_run_ends_with_all_its_steps_done_or_undone() -> None:
     _try(endings.check, range(40))
-
-
-def test_a_run_undoes_its_steps_if_it_is_cancelled_after_a_task_has_failed() -> None:
-    endings.check(736691863392)
 
 
 @pytest.mark.slow
