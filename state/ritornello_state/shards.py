@@ -68,9 +68,12 @@ class Shards(Generic[K, V]):
     def pop(self, key: K) -> V | None:
         """Remove a key, and return its value. Returns None if the key is missing."""
         parts = self.parts
-        value = parts[(hash(key) >> _RUN_BITS) % len(parts)].pop(key, None)
+        part = parts[(hash(key) >> _RUN_BITS) % len(parts)]
+        value = part.pop(key, None)
         if value is not None:
             self.size -= 1
+            if not part:
+                part.clear()  # frees its table, which `pop` never does
         return value
 
     def values(self) -> Iterator[V]:

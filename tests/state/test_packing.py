@@ -2,6 +2,7 @@
 
 import gc
 import sys
+import tracemalloc
 from collections.abc import Callable, Iterator
 from itertools import islice
 from random import SystemRandom
@@ -9,7 +10,7 @@ from random import SystemRandom
 import pytest
 
 from ritornello_state import Phase, Session, StateMachine, Theme, load
-from ritornello_state.operations import Acquire, Append, New, Remove, Send
+from ritornello_state.operations import Acquire, Append, New, Remove, Send, SetLimits
 from tests.state.disk import Disk, whole
 from tests.state.driver import LEVEL_5, Driver, contents, everything, replay, rich_batches
 from tests.state.model_steps import random_batches
@@ -121,6 +122,30 @@ def test_packing_ends_although_operations_keep_unpacking_sessions() -> None:
         driver.apply(Remove(session_id, None), Remove(session_id + 1, None))
         has_more = driver.machine.pack(1)
     assert not has_more
+
+
+@pytest.mark.slow
+def test_removed_sessions_leave_no_memory_behind() -> None:
+    count = 10_000  # enough to split the tables
+    driver, disk, used_bytes = Driver(), Disk(), []
+    driver.apply(SetLimits((("window_batches", 1),)))
+    tracemalloc.start()
+    try:
+        for first in range(1, 3 * count, count):
+            batches = [range(one, one + 1000) for one in range(first, first + count, 1000)]
+            for ids in batches:
+                driver.results(*(New(7, repeat_after_ms=0) for _ in ids))
+            store_and_pack(driver.machine, disk)
+            assert driver.machine.packed_count == count
+            for ids in batches:
+                driver.results(*(Remove(one, None) for one in ids))
+            store_and_pack(driver.machine, disk)
+            driver.batches.clear()
+            gc.collect()
+            used_bytes.append(tracemalloc.get_traced_memory()[0])
+    finally:
+        tracemalloc.stop()
+    assert used_bytes[2] - used_bytes[1] < 5 * count
 
 
 def test_large_sessions_are_not_packed() -> None:
