@@ -49,7 +49,7 @@ up() {
         exec setsid unshare --net --mount --pid --ipc --uts --cgroup --fork --kill-child --mount-proc \
             "$here/cluster.sh" init "$state"
     ) </dev/null >"$state/log/init.log" 2>&1 &
-    wait_for pgrep --parent $!
+    wait_for pgrep --parent $! --full 'cluster.sh init' # `enter_cgroups` has children too
     pgrep --parent $! >"$state/pid"
     wait_for test -e "$state/started"
     wait_for run ctr version
