@@ -21,8 +21,8 @@ sometimes paused. The rules:
 5. A replay gives the first recorded event that a task waits for. New operations wait until the
    function has called all recorded ones. Otherwise, the code has changed: see `fitting`.
 6. If a step fails, no other one begins, and those in progress end before the function gets the
-   error. The task that gets it, and its parents, cannot begin anything new. The attempt fails if
-   the function then only waits for a lock, or leaves the error unread.
+   error. The task that gets it, and its parents, cannot begin anything new. Other tasks can call
+   steps again. The attempt fails if the function only waits for a lock, or leaves the error unread.
 7. Timeouts and errors of other runs are not written if they only lead to the end of the attempt.
    So the next attempt waits again. Its failures still count.
 8. A cancellation is an event. After it, each operation that is not spared raises `Cancelled`, once
