@@ -68,6 +68,11 @@ class Disk:
         if self._is_mounted:
             run(["umount", self.mount])
             self._is_mounted = False
+            # A mount namespace that began meanwhile keeps the dead file system alive, and `mount`
+            # would reuse it for the same file.
+            copy = self.image.with_suffix(".copy")
+            run(["cp", "--sparse=always", self.image, copy])
+            copy.replace(self.image)
 
     def remove(self) -> None:
         """Unmount and delete the disk, even if a process still has files open on it."""
