@@ -62,7 +62,8 @@ def members(replica: Replica, settings: NodeSettings) -> list[MemberStatus]:
     known = member.log.members
     if known is None:
         places = {settings.node_id: settings.peers.get(settings.node_id, ""), **settings.others}
-        listed = [Listed(one, str(places[one]), 0, is_voter=True) for one in sorted(places)]
+        # An empty node knows of no votes. Operators take a vote as proof that a node has the data.
+        listed = [Listed(one, str(places[one]), 0, member.has_vote(one)) for one in sorted(places)]
     else:
         listed = list(known.listed)
     clocks = replica.clock.offsets_ms()

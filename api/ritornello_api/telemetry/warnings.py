@@ -269,7 +269,7 @@ def of_backup(node: str, failed_ms: int, error: str) -> Found:
 
 def of_members(members: Sequence[MemberStatus]) -> Found:
     """Report members that are not connected to this node, and an unfinished upgrade."""
-    voters = [one for one in members if one.is_voter]
+    voters = [one for one in members if one.is_voter] or members  # an empty node knows none
     spare = sum(one.is_connected for one in voters) - (len(voters) // 2 + 1)
     cure = "Start it, or check its network. "
     if spare < 0:

@@ -36,3 +36,10 @@ def test_a_cluster_without_a_leader_is_an_error(shell: Shell, tmp_path: Path) ->
     )
     assert "members add" in result.errors
     assert (as_json.status, as_json.json["leader"]) == (5, None)
+
+
+def test_an_empty_node_shows_no_voters(shell: Shell, tmp_path: Path) -> None:
+    with in_a_thread(one_of_three(tmp_path)) as node:
+        shown = shell("members", url=node.url).out
+
+    assert (shown.count("voter"), shown.count("learner")) == (0, 3)
