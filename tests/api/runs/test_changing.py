@@ -183,7 +183,8 @@ async def test_a_schedule_that_is_due_early_shows_its_planned_time(
 
 async def test_unknown_records_are_shown_and_stop_repairs(http: Client) -> None:
     await http.post(START, json={"after": 60})
-    deep = b'{"n":1,"step":"a","value":' + b"[" * 200_000 + b"]" * 200_000 + b"}"
+    depth = 450_000  # from Python 3.14 on, only the size of the stack limits it
+    deep = b'{"n":1,"step":"a","value":' + b"[" * depth + b"]" * depth + b"}"
     odd = (b'{"n":"format 99"}', b'{"n":1,"fly":2}', b"\xff", b'{"n":1,"sleep":1e99}', deep)
     for record in odd:
         await http.post("/v1/sessions/1/append", record)

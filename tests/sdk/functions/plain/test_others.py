@@ -116,7 +116,7 @@ async def test_the_methods_of_the_loop_keep_their_signatures(app, ritornello_ser
         loop.call_soon(callback=lambda: found.put_nowait(1), context=None)
         loop.call_later(delay=0, callback=lambda: found.put_nowait(2), context=None)
         loop.call_at(when=loop.time() + 0.002, callback=lambda: found.put_nowait(3), context=None)
-        first = [await found.get() for _ in range(3)]
+        first = sorted([await found.get() for _ in range(3)])  # uvloop runs due timers first
         task = loop.create_task(coro=asyncio.sleep(0, 4), name="four")
         assert (task.get_name(), loop.get_task_factory()) == ("four", None)
         return [*first, await task, await loop.run_in_executor(executor=None, func=lambda: 5)]
