@@ -68,7 +68,8 @@ def accepts(schema: dict[str, Any], value: Any) -> bool:
             case "enum":
                 is_right = value in bound
             case "pattern":
-                is_right = re.search(bound, value) is not None
+                # Unlike a schema's `$`, Python's also matches before a final newline.
+                is_right = re.search(bound.replace("$", r"\Z"), value) is not None
             case "minLength":
                 is_right = len(value) >= bound
             case "items":
@@ -162,6 +163,7 @@ def test_the_schema_accepts_the_same_ports_as_the_server(host: str, port: str) -
         st.dictionaries(st.text(max_size=5), st.text(max_size=12), max_size=2),
     )
 )
+@example(value="\n")
 def test_the_schema_refuses_values_of_another_type(setting: Setting, value: Any) -> None:
     try:
         read_toml(setting, value)

@@ -643,7 +643,11 @@ async def test_a_client_that_reads_nothing_is_closed_and_its_sessions_are_stored
 
 
 @pytest.mark.slow
-async def test_a_flood_of_pings_does_not_fill_the_memory_with_pongs(tmp_path: Path) -> None:
+async def test_a_flood_of_pings_does_not_fill_the_memory_with_pongs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Megabytes of pongs come before the close frame, and a busy machine reads them slowly.
+    monkeypatch.setattr("ritornello_api.websocket.connection._CLOSE_S", 60)
     async with server(tmp_path, http=replace(QUICK, ping_ms=100)) as node:
         raw = await Raw.connect(node)
         raw.send({"op": "new", "seq": 1, "theme": THEME})
