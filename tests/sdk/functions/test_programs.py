@@ -3,6 +3,7 @@
 import asyncio
 import json
 import threading
+import time
 from contextlib import suppress
 from typing import Any
 
@@ -104,13 +105,15 @@ async def test_a_thread_can_wait_for_the_result_of_a_later_one(app: ritornello.A
         assert await (await convert.start()).result()
 
 
+@pytest.mark.parametrize("blocked_s", [0, 0.06])
 async def test_a_short_timeout_ends_the_wait_for_a_thread(
-    ritornello_server: LocalServer, app: ritornello.App
+    ritornello_server: LocalServer, app: ritornello.App, blocked_s: float
 ) -> None:
     is_done = threading.Event()
 
     @app.function(attempts=1)
     async def look_up() -> str:
+        asyncio.get_running_loop().call_soon(time.sleep, blocked_s)
         try:
             await asyncio.wait_for(asyncio.to_thread(is_done.wait, 0.9), 0.05)
         except TimeoutError:

@@ -564,8 +564,11 @@ class Order:
         if self.is_replaying and until_ms <= now_ms:
             until_ms = self._held_ms + self._pace.patience_ms
         event = None if recorded else self._waits.events.first()
-        if event and event[2].alarm and is_timeout(event[2].alarm) and event[0] > self._held_ms:
-            until_ms = min(until_ms, event[0])
+        if event and event[2].alarm and is_timeout(event[2].alarm):
+            # A timeout that has passed while the run was away waits for the repeated threads.
+            set_ms = self._held_ms if self.is_replaying else min(self._held_ms, event[2].asked_ms)
+            if event[0] > set_ms:
+                until_ms = min(until_ms, event[0])
         return Idle(until_ms) if now_ms < until_ms else None
 
     def _live(self, now_ms: int, driver: Driver) -> Decision | None:
