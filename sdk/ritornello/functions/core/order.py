@@ -128,6 +128,7 @@ class Order:
     _ticks: int = 0  # timers since the last other event
     _passed: int = 0  # threads that have given their results
     _held_ms: int | None = None  # since when threads hold up events
+    _unheld_ms: int = field(init=False)  # of the last decision without threads
 
     # The replay
     _turn: float = 0  # of the last event; infinite after a new operation without a name
@@ -162,6 +163,7 @@ class Order:
 
     def __post_init__(self, deadline_ms: int | None, level: int) -> None:
         self._moved_ms, self._looked = self._begun_ms, (self._begun_ms, -1)
+        self._unheld_ms = self._begun_ms
         self.cancel_ms = deadline_ms
         self.length = self.journal.length
         while self.length >= self._room:
@@ -482,6 +484,8 @@ class Order:
 
     def decide(self, now_ms: int, driver: Driver) -> Decision:
         """Decide what to do next. The function must be at rest."""
+        if not self._waits.threads:
+            self._unheld_ms = now_ms
         decision: Decision | None = None
         while decision is None:  # None: something has changed, so decide again
             if self.phase is not Phase.OPEN:
@@ -565,9 +569,9 @@ class Order:
             until_ms = self._held_ms + self._pace.patience_ms
         event = None if recorded else self._waits.events.first()
         if event and event[2].alarm and is_timeout(event[2].alarm):
-            # A timeout that has passed while the run was away waits for the repeated threads.
-            set_ms = self._held_ms if self.is_replaying else min(self._held_ms, event[2].asked_ms)
-            if event[0] > set_ms:
+            # If the timeout was due before the threads began, the run is catching up. So it waits.
+            begun_ms = self._held_ms if self.is_replaying else self._unheld_ms
+            if event[0] > begun_ms:
                 until_ms = min(until_ms, event[0])
         return Idle(until_ms) if now_ms < until_ms else None
 
