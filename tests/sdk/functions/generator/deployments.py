@@ -211,9 +211,10 @@ class Deployment:
                 self.tell("0.6.0 removes the schedule")
                 session.remove()
                 return
-            world = world_of(session, worker, self)  # type: ignore[arg-type]
+            context = copy_context()  # or later tests would seem to be inside this run
+            world = context.run(world_of, session, worker, self)
             attempt = Attempt(worker.definition, world, ThreadActivation)
-            verdict = copy_context().run(run, attempt.work())  # or later logs would name this run
+            verdict = context.run(run, attempt.work())
             if isinstance(verdict, ritornello.Remove) and self.deciding():
                 raise Wrong("a worker has ended a schedule that a live worker declares")
             run(session.give(verdict))
