@@ -15,7 +15,7 @@ Sample = dict[str, float]  # by the names of a process and a measure
 # A measure is flat if it grows by at most this share, plus its own noise.
 _SHARE = 0.03
 _NOISE = {
-    "memory MiB": 3,
+    "memory MiB": 0.5,
     "open files": 4,
     "threads": 3,
     "files": 5,

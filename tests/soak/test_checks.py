@@ -9,7 +9,7 @@ from tests.soak.load import lost_steps
 @pytest.mark.parametrize(
     ("measure", "after_runs", "fails"),
     [
-        ("memory MiB", lambda runs: 100 + runs * 150 / MIB, True),
+        ("memory MiB", lambda runs: 100 + runs * 60 / MIB, True),
         ("memory MiB", lambda runs: min(100, runs / 500), False),
         ("memory MiB", lambda runs: 300 if runs == 178_000 else 100, False),
         ("open files", lambda runs: 30 + runs // 6000, True),
