@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import ritornello
 from ritornello.errors import UnseenMessages
 from ritornello.functions.execution.attempt import Attempt
+from ritornello.functions.execution.elsewhere import blocking
 from ritornello.functions.execution.threads import ThreadActivation
 from ritornello.functions.world.interface import World
 from ritornello.models import SessionMessage, SessionView
@@ -211,6 +212,7 @@ class Execution(ThreadActivation):
     """One execution of the function, whose coroutines wait in virtual time."""
 
     async def _call(self, function: Callable[[], Any]) -> Any:
+        blocking.discard(self)  # it has no thread, and the simulation may end before it does
         try:
             return await function()
         except Died:
