@@ -206,12 +206,14 @@ def test_a_stopped_worker_is_reported_and_does_not_delay_the_exit(program):
         assert process.wait(LONG_S) == 128 + signal.SIGKILL
 
 
-def test_a_worker_exits_in_time_although_nobody_reads_its_output(program, shell):
-    write(program, "threads", "print('x' * 10_000_000)")
+@pytest.mark.parametrize(("kind", "processes"), [("threads", 1), ("loop", 1), ("threads", 2)])
+def test_a_worker_exits_in_time_although_nobody_reads_its_output(program, shell, kind, processes):
+    write(program, kind, "[print(end='x', flush=True) for _ in range(10**7)]")  # leaves no room
     program.start("order-1", 0)
     given = {"cwd": program.file.parent, "stderr": subprocess.STDOUT}
-    with shell.begin("run", "shop", "--grace", 0, **given) as process:
+    with shell.begin("run", "shop", "--grace", 0, "--processes", processes, **given) as process:
         wait_for_line(process, "begun")
+        time.sleep(1)  # until the pipe is full
         process.terminate()
         assert process.wait(LONG_S) != 0
 

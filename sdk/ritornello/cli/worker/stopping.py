@@ -1,5 +1,6 @@
 """Handles the signals that stop a worker, and SIGHUP, which it gets when its terminal closes."""
 
+import _thread
 import asyncio
 import os
 import signal
@@ -7,6 +8,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from queue import Empty, SimpleQueue
 
 import click
 
@@ -22,6 +24,7 @@ grace = click.option(
 )
 
 _ONCE_S = 0.1  # signals within this time count once, because the command `timeout` sends two
+_WRITE_S = 1.0  # how long `tell` waits for the reader
 
 
 def when_told_to_end(call: Callable[[int], object]) -> None:
@@ -60,9 +63,24 @@ def soon(loop: asyncio.AbstractEventLoop, call: Callable[..., object], *argument
 
 
 def tell(text: str) -> None:
-    """Print a line on standard error. Signal handlers can call this too."""
-    with suppress(OSError):  # the terminal may be closed
-        os.write(2, f"{text}\n".encode(_encoding(), "backslashreplace"))
+    """Print a line on standard error. Signal handlers can call this too.
+
+    Another thread writes the line, so that a full pipe cannot keep this process from stopping.
+    """
+    line = f"{text}\n".encode(_encoding(), "backslashreplace")
+    written: SimpleQueue[None] = SimpleQueue()
+
+    def write() -> None:
+        with suppress(OSError):  # the terminal may be closed
+            os.write(2, line)
+        written.put(None)
+
+    try:
+        _thread.start_new_thread(write, ())  # `threading` takes locks, which a handler must not
+    except RuntimeError:  # no thread is left, or Python is shutting down
+        write()
+    with suppress(Empty):
+        written.get(timeout=_WRITE_S)
 
 
 def _encoding() -> str:
