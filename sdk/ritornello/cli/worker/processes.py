@@ -275,19 +275,25 @@ class Workers:
 
     def _kill(self) -> None:
         for process in self._running:
+            _send(process, signal.SIGKILL)
+        for process in self._running:
             tell(f"the worker with the process id {process.pid} has not exited in time: killing it")
-            with suppress(ProcessLookupError):
-                process.kill()
 
     def _signal(self, process: Process) -> None:
+        match self._times:
+            case 1:
+                _send(process, signal.SIGTERM)
+            case 2:
+                _send(process, signal.SIGQUIT)
+            case _:
+                _send(process, signal.SIGKILL)
+
+
+def _send(process: Process, number: signal.Signals) -> None:
+    # Not `send_signal`: in older versions of Python, it loses the status of an ended process.
+    if process.returncode is None:
         with suppress(ProcessLookupError):
-            match self._times:
-                case 1:
-                    process.terminate()
-                case 2:
-                    process.send_signal(signal.SIGQUIT)
-                case _:
-                    process.kill()
+            os.kill(process.pid, number)
 
 
 async def _report_stops(number: int, process: Process) -> None:
