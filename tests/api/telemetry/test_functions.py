@@ -20,6 +20,14 @@ from tests.api.telemetry.test_metrics import parsed
 from tests.api.telemetry.test_warnings import eventually
 
 
+@pytest.fixture(autouse=True)
+def _no_automatic_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run(self: activity.Activity) -> None:
+        self.begin()
+
+    monkeypatch.setattr(activity.Activity, "run", run)
+
+
 @pytest.fixture
 async def memory(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[MemoryServer]:
     monkeypatch.setattr(warning_list, "_LOOK_S", 0.02)
@@ -135,12 +143,7 @@ async def test_later_functions_share_a_label(http: Client, monkeypatch: pytest.M
 
 
 @pytest.mark.slow
-async def test_the_sum_over_nodes_counts_each_attempt_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def no_steps(self: activity.Activity) -> None:
-        self.begin()
-
+async def test_the_sum_over_nodes_counts_each_attempt_once(tmp_path: Path) -> None:
     async def work(callers: list[Client]) -> None:
         """At each node, a run fails, and is parked at the next node."""
         for here, there in zip(callers, [*callers[1:], callers[0]], strict=True):
@@ -154,7 +157,6 @@ async def test_the_sum_over_nodes_counts_each_attempt_once(
         found = await counts(*callers)
         return [found.get(f"attempts {one}", 0) for one in ("failed", "parked")]
 
-    monkeypatch.setattr(activity.Activity, "run", no_steps)
     settings = three_nodes(tmp_path)
     async with AsyncExitStack() as stack:
         nodes = await stack.enter_async_context(running(settings))
@@ -226,7 +228,6 @@ async def test_tasks_are_counted_by_name_up_to_a_limit(
     monkeypatch.setattr(functions, "TASKS_MAX", 2)
     await declare(http, "tasks.default", "ship")
     front = memory._server.front  # noqa: SLF001 - to end a step
-    front.activity.begin()
     for function, group, verdict in [
         ("ship", "example.org", "park"),
         ("tasks.default", "shop.mail", "park"),
