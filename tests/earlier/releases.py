@@ -10,6 +10,7 @@ ROOT = Path(__file__).parents[2]
 RELEASES = (
     "d4861e5",  # 0.6.0, level 5
     "db40ddb",  # level 7
+    "2182d9a",  # 0.7.0, level 10
 )
 
 

@@ -39,7 +39,7 @@ def use_todays_product(source: Tests, root: Path) -> None:
     """Replace the product of the release, so that no process can import it."""
     for folder in _PRODUCT:
         for one in (root / folder).iterdir():
-            if one.is_dir():
+            if one.is_dir() and not one.is_symlink():
                 shutil.rmtree(one)
             elif one.suffix != ".md":  # tests run the examples of these pages
                 one.unlink()
