@@ -163,7 +163,7 @@ def test_the_memory_of_failed_steps_is_freed(program, client, kind):
         for run in [program.start(f"order-{number}", 1) for number in range(20)]:
             ended(client, run)
         end_s = time.monotonic() + LONG_S / 2
-        while used_mb() > before_mb + 35:
+        while used_mb() > before_mb + 45:  # glibc may keep two blocks for each thread
             assert time.monotonic() < end_s
             time.sleep(0.1)
 
