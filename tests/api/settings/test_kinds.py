@@ -30,8 +30,10 @@ IDS = st.from_regex(r"[A-Za-z0-9._-]{1,12}", fullmatch=True)
 PEERS = st.lists(
     st.tuples(IDS, ADDRESSES), max_size=5, unique_by=(lambda one: one[0], lambda one: one[1])
 ).map(dict)
-PATHS = st.text(st.characters(codec="utf-8", exclude_characters="\0"), min_size=1, max_size=30).map(
-    Path
+PATHS = (
+    st.text(st.characters(codec="utf-8", exclude_characters="\0"), min_size=1, max_size=30)
+    .map(Path)
+    .filter(lambda path: path.parts[:1] != ("~",))  # that is read as the home directory
 )
 
 
