@@ -15,17 +15,10 @@ import ritornello
 from ritornello_api.memory.server import MemoryServer
 from ritornello_api.telemetry import activity, functions, warning_list
 from tests.api.http.client import Client, client
+from tests.api.http.test_activity import _no_automatic_steps  # noqa: F401 - a fixture
 from tests.api.servers import Running, running, three_nodes, until
 from tests.api.telemetry.test_metrics import parsed
 from tests.api.telemetry.test_warnings import eventually
-
-
-@pytest.fixture(autouse=True)
-def _no_automatic_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def run(self: activity.Activity) -> None:
-        self.begin()
-
-    monkeypatch.setattr(activity.Activity, "run", run)
 
 
 @pytest.fixture
