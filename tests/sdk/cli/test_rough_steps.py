@@ -156,14 +156,15 @@ def test_the_memory_of_failed_steps_is_freed(program, client, kind):
         status = Path(f"/proc/{process.pid}/status").read_text()
         return int(re.search(r"RssAnon:\s+(\d+)", status)[1]) >> 10
 
-    write(program, kind, "0", "throw(ValueError(), b'x' * 10_000_000)")
+    size_mb = 10 if kind == "loop" else 5  # glibc may keep two free blocks for each thread
+    write(program, kind, "0", f"throw(ValueError(), b'x' * {size_mb}_000_000)")
     with program.run("--concurrency", 10 if kind == "loop" else 2) as process:
         ended(client, program.start("first", 0))
         before_mb = used_mb()
-        for run in [program.start(f"order-{number}", 1) for number in range(20)]:
+        for run in [program.start(f"order-{number}", 1) for number in range(200 // size_mb)]:
             ended(client, run)
         end_s = time.monotonic() + LONG_S / 2
-        while used_mb() > before_mb + 45:  # glibc may keep two blocks for each thread
+        while used_mb() > before_mb + 35:
             assert time.monotonic() < end_s
             time.sleep(0.1)
 
