@@ -10,8 +10,6 @@ import os
 import statistics
 import subprocess
 import sys
-import tarfile
-from io import BytesIO
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -58,8 +56,7 @@ def main() -> None:
     print(describe())
     archive = subprocess.check_output(["git", "archive", arguments.earlier, "sdk"], cwd=ROOT)  # noqa: S603, S607
     with TemporaryDirectory() as folder, LocalServer() as server:
-        with tarfile.open(fileobj=BytesIO(archive)) as files:
-            files.extractall(folder, filter="data")
+        subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)  # noqa: S607
         sdks = ROOT / "sdk", Path(folder, "sdk")
         print(f"\n| One task, µs for each run | Now | {arguments.earlier} | Ratio |")
         print("| --- | --: | --: | --: |")

@@ -5,36 +5,21 @@ from collections.abc import Generator
 from itertools import islice
 
 import pytest
-from hypothesis import HealthCheck, settings
+
+from tests.profiles import configure_hypothesis
+
+pytest_plugins = [
+    "tests.suite.needs",
+    "tests.suite.purity",
+    "tests.suite.results",
+    "tests.suite.stalls",
+    "tests.suite.tiers",
+]
 
 # Skip the system's certificates, because no test needs them, and loading them takes 60 ms.
 os.environ["SSL_CERT_FILE"] = os.devnull
 
-MAX_EXAMPLES = 20
-STATEFUL_STEPS = 25
-LONG_MAX_EXAMPLES = 1000
-LONG_STATEFUL_STEPS = 200
-
-# The default profile is quick. Its examples never change, so a failure comes from the last change.
-# The long profile looks for new failures.
-settings.register_profile(
-    "default",
-    parent=settings.get_profile("default"),
-    deadline=None,  # wall-clock limits on single examples make tests flaky
-    derandomize=True,
-    max_examples=MAX_EXAMPLES,
-    stateful_step_count=STATEFUL_STEPS,
-    print_blob=True,  # a failure shows the @reproduce_failure line that replays it
-    suppress_health_check=[HealthCheck.too_slow],
-)
-settings.register_profile(
-    "long",
-    parent=settings.get_profile("default"),
-    derandomize=False,
-    max_examples=LONG_MAX_EXAMPLES,
-    stateful_step_count=LONG_STATEFUL_STEPS,
-)
-settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
+configure_hypothesis()
 
 
 def pytest_xdist_auto_num_workers() -> int:
@@ -63,6 +48,7 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(20_000, 20, 20)  # fewer collections
         gc.enable()
 
 

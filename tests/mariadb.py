@@ -1,4 +1,4 @@
-"""A real MariaDB for the tests with the mark `mariadb`: `make test-mariadb`."""
+"""A real MariaDB for the tests that need `mariadb`."""
 
 import getpass
 import signal

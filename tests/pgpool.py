@@ -1,4 +1,4 @@
-"""A real Pgpool-II for the tests with the mark `pgpool`: `make test-pgpool`."""
+"""A real Pgpool-II for the tests that need `pgpool`."""
 
 import signal
 import subprocess

@@ -1,4 +1,4 @@
-"""A real PostgreSQL for the tests with the mark `postgres`: `make test-postgres`."""
+"""A real PostgreSQL for the tests that need `postgres`."""
 
 import shutil
 import tempfile

@@ -19,6 +19,8 @@ from tests.cluster.network.test_tls import write
 from tests.cluster.test_node import running, three_nodes
 from tests.sdk.cli.commands import Shell
 
+pytestmark = pytest.mark.live
+
 
 @pytest.fixture
 def authority():

@@ -1,7 +1,6 @@
 """The commands of docs/performance.md exist, and their loads work with the current code."""
 
 import re
-import shutil
 import subprocess
 import sys
 from importlib.util import find_spec
@@ -21,6 +20,9 @@ from benchmarks.results import fill
 from ritornello.testing import LocalServer
 from ritornello_cluster import Node, NodeSettings
 
+pytestmark = pytest.mark.live
+
+
 ROOT = Path(__file__).parent.parent
 
 
@@ -34,8 +36,7 @@ def test_the_benchmarks_of_the_page_exist() -> None:
         assert find_spec(f"benchmarks.{name}"), name
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(shutil.which("cc") is None, reason="needs a C compiler")
+@pytest.mark.needs("cc")
 @pytest.mark.parametrize("load", LOADS)
 def test_the_load_generator_completes_a_load(load: str, tmp_path: Path) -> None:
     with LocalServer() as server:
@@ -48,7 +49,6 @@ def test_the_load_generator_completes_a_load(load: str, tmp_path: Path) -> None:
     assert burst.rate > 0
 
 
-@pytest.mark.slow
 def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
     tiny = ["--rounds=1", "--seconds=0.05", "--scale=0.003", f"--directory={tmp_path}"]
     command = [sys.executable, "-m", "benchmarks.functions", "--only=Ritornello, 1 node", *tiny]
@@ -58,8 +58,7 @@ def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
     assert len(figures) == sum(2 if one.is_rate else 1 for one in loads.LOADS), done.stdout
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(shutil.which("cc") is None, reason="needs a C compiler")
+@pytest.mark.needs("cc")
 def test_a_system_that_cannot_start_fails_the_comparison(monkeypatch, capsys) -> None:
     async def start(*_):
         raise SystemFailed("the nodes did not start")
@@ -71,7 +70,6 @@ def test_a_system_that_cannot_start_fails_the_comparison(monkeypatch, capsys) ->
     assert "the nodes did not start" in capsys.readouterr().err
 
 
-@pytest.mark.slow
 async def test_the_costs_of_a_run_are_counted(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.chdir(ROOT)
     monkeypatch.setattr(run_costs, "WARM_UP_S", 0.05)

@@ -7,6 +7,8 @@ from zipfile import ZipFile
 import pytest
 from hatchling.build import build_sdist, build_wheel
 
+from tests.archives import unpack
+
 ROOT = Path(__file__).parents[1]
 RUNS = {one.name: one.read_bytes() for one in (ROOT / "sdk/ritornello/runs").glob("*.py")}
 
@@ -26,9 +28,10 @@ def test_a_wheel_from_an_sdist_has_the_package(
 ) -> None:
     monkeypatch.chdir(ROOT / project)
     assert files_of(tmp_path / build_wheel(str(tmp_path)), folder) == RUNS
-    with tarfile.open(tmp_path / build_sdist(str(tmp_path))) as sdist:
-        assert not any(one.issym() for one in sdist)
-        sdist.extractall(tmp_path / "source", filter="data")
+    sdist = tmp_path / build_sdist(str(tmp_path))
+    with tarfile.open(sdist) as files:
+        assert not any(one.issym() for one in files)
+    unpack(sdist, tmp_path / "source")
     (source,) = (tmp_path / "source").iterdir()
     if project == ".":  # git writes a link like this on Windows
         (source / "state/ritornello_runs").write_text("../sdk/ritornello/runs")

@@ -6,6 +6,9 @@ import runpy
 from pathlib import Path
 
 import pytest
+from _pytest.mark.structures import get_unpacked_marks
+
+from tests.suite.tiers import Tier, tier_of
 
 ROOT = Path(__file__).parent.parent
 DOCS = ROOT / "docs"
@@ -21,12 +24,14 @@ PAGES = [
 ]
 
 
+@pytest.mark.slow
 def test_generated_pages_are_up_to_date() -> None:
     generate = runpy.run_path(str(DOCS / "generate.py"))
     for name, make in generate["PAGES"].items():
         assert (DOCS / name).read_text(encoding="utf-8") == make(), "run `make docs`"
 
 
+@pytest.mark.live
 def test_the_examples_of_embedding_work() -> None:
     page = (DOCS / "embedding.md").read_text(encoding="utf-8")
     examples = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
@@ -70,6 +75,6 @@ def test_each_guarantee_has_a_quick_test() -> None:
     for row in rows:
         [(name, path)] = re.findall(r"\[(test_\w+)\]\(\.\./(.*)\.py\) \|$", row)
         module = importlib.import_module(path.replace("/", "."))
-        marks = {one.name for one in getattr(getattr(module, name), "pytestmark", ())}
-        assert not hasattr(module, "pytestmark"), name
-        assert not marks & {"slow", "alone", "long", "faults"}, name
+        owners = module, getattr(module, name)
+        marks = {mark.name for one in owners for mark in get_unpacked_marks(one)}
+        assert tier_of(marks) is Tier.QUICK, name

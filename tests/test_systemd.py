@@ -1,7 +1,6 @@
 """The systemd unit is valid, and agrees with the server and docs/operations.md."""
 
 import re
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -17,16 +16,17 @@ OPERATIONS = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
 
 
 def analyze(*arguments: str | Path) -> str:
-    program = shutil.which("systemd-analyze")
-    if program is None:
-        pytest.skip("needs systemd-analyze, of Debian's package systemd")
     done = subprocess.run(  # noqa: S603 - our own file
-        [program, *arguments], capture_output=True, text=True, check=False
+        ["systemd-analyze", *arguments],  # noqa: S607
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stderr
 
 
+@pytest.mark.needs("systemd-analyze")
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     unit = tmp_path / UNIT.name
     unit.write_text(
@@ -37,6 +37,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     assert [line for line in analyze("verify", unit).splitlines() if "ritornello" in line] == []
 
 
+@pytest.mark.needs("systemd-analyze")
 def test_the_service_has_few_rights() -> None:
     analyze("security", "--offline=true", "--threshold=20", UNIT)  # 2.0 of 10
 

@@ -36,6 +36,7 @@ from ritornello_cluster.consensus.member import ConsensusSettings
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.journal_files import JournalSettings
 from tests.api.security.files import swap, write_pair
+from tests.waiting import until
 
 # Elections are quick, but timeouts are long enough for a busy machine. Files are small.
 REPLICA = ReplicaSettings(
@@ -271,10 +272,3 @@ def in_a_thread(server: AbstractAsyncContextManager[Running]) -> Iterator[Runnin
     finally:
         end()
         thread.join(READY_S)
-
-
-async def until(holds: Callable[[], object], timeout_s: float = READY_S) -> None:
-    """Poll until `holds` returns something true."""
-    async with asyncio.timeout(timeout_s):
-        while not holds():  # noqa: ASYNC110 - there is no event to wait for
-            await asyncio.sleep(0.005)

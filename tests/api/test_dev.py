@@ -33,7 +33,10 @@ from ritornello_api.dev.local_cluster import (
 )
 from ritornello_api.process.statuses import ExitStatus
 from tests.api.commands.disks import run
-from tests.api.servers import until
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 ROOT = Path(__file__).parents[2]
 SMALL = (*QUICK, "--http-drain-ms", "0", "--http-leave-min-ms", "0")
@@ -72,7 +75,6 @@ def is_running(pid: int) -> bool:
 # The class
 
 
-@pytest.mark.slow
 async def test_a_node_can_be_killed_restarted_and_paused(tmp_path: Path) -> None:
     async with ready(cluster_in(tmp_path)) as cluster:
         node = cluster.nodes["node-1"]
@@ -105,7 +107,6 @@ def test_an_invalid_number_of_nodes_is_refused(tmp_path: Path, nodes: int) -> No
     check_count(11, has_port=False)  # with free ports, there can be more than nine
 
 
-@pytest.mark.slow
 async def test_a_node_that_exits_is_reported_and_restarted(tmp_path: Path) -> None:
     logged: list[str] = []
     cluster = cluster_in(tmp_path, on_line=lambda node, text: logged.append(f"{node}: {text}"))
@@ -123,7 +124,6 @@ async def test_a_node_that_exits_is_reported_and_restarted(tmp_path: Path) -> No
     assert any(re.fullmatch(pattern.format("with status 0", "1.0"), line) for line in logged)
 
 
-@pytest.mark.slow
 async def test_a_node_with_a_damaged_disk_is_not_restarted(tmp_path: Path) -> None:
     logged: list[str] = []
     (tmp_path / "node-1").mkdir()
@@ -137,7 +137,6 @@ async def test_a_node_with_a_damaged_disk_is_not_restarted(tmp_path: Path) -> No
     assert any(f"recover --data-directory {tmp_path}/node-1" in text for text in logged)
 
 
-@pytest.mark.slow
 async def test_a_node_is_restarted_until_its_directory_is_free(tmp_path: Path) -> None:
     logged: list[str] = []
     journal = tmp_path / "node-1" / "journal"
@@ -203,7 +202,6 @@ async def test_a_directory_has_one_cluster_of_a_fixed_size(tmp_path: Path) -> No
         cluster_in(tmp_path).prepare()
 
 
-@pytest.mark.slow
 async def test_a_node_that_does_not_stop_is_killed(tmp_path: Path) -> None:
     logged: list[str] = []
     cluster = cluster_in(tmp_path, on_line=lambda _, text: logged.append(text))
@@ -239,7 +237,6 @@ def test_chaos_needs_three_nodes(count: int) -> None:
         next(plan(1, ["a", "b"][:count], ChaosSettings()))
 
 
-@pytest.mark.slow
 async def test_work_goes_on_through_chaos(tmp_path: Path) -> None:
     logged: list[str] = []
     cluster = cluster_in(tmp_path, nodes=3)
@@ -305,7 +302,6 @@ async def rest_of(process: asyncio.subprocess.Process) -> list[str]:
     return lines
 
 
-@pytest.mark.slow
 async def test_the_command_prints_working_addresses_and_stops_cleanly(tmp_path: Path) -> None:
     async with command(tmp_path / "dev", "--http-port", "0", "--", *SMALL) as process:
         lines = await read_until(process, r"ready after")
@@ -337,7 +333,6 @@ async def test_the_command_prints_working_addresses_and_stops_cleanly(tmp_path: 
     assert [line for line in [*lines, *last] if not known.match(line)] == []
 
 
-@pytest.mark.slow
 async def test_a_second_ctrl_c_hurries(tmp_path: Path) -> None:
     words = ("--nodes", "1", "--http-port", "0", "--", *SMALL)
     async with command(tmp_path / "dev", *words, FORCE_COLOR="1") as process:
@@ -361,7 +356,6 @@ def children_of(pid: int) -> list[int]:
     return list(map(int, text.split()))
 
 
-@pytest.mark.slow
 def test_chaos_fails_if_the_cluster_does_not_recover(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,8 +14,12 @@ from ritornello_api.memory.server import MemoryServer
 from ritornello_state import encode
 from ritornello_state.operations import NameTheme
 from tests.api.http.client import Client, client
-from tests.api.servers import Running, until
+from tests.api.servers import Running
 from tests.api.websocket.clients import connect
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 SHIP = 3855989105
 

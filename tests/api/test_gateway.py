@@ -4,11 +4,15 @@ from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
+import pytest
+
 from ritornello_api.gateway import Gateway
 from ritornello_cluster import Node
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_state.operations import New
 from tests.cluster.test_node import single_node
+
+pytestmark = pytest.mark.live
 
 
 async def test_watchers_learn_of_the_start_before_the_first_batch(tmp_path: Path) -> None:

@@ -14,9 +14,10 @@ from ritornello.functions.world.cluster import ClusterWorld
 from ritornello.testing import LocalServer
 from ritornello_state import members
 from ritornello_state.members import DEFAULTS_LEVEL, LEVEL
-from tests.api.servers import REPLICA, server, until
+from tests.api.servers import REPLICA, server
 from tests.api.websocket.clients import connect
 from tests.sdk.functions.working import working
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -44,6 +45,7 @@ def test_the_features_of_an_older_server_give_a_lower_bound() -> None:
     assert [levels.level_in(Message(knows=one)) for one in features] == [1, 1, 3, 6]
 
 
+@pytest.mark.live
 def test_the_first_run_of_a_worker_knows_the_level(
     ritornello_server: LocalServer, seen: list[int]
 ) -> None:
@@ -58,6 +60,7 @@ def test_the_first_run_of_a_worker_knows_the_level(
     assert seen == [LEVEL]
 
 
+@pytest.mark.live
 async def test_a_connected_worker_follows_a_rise(tmp_path: Path, seen: list[int]) -> None:
     async with server(tmp_path, replica=replace(REPLICA, level=DEFAULTS_LEVEL)):
         pass

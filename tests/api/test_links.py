@@ -16,9 +16,13 @@ from ritornello_state.members import DEFAULTS_LEVEL
 from tests.api.http.client import Client as Caller
 from tests.api.http.client import client
 from tests.api.security.files import entry
-from tests.api.servers import HTTP, REPLICA, cluster_of_three, server, until
+from tests.api.servers import HTTP, REPLICA, cluster_of_three, server
 from tests.api.test_functions import Node
 from tests.api.websocket.clients import Client, connect
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 Held = dict[str, Any]
 
@@ -275,7 +279,6 @@ async def test_a_cluster_below_level_6_refuses_what_is_new(tmp_path: Path) -> No
             assert "does not know this field or setting yet" in refused.json["detail"]
 
 
-@pytest.mark.slow
 async def test_an_idle_cluster_gives_a_message_the_time_of_its_arrival(tmp_path: Path) -> None:
     async with cluster_of_three(tmp_path) as nodes:
         (leader,) = (one.front.gateway for one in nodes if one.front.gateway.status().is_leader)

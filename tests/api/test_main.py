@@ -81,6 +81,7 @@ def test_help_lists_every_command() -> None:
         assert f"\n  {name} " in result.output
 
 
+@pytest.mark.live
 def test_version_includes_the_commit_and_formats() -> None:
     number = re.escape(version("ritornello-server"))
     pattern = (
@@ -113,7 +114,7 @@ def test_statuses_never_change_their_meaning() -> None:
     }
 
 
-@pytest.mark.slow
+@pytest.mark.live
 def test_check_config_does_not_load_the_server() -> None:
     """The command is quick, because it does not import the server's modules."""
     code = (
@@ -250,7 +251,7 @@ def test_serve_does_not_start_with_invalid_settings(server: Callable[[Serve], No
     assert result.stderr.startswith("error: flag --http-bind: http.bind is 0.0.0.0:80, ")
 
 
-@pytest.mark.slow
+@pytest.mark.live
 def test_serve_logs_insecure_settings_and_unexpected_errors(tmp_path: Path) -> None:
     """`serve` runs in a separate process, because it configures the logs."""
     code = """
@@ -282,6 +283,7 @@ main(["serve", "--http-bind", "0.0.0.0:0", "--http-insecure", "--node-id", "n"])
     assert defect["exception"][0]["exc_value"] == "a defect"
 
 
+@pytest.mark.live
 def test_sockets_do_not_replace_closed_standard_streams() -> None:
     code = (
         "import os, sys; from ritornello_api.__main__ import open_streams; open_streams(); "

@@ -34,6 +34,7 @@ def test_a_theme_number_is_derived_from_the_name() -> None:
         assert theme_number(bad) is None, bad
 
 
+@pytest.mark.live
 async def test_over_http(caller: Client) -> None:
     assert (await caller.post("/v1/themes/ship/sessions?key=a", b"x")).status == 201
     assert (await caller.get("/v1/themes/ship/keys/a")).json["theme"] == SHIP
@@ -52,6 +53,7 @@ async def test_over_http(caller: Client) -> None:
     assert "'1st' is not a theme: a theme is a number up to" in refused.json["detail"]
 
 
+@pytest.mark.live
 async def test_over_a_websocket(node: Running) -> None:
     async with connect(node) as ws:
         created = await ws.ask("new", theme="ship", key="a")

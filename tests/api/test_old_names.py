@@ -11,6 +11,9 @@ from zipfile import ZipFile
 import pytest
 from hatchling.build import build_wheel
 
+pytestmark = pytest.mark.live
+
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -22,7 +25,6 @@ def run(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
     return done
 
 
-@pytest.mark.slow
 def test_old_names_give_the_same_objects_with_a_warning(tmp_path: Path) -> None:
     program = tmp_path / "program.py"
     program.write_text(
@@ -39,7 +41,6 @@ def test_old_names_give_the_same_objects_with_a_warning(tmp_path: Path) -> None:
     assert f"{program}:1: {warning}" in run(tmp_path, str(program)).stderr
 
 
-@pytest.mark.slow
 def test_modules_that_have_moved_are_found(tmp_path: Path) -> None:
     code = (
         f"import sys; sys.path.append({str(ROOT / 'api')!r})\n"
@@ -54,7 +55,6 @@ def test_modules_that_have_moved_are_found(tmp_path: Path) -> None:
     run(tmp_path, "-c", code)
 
 
-@pytest.mark.slow
 def test_old_modules_run_as_programs(tmp_path: Path) -> None:
     assert "serve" in run(tmp_path, "-m", "api.main", "--help").stdout
 

@@ -15,6 +15,8 @@ from tests.api.security.files import entry
 from tests.api.servers import cluster_of_three, server
 from tests.api.websocket.clients import connect
 
+pytestmark = pytest.mark.live
+
 
 async def test_output_reaches_readers_at_every_node_without_the_log(tmp_path: Path) -> None:
     async with (
@@ -115,7 +117,6 @@ async def test_wrong_requests_are_refused(tmp_path: Path) -> None:
         assert (await ws.ask("follow", id=made["id"]))["output"] == ["private"]
 
 
-@pytest.mark.slow
 def test_a_reader_gets_each_chunk_once_or_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     """Requests get lost, are repeated and come late, workers die, and the reader changes nodes."""
     monkeypatch.setattr(recent, "SESSION_BYTES", 1500)

@@ -18,8 +18,12 @@ from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.server import Server
 from ritornello_cluster import Node
 from tests.api.processes import processes
-from tests.api.servers import Running, cluster_of_three, one_node, running, server, until
+from tests.api.servers import Running, cluster_of_three, one_node, running, server
 from tests.api.websocket.clients import connect
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 THEME = 7
 
@@ -58,7 +62,6 @@ async def leader_and_others(cluster: LocalCluster) -> tuple[LocalNode, LocalNode
 # Stopped by a signal
 
 
-@pytest.mark.slow
 async def test_after_sigterm_consumers_resume_elsewhere_and_other_sessions_are_stored(
     tmp_path: Path,
 ) -> None:
@@ -94,7 +97,6 @@ async def test_after_sigterm_consumers_resume_elsewhere_and_other_sessions_are_s
         assert (await get(others[0], "/v1/cluster"))[1]["leader"] in {one.name for one in others}
 
 
-@pytest.mark.slow
 async def test_pending_requests_are_answered_before_it_stops(tmp_path: Path) -> None:
     stop_timeout = ("--node-stop-timeout-ms", "1000")
     async with processes(tmp_path, 3, *stop_timeout) as (cluster, leaving, *others):
@@ -117,7 +119,6 @@ async def test_pending_requests_are_answered_before_it_stops(tmp_path: Path) -> 
         assert await leaving.ended() == ExitStatus.STOPPED
 
 
-@pytest.mark.slow
 async def test_while_draining_it_serves_requests_and_is_not_ready(tmp_path: Path) -> None:
     drain = ("--http-drain-ms", "1500")
     async with processes(tmp_path, 1, *drain) as (_, node), ClientSession() as client:
@@ -136,7 +137,6 @@ async def test_while_draining_it_serves_requests_and_is_not_ready(tmp_path: Path
         assert min(served, drains) > 10
 
 
-@pytest.mark.slow
 async def test_without_clients_it_does_not_wait_for_the_drain(tmp_path: Path) -> None:
     async with processes(tmp_path, 1, "--http-drain-ms", "60000") as (_, node):
         await get(node, "/v1/cluster")
@@ -144,7 +144,6 @@ async def test_without_clients_it_does_not_wait_for_the_drain(tmp_path: Path) ->
         assert await node.ended() == ExitStatus.STOPPED
 
 
-@pytest.mark.slow
 async def test_it_answers_for_a_minimum_time_unless_a_second_signal_comes(
     tmp_path: Path,
 ) -> None:
@@ -175,7 +174,6 @@ async def test_the_last_node_of_a_stopping_cluster_does_not_wait_for_held_sessio
         assert await leaving == ExitStatus.STOPPED
 
 
-@pytest.mark.slow
 async def test_sigterm_during_the_start_stops_it_cleanly(tmp_path: Path) -> None:
     async with processes(tmp_path, 1) as (cluster, node):
         node.send(signal.SIGTERM)
@@ -240,7 +238,6 @@ async def test_the_leader_transfers_leadership_before_it_stops(tmp_path: Path) -
         assert leading.front.gateway.leader in others
 
 
-@pytest.mark.slow
 async def test_a_second_signal_stops_it_at_once(tmp_path: Path) -> None:
     async with processes(tmp_path, 1, "--http-drain-ms", "60000") as (cluster, node):
         async with connect(node) as ws:
@@ -257,7 +254,6 @@ async def test_a_second_signal_stops_it_at_once(tmp_path: Path) -> None:
         assert (found["phase"], found["epoch"]) == ("active", created["epoch"])
 
 
-@pytest.mark.slow
 async def test_two_signals_at_once_count_as_one(tmp_path: Path) -> None:
     async with processes(tmp_path, 1, "--http-drain-ms", "1500") as (_, node):
         async with connect(node) as ws:
@@ -282,7 +278,6 @@ async def test_acknowledged_data_survives_a_restart(tmp_path: Path) -> None:
 # Fatal errors
 
 
-@pytest.mark.slow
 async def test_a_failed_journal_has_its_own_exit_status(tmp_path: Path) -> None:
     async with processes(tmp_path, 1) as (cluster, node):
         async with connect(node) as ws:
@@ -299,7 +294,6 @@ async def test_a_failed_journal_has_its_own_exit_status(tmp_path: Path) -> None:
         assert (found["phase"], found["chunks"]) == ("stored", [])
 
 
-@pytest.mark.slow
 async def test_a_journal_that_fails_while_it_stops_has_the_same_exit_status(tmp_path: Path) -> None:
     async with processes(tmp_path, 1) as (_, node):
         async with connect(node) as ws:
@@ -309,7 +303,6 @@ async def test_a_journal_that_fails_while_it_stops_has_the_same_exit_status(tmp_
         assert await node.ended() == ExitStatus.NODE_FAILED
 
 
-@pytest.mark.slow
 async def test_a_node_that_commits_nothing_exits(tmp_path: Path) -> None:
     """The node's peers are paused, and it still believes that it is the leader."""
     patient = (
@@ -331,7 +324,6 @@ async def test_a_node_that_commits_nothing_exits(tmp_path: Path) -> None:
             assert await leading.ended() == ExitStatus.BUDGET_SPENT
 
 
-@pytest.mark.slow
 async def test_an_address_in_use_has_its_own_exit_status(tmp_path: Path) -> None:
     async with server(tmp_path) as first:
         words = ("--http-bind", first.host)
@@ -344,7 +336,6 @@ async def test_an_address_in_use_has_its_own_exit_status(tmp_path: Path) -> None
 # Killed
 
 
-@pytest.mark.slow
 async def test_consumers_of_a_killed_node_resume_elsewhere(tmp_path: Path) -> None:
     async with processes(tmp_path, 3) as (cluster, *_):
         dying, *others = await leader_and_others(cluster)

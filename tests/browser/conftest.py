@@ -1,4 +1,4 @@
-"""Fixtures for `make test-browser`: a browser, and a cluster of real processes."""
+"""A browser, and a cluster of real processes."""
 
 import shutil
 from collections.abc import AsyncIterator
@@ -30,8 +30,10 @@ def launch_options() -> dict[str, object]:
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[LocalCluster]:
-    async with LocalCluster(tmp_path, nodes=3, http_port=0, arguments=QUICK) as found:
+async def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[LocalCluster]:
+    """One node, unless a test's parameter asks for more."""
+    nodes = getattr(request, "param", 1)
+    async with LocalCluster(tmp_path, nodes=nodes, http_port=0, arguments=QUICK) as found:
         await found.wait_until_ready()
         yield found
 

@@ -1,4 +1,4 @@
-"""Prints the TypeScript types of the HTTP answers, for `make lint-console`."""
+"""Prints the TypeScript types of the HTTP answers, for `test_lint.py`."""
 
 import json
 from typing import Any

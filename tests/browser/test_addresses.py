@@ -10,7 +10,7 @@ from tests.api.servers import server
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-pytestmark = pytest.mark.browser
+pytestmark = pytest.mark.needs("chromium")
 
 BLOCKED = """Object.defineProperty(window, "localStorage", {
     get() { throw new DOMException("access is denied", "SecurityError") }

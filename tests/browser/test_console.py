@@ -11,9 +11,10 @@ from ritornello_api.dev import LocalCluster
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-pytestmark = pytest.mark.browser
+pytestmark = pytest.mark.needs("chromium")
 
 
+@pytest.mark.parametrize("cluster", [3], indirect=True)
 async def test_a_parked_order_can_be_unparked_while_a_node_restarts(
     cluster: LocalCluster, page: "Page"
 ) -> None:

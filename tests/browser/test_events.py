@@ -11,7 +11,7 @@ from tests.api.servers import server
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-pytestmark = pytest.mark.browser
+pytestmark = pytest.mark.needs("chromium")
 
 
 async def test_typed_text_stays_while_events_arrive(tmp_path: Path, page: "Page") -> None:

@@ -11,13 +11,14 @@ import ritornello
 from ritornello_api.words.identifiers import theme_number
 from tests.api.http.client import client
 from tests.api.security.files import entry
-from tests.api.servers import REPLICA, server, until
+from tests.api.servers import REPLICA, server
 from tests.sdk.functions.working import parked, stored, working
+from tests.waiting import until
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-pytestmark = pytest.mark.browser
+pytestmark = pytest.mark.needs("chromium")
 
 CALLER, ADMIN = "rit_" + "c" * 43, "rit_" + "a" * 43
 TOO_WIDE = "document.documentElement.scrollWidth > innerWidth"

@@ -6,12 +6,13 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.api.http.client import client
-from tests.api.servers import server, until
+from tests.api.servers import server
+from tests.waiting import until
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-pytestmark = pytest.mark.browser
+pytestmark = pytest.mark.needs("chromium")
 
 SHOW = """(shown) => {
     Object.defineProperty(document, "hidden", { value: !shown, configurable: true })

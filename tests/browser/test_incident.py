@@ -10,14 +10,15 @@ from typing import TYPE_CHECKING
 import pytest
 
 import ritornello
-from tests.api.servers import server, until
+from tests.api.servers import server
 from tests.browser.test_functions import TOO_WIDE, declared
 from tests.sdk.functions.working import parked, working
+from tests.waiting import until
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-pytestmark = pytest.mark.browser
+pytestmark = pytest.mark.needs("chromium")
 
 EXPERT_WORDS = re.compile("session|theme", re.IGNORECASE)
 

@@ -19,7 +19,7 @@ from tests.helm.rendering import only, render
 from tests.kubernetes import readme
 from tests.sdk.functions.working import working
 
-pytestmark = pytest.mark.login
+pytestmark = pytest.mark.needs("chromium", "glewlwyd", "oauth2-proxy")
 
 VALUES = readme.values("Company login")
 

@@ -11,7 +11,7 @@ from tests.api.servers import server
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-pytestmark = pytest.mark.browser
+pytestmark = pytest.mark.needs("chromium")
 
 
 @pytest.mark.parametrize("view", ["sessions", "sessions?find=order-1"])

@@ -10,7 +10,7 @@ from tests.api.servers import server
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-pytestmark = pytest.mark.browser
+pytestmark = pytest.mark.needs("chromium")
 
 DURATIONS_MS = [1, 999, 1_000, 90_000, 3_600_000, 5_400_500, 86_400_000, 1_234_567_890]
 DATA = '{"order": 12345678901234567890, "cents": 1e3, "note": "a \\"b\\", {1}", "none": []}'

@@ -12,7 +12,7 @@ from tests.sdk.functions.working import working
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-pytestmark = pytest.mark.browser
+pytestmark = pytest.mark.needs("chromium")
 
 
 async def test_a_question_has_buttons_and_output_is_live(tmp_path: Path, page: "Page") -> None:

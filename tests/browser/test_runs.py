@@ -15,7 +15,7 @@ from tests.sdk.functions.working import parked, working
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-pytestmark = pytest.mark.browser
+pytestmark = pytest.mark.needs("chromium")
 
 
 async def test_a_wrong_message_can_be_replaced(tmp_path: Path, page: "Page") -> None:

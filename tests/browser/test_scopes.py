@@ -12,7 +12,7 @@ from tests.api.servers import server
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-pytestmark = pytest.mark.browser
+pytestmark = pytest.mark.needs("chromium")
 
 READER, ADMIN = "rit_" + "r" * 43, "rit_" + "a" * 43
 

@@ -15,7 +15,7 @@ from tests.sdk.functions.working import stored, working
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-pytestmark = pytest.mark.browser
+pytestmark = pytest.mark.needs("chromium")
 
 
 class Declined(Exception): ...

@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-pytestmark = pytest.mark.browser
+pytestmark = pytest.mark.needs("chromium", "site")
 
 SITE = Path(__file__).parents[2] / "site"
 
@@ -34,7 +34,7 @@ async def url(page) -> AsyncIterator[str]:
 
 def test_all_links_and_assets_are_in_the_site() -> None:
     pages = set(SITE.rglob("*.html")) - {SITE / "404.html"}
-    assert pages, "run `make site`"
+    assert pages
     for path in pages:
         text = path.read_text(encoding="utf-8")
         for tag, target in set(re.findall(r'<(\w+) [^>]*?(?:href|src)="([^"#]+)', text)):

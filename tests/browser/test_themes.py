@@ -12,7 +12,7 @@ from tests.api.servers import server
 if TYPE_CHECKING:
     from playwright.async_api import Page
 
-pytestmark = pytest.mark.browser
+pytestmark = pytest.mark.needs("chromium")
 
 MINUTE_MS = 60_000
 CUT_OFF = """() => [...document.querySelectorAll(".scroll, .warnings li")]

@@ -1,6 +1,5 @@
 """A Java client that OpenAPI Generator makes from a server's document works with that server."""
 
-import shutil
 from importlib import resources
 from pathlib import Path
 
@@ -9,7 +8,7 @@ import pytest
 from tests.api.servers import in_a_thread, server
 from tests.clients.tools import run
 
-pytestmark = pytest.mark.clients
+pytestmark = pytest.mark.needs("javac")
 
 PROGRAM = Path(__file__).with_name("Program.java")
 # The generator's jar also has the libraries that the client needs, except this annotation.
@@ -32,9 +31,8 @@ OPTIONS = {
 QUICK = "-XX:TieredStopAtLevel=1"  # compile less of these short programs
 
 
+@pytest.mark.long
 def test_a_generated_client_works(tmp_path: Path) -> None:
-    if shutil.which("javac") is None:
-        pytest.fail("this test needs a JDK, 11 or later: apt-get install default-jdk-headless")
     jar = str(resources.files("openapi_generator_cli") / "openapi-generator.jar")
     source, classes = tmp_path / "client", tmp_path / "classes"
     annotation = tmp_path / "Generated.java"

@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,8 +13,9 @@ from ritornello.testing import Cluster
 from tests.api.servers import in_a_thread, server
 from tests.clients.tools import FOLDER, SOURCES, compile_in, project_with_package, run
 from tests.sdk.docs.pages import sections
+from tests.sdk.functions.working import in_background
 
-pytestmark = pytest.mark.clients
+pytestmark = pytest.mark.needs("npm")
 
 PROGRAMS = ("caller.ts", "survivor.ts")
 
@@ -61,14 +61,8 @@ def working(urls: str) -> Iterator[None]:
     def report() -> None:
         pass
 
-    worker = app.worker()
-    thread = threading.Thread(target=worker.run)
-    thread.start()
-    try:
+    with in_background(app.worker()):
         yield
-    finally:
-        worker.stop()
-        thread.join()
 
 
 def test_calls_do_what_they_say(project: Path, tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ import pytest
 from tests.api.servers import in_a_thread, server
 from tests.clients.tools import FOLDER, run
 
-pytestmark = pytest.mark.clients
+pytestmark = pytest.mark.needs("npm")
 
 
 def test_a_typed_client_works(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from ritornello.errors import SessionNotFound
 from ritornello.testing import Cluster
 from tests.clients.tools import FOLDER
 
-pytestmark = pytest.mark.clients
+pytestmark = pytest.mark.needs("npm")
 
 PHASES = {"remove": None, "finish": "done", "park": "parked", "store": "stored"}  # after a verdict
 CHUNKS = [b"ship it", b"packed", b"weighed", b"labelled"]

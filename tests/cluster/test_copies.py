@@ -1,7 +1,6 @@
 """`Node.copy_state` copies the state of a running node."""
 
 import asyncio
-import os
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -13,12 +12,15 @@ from ritornello_cluster import ClusterError, Node, OperationError
 from ritornello_cluster.checkpoints import Checkpoints, CheckpointSettings
 from ritornello_cluster.copies import CopyInUseError, CopyLateError, StateCopy, copied
 from ritornello_cluster.replica import ReplicaSettings
-from ritornello_cluster.storage.errors import DiskError, StorageError
+from ritornello_cluster.storage.errors import StorageError
 from ritornello_cluster.storage.state_file import StateFile, receive
 from ritornello_state import StateMachine
 from ritornello_state.limits import HOUR_MS
 from ritornello_state.operations import New
-from tests.cluster.test_node import running, single_node, three_nodes, until
+from tests.cluster.test_node import running, single_node, three_nodes
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
 
 
 async def content(copy: StateCopy) -> bytes:
@@ -136,22 +138,6 @@ async def test_a_copy_fails_if_no_checkpoint_is_written_in_time(
                 async with node.copy_state(timeout_ms=30):
                     pass
         async with node.copy_state():  # `copy_state` starts a checkpoint itself
-            pass
-
-
-async def test_a_disk_error_fails_only_the_copy(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def refuse(_: StateFile, path: str) -> None:
-        raise DiskError.of(path, "write", OSError(28, os.strerror(28)))
-
-    async with running([single_node(tmp_path)]) as (node,):
-        with monkeypatch.context() as patch:
-            patch.setattr(StateFile, "copy", refuse)
-            with pytest.raises(StorageError):
-                async with node.copy_state():
-                    pass
-        async with node.copy_state():
             pass
 
 

@@ -12,10 +12,12 @@ from ritornello_cluster.storage.state_file import StateFile
 from ritornello_state import Item
 from ritornello_state.operations import New, Remove
 from tests.cluster.storage.state_files import checkpoint, created, opened
-from tests.cluster.test_node import single_node, until
+from tests.cluster.test_node import single_node
 from tests.state.driver import Driver
+from tests.waiting import until
 
 
+@pytest.mark.live
 async def test_a_checkpoint_without_changes_can_fail(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

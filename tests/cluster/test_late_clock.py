@@ -9,10 +9,13 @@ import pytest
 from ritornello_cluster import Node
 from ritornello_cluster import node as node_module
 from ritornello_state.operations import New
-from tests.cluster.test_node import running, three_nodes, until
+from tests.cluster.test_membership import all_voters, votes
+from tests.cluster.test_node import running, three_nodes
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
 
 
-@pytest.mark.slow
 async def test_it_names_one_reason_and_keeps_its_clients(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -25,7 +28,7 @@ async def test_it_names_one_reason_and_keeps_its_clients(
         monkeypatch.setattr(node_module, "_wall_ms", lambda: now_ms() - behind_ms)
         async with Node(settings[2]) as again:
             outage = again.replica.outage
-            await until(lambda: "clock is behind" in outage.reason)
+            await until(lambda: "its clock is behind" in outage.reason)
             for _ in range(50):
                 await asyncio.sleep(0.02)
                 assert "clock is behind" in outage.reason
@@ -37,3 +40,4 @@ async def test_it_names_one_reason_and_keeps_its_clients(
             await again.submit(New(7, consumer=client))
             assert client in again.machine.consumers()
             assert not list(again.replica._earlier_consumers())  # noqa: SLF001 - else it loses its work
+            await until(lambda: votes(again) == all_voters(settings))

@@ -9,7 +9,11 @@ from ritornello_cluster import MembersError, Node
 from ritornello_state.members import LEVEL
 from ritornello_state.operations import New
 from tests.cluster.test_membership import make_older, of_level
-from tests.cluster.test_node import FAST, running, three_nodes, until
+from tests.cluster.test_node import FAST, running, three_nodes
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 AGREEMENT_S = 0.2
 
@@ -24,6 +28,7 @@ def levels(nodes):
     return {node.status().level for node in nodes}
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("holders", [1, 3])
 async def test_a_cluster_can_be_rolled_back_while_a_member_holds_its_level(tmp_path, holders):
     newer = settings_of(tmp_path)

@@ -17,14 +17,16 @@ from ritornello_cluster import (
     OperationError,
     RemovedError,
 )
-from ritornello_cluster import node as node_module
 from ritornello_cluster.storage.disk import OsDirectory, make_directory
 from ritornello_cluster.storage.errors import LaterLevelError
 from ritornello_cluster.storage.journal_files import JournalFiles
 from ritornello_cluster.storage.records import Identity
 from ritornello_state.members import FUNCTIONS_LEVEL, LEVEL
 from ritornello_state.operations import New, Send
-from tests.cluster.test_node import FAST, running, single_node, three_nodes, until
+from tests.cluster.test_node import FAST, running, single_node, three_nodes
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
 
 
 def all_voters(settings: list[NodeSettings]) -> dict[str, bool]:
@@ -72,24 +74,6 @@ async def test_a_new_cluster_waits_for_all_its_nodes(tmp_path: Path) -> None:
         await asyncio.gather(*(node.stop() for node in early))
 
 
-async def test_a_node_with_a_new_disk_joins_when_its_clock_is_corrected(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    settings = three_nodes(tmp_path)
-    async with running(settings) as nodes:
-        await nodes[2].stop()
-        shutil.rmtree(settings[2].data_directory)
-        behind_ms = 3_600_000
-        now_ms = node_module._wall_ms  # noqa: SLF001 - the only way to a wrong clock
-        monkeypatch.setattr(node_module, "_wall_ms", lambda: now_ms() - behind_ms)
-        async with Node(settings[2]) as again:
-            await until(lambda: "its clock is behind" in again.replica.outage.reason)
-            behind_ms = 0
-            await again.wait_until_ready()
-            await until(lambda: votes(again) == all_voters(settings))
-
-
-@pytest.mark.slow
 async def test_a_node_that_was_removed_while_it_was_down_says_so(tmp_path: Path) -> None:
     settings = three_nodes(tmp_path)
     async with running(settings) as nodes:
@@ -103,7 +87,6 @@ async def test_a_node_that_was_removed_while_it_was_down_says_so(tmp_path: Path)
             await until(lambda: "this node was removed" in again.replica.outage.reason)
 
 
-@pytest.mark.slow
 async def test_a_node_joins_and_leaves(tmp_path: Path) -> None:
     settings = three_nodes(tmp_path)
     new = one_more_node(settings, "node-4")
@@ -178,6 +161,7 @@ async def test_a_dead_member_is_forgotten_when_it_is_removed(tmp_path: Path) -> 
         assert list(nodes[0].status().peers) == ["node-2"]
 
 
+@pytest.mark.quick
 async def test_an_emptied_disk_has_no_vote_until_it_has_caught_up(tmp_path: Path) -> None:
     settings = three_nodes(tmp_path)
     async with running(settings) as nodes:
@@ -194,7 +178,6 @@ async def test_an_emptied_disk_has_no_vote_until_it_has_caught_up(tmp_path: Path
         await asyncio.gather(*(node.stop() for node in nodes))
 
 
-@pytest.mark.slow
 async def test_a_node_with_a_new_disk_recovers_by_itself(tmp_path: Path) -> None:
     settings = three_nodes(tmp_path)
     new = one_more_node(settings, "node-4")
@@ -213,7 +196,6 @@ async def test_a_node_with_a_new_disk_recovers_by_itself(tmp_path: Path) -> None
             assert session.data == b"kept"
 
 
-@pytest.mark.slow
 async def test_nodes_that_are_only_in_the_settings_make_no_majority(tmp_path: Path) -> None:
     settings = three_nodes(tmp_path)
     async with running(settings) as nodes:

@@ -1,10 +1,14 @@
 from pathlib import Path
 
+import pytest
+
 from ritornello_cluster import Node, NodeSettings
 from ritornello_cluster.memory import derived_limit, memory_bytes
 from ritornello_cluster.storage.journal_files import JournalSettings
 from ritornello_state.limits import GIB, KIB, LIMITS, MIB
 from ritornello_state.operations import New, SetLimits
+
+pytestmark = pytest.mark.live
 
 
 def test_without_cgroups_the_memory_of_the_machine_counts(tmp_path: Path) -> None:

@@ -29,9 +29,10 @@ from ritornello_state.operations import (
     Store,
     Tick,
 )
-from tests.cluster.test_node import running, single_node, three_nodes, until
+from tests.cluster.test_node import running, single_node, three_nodes
 from tests.cluster.test_queues import Bench
 from tests.state.driver import LEVEL_3
+from tests.waiting import until
 
 NOW_MS = 1_700_000_000_000
 
@@ -124,6 +125,7 @@ def test_reads_are_counted_when_they_are_answered() -> None:
 # A node
 
 
+@pytest.mark.live
 async def test_the_metrics_of_a_node_follow_its_work(tmp_path: Path) -> None:
     async with Node(single_node(tmp_path)) as node:
         await node.wait_until_ready()
@@ -161,6 +163,7 @@ async def test_the_metrics_of_a_node_follow_its_work(tmp_path: Path) -> None:
         assert (after.transport, after.peers) == ({}, {})
 
 
+@pytest.mark.live
 async def test_checkpoints_are_measured(tmp_path: Path) -> None:
     async with Node(single_node(tmp_path)) as node:
         await node.wait_until_ready()
@@ -176,6 +179,7 @@ async def test_checkpoints_are_measured(tmp_path: Path) -> None:
         assert 0 < found.checkpoint_s.total < 10
 
 
+@pytest.mark.live
 async def test_reaped_stale_sessions_are_counted(tmp_path: Path) -> None:
     async with Node(single_node(tmp_path)) as node:
         await node.wait_until_ready()
@@ -186,6 +190,7 @@ async def test_reaped_stale_sessions_are_counted(tmp_path: Path) -> None:
         assert node.meters().reaped["disconnected"] == 0
 
 
+@pytest.mark.live
 async def test_released_sessions_of_an_earlier_incarnation_are_counted(tmp_path: Path) -> None:
     async with Node(single_node(tmp_path)) as node:
         await node.wait_until_ready()
@@ -196,6 +201,7 @@ async def test_released_sessions_of_an_earlier_incarnation_are_counted(tmp_path:
         assert node.meters().reaped["stale"] == 0
 
 
+@pytest.mark.live
 async def test_members_have_metrics_of_their_peers(tmp_path: Path) -> None:
     async with running(three_nodes(tmp_path)) as nodes:
         await nodes[0].submit(New(7, b"a"))
@@ -227,6 +233,7 @@ async def test_members_have_metrics_of_their_peers(tmp_path: Path) -> None:
         assert terms == {max(terms)} != {led.term}
 
 
+@pytest.mark.live
 async def test_a_node_without_a_majority_says_how_long_operations_wait(tmp_path: Path) -> None:
     settings = three_nodes(tmp_path)
     async with Node(settings[0]) as node:
@@ -379,6 +386,7 @@ async def test_a_survey_does_not_block_the_event_loop(monkeypatch: pytest.Monkey
     assert turns >= 10
 
 
+@pytest.mark.live
 async def test_due_sessions_age_while_the_replicated_time_stands_still(
     tmp_path: Path,
 ) -> None:

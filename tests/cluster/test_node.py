@@ -6,7 +6,7 @@ import errno
 import os
 import sys
 import threading
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -53,6 +53,10 @@ from ritornello_state.operations import (
 )
 from tests.cluster.storage.test_journal import slow_upkeep
 from tests.state.driver import add_defect
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 JOURNAL = JournalSettings(segment_bytes=64 * 1024)
 FAST = ReplicaSettings(
@@ -100,12 +104,6 @@ async def running(settings: list[NodeSettings]) -> AsyncIterator[list[Node]]:
         yield nodes
     finally:
         await asyncio.gather(*(node.stop() for node in nodes))
-
-
-async def until(holds: Callable[[], bool], timeout_s: float = 60.0) -> None:
-    async with asyncio.timeout(timeout_s):
-        while not holds():  # noqa: ASYNC110 - nodes have no such event
-            await asyncio.sleep(0.01)
 
 
 # A cluster of one
@@ -230,6 +228,7 @@ async def test_a_missing_checkpoint_is_refused(tmp_path: Path) -> None:
         await Node(single_node(tmp_path)).start()
 
 
+@pytest.mark.quick
 async def test_a_damaged_checkpoint_is_refused_by_name(tmp_path: Path) -> None:
     async with Node(single_node(tmp_path)) as node:
         await node.submit(New(7))
@@ -426,6 +425,7 @@ async def test_any_node_takes_operations_and_all_reach_the_same_state(tmp_path: 
         assert len({node.machine.digest() for node in nodes}) == 1
 
 
+@pytest.mark.quick
 async def test_a_read_sees_what_another_node_acknowledged(tmp_path: Path) -> None:
     async with running(three_nodes(tmp_path)) as nodes:
         for number in range(30):
@@ -456,7 +456,6 @@ async def test_an_operation_follows_a_forwarded_one_before_the_tick_is_committed
         assert acquired == [(Acquired(created.session_id, 1, 2),)]
 
 
-@pytest.mark.slow
 async def test_leadership_moves_under_load_and_nothing_is_lost(tmp_path: Path) -> None:
     async with running(three_nodes(tmp_path)) as nodes:
         taken: list[bytes] = []
@@ -493,7 +492,6 @@ async def test_the_last_node_stops_without_waiting_for_the_others(tmp_path: Path
             await waiting
 
 
-@pytest.mark.slow
 async def test_a_node_that_was_away_catches_up(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

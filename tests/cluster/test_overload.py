@@ -12,6 +12,8 @@ from ritornello_state import Created, Operation
 from ritornello_state.operations import Await, Claim, Finish, Idempotent, New
 from tests.cluster.test_node import FAST, single_node
 
+pytestmark = pytest.mark.live
+
 
 @pytest.mark.parametrize(
     "operation",

@@ -7,7 +7,10 @@ import pytest
 from ritornello_cluster import Node, RemovedError
 from ritornello_state.operations import New
 from tests.cluster.test_membership import all_voters, one_more_node, votes
-from tests.cluster.test_node import running, three_nodes, until
+from tests.cluster.test_node import running, three_nodes
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
 
 
 async def test_a_removed_member_returns_with_its_old_disk(tmp_path):
@@ -32,7 +35,6 @@ async def test_a_removed_member_returns_with_its_old_disk(tmp_path):
             await back.submit(New(7, b"c"))
 
 
-@pytest.mark.slow
 async def test_a_removed_member_that_waits_returns_without_a_restart(tmp_path):
     settings = three_nodes(tmp_path)
     fourth = one_more_node(settings, "node-4")  # `node.peers` of the others does not name it

@@ -21,7 +21,8 @@ from ritornello_state.operations import (
     Store,
     Txn,
 )
-from tests.cluster.test_node import single_node, until
+from tests.cluster.test_node import single_node
+from tests.waiting import until
 
 MIB = 1 << 20
 VOTERS = ("node-1", "node-2", "node-3")
@@ -104,6 +105,7 @@ async def refusals(node: Node, *operations: Operation) -> list[str]:
     return found
 
 
+@pytest.mark.live
 async def test_sessions_can_be_worked_on_while_new_ones_are_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

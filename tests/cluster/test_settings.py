@@ -63,6 +63,7 @@ def test_host_names_are_valid_node_ids() -> None:
         assert len(replace(PLAIN, node_id=name, peers=peers).others) == 2
 
 
+@pytest.mark.live
 async def test_the_longest_node_id_leaves_room_for_consumer_names(tmp_path: Path) -> None:
     longest = replace(PLAIN, data_directory=tmp_path, node_id="n" * PROPOSER_CHARS_MAX)
     async with Node(replace(longest, tunes_collector=False)) as node:

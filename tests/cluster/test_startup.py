@@ -12,7 +12,10 @@ from ritornello_cluster.network.settings import Address
 from ritornello_state.operations import New
 from tests.cluster.network.nodes import SETTINGS
 from tests.cluster.network.test_transport import fake_resolver
-from tests.cluster.test_node import free_ports, running, three_nodes, until
+from tests.cluster.test_node import free_ports, running, three_nodes
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
 
 
 class Pods:
@@ -57,7 +60,6 @@ async def test_a_moved_node_can_replace_the_leader(pods: Pods) -> None:
     await moved.submit(New(7))
 
 
-@pytest.mark.slow
 async def test_the_second_moved_node_waits_until_it_is_connected_to_the_first(pods: Pods) -> None:
     first = await pods.move(2)
     await until(lambda: not first.replica.startup.awaited)

@@ -13,7 +13,9 @@ from ritornello_cluster.replica import NEW_TICK_PAGE, ReplicaSettings
 from ritornello_state import Phase
 from ritornello_state.limits import GIB, HOUR_MS
 from ritornello_state.operations import Idempotent, New, SetLimits
-from tests.cluster.test_node import until
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
 
 
 def settings(directory: Path, state_bytes: int = GIB + 1) -> NodeSettings:

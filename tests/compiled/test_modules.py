@@ -1,4 +1,4 @@
-"""`make test-compiled` tests the compiled modules, not their sources."""
+"""The part `compiled` of `make test-release` tests the compiled modules, not their sources."""
 
 from importlib import import_module
 from pathlib import Path
@@ -9,7 +9,7 @@ from compiled.check import MODULES
 from ritornello_api.process.release import description
 from tests.state.test_purity import APPLY, READ, ROOT, run
 
-pytestmark = pytest.mark.compiled
+pytestmark = pytest.mark.live
 
 INTERPRETED = "from ritornello_state import machine; assert machine.__file__.endswith('.py')"
 

@@ -1,4 +1,4 @@
-"""Runs CPython's own tests of asyncio as functions, each with a replay: `make test-cpython`.
+"""Runs CPython's own tests of asyncio as functions, each with a replay.
 
 The tests come from the interpreter. One that fails in plain asyncio on the same loop does not
 count. `exceptions.py` lists the tests that must fail.

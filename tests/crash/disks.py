@@ -1,7 +1,6 @@
 """File systems that can lose power, freeze or fill up, and syncs that fail.
 
-This needs root and Linux tools. Without these, tests fail instead of being skipped, because a
-skipped test of durability would look like a passed test.
+Tests that use a `Disk` need `root`, and those that use `Faults` need `cc`.
 """
 
 import errno
@@ -12,7 +11,6 @@ import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from shutil import which
 
 import pytest
 
@@ -28,28 +26,16 @@ _SOURCE = Path(__file__).with_name("disk_faults.c")
 _BLOCK = bytes(1 << 16)
 
 
-def require(*tools: str) -> None:
-    """Fail the test if one of these tools is missing. `root` requires running as root."""
-    missing = [tool for tool in tools if not (_is_root() if tool == "root" else which(tool))]
-    if missing:
-        pytest.fail(f"NOT TESTED: this needs {', '.join(missing)} (make test-faults)")
-
-
-def _is_root() -> bool:
-    return os.geteuid() == 0
-
-
 def run(command: Sequence[str | Path], text: str = "") -> None:
     done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)  # noqa: S603 - ours
     if done.returncode:
-        pytest.fail(f"NOT TESTED: {' '.join(map(str, command))}: {done.stderr.strip()}")
+        pytest.fail(f"{' '.join(map(str, command))}: {done.stderr.strip()}")
 
 
 class Disk:
     """A mounted ext4 file system in an image file."""
 
     def __init__(self, image: Path, mount: Path, size_mib: int) -> None:
-        require("root", "mkfs.ext4", "mount", "umount")
         self.image = image
         self.mount = mount
         self._is_mounted = False
@@ -122,7 +108,6 @@ class Faults:
     """A library that is preloaded into nodes. It makes syncs fail, do nothing, or kill the node."""
 
     def __init__(self, directory: Path) -> None:
-        require("cc")
         directory.mkdir(parents=True, exist_ok=True)
         self._library = directory / "disk_faults.so"
         self._directory = directory

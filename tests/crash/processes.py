@@ -209,7 +209,7 @@ class Server:
     def _path(self) -> str:
         """The packages of the node's release, which take precedence over installed packages."""
         if self.root == ROOT:
-            return os.pathsep.join(sys.path)  # `make test-compiled` tests no sources
+            return os.pathsep.join(sys.path)  # the compiled server, if it is tested
         return os.pathsep.join(os.fspath(self.root / one) for one in ("state", "cluster", "api"))
 
     def _signal(self, number: signal.Signals) -> None:

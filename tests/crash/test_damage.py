@@ -11,10 +11,14 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.api.commands.disks import flip
 from tests.crash.clients import Load
 from tests.crash.history import History
 from tests.crash.processes import NAMES, Cluster, Server
 from tests.crash.server import Status
+
+pytestmark = pytest.mark.live
+
 
 SEGMENT_BYTES = 16 << 10  # small, so that there are soon several segments
 
@@ -47,14 +51,6 @@ async def _make_killed_node(directory: Path) -> KilledNode:
 
 def segments(server: Server) -> list[Path]:
     return sorted((server.directory / "journal").glob("segment-*"))
-
-
-def flip(path: Path, offset: int) -> None:
-    with path.open("r+b") as file:
-        file.seek(offset)
-        (byte,) = file.read(1)
-        file.seek(offset)
-        file.write(bytes([byte ^ 0x40]))
 
 
 def damaged_segment(server: Server) -> str:
@@ -106,7 +102,6 @@ def missing_journal(server: Server) -> str:
 Harm = Callable[[Server], str]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "harm",
     [
@@ -153,7 +148,6 @@ def contents(server: Server) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in server.directory.rglob("*") if path.is_file()}
 
 
-@pytest.mark.slow
 async def test_an_undamaged_node_starts(directory: Path, killed_node: KilledNode) -> None:
     async with Cluster(directory, NAMES[:1]) as cluster:
         (server,) = cluster
@@ -162,7 +156,6 @@ async def test_an_undamaged_node_starts(directory: Path, killed_node: KilledNode
         await cluster.check()
 
 
-@pytest.mark.slow
 async def test_the_data_of_another_node_is_refused(
     directory: Path, killed_node: KilledNode
 ) -> None:
@@ -174,7 +167,6 @@ async def test_the_data_of_another_node_is_refused(
         assert "belongs to" in server.last_log_line
 
 
-@pytest.mark.slow
 async def test_a_directory_in_use_is_refused(directory: Path) -> None:
     async with Cluster(directory / "a", NAMES[:1]) as cluster:
         await cluster.start()

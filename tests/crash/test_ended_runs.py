@@ -5,7 +5,7 @@ import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from random import Random, SystemRandom
+from random import Random
 
 import pytest
 
@@ -19,6 +19,10 @@ from tests.crash.processes import NAMES, OPERATION_TIMEOUT_MS, Cluster, Server
 from tests.crash.server import Status
 from tests.crash.test_full_disks import submit
 from tests.crash.test_power import cut_power, mounted
+from tests.profiles import SEED
+
+pytestmark = pytest.mark.live
+
 
 THEME = 9
 
@@ -28,7 +32,7 @@ class Ends:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.random = Random(SystemRandom().randrange(2**32))
+        self.random = Random(SEED)
         self.kept: set[int] = set()
         self.deleted: set[int] = set()
         self._is_running = False
@@ -92,7 +96,6 @@ class Ends:
                 assert self.kept <= set(ids)
 
 
-@pytest.mark.slow
 async def test_kills_and_a_lost_file_lose_no_run(directory: Path) -> None:
     async with Cluster(directory) as cluster:
         ends = Ends(cluster)
@@ -111,7 +114,7 @@ async def test_kills_and_a_lost_file_lose_no_run(directory: Path) -> None:
         await ends.check()
 
 
-@pytest.mark.faults
+@pytest.mark.needs("root")
 async def test_a_power_cut_leaves_no_gap_on_a_single_node(directory: Path) -> None:
     with mounted(directory, NAMES[:1]) as disks:
         paths = {name: disk.mount / "data" for name, disk in disks.items()}
@@ -125,7 +128,7 @@ async def test_a_power_cut_leaves_no_gap_on_a_single_node(directory: Path) -> No
                 await ends.check()
 
 
-@pytest.mark.faults
+@pytest.mark.needs("cc")
 async def test_a_node_works_while_the_syncs_of_its_history_fail(directory: Path) -> None:
     faults = Faults(directory)
     async with Cluster(directory, NAMES[:1]) as cluster:
@@ -142,7 +145,7 @@ async def test_a_node_works_while_the_syncs_of_its_history_fail(directory: Path)
         assert await cluster.stop() == [Status.STOPPED]
 
 
-@pytest.mark.faults
+@pytest.mark.needs("root")
 async def test_the_history_shrinks_before_the_node_refuses_data(directory: Path) -> None:
     disk = Disk(directory / "disk.img", directory / NAMES[0], 256)
     try:

@@ -16,10 +16,10 @@ SYNCS = 40  # enough syncs for a start and the first writes after it
 LONG_SYNCS = 200
 SENT = 20
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.needs("cc")
 
 
-@pytest.mark.parametrize("who", ["leader", "follower"])
+@pytest.mark.parametrize("who", ["leader", pytest.param("follower", marks=pytest.mark.long)])
 @pytest.mark.parametrize("part", ["/journal/segment-", "/state.db"], ids=["journal", "checkpoint"])
 async def test_a_node_with_a_failing_disk_exits(directory: Path, who: str, part: str) -> None:
     faults = Faults(directory)
@@ -111,6 +111,7 @@ async def kill_at_each_sync(directory: Path, syncs: range, **settings: int) -> N
         await cluster.check()
 
 
+@pytest.mark.long
 async def test_a_node_killed_in_any_sync_recovers(directory: Path) -> None:
     """The first syncs belong to the recovery, later ones to segments, frames and checkpoints."""
     early = range(1, SYNCS, 3)

@@ -16,12 +16,13 @@ from ritornello_api.dev.local_cluster import LocalNode
 from ritornello_api.http.routes import ROUTES
 from ritornello_api.websocket.frames import JSON
 from tests.api.processes import processes
-from tests.api.security.files import entry, swap, until, write_pair
-from tests.crash.disks import Disk, require
+from tests.api.security.files import entry, swap, write_pair
+from tests.crash.disks import Disk
+from tests.waiting import until
 
 TOKEN, OTHER_TOKEN = "rit_" + "a" * 43, "rit_" + "b" * 43
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.needs("root", "strace")
 
 
 @pytest.fixture
@@ -83,7 +84,6 @@ _ON_A_FILE = re.compile(r'^\w+\((2<|\d+</(?!proc/)|(AT_FDCWD<[^>]*>, )?"(?!/proc
 @asynccontextmanager
 async def traced(node: LocalNode, trace: Path) -> AsyncIterator[None]:
     """Record the system calls of a node's main thread, which runs the event loop."""
-    require("root", "strace")
     options = "-y", "-e", "trace=%file,%desc", "-o", trace, "-p", str(node.process.pid)
     strace = await asyncio.create_subprocess_exec("strace", *options)
     try:

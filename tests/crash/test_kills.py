@@ -1,19 +1,19 @@
 """Nodes are killed at any moment, but keep each acknowledged operation, exactly once."""
 
 from pathlib import Path
-from random import SystemRandom
 
 import pytest
 
 from tests.crash.nemesis import Kind, run_seed, schedule
+from tests.profiles import SEED
 
 STEPS = 6
 LONG_STEPS, LONG_RUNS = 50, 6  # new clusters keep the state small
 
 
-@pytest.mark.slow
+@pytest.mark.live
 async def test_killed_nodes_lose_nothing(directory: Path) -> None:
-    outcome = await run_seed(SystemRandom().randrange(2**32), directory, STEPS)
+    outcome = await run_seed(SEED, directory, STEPS)
     assert outcome.kills > STEPS
     assert outcome.leader_changes
     assert outcome.hits["start"], "no node was killed while it started"
@@ -26,7 +26,7 @@ async def test_nodes_killed_hundreds_of_times_lose_nothing(directory: Path) -> N
     outcomes = []
     for number in range(LONG_RUNS):
         (folder := directory / str(number)).mkdir()
-        outcomes.append(await run_seed(SystemRandom().randrange(2**32), folder, LONG_STEPS))
+        outcomes.append(await run_seed(SEED + number, folder, LONG_STEPS))
     assert sum(one.kills for one in outcomes) > LONG_RUNS * LONG_STEPS
     # The runs must have killed nodes at each of these moments.
     for moment in ("start", "checkpoint", "snapshot's arrival", "segment being made"):

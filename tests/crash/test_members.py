@@ -1,22 +1,21 @@
 """Members join, move and leave under load. No operation fails, and nothing is lost."""
 
 from pathlib import Path
-from random import SystemRandom
 
 import pytest
 
 from tests.crash.clients import Load
 from tests.crash.processes import Cluster
 from tests.crash.server import Status
+from tests.profiles import SEED
 
-pytestmark = pytest.mark.alone
+pytestmark = pytest.mark.live
 
 
 async def test_members_change_under_load(directory: Path) -> None:
-    seed = SystemRandom().randrange(2**32)
     async with Cluster(directory) as cluster:
         await cluster.start()
-        async with Load(cluster, seed) as load:
+        async with Load(cluster, SEED) as load:
             await cluster.progress(200)
             load.longest_gap_s = 0.0
             for name in ("node-4", "node-5"):
@@ -37,6 +36,6 @@ async def test_members_change_under_load(directory: Path) -> None:
             for server in (cluster.leader, cluster.followers[0]):
                 assert await cluster.remove(server) == Status.STOPPED, server.last_log_line
                 await cluster.progress()
-        assert load.unknown == 0, f"{load.unknown} operations ended as unknown, seed {seed}"
+        assert load.unknown == 0, f"{load.unknown} operations ended as unknown"
         assert load.longest_gap_s < 10  # 0.3 s on an idle machine
         assert len(await cluster.check()) == 3

@@ -8,7 +8,7 @@ import pytest
 from tests.crash.processes import NAMES, PORT, Cluster, Server
 from tests.crash.test_upgrades import FIRST, source
 
-pytestmark = pytest.mark.alone
+pytestmark = pytest.mark.needs("history")
 
 # These releases refuse calls from larger ids. Only the last makes such a call, after 3 s alone.
 LAST = "d4861e5"

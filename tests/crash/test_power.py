@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from random import Random, SystemRandom
+from random import Random
 
 import pytest
 
@@ -13,12 +13,13 @@ from tests.crash.disks import Disk, Faults
 from tests.crash.history import ViolationError
 from tests.crash.processes import NAMES, Cluster
 from tests.crash.server import Status
+from tests.profiles import SEED
 
 CUTS = 4
 LONG_CUTS = 48
 SIZE_MIB = 128
 
-pytestmark = pytest.mark.faults
+pytestmark = pytest.mark.needs("root")
 
 
 @contextmanager
@@ -77,14 +78,14 @@ async def lose_power(directory: Path, seed: int, cuts: int) -> int:
 
 
 async def test_a_power_cut_loses_nothing(directory: Path) -> None:
-    acknowledged = await lose_power(directory, SystemRandom().randrange(2**32), CUTS)
+    acknowledged = await lose_power(directory, SEED, CUTS)
     assert acknowledged > CUTS * 30
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 async def test_many_power_cuts_lose_nothing(directory: Path) -> None:
-    acknowledged = await lose_power(directory, SystemRandom().randrange(2**32), LONG_CUTS)
+    acknowledged = await lose_power(directory, SEED, LONG_CUTS)
     assert acknowledged > LONG_CUTS * 30
 
 

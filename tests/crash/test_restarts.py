@@ -1,21 +1,21 @@
 """Nodes restart one after the other, all together, or with an empty disk."""
 
 from pathlib import Path
-from random import SystemRandom
 
 import pytest
 
 from tests.crash.clients import Load
 from tests.crash.processes import Cluster
 from tests.crash.server import Status
+from tests.profiles import SEED
+
+pytestmark = pytest.mark.live
 
 
-@pytest.mark.slow
 async def test_no_operation_ends_as_unknown_during_a_rolling_restart(directory: Path) -> None:
-    seed = SystemRandom().randrange(2**32)
     async with Cluster(directory) as cluster:
         await cluster.start()
-        async with Load(cluster, seed) as load:
+        async with Load(cluster, SEED) as load:
             await cluster.progress()
             load.longest_gap_s = 0.0
             for server in list(cluster):
@@ -27,7 +27,7 @@ async def test_no_operation_ends_as_unknown_during_a_rolling_restart(directory: 
                 await server.wait_started()
                 await cluster.progress()
         assert cluster.leader_changes, "leadership did not move"
-        assert load.unknown == 0, f"{load.unknown} operations ended as unknown, seed {seed}"
+        assert load.unknown == 0, f"{load.unknown} operations ended as unknown"
         # A leadership transfer takes only a moment. The limit allows for a busy machine.
         assert load.longest_gap_s < 2.0, load.longest_gap_s
         await cluster.check()
@@ -35,24 +35,20 @@ async def test_no_operation_ends_as_unknown_during_a_rolling_restart(directory: 
         cluster.raise_error()
 
 
-@pytest.mark.slow
 async def test_a_cluster_that_is_stopped_as_a_whole_loses_nothing(directory: Path) -> None:
-    seed = SystemRandom().randrange(2**32)
     async with Cluster(directory) as cluster:
         await cluster.start()
-        async with Load(cluster, seed):
+        async with Load(cluster, SEED):
             await cluster.progress(200)
             assert await cluster.stop() == [Status.STOPPED] * 3
         cluster.raise_error()
         await cluster.check()
 
 
-@pytest.mark.slow
 async def test_an_emptied_node_catches_up_by_snapshot(directory: Path) -> None:
-    seed = SystemRandom().randrange(2**32)
     async with Cluster(directory) as cluster:
         await cluster.start()
-        async with Load(cluster, seed) as load:
+        async with Load(cluster, SEED) as load:
             await cluster.progress(1_000)
             victim = cluster.followers[0]
             victim.kill()

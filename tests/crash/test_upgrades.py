@@ -5,16 +5,11 @@ The client and the command `ritornello` may be newer than the server.
 
 import asyncio
 import os
-import shutil
-import subprocess
 import sys
-import tarfile
 import threading
 from collections.abc import Iterator
 from functools import partial
-from io import BytesIO
 from pathlib import Path
-from random import SystemRandom
 
 import pytest
 
@@ -25,17 +20,18 @@ from ritornello.core.rest import Ask
 from ritornello.errors import BadRequest
 from ritornello.sync import App, Client, Session, Worker
 from ritornello_state.operations import NameTheme, New
+from tests.archives import unpack_commit
 from tests.crash.clients import Load
 from tests.crash.processes import ROOT, Cluster, Server
 from tests.crash.server import Status
+from tests.profiles import SEED
 from tests.sdk.cli.commands import Shell
 from tests.sdk.fleet import Fleet
 
-pytestmark = pytest.mark.alone
+pytestmark = pytest.mark.needs("history")
 
 FIRST = "c460275"  # the first release whose clusters can be upgraded
-FIRST_OF_LEVEL_3 = "c91be9b"
-LAST_OF_LEVEL_4 = "dfdb39e"
+BETWEEN = ("c91be9b", "dfdb39e")  # the first of level 3, and the last of level 4
 LAST_OF_LEVEL_5 = "d4861e5"
 
 
@@ -47,20 +43,7 @@ def first(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def source(commit: str, root: Path) -> Path:
     """Put the source of a release into an empty directory."""
-    git = shutil.which("git")
-    if git is None:
-        pytest.skip("git is missing, but needed for the source of an earlier release")
-    root.mkdir(exist_ok=True)
-    archive = subprocess.run(  # noqa: S603 - our own command
-        [git, "archive", commit, "api", "cluster", "sdk", "state", "tests"],
-        cwd=ROOT,
-        capture_output=True,
-        check=False,
-    )
-    if archive.returncode:
-        pytest.skip(f"this checkout has no history back to {commit}: {archive.stderr.decode()}")
-    with tarfile.open(fileobj=BytesIO(archive.stdout)) as files:
-        files.extractall(root, filter="data")
+    unpack_commit(commit, root, "api", "cluster", "sdk", "state", "tests")
     return root
 
 
@@ -75,17 +58,19 @@ async def replace(cluster: Cluster, server: Server, root: Path) -> None:
     await cluster.progress()
 
 
-@pytest.mark.parametrize("commit", [FIRST, FIRST_OF_LEVEL_3, LAST_OF_LEVEL_4, LAST_OF_LEVEL_5])
+@pytest.mark.parametrize(
+    "commit",
+    [FIRST, *(pytest.param(one, marks=pytest.mark.long) for one in BETWEEN), LAST_OF_LEVEL_5],
+)
 async def test_a_cluster_is_upgraded_under_load(
     directory: Path, tmp_path: Path, commit: str
 ) -> None:
     first = source(commit, tmp_path / "source")
-    seed = SystemRandom().randrange(2**32)
     async with Cluster(directory) as cluster:
         for server in cluster:
             server.root = first
         await cluster.start()
-        async with Load(cluster, seed) as load:
+        async with Load(cluster, SEED) as load:
             await cluster.progress(500)
             for theme, server in enumerate([*cluster.followers, cluster.leader], 7):
                 await replace(cluster, server, ROOT)
@@ -93,24 +78,23 @@ async def test_a_cluster_is_upgraded_under_load(
                 for operation in (NameTheme(theme, f"theme-{theme}"), New(theme)):
                     load.submit(cluster.up[0], operation, lambda _: None)
                 await cluster.progress()
-        assert load.unknown == 0, f"{load.unknown} operations ended as unknown, seed {seed}"
+        assert load.unknown == 0, f"{load.unknown} operations ended as unknown"
         await cluster.check()
 
 
 async def test_an_unfinished_upgrade_can_be_rolled_back(directory: Path, first: Path) -> None:
-    seed = SystemRandom().randrange(2**32)
     async with Cluster(directory) as cluster:
         for server in cluster:
             server.root = first
         await cluster.start()
-        async with Load(cluster, seed) as load:
+        async with Load(cluster, SEED) as load:
             await cluster.progress(500)
             last, *upgraded = cluster
             for root in (ROOT, first):
                 for server in upgraded:
                     await replace(cluster, server, root)
             assert last.starts == 1
-        assert load.unknown == 0, f"{load.unknown} operations ended as unknown, seed {seed}"
+        assert load.unknown == 0, f"{load.unknown} operations ended as unknown"
         await cluster.check()
 
 
@@ -168,6 +152,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.long
 async def test_workers_of_the_first_release_are_not_affected_by_restarts(first: Path) -> None:
     """The first release's client works with a cluster of this release."""
     path = os.pathsep.join((str(first / "sdk"), str(first)))

@@ -13,9 +13,10 @@ from typing import Any, NamedTuple
 
 from ritornello import App, Cancelled, Later
 from ritornello_api.words.identifiers import theme_number
-from tests.api.servers import Running, server, until
+from tests.api.servers import Running, server
 from tests.doors.cases import Then
 from tests.sdk.functions.working import working
+from tests.waiting import until
 
 _PATIENCE_S = 30  # generous, for busy machines
 _CLOSED = ConnectionError("the bank is closed")

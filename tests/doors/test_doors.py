@@ -15,13 +15,16 @@ from tests.doors.python import with_asyncio, with_threads
 from tests.doors.stage import STATES, Run, Stage, settled
 from tests.doors.typescript import typescript
 
+pytestmark = [pytest.mark.live, pytest.mark.quick]
+
+
 DOORS = (
     "asyncio",
     "sync",
     "command",
     "http",
-    pytest.param("typescript", marks=pytest.mark.clients),
-    pytest.param("console", marks=pytest.mark.browser),
+    pytest.param("typescript", marks=pytest.mark.needs("npm")),
+    pytest.param("console", marks=pytest.mark.needs("chromium")),
 )
 
 

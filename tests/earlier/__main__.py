@@ -1,7 +1,8 @@
-"""Runs the public tests of earlier releases against today's code: `make test-earlier`.
+"""Runs the public tests of earlier releases against today's code.
 
 `names.py` says which tests are public, and `exceptions.toml` which of them must fail. A test that
-several releases have with the same code belongs to the oldest of them.
+several releases have with the same code belongs to the oldest of them, and does not run if today's
+tests have it too.
 """
 
 import argparse
@@ -9,10 +10,11 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from tests.archives import unpack_commit
 from tests.earlier.names import Tests
 from tests.earlier.plugin import function_of
 from tests.earlier.releases import RELEASES, ROOT, listed
-from tests.earlier.trees import extract, public_tests, run, use_todays_product
+from tests.earlier.trees import public_tests, run, use_todays_product
 from tests.earlier.verdict import problems, unlisted
 
 PUBLIC_MIN = 800  # test functions of 0.6.0; with fewer, the rule has stopped working
@@ -24,7 +26,7 @@ def check(
     release: str, root: Path, today: Tests, seen: Seen, said: argparse.Namespace
 ) -> list[str]:
     """Run the tests of one release, and return what is wrong."""
-    extract(release, root)
+    unpack_commit(release, root)
     source = Tests(root)
     exceptions, by_chance = listed(release, "tests"), listed(release, "by_chance")
     public = public_tests(source, root)
@@ -36,12 +38,8 @@ def check(
         seen.add((file, name, code))
         test = f"{file}::{name}"
         own.add(test)
-        if reads_files:
-            # The slow ones follow whole pages. 0.6.0 has no marks, so ask today's test too.
-            is_for_ci = not (source.is_slow(file, name) or today.is_slow(file, name))
-        else:
-            is_for_ci = code != today.code(file, name)  # otherwise it runs anyway
-        if said.words in test and test not in by_chance and (said.all or is_for_ci):
+        is_different = reads_files or code != today.code(file, name)  # or it runs anyway
+        if is_different and said.words in test and test not in by_chance:
             wanted.add(test)
     print(f"{release}: {len(public)} public tests, of which {len(wanted)} run", flush=True)  # noqa: T201
 
@@ -66,7 +64,6 @@ def check(
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.earlier", description=__doc__)
-    parser.add_argument("--all", action="store_true", help="also unchanged tests, and slow pages")
     parser.add_argument("-k", dest="words", default="", help="only tests with this in their name")
     parser.add_argument("options", nargs="*", help="for pytest, after --")
     said = parser.parse_args()

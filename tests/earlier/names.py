@@ -28,6 +28,7 @@ RIGS = (
     "tests.api.servers",
     "tests.api.websocket.clients",
     "tests.sdk.cli.commands",
+    "tests.waiting",
 )
 # Tests need these to set up a server, for example for the examples of the manual.
 _ALLOWED = (
@@ -37,7 +38,8 @@ _ALLOWED = (
 )
 # The scripts in these folders read the product's source, so they count as private parts of it.
 _PRODUCT = re.compile(r"(ritornello(_(api|cluster|command|pytest|state))?|compiled|docs)(\.|$)")
-_SLOW = frozenset({"pytest.mark.slow", "pytest.mark.first"})
+# These marks only say when a test runs.
+_WHEN = frozenset(f"pytest.mark.{one}" for one in ("first", "live", "quick", "slow"))
 _EVERY_TEST = "*"  # the name of what all tests of a file reach
 
 
@@ -101,12 +103,12 @@ class Part:
         match copy(self.statement):
             case ast.Import() | ast.ImportFrom():
                 return ""
-            case ast.Assign(value=value) if _dotted(value) in _SLOW:
+            case ast.Assign(value=value) if _dotted(value) in _WHEN:
                 return ""
             case ast.FunctionDef() | ast.AsyncFunctionDef() as one:
                 one.body = one.body[ast.get_docstring(one) is not None :]
                 one.decorator_list = [
-                    each for each in one.decorator_list if _dotted(each) not in _SLOW
+                    each for each in one.decorator_list if _dotted(each) not in _WHEN
                 ]
                 return ast.dump(one)
         return ast.dump(self.statement)
@@ -136,9 +138,6 @@ class Tests:
     def code(self, file: str, name: str) -> frozenset[str]:
         """All code that a test reaches. Two tests with the same code do the same."""
         return frozenset(one.code for one in self._reached_by_test(file, name)) - {""}
-
-    def is_slow(self, file: str, name: str) -> bool:
-        return any(one.dotted & _SLOW for one in self._reached_by_test(file, name))
 
     def reads_files(self, file: str, name: str) -> bool:
         """Whether a test also depends on files of its commit, such as the pages of the manual."""

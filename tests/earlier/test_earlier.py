@@ -1,4 +1,4 @@
-"""`make test-earlier` selects the right tests, can fail, and agrees with the manual."""
+"""The right tests of earlier releases are selected, can fail, and agree with the manual."""
 
 import re
 import shutil
@@ -88,7 +88,6 @@ def test_a_test_has_changed_if_a_helper_has_but_not_with_a_mark(tmp_path: Path) 
     changed = release(tmp_path / "changed", helpers=HELPERS.replace("1", "2"))
     test = (FILE, "test_public")
     assert marked.code(*test) == before.code(*test) != changed.code(*test)
-    assert (before.is_slow(*test), marked.is_slow(*test)) == (False, True)
 
 
 @pytest.mark.parametrize(
@@ -109,7 +108,7 @@ def test_results_must_match_the_exceptions(
     assert problems({"f::a"}, results, listed) == expected
 
 
-@pytest.mark.slow
+@pytest.mark.live
 def test_failures_are_noticed_and_so_is_a_product_that_is_not_todays(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

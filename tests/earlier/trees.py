@@ -5,9 +5,7 @@ import os
 import shutil
 import subprocess
 import sys
-import tarfile
 from collections.abc import Collection
-from io import BytesIO
 from pathlib import Path
 
 from tests.earlier.names import RIGS, Tests
@@ -15,12 +13,6 @@ from tests.earlier.releases import ROOT
 
 _PRODUCT = ("api", "cluster", "state", "sdk")
 _FOLDERS = ("tests/api", "tests/examples", "tests/sdk")  # the others test what users never call
-
-
-def extract(commit: str, root: Path) -> None:
-    archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)  # noqa: S603, S607 - our own command
-    with tarfile.open(fileobj=BytesIO(archive)) as files:
-        files.extractall(root, filter="data")
 
 
 def public_tests(source: Tests, root: Path) -> list[tuple[str, str]]:

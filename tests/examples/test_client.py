@@ -5,10 +5,13 @@ import contextlib
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
+import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from examples.webhooks.client import SUBPROTOCOL, Client
+
+pytestmark = pytest.mark.live
 
 
 class Scripted:

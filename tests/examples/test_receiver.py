@@ -12,6 +12,9 @@ from examples.webhooks.events import Event
 from examples.webhooks.journal import Attempt, Verdict, read
 from examples.webhooks.receiver import Receiver, is_poisoned
 
+pytestmark = pytest.mark.live
+
+
 Deliver = Callable[..., Awaitable[int]]
 TestClient = AnyClient[Any, Any]
 POISONED = next(key for key in map(str, count()) if is_poisoned(key))

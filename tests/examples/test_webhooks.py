@@ -20,6 +20,9 @@ from examples.webhooks.producer import idempotency_key, session_key
 from examples.webhooks.receiver import is_poisoned
 from tests.api.processes import processes
 
+pytestmark = pytest.mark.live
+
+
 ROOT = Path(__file__).parents[2]
 EVENT = Event("run", "c", "k", 1, "", "", "")
 
@@ -133,7 +136,6 @@ def test_a_session_key_is_unique_and_short_for_any_length() -> None:
     assert all(len(key.encode()) <= 256 for key in found)
 
 
-@pytest.mark.slow
 @pytest.mark.first
 async def test_all_events_arrive_while_nodes_are_killed(repository: Path, tmp_path: Path) -> None:
     how = ("--per-second", "10", "--trouble", "0.4", "--once", "--chaos", "--seed", "1")
@@ -147,7 +149,6 @@ async def test_all_events_arrive_while_nodes_are_killed(repository: Path, tmp_pa
     assert not leftovers(tmp_path)
 
 
-@pytest.mark.slow
 async def test_the_next_run_also_delivers_events_of_an_interrupted_one(
     repository: Path, tmp_path: Path
 ) -> None:
@@ -167,7 +168,6 @@ async def test_the_next_run_also_delivers_events_of_an_interrupted_one(
         assert "events of an earlier run arrived" in output
 
 
-@pytest.mark.slow
 async def test_ctrl_c_stops_the_example_while_the_cluster_starts(
     repository: Path, tmp_path: Path
 ) -> None:
@@ -183,7 +183,6 @@ async def test_ctrl_c_stops_the_example_while_the_cluster_starts(
         assert "nodes are ready" not in output
 
 
-@pytest.mark.slow
 async def test_a_second_ctrl_c_hurries(repository: Path, tmp_path: Path) -> None:
     """The suspended node would delay an orderly stop."""
     async with example(tmp_path, "--nodes", "1", "--repository", str(repository)) as process:
@@ -199,7 +198,6 @@ async def test_a_second_ctrl_c_hurries(repository: Path, tmp_path: Path) -> None
         assert "Traceback" not in output
 
 
-@pytest.mark.slow
 async def test_no_process_outlives_the_example(repository: Path, tmp_path: Path) -> None:
     pace = ("--per-second", "1", "--repository", str(repository), "--nodes", "1")
     async with example(tmp_path, *pace) as process:
@@ -215,7 +213,6 @@ async def test_no_process_outlives_the_example(repository: Path, tmp_path: Path)
                 await asyncio.sleep(0.05)
 
 
-@pytest.mark.slow
 async def test_a_port_in_use_is_an_error(repository: Path, tmp_path: Path) -> None:
     server = await asyncio.start_server(lambda *_: None, "127.0.0.1", 0)
     async with server:
@@ -227,7 +224,6 @@ async def test_a_port_in_use_is_an_error(repository: Path, tmp_path: Path) -> No
     assert "--http-port N" in output
 
 
-@pytest.mark.slow
 async def test_an_event_that_the_cluster_refuses_stops_the_example(
     repository: Path, tmp_path: Path
 ) -> None:

@@ -2,8 +2,13 @@
 
 import json
 
+import pytest
+
 import ritornello
 from ritornello.testing import LocalServer
+
+pytestmark = [pytest.mark.live, pytest.mark.quick]
+
 
 CHILD = '{"function":"count","args":[1],"parent":"4f","last":{"outcome":"restarted"}}'
 FAILING = (

@@ -10,7 +10,6 @@ Each folder here is named after a commit, and has the files of a node of that co
 
 import asyncio
 import json
-import tarfile
 from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
@@ -26,6 +25,7 @@ from ritornello_cluster.storage.state_reading import connect, has_table
 from ritornello_state import Backoff, Phase, StateMachine
 from ritornello_state.members import DEFAULTS_LEVEL, LEVEL, LINKS_LEVEL
 from ritornello_state.operations import NameTheme, New, Send
+from tests import archives
 from tests.formats.write import content, stored
 
 FOLDERS = sorted(path.parent for path in Path(__file__).parent.glob("*/expected.json"))
@@ -44,8 +44,7 @@ def directory(folder: Path, tmp_path: Path) -> Path:
 
 
 def unpack(folder: Path, directory: Path) -> None:
-    with tarfile.open(folder / "data.tar.xz") as archive:
-        archive.extractall(directory, filter="data")
+    archives.unpack(folder / "data.tar.xz", directory)
 
 
 def settings(directory: Path, level: int = LEVEL) -> NodeSettings:
@@ -93,6 +92,8 @@ def sessions(machine: StateMachine) -> list[object]:
     return [theme["sessions"] for theme in content(machine).values()]
 
 
+@pytest.mark.quick
+@pytest.mark.live
 @pytest.mark.parametrize(("commit", "has_groups"), [("c91be9b", False), ("1204ff5", True)])
 async def test_an_upgrade_can_be_reverted(commit: str, has_groups: bool, tmp_path: Path) -> None:
     # Both commits support level 3.
@@ -109,6 +110,8 @@ async def test_an_upgrade_can_be_reverted(commit: str, has_groups: bool, tmp_pat
         assert has_table(connection, "session_groups") is has_groups
 
 
+@pytest.mark.quick
+@pytest.mark.live
 async def test_the_format_stays_until_the_cluster_has_its_level(tmp_path: Path) -> None:
     unpack(Path(__file__).parent / "d1de5f3", tmp_path)
     versions = {DEFAULTS_LEVEL: 7, LINKS_LEVEL: 8, 7: 9, 8: 9, 9: 10, LEVEL: 11}
@@ -125,6 +128,8 @@ async def test_the_format_stays_until_the_cluster_has_its_level(tmp_path: Path) 
     assert [one.at_ms > 0 for one in messages] == [False, False, True, True, True, True, True]
 
 
+@pytest.mark.quick
+@pytest.mark.live
 async def test_a_node_can_continue_with_the_data(directory: Path) -> None:
     before = {  # without the results of finished runs, which may have expired
         one.session_id: one.data

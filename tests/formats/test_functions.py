@@ -12,6 +12,9 @@ from ritornello.testing import LocalServer
 from tests.formats.functions import program
 from tests.formats.runs import deliver
 
+pytestmark = [pytest.mark.live, pytest.mark.quick]
+
+
 JOURNALS = {
     f"{file.parent.name}-{name}": (name, chunks)
     for file in sorted(Path(__file__).parent.glob("*/functions.json"))
@@ -19,7 +22,6 @@ JOURNALS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "whole"), JOURNALS.values(), ids=JOURNALS.keys())
 async def test_a_run_can_continue_from_each_record(
     ritornello_server: LocalServer, name: str, whole: list[str]

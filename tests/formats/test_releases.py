@@ -17,7 +17,7 @@ from ritornello.testing import LocalServer
 from tests.crash.test_upgrades import source
 from tests.sdk.functions.working import stored, until, working
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform == "win32", reason="needs `env`")]
+pytestmark = pytest.mark.needs("history")
 
 EARLIER = "d4861e5"  # 0.6.0, with level 5
 

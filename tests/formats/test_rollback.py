@@ -22,14 +22,14 @@ from tests.crash.test_upgrades import source
 from tests.formats import mixed
 from tests.formats.mixed import GATES, Shop
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform == "win32", reason="needs `env`")]
+pytestmark = pytest.mark.needs("history")
 
 LEVELS = {"d4861e5": 5, "db40ddb": 7}
 NODES = 1  # tests/crash/test_upgrades.py has three, whose starts take much CPU time
 LONG_S = 120
 
 
-@pytest.fixture(scope="module", params=LEVELS)
+@pytest.fixture(scope="module", params=[pytest.param("d4861e5", marks=pytest.mark.long), "db40ddb"])
 def commit(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

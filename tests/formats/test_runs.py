@@ -10,6 +10,9 @@ import ritornello
 from ritornello.testing import LocalServer
 from tests.formats.runs import MESSAGES, Shop, set_clock
 
+pytestmark = pytest.mark.live
+
+
 SAVED = {
     file.parent.name: json.loads(file.read_text(encoding="utf-8"))
     for file in sorted(Path(__file__).parent.glob("*/runs.json"))
@@ -24,7 +27,6 @@ async def create_children(client: ritornello.Client, children: dict[str, list[st
         await client.new("label", call, key=f"old{key}", after=0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("saved", SAVED.values(), ids=SAVED.keys())
 async def test_a_run_continues_from_each_record_with_the_same_keys(
     ritornello_server: LocalServer, saved: dict[str, Any], monkeypatch: pytest.MonkeyPatch

@@ -4,8 +4,13 @@ import json
 from importlib import invalidate_caches
 from pathlib import Path
 
+import pytest
+
 from tests.sdk.cli.commands import Shell
 from tests.sdk.functions.test_sealed import NEW, OLD, deployed
+
+pytestmark = [pytest.mark.live, pytest.mark.quick]
+
 
 SAVED = json.loads(Path(__file__).with_name("runs-11.json").read_text())
 

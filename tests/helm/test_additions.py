@@ -97,7 +97,7 @@ def test_the_claims_of_earlier_releases_stay_as_they_are():
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.live
 def test_an_upgrade_cannot_change_the_claims():
     with (
         api_server() as server,

@@ -1,4 +1,4 @@
-"""The README's values for the login. `make test-login` runs its proxy."""
+"""The README's values for the login. `tests/browser/test_login.py` runs its proxy."""
 
 import pytest
 from helm_python.errors import HelmError

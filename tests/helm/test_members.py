@@ -7,6 +7,9 @@ import pytest
 
 from tests.helm.rendering import NAMESPACE, RELEASE, only, read_texts, render
 
+pytestmark = pytest.mark.live
+
+
 # Takes the place of the command `ritornello`. The file `down` says how often `status` fails first.
 COMMAND = """#!/bin/sh
 words="$*"
@@ -48,7 +51,6 @@ def change(directory, before, after, *, down=0, refuses=0):
     return done.returncode == 0, asked.replace(f"{RELEASE}-", "").splitlines()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("down", [0, 3])
 def test_members_change_after_a_short_outage(tmp_path, down):
     grown = ["members add --no-wait 3 3", "members add --no-wait 4 4"]
@@ -57,7 +59,6 @@ def test_members_change_after_a_short_outage(tmp_path, down):
     assert change(tmp_path, 3, 3, down=down) == (True, [])
 
 
-@pytest.mark.slow
 def test_the_number_of_pods_stays_if_the_members_cannot_change(tmp_path):
     for before, after in ((3, 5), (5, 3), (3, 1)):
         assert change(tmp_path, before, after, down=99) == (False, [])

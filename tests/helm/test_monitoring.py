@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 import subprocess
 
 import pytest
@@ -105,7 +104,7 @@ def of_pod(values, pod, default):
     return values.get(pod, default) if isinstance(values, dict) else values
 
 
-@pytest.mark.faults
+@pytest.mark.needs("promtool")
 def test_alerts_fire_when_they_should(rules, tmp_path):
     (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules))
     tests = [
@@ -131,10 +130,8 @@ def test_alerts_fire_when_they_should(rules, tmp_path):
         yaml.safe_dump({"rule_files": ["rules.yaml"], "tests": tests})
     )
 
-    promtool = shutil.which("promtool")
-    assert promtool, "promtool is missing; install Debian's package prometheus"
-    result = subprocess.run(  # noqa: S603 - our own files
-        [promtool, "test", "rules", "tests.yaml"],
+    result = subprocess.run(
+        ["promtool", "test", "rules", "tests.yaml"],  # noqa: S607
         cwd=tmp_path,
         capture_output=True,
         text=True,

@@ -1,4 +1,4 @@
-"""The chart's README is safe to follow. `make test-kubernetes` runs its commands."""
+"""The chart's README is safe to follow. `tests/kubernetes` runs its commands."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Values for backups in S3. `make test-kubernetes` runs the result."""
+"""Values for backups in S3. `tests/kubernetes` runs the result."""
 
 import kubernetes_validate
 import pytest

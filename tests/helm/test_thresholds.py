@@ -16,7 +16,6 @@ def alerts(**thresholds):
     return {one["alert"]: one for group in groups for one in group["rules"]}
 
 
-@pytest.mark.slow
 def test_a_threshold_replaces_only_the_number_of_its_alert():
     before = alerts()
     after = alerts(RitornelloSessionsWait=900, RitornelloSlowCommits=0.25)

@@ -8,6 +8,8 @@ from helm_python import Config
 from tests.helm.kubernetes import api_server
 from tests.helm.rendering import CHART, NAMESPACE, RELEASE
 
+pytestmark = pytest.mark.live
+
 
 @pytest.fixture(scope="module")
 def server():
@@ -28,7 +30,6 @@ def helm(server):
         yield config
 
 
-@pytest.mark.slow
 def test_an_upgrade_keeps_the_secrets(server, helm):
     path = f"api/v1/namespaces/{NAMESPACE}/secrets/{RELEASE}"
     before = copy.deepcopy(server.objects[path]["data"])

@@ -9,6 +9,17 @@ from tests.kubernetes import readme
 from tests.kubernetes.release import describe
 from tests.kubernetes.shell import ROOT, inside, outside
 
+_TIMEOUT_S = 1800  # the first test also builds the image
+
+
+def pytest_xdist_auto_num_workers() -> int:
+    """The tests share one cluster, so they run one at a time."""
+    return 0
+
+
+def pytest_itemcollected(item):
+    item.add_marker(pytest.mark.timeout(_TIMEOUT_S))
+
 
 @pytest.fixture(scope="session")
 def kubernetes():

@@ -10,7 +10,7 @@ from tests.kubernetes import readme
 from tests.kubernetes.release import admin_token, follow_notes, ritornello, settle, undisturbed
 from tests.kubernetes.shell import get, inside, kubectl, until
 
-pytestmark = [pytest.mark.kubernetes, pytest.mark.usefixtures("installed")]
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("installed")]
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,7 @@
-"""The chart and the image of each earlier release are upgraded under load."""
+"""The chart and the image of the last release are upgraded under load.
+
+`tests/crash/test_upgrades.py` upgrades older releases, as processes.
+"""
 
 import json
 import re
@@ -12,9 +15,9 @@ from tests.kubernetes import readme
 from tests.kubernetes.release import URL, admin_token, pods, settle, undisturbed
 from tests.kubernetes.shell import ROOT, inside, outside, until
 
-pytestmark = [pytest.mark.kubernetes, pytest.mark.long]
+pytestmark = pytest.mark.needs("history")
 
-# The Dockerfile of d4861e5 does not build, and the later ones compile for minutes.
+# The release's own Dockerfile would compile for minutes.
 DOCKERFILE = """
 FROM {image}
 USER root
@@ -31,8 +34,8 @@ def level():
 
 
 @pytest.mark.usefixtures("directory")
-@pytest.mark.parametrize("commit", RELEASES)
-def test_the_upgrade_keeps_data_tokens_and_values(commit):
+def test_the_upgrade_keeps_data_tokens_and_values():
+    commit = RELEASES[-1]
     inside("kubectl delete namespace work --ignore-not-found")
     image = readme.blocks("Install")[0].split()[-1]
     earlier = f"{image.partition(':')[0]}:at-{commit}"

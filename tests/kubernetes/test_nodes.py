@@ -19,7 +19,7 @@ from tests.kubernetes.release import (
 )
 from tests.kubernetes.shell import get, inside, kubectl, until
 
-pytestmark = [pytest.mark.kubernetes, pytest.mark.usefixtures("installed")]
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("installed")]
 
 UPGRADE = "helm upgrade ritornello helm/ritornello --namespace work --reset-then-reuse-values"
 

@@ -12,7 +12,7 @@ from tests.kubernetes.release import admin_token, ritornello, settle
 from tests.kubernetes.shell import INSIDE, ROOT, get, inside, kubectl, until
 from tests.sdk.functions.s3_server import SECRET
 
-pytestmark = [pytest.mark.kubernetes, pytest.mark.usefixtures("installed")]
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("installed")]
 
 SERVE = """
 import pathlib, sys

@@ -13,7 +13,7 @@ from tests.kubernetes import readme
 from tests.kubernetes.release import URL, load, pods, ritornello
 from tests.kubernetes.shell import CommandError, get, inside, kubectl, outside, until
 
-pytestmark = [pytest.mark.kubernetes, pytest.mark.usefixtures("token")]
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("token")]
 
 WORKERS = "--selector app.kubernetes.io/component=worker-shop"
 GRACE_S = 3

@@ -1,6 +1,6 @@
-"""The parts of `make test-release`. Split a part if it needs over 30 minutes on two cores.
+"""The parts of `make test-release`. Together they may take three hours on two cores.
 
-Each is a script for bash, which can use the functions of `.ci/machine.sh`.
+Each is a script for bash, which can use the functions of `.ci/machine.sh`. All seeds are fixed.
 """
 
 import re
@@ -9,66 +9,82 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 VERSIONS = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text("utf-8"))
 
-# Ask the environment for the tests, because it may be from another interpreter.
+_PYTHON = ".venv-3.13/bin/python"
+_VENV = "make_with 3.13 venv"
+_SUITE = "-m tests.suite --second-try --complete"
+# Browsers and clients in other languages do not depend on the Python. CI has them.
+_ALL = "--ignore=tests/browser --ignore=tests/clients -k 'not (doors and (console or typescript))'"
+_PROCESSES = "tests/sdk/cli tests/sdk/test_{folder,interrupts,isolation,processes}.py"
+
+# Debian 12 has the oldest Python that we accept.
+_LOWEST = f"""
+python=/usr/bin/python3.11
+$python -c 'import ensurepip' || python=$(optimised_python 3.11)
+make PYTHON="$python" .venv-lowest/.installed
+.venv-lowest/bin/python {_SUITE} {_ALL}
+"""
+# Neither the tests nor the processes that they start may import the server's sources instead.
+_COMPILED = f"""
+make_with 3.13 .venv-3.13-compiled/.installed
+.venv-3.13-compiled/bin/python -m pytest -o pythonpath='. sdk' tests/compiled/test_modules.py
+.venv-3.13-compiled/bin/python {_SUITE} -o pythonpath='. sdk' {_ALL}
+"""
 _CPYTHON = f"""
 has_tested=
 for version in {" ".join(VERSIONS)}; do
-    make_with $version test-cpython
-    ! has_cpython_tests .venv-$version/bin/python || has_tested=yes
+    if python=$(python_with_tests $version); then
+        make PYTHON="$python" VENV=.venv-cpython-$version venv
+        .venv-cpython-$version/bin/python -m tests.cpython
+        has_tested=yes
+    else
+        echo "NOT TESTED: this machine lacks a Python $version with CPython's tests"
+    fi
 done
 [ -n "$has_tested" ] || lacks "a Python with CPython's tests"
 """
-_SERVICES = """
-find_seaweedfs
-find_oauth2_proxy
-make test-login test-s3 test-postgres test-mariadb test-pgpool
+_PROFILED = (
+    "tests/api/http/test_schemathesis.py tests/cluster/storage/test_state_file.py "
+    "tests/sdk/core/test_conversation.py tests/simulation/test_returning.py "
+    "tests/state/test_fuzz.py"
+)
+_LONG = f"""
+make_with 3.13 test ONLY="--tier=long --ignore=tests/release" SUITE="--second-try --complete"
+TEST_PROFILE=long {_PYTHON} {_SUITE} {_PROFILED}
 """
-_KILLS = "tests/crash/test_kills.py"
+_SEEDS = f"""
+{_VENV}
+{_PYTHON} -m tests.sdk.functions.generator --first 0 --seeds 3000 &
+generating=$!
+{_PYTHON} -m tests.simulation --first 0 --seeds 500
+wait $generating
+"""
+# The tests on Kubernetes use Helm 4.
+_HELM_3 = """
+helm=$(from_conda helm kubernetes-helm=3)
+$helm lint --strict helm/ritornello
+$helm template ritornello helm/ritornello | grep --count 'kind: StatefulSet'
+"""
 _NODES = "tests/kubernetes/test_nodes.py"
-
-
-def _without(*paths: str) -> str:
-    return " ".join(f"--ignore=tests/{one}" for one in paths)
-
-
-_LONG = {
-    "state": "-n auto tests/state",
-    "cluster": "-n auto tests/cluster",
-    "api": "-n auto tests/api",
-    "functions": "-n auto tests/sdk/functions",
-    "sdk": f"-n auto tests/sdk {_without('sdk/functions')}",
-    "kills": _KILLS,
-    "crash": f"tests/crash --ignore={_KILLS}",
-    "simulation": "tests/simulation -k 'not many_random_seeds'",  # the parts `simulate-*` do that
-    "others": f"-n auto {_without('state', 'cluster', 'api', 'sdk', 'crash', 'simulation')}",
-}
-_KUBERNETES = {
-    "upgrades": "-m 'kubernetes and long' tests/kubernetes",
-    "nodes": _NODES,
-    "others": f"tests/kubernetes --ignore={_NODES}",
-}
+_KUBERNETES = f"{_VENV}; {_PYTHON} {_SUITE} --verbose"
 
 # What CI never runs comes first, because it is more likely to fail.
 PARTS = {
-    "packages": "make release PIECES=; make test-packages",
-    "soak": "make soak SOAK=",
+    "packages": f"make_with 3.13 release PIECES= tests/clients/node_modules/.installed; "
+    f"{_PYTHON} {_SUITE} -n0 --tier=long tests/release",
+    "kubernetes-nodes": f"{_KUBERNETES} {_NODES}",
+    "kubernetes-others": f"{_KUBERNETES} tests/kubernetes --ignore={_NODES}",
+    "helm-3": _HELM_3,
+    "earlier": f"{_VENV}; {_PYTHON} -m tests.earlier",
+    "lowest": _LOWEST,
+    "compiled": _COMPILED,
+    "python-3.15": f"make_with 3.15 lint; .venv-3.15/bin/python {_SUITE} {_ALL}",
+    **{
+        f"python-{one}": f"make_with {one} test; .venv-{one}/bin/python {_SUITE} {_PROCESSES}"
+        for one in ("3.12", "3.14")
+    },
     "cpython": _CPYTHON,
-    "earlier": "make test-earlier ALL=1",
-    "generator": 'make venv; "${VENV:-.venv}/bin/python" -m tests.sdk.functions.generator '
-    "--seeds 10000",
-    **{
-        f"long-{name}": f'require_faults; make test-long ONLY="{arguments}"'
-        for name, arguments in _LONG.items()
-    },
-    **{f"python-{one}": f"make_with {one} test test-slow" for one in VERSIONS},
-    **{f"compiled-{one}": f"make_with {one} test-compiled-all" for one in VERSIONS},
-    **{
-        f"helm{helm}-{name}": f'find_seaweedfs; HELM={helm} make test-kubernetes ONLY="{arguments}"'
-        for helm in (4, 3)
-        for name, arguments in _KUBERNETES.items()
-    },
-    **{f"simulate-{number}": "make simulate SEEDS=2000 FIRST=" for number in range(1, 5)},
-    "install": "make test-lowest test-install",
-    "clients": "make lint-console test-browser test-clients",
-    "services": _SERVICES,
+    "long": _LONG,
+    "seeds": _SEEDS,
+    "soak": f"{_VENV}; {_PYTHON} -m tests.soak --seed 0 --minutes 20 --rate 50",
+    "ci": ".ci/run --complete",
 }

@@ -19,7 +19,7 @@ from pathlib import Path
 FOLDER = ".test-release"  # a record and a log for each part
 _PRELUDE = "source .ci/machine.sh; prepare_release\n"
 # With these variables, a part tests less than it should.
-_SHORTCUTS = ("KUBE_REUSE", "MYPYC_OPT_LEVEL", "PYTEST_ADDOPTS")
+_SHORTCUTS = ("KUBE_REUSE", "MYPYC_OPT_LEVEL", "ONLY", "PYTEST_ADDOPTS", "TEST_SEED")
 _LAST_LINES = 30
 
 
@@ -117,7 +117,9 @@ def summarize(checkout: Checkout, names: list[str]) -> None:
 
 def main(words: list[str], parts: dict[str, str], root: Path) -> int:
     parser = argparse.ArgumentParser(prog=".ci/release", description=__doc__)
-    parser.add_argument("parts", nargs="*", help="names, or patterns such as 'long-*'; default all")
+    parser.add_argument(
+        "parts", nargs="*", help="names, or patterns such as 'python-*'; default all"
+    )
     how = parser.add_mutually_exclusive_group()
     how.add_argument("--list", action="store_true", help="show all parts, and run nothing")
     how.add_argument("--missing", action="store_true", help="skip parts that passed at any commit")

@@ -7,8 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.release.parts import PARTS, ROOT
+from tests.release.parts import PARTS, ROOT, VERSIONS
 from tests.release.running import FOLDER, main
+
+pytestmark = pytest.mark.live
+
 
 COMMIT = (
     "git add . && git -c user.name=Test -c user.email=test@example.org -c commit.gpgsign=false "
@@ -75,9 +78,8 @@ def test_unknown_parts_and_changes_are_refused(release, capsys):
     assert not Path(FOLDER).exists()
 
 
-def test_the_parts_cover_all_targets_and_name_existing_tests():
+def test_the_parts_have_each_python_and_name_existing_tests():
     scripts = "\n".join(PARTS.values())
-    targets = set(re.findall(r"^(test-[\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
-    within_others = {"test-quick", "test-compiled", "test-django", "test-faults"}
-    assert set(re.findall(r"test-[\w-]+", scripts)) == targets - within_others - {"test-release"}
-    assert [one for one in re.findall(r"tests/[\w/.]+", scripts) if not (ROOT / one).exists()] == []
+    assert set(re.findall(r"(?:make_with|optimised_python) (3\.\d+)", scripts)) == set(VERSIONS)
+    paths = re.findall(r"tests/[\w/]+\.py", scripts)
+    assert [one for one in paths if not (ROOT / one).exists()] == []

@@ -39,7 +39,11 @@ from ritornello.errors import (
 from ritornello.testing import LocalServer
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
-from tests.api.servers import HTTP, Running, cluster_of_three, server, until
+from tests.api.servers import HTTP, Running, cluster_of_three, server
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 THEME, OTHER = 7, 8
 
@@ -233,9 +237,7 @@ async def test_a_client_that_prefers_the_leader_follows_it_with_its_sessions(
         cluster = await client.cluster()
         to = next(one.node for one in cluster.members if not one.is_leader)
         assert (await client.transfer(to)).leader == to
-        async with asyncio.timeout(60):
-            while client.node != to:  # noqa: ASYNC110 - it can only poll
-                await asyncio.sleep(0.02)
+        await until(lambda: client.node == to)
         assert await session.append(b"b") == 2
         assert session.epoch == 1
         await session.remove()
@@ -269,9 +271,7 @@ async def test_a_worker_logs_a_refused_token_once(
         worker = Worker(client)
         worker.handler(THEME)(_remove)
         running = asyncio.ensure_future(worker.run())
-        async with asyncio.timeout(60):
-            while "token is unknown" not in caplog.text:  # noqa: ASYNC110 - it can only poll
-                await asyncio.sleep(0.01)
+        await until(lambda: "token is unknown" in caplog.text)
         await asyncio.sleep(0.3)  # enough for many retries
         worker.stop()
         await running
@@ -460,7 +460,6 @@ async def test_a_session_for_a_cancelled_acquire_is_returned(client: Client) -> 
     assert view.attempts == 0
 
 
-@pytest.mark.slow
 async def test_a_thousand_sessions_share_a_connection(client: Client, node: Running) -> None:
     async def live(number: int) -> None:
         async with client.new(THEME, b"%d" % number) as session:

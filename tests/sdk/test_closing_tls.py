@@ -12,6 +12,8 @@ from aiohttp.test_utils import TestServer as Server
 
 from ritornello import Client
 
+pytestmark = pytest.mark.live
+
 
 async def test_closing_leaves_no_connection_open(caplog: pytest.LogCaptureFixture) -> None:
     connected, may_end = asyncio.Event(), asyncio.Event()

@@ -12,6 +12,7 @@ from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 
 
+@pytest.mark.live
 def test_a_client_without_an_address_uses_the_environment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

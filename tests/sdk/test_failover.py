@@ -14,9 +14,13 @@ import pytest
 from ritornello import Client, Options
 from ritornello_api.dev import LocalCluster
 from tests.api.processes import processes
-from tests.api.servers import Running, cluster_of_three, until
+from tests.api.servers import Running, cluster_of_three
 from tests.sdk.fleet import Fleet
 from tests.sdk.proxy import proxy
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 SESSIONS = 200
 HEALTHY_S = 1.0  # time before the fault
@@ -71,7 +75,6 @@ async def restart_nodes_one_by_one(_client: Client, _: Fleet, cluster: LocalClus
 Fault = Callable[[Client, Fleet, LocalCluster], Awaitable[None]]
 
 
-@pytest.mark.slow
 @pytest.mark.first
 @pytest.mark.parametrize(
     "faults",
@@ -99,7 +102,6 @@ async def test_a_fleet_survives_faults(cluster: LocalCluster, faults: tuple[Faul
             assert fleet.losses == 0, "held sessions move to another node before their node stops"
 
 
-@pytest.mark.slow
 async def test_a_fleet_survives_dropped_connections(cluster: LocalCluster) -> None:
     async with AsyncExitStack() as stack:
         proxies = [
@@ -126,7 +128,6 @@ def cut_off(node: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inside._transport, "send", lambda *_: True)  # noqa: SLF001
 
 
-@pytest.mark.slow
 async def test_clients_leave_an_isolated_node_if_they_know_another(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,8 +25,9 @@ from ritornello.errors import FolderError
 from ritornello.testing import LocalServer
 from ritornello.testing.ports import free_ports
 from tests.sdk.docs.pages import PAGES, run_shell, sections
+from tests.waiting import until_sync
 
-pytestmark = pytest.mark.timeout(240)
+pytestmark = [pytest.mark.live, pytest.mark.timeout(240)]
 
 LONG_S = 90
 DATA = Path("data")
@@ -98,13 +99,6 @@ def server() -> int:
     return int(struct.unpack("hhqqi4x", found)[-1])
 
 
-def until(holds: Callable[[], object]) -> None:
-    end_s = time.monotonic() + LONG_S
-    while not holds():
-        assert time.monotonic() < end_s
-        time.sleep(0.02)
-
-
 def ask(program: Program, *numbers: int) -> None:
     print(*numbers, sep="\n", file=program.stdin, flush=True)
 
@@ -119,7 +113,6 @@ def works(program: Program, number: int) -> bool:
     return answer(program) == 2 * number
 
 
-@pytest.mark.slow
 def test_the_server_is_private_and_ends_with_its_last_program(python: Python) -> None:
     DATA.mkdir(0o755)
     hostile = {f"RITORNELLO_{name}": "127.0.0.1:9" for name in ("URL", "TOKEN", "CONFIG", "TYPO")}
@@ -144,10 +137,9 @@ def test_the_server_is_private_and_ends_with_its_last_program(python: Python) ->
     assert server() == started
 
     second.kill()  # it stays a zombie, and its fork keeps its descriptors
-    until(lambda: not server())
+    until_sync(lambda: not server())
 
 
-@pytest.mark.slow
 def test_no_run_is_lost_while_servers_die_and_end(python: Python) -> None:
     chance = random.Random(1)
     DATA.mkdir(0o700)
@@ -166,18 +158,17 @@ def test_no_run_is_lost_while_servers_die_and_end(python: Python) -> None:
             assert answer(program) == 2 * number
             if number == moment:
                 os.kill(dying, sign)
-        until(lambda: server() not in {0, dying})  # noqa: B023 - called at once
+        until_sync(lambda: server() not in {0, dying})  # noqa: B023 - called at once
     assert len(tokens) == 3
     late = python(
         "-c", "import shop; print(0, flush=True); input(); print(len([*shop.app.runs()]))"
     )
     answer(late)
     program.communicate()
-    until(lambda: not (DATA / "server.sock").exists())  # the server has begun to end
+    until_sync(lambda: not (DATA / "server.sock").exists())  # the server has begun to end
     assert late.communicate("\n")[0] == "93\n"
 
 
-@pytest.mark.slow
 def test_gunicorn_a_worker_and_a_command_start_together(python: Python) -> None:
     Path("web.py").write_text(WEB)
     with socket.create_server(("127.0.0.1", 0)) as listening:
@@ -196,11 +187,10 @@ def test_gunicorn_a_worker_and_a_command_start_together(python: Python) -> None:
             worker.wait()
     web.terminate()
     assert web.wait() == 0
-    until(lambda: not server())
+    until_sync(lambda: not server())
     assert "in use" not in (DATA / "server.log").read_text()
 
 
-@pytest.mark.slow
 async def test_a_server_says_why_it_cannot_start_and_ends_with_its_folder() -> None:
     app = ritornello.App(folder=DATA, options=ritornello.Options(timeout_s=LONG_S))
 
@@ -218,7 +208,7 @@ async def test_a_server_says_why_it_cannot_start_and_ends_with_its_folder() -> N
             assert await (await greet.start()).result() == "hello"
         started = Path(f"/proc/{server()}")
         shutil.rmtree(DATA, ignore_errors=True)
-        await asyncio.to_thread(until, lambda: not started.exists())
+        await asyncio.to_thread(until_sync, lambda: not started.exists())
         with pytest.raises(FolderError, match="was deleted or replaced"):
             await greet.start()  # it would get the id of the first run
         (DATA / "journal").mkdir(0o700, parents=True, exist_ok=True)  # as another program would
@@ -226,7 +216,6 @@ async def test_a_server_says_why_it_cannot_start_and_ends_with_its_folder() -> N
             await app.count_runs()
 
 
-@pytest.mark.slow
 def test_the_page_leads_to_three_nodes() -> None:
     ports = zip((7611, 7612, 7613, 7621, 7622, 7623), free_ports(6), strict=True)
     changes = {f":{shown}": f":{free}" for shown, free in ports}
@@ -306,4 +295,4 @@ def test_a_failed_worker_is_logged_at_once_and_raised(caplog: pytest.LogCaptureF
 
     app = ritornello.sync.App(folder="data", hooks=[Broken()])
     with pytest.raises(SystemExit, match="no licence"), app.working():
-        until(lambda: "takes no more runs" in caplog.text)
+        until_sync(lambda: "takes no more runs" in caplog.text)

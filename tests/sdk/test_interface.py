@@ -45,6 +45,7 @@ def test_the_parsed_interface_matches_the_imported_module(module: str) -> None:
                 assert callable(getattr(found, member.name))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", MODULES)
 def test_all_exports_have_a_docstring(module: str) -> None:
     bare = [one.name for one in things(module) if not one.doc and one.name != "Verdict"]

@@ -19,6 +19,9 @@ from ritornello import NoVerdictWarning
 from ritornello.sync import Client, front
 from tests.api.servers import Running
 
+pytestmark = pytest.mark.live
+
+
 THEME = 7
 
 # The locks of the standard library are not safe from signals.
@@ -103,7 +106,6 @@ def test_an_error_of_a_signal_handler_is_not_taken_for_a_closed_loop(client: Cli
     interrupt_everywhere(client, client.themes, RuntimeError)
 
 
-@pytest.mark.slow
 def test_ctrl_c_leaves_no_stream_of_events_open(client: Client, sync_node: Running) -> None:
     def follow() -> None:
         with closing(client.events(THEME, after=0)) as events:
@@ -115,7 +117,6 @@ def test_ctrl_c_leaves_no_stream_of_events_open(client: Client, sync_node: Runni
     wait_for_none(lambda: sync_node.front.history.followers)
 
 
-@pytest.mark.slow
 def test_ctrl_c_leaves_no_session_held(client: Client) -> None:
     def work() -> None:
         with client.new(THEME) as session:

@@ -18,6 +18,9 @@ from ritornello import Remove, TooManyFailures, WorkerOptions
 from ritornello.sync import worker as threads
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
+
 LONG_S = 30
 tenant = ContextVar("tenant", default="nobody")
 
@@ -115,7 +118,6 @@ def test_a_session_that_is_parked_at_its_time_limit_is_an_error_too(ritornello_s
             time.sleep(0.01)
 
 
-@pytest.mark.slow
 def test_threads_that_hang_are_replaced_until_there_are_too_many(
     ritornello_server, caplog, monkeypatch
 ):

@@ -7,6 +7,9 @@ import pytest
 
 from tests.sdk.cli.commands import LONG_S
 
+pytestmark = pytest.mark.live
+
+
 # The lookup prints a line when it returns, so the output shows whether the program waited for it.
 HANGS = f"""
 import socket, sys, time
@@ -45,7 +48,6 @@ main()
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", [SYNC, ASYNC, COMMAND], ids=["sync", "asyncio", "command"])
 def test_a_program_ends_before_its_lookups(program: str) -> None:
     done = subprocess.run(  # noqa: S603 - our own program

@@ -18,6 +18,7 @@ def test_an_invalid_name_is_refused(name: str) -> None:
         theme_number(name)
 
 
+@pytest.mark.live
 def test_a_name_works_wherever_a_number_does(
     ritornello_server: LocalServer, ritornello_sync_client: ritornello.sync.Client
 ) -> None:
@@ -32,6 +33,7 @@ def test_a_name_works_wherever_a_number_does(
     session.remove()
 
 
+@pytest.mark.live
 def test_a_policy_can_be_set_before_the_first_session(
     ritornello_sync_client: ritornello.sync.Client,
 ) -> None:

@@ -16,6 +16,9 @@ import ritornello.sync
 from ritornello import Client, Options, Remove, Session, Store, Trace, Verdict, Worker, otel
 from tests.api.servers import Running
 
+pytestmark = pytest.mark.live
+
+
 THEME, OTHER = 7, 8
 PARENT = Trace("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "rojo=1")
 

@@ -8,6 +8,9 @@ import pytest
 from ritornello.sync import Client
 from tests.api.servers import Running
 
+pytestmark = pytest.mark.live
+
+
 QUIET = "-Wignore:This process:DeprecationWarning"  # about forks of processes with threads
 
 # The clients are never closed, and one client is used in several event loops.
@@ -103,13 +106,11 @@ with Client(sys.argv[1]) as client:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("program", [FORKS, GEVENT], ids=["forks", "gevent"])
 def test_a_client_works_with_forks_and_gevent(sync_node: Running, program: str) -> None:
     run(sync_node, program)
 
 
-@pytest.mark.slow
 def test_a_client_without_a_with_block_is_closed_at_exit(sync_node: Running) -> None:
     run(sync_node, NEVER_CLOSED)
     with Client(sync_node.url) as client:

@@ -12,6 +12,8 @@ import ritornello.sync
 from ritornello.errors import ProtocolError
 from tests.sdk.cli.commands import Shell
 
+pytestmark = pytest.mark.live
+
 
 @contextmanager
 def redirecting(status: int, to: Callable[[str], str]) -> Iterator[tuple[str, list[str]]]:

@@ -11,8 +11,12 @@ import pytest
 import ritornello.sync
 from ritornello import Client, NoVerdictWarning, Session
 from ritornello.errors import LeaseLost, SessionNotFound, Skipped
-from tests.api.servers import HTTP, Running, cluster_of_three, server, until
+from tests.api.servers import HTTP, Running, cluster_of_three, server
 from tests.sdk.proxy import proxy
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 THEME = 7
 

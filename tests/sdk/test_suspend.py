@@ -8,6 +8,9 @@ import ritornello
 from ritornello.errors import LeaseLost
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
+
 LEASE_S = 30.0
 
 

@@ -23,6 +23,10 @@ from ritornello import (
 from ritornello.errors import LeaseLost, MembersError, SessionNotFound
 from ritornello.sync import Client, Session, Worker
 from tests.api.servers import Running
+from tests.waiting import until_sync
+
+pytestmark = pytest.mark.live
+
 
 THEME, OTHER = 7, 8
 
@@ -61,9 +65,7 @@ def test_a_lost_lease_is_raised_by_the_next_operation(client: Client, sync_node:
     with pytest.raises(LeaseLost), client.new(THEME) as session:
         with Client(sync_node.url) as other:
             other.resume(session.id, session.epoch).store(60)
-        deadline_s = time.monotonic() + 60
-        while not session.is_lost and time.monotonic() < deadline_s:
-            time.sleep(0.01)
+        until_sync(lambda: session.is_lost)
         with pytest.raises(LeaseLost):
             session.append(b"x")
 

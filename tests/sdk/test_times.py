@@ -12,6 +12,7 @@ from ritornello.runs.lines import utc
 from ritornello.testing import LocalServer
 from ritornello.times import duration_of, seconds_of
 from tests.sdk.functions.working import working
+from tests.waiting import until
 
 NOW_S = datetime(2030, 1, 31, 8, tzinfo=UTC).timestamp()
 
@@ -82,6 +83,7 @@ def test_a_capital_m_beside_other_units_causes_no_warning(caplog: pytest.LogCapt
     assert caplog.messages == []
 
 
+@pytest.mark.live
 @pytest.mark.filterwarnings("error")
 async def test_a_run_sleeps_for_30_capital_m(ritornello_server: LocalServer) -> None:
     app = ritornello.App()
@@ -120,6 +122,7 @@ def test_the_options_of_a_function_cannot_be_dates(option: str) -> None:
         async def report() -> None: ...
 
 
+@pytest.mark.live
 async def test_an_age_never_selects_younger_sessions(ritornello_server: LocalServer) -> None:
     async with ritornello.Client(ritornello_server.url) as client:
         await client.new("ages", "x", after=0)
@@ -128,11 +131,13 @@ async def test_an_age_never_selects_younger_sessions(ritornello_server: LocalSer
             await anext(client.list("ages", older_than=datetime(2020, 1, 1, tzinfo=UTC)))
 
 
+@pytest.mark.live
 def test_a_past_date_does_not_delete_large_values_at_once(ritornello_server: LocalServer) -> None:
     with pytest.raises(ValueError, match="keep is a date"):
         ritornello.sync.App(ritornello_server.url).clean_large_values("2020-01-01T00:00Z")
 
 
+@pytest.mark.live
 @pytest.mark.parametrize("option", ["keep", "every"])
 async def test_a_worker_names_at_its_start_a_time_that_is_too_long(
     ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture, option: str
@@ -146,8 +151,7 @@ async def test_a_worker_names_at_its_start_a_time_that_is_too_long(
     async def archive() -> None: ...
 
     async with working(app), asyncio.timeout(60):
-        while "allows only" not in caplog.text:  # noqa: ASYNC110 - there is no event
-            await asyncio.sleep(0.01)
+        await until(lambda: "allows only" in caplog.text)
     assert f'archive has {option}="3651d", but the cluster allows only 3650d' in caplog.text
     assert "bill" not in caplog.text
 

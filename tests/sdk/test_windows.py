@@ -9,6 +9,9 @@ import pytest
 from ritornello.testing import LocalServer
 from tests.sdk.cli.commands import LONG_S
 
+pytestmark = pytest.mark.live
+
+
 # Libraries import what they need first, because they have other code for Windows. The lists are
 # from the availability notes in Python's documentation.
 WINDOWS = """
@@ -165,21 +168,17 @@ def run(program: str, url: str) -> str:
     return done.stdout
 
 
-@pytest.mark.slow
 def test_clients(url: str) -> None:
     assert run(CLIENTS, url) == "b'3 books'\n"
 
 
-@pytest.mark.slow
 def test_the_command_explains_what_does_not_work(url: str) -> None:
     run(HELP, url)
 
 
-@pytest.mark.slow
 def test_workers_stop_on_ctrl_c(url: str) -> None:
     assert run(SHOP + WORKERS, url) == "shipped\nshipped\n"
 
 
-@pytest.mark.slow
 def test_the_command_stops_on_ctrl_c(url: str) -> None:
     run(SHOP + COMMAND, url)

@@ -26,7 +26,11 @@ from ritornello.errors import Forbidden
 from ritornello.worker import Handle
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
-from tests.api.servers import Running, server, until
+from tests.api.servers import Running, server
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 THEME, OTHER = 7, 8
 

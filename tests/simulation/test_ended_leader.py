@@ -6,7 +6,6 @@ from tests.simulation.cluster import Cluster
 from tests.simulation.test_scenarios import follower_of, leader_of, play, term
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_killed_leader_is_replaced_before_the_election_timeout(seed: int) -> None:
     def script(cluster: Cluster) -> None:
@@ -22,7 +21,6 @@ def test_a_killed_leader_is_replaced_before_the_election_timeout(seed: int) -> N
     play(script, seed)
 
 
-@pytest.mark.slow
 def test_a_follower_of_an_earlier_release_waits_for_its_timeout() -> None:
     def script(cluster: Cluster) -> None:
         old, earlier = leader_of(cluster), follower_of(cluster)

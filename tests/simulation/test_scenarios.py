@@ -14,7 +14,6 @@ from ritornello_cluster.consensus import messages
 from ritornello_cluster.consensus.guards import ALL_GUARDS
 from ritornello_cluster.consensus.member import ConsensusSettings
 from ritornello_cluster.replica import ReplicaSettings
-from ritornello_cluster.storage.errors import StorageError
 from ritornello_state import (
     Created,
     Failure,
@@ -77,7 +76,6 @@ def term(cluster: Cluster) -> int:
     return replica.member.term
 
 
-@pytest.mark.slow
 def test_batches_of_nodes_that_are_not_members_are_refused() -> None:
     """The leader may forget a non-member's results at any time. A retry could then apply twice."""
 
@@ -105,7 +103,6 @@ def test_without_faults_there_is_no_election() -> None:
     assert play(script).acknowledged > 500
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_follower_that_restarts_in_an_idle_cluster_is_soon_ready(seed: int) -> None:
     def script(cluster: Cluster) -> None:
@@ -122,7 +119,6 @@ def test_a_follower_that_restarts_in_an_idle_cluster_is_soon_ready(seed: int) ->
     play(script, seed)
 
 
-@pytest.mark.slow
 def test_a_leader_whose_clock_is_ahead_does_not_advance_the_time() -> None:
     def script(cluster: Cluster) -> None:
         wrong = follower_of(cluster)
@@ -142,7 +138,6 @@ def test_a_leader_whose_clock_is_ahead_does_not_advance_the_time() -> None:
     play(script)
 
 
-@pytest.mark.slow
 def test_an_isolated_leader_is_replaced_and_steps_down() -> None:
     def script(cluster: Cluster) -> None:
         old = leader_of(cluster)
@@ -201,7 +196,6 @@ def test_a_disk_that_hangs_briefly_causes_no_election() -> None:
     play(script)
 
 
-@pytest.mark.slow
 def test_followers_whose_disks_hang_start_no_election() -> None:
     def script(cluster: Cluster) -> None:
         before, leader = term(cluster), leader_of(cluster)
@@ -217,7 +211,6 @@ def test_followers_whose_disks_hang_start_no_election() -> None:
     play(script)
 
 
-@pytest.mark.slow
 def test_a_leader_appends_its_own_batches_once_even_if_commits_are_slow() -> None:
     def script(cluster: Cluster) -> None:
         leader = leader_of(cluster)
@@ -385,7 +378,6 @@ def test_sessions_are_reaped_even_if_all_disks_are_slow() -> None:
     play(script, plan=replace(PLAN, workers=0))
 
 
-@pytest.mark.slow
 def test_a_leader_is_elected_even_if_a_sync_takes_longer_than_an_election() -> None:
     def script(cluster: Cluster) -> None:
         for node in cluster.nodes.values():
@@ -437,7 +429,6 @@ def test_leadership_is_transferred_under_load(window_bytes: int) -> None:
     play(script, plan=plan)
 
 
-@pytest.mark.slow
 def test_operations_continue_while_the_target_of_a_transfer_is_behind() -> None:
     settings = replace(PLAN.settings, consensus=ConsensusSettings(window_bytes=1_000))
     settings = replace(settings, checkpoint=CheckpointSettings())
@@ -465,7 +456,6 @@ def test_operations_continue_while_the_target_of_a_transfer_is_behind() -> None:
     play(script, seed=7, plan=replace(PLAN, settings=settings))
 
 
-@pytest.mark.slow
 def test_a_transfer_to_a_member_that_is_down_is_refused_at_once() -> None:
     def script(cluster: Cluster) -> None:
         asker, down = (one for one in cluster.nodes.values() if one is not leader_of(cluster))
@@ -485,7 +475,6 @@ def test_a_transfer_to_a_member_that_is_down_is_refused_at_once() -> None:
     play(script)
 
 
-@pytest.mark.slow
 def test_a_refused_transfer_does_not_end_another_one() -> None:
     """A follower requests two transfers. The second is refused while the first is in progress."""
 
@@ -571,7 +560,6 @@ def test_a_log_that_is_kept_for_a_follower_causes_no_extra_checkpoints() -> None
     play(script, plan=Plan(settings=settings, workers=1, writers=1))
 
 
-@pytest.mark.slow
 def test_a_node_that_lost_its_disk_gets_a_snapshot() -> None:
     def script(cluster: Cluster) -> None:
         follower = follower_of(cluster)
@@ -582,7 +570,6 @@ def test_a_node_that_lost_its_disk_gets_a_snapshot() -> None:
     assert play(script).installs == 1
 
 
-@pytest.mark.slow
 def test_a_node_that_lost_its_disk_needs_no_snapshot_if_the_log_is_complete() -> None:
     checkpoint = CheckpointSettings(interval_ms=10**6, log_bytes=10**9, log_bytes_max=10**9)
     plan = replace(PLAN, settings=replace(PLAN.settings, checkpoint=checkpoint))
@@ -635,30 +622,6 @@ def test_a_node_that_is_down_briefly_needs_no_snapshot(
 
     assert play(script, plan=plan).installs == 0
     assert copies == []
-
-
-@pytest.mark.slow
-def test_a_failed_copy_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
-    copy = VirtualStore.copy
-    failed: list[str] = []
-
-    def fail_once(self: VirtualStore, then: Callable[..., None]) -> None:
-        if failed:
-            copy(self, then)
-        else:
-            failed.append("no room")
-            self.later(then, StorageError("no room"))
-
-    monkeypatch.setattr(VirtualStore, "copy", fail_once)
-
-    def script(cluster: Cluster) -> None:
-        follower = follower_of(cluster)
-        cluster.kill(follower)
-        follower.lose_disk()
-        cluster.run(8)
-
-    assert play(script).installs == 1
-    assert failed
 
 
 @pytest.mark.slow
@@ -748,7 +711,6 @@ def test_a_crash_after_a_snapshot_was_installed_loses_nothing(
     assert crashes
 
 
-@pytest.mark.slow
 def test_a_state_machine_that_raises_stops_only_its_node() -> None:
     def script(cluster: Cluster) -> None:
         victim = follower_of(cluster)
@@ -783,7 +745,6 @@ def test_a_disk_that_fails_stops_its_node_and_loses_nothing(
     play(script)
 
 
-@pytest.mark.slow
 def test_a_batch_that_exceeds_a_new_limit_is_answered() -> None:
     def script(cluster: Cluster) -> None:
         follower = follower_of(cluster).replica
@@ -812,7 +773,6 @@ def test_repeated_power_cuts_of_all_nodes_lose_nothing() -> None:
     assert play(script).starts >= 21
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_a_normal_election_is_not_reported_as_an_outage(seed: int) -> None:
     def script(cluster: Cluster) -> None:

@@ -1,5 +1,5 @@
 """Some simulated clusters with fixed seeds. A failure prints its seed, and `python -m
-tests.simulation --seed N` replays it at this commit. `make simulate` tries new seeds.
+tests.simulation --seed N` replays it at this commit. `make search` tries new seeds.
 """
 
 import os
@@ -17,8 +17,7 @@ from tests.simulation.__main__ import guards_without
 from tests.simulation.checks import ViolationError
 from tests.simulation.cluster import Cluster, Plan, simulate
 
-SEEDS = 16
-LONG_SEEDS = 4_000
+SEEDS = 8  # the check of a release has hundreds
 
 # For each guard, a seed that fails without the guard. docs/divergence.md says how.
 # A change of the code can change the effect of a seed, so the tests also try some later seeds.
@@ -70,12 +69,6 @@ def test_a_message_that_a_run_never_gets_is_detected(monkeypatch: pytest.MonkeyP
             simulate(seed)
 
 
-@pytest.mark.long
-def test_many_random_seeds_hold_every_promise() -> None:
-    done = run("--seeds", str(LONG_SEEDS))
-    assert done.returncode == 0, done.stdout[-5000:] + done.stderr[-2000:]
-
-
 def test_every_guard_has_its_test() -> None:
     assert {one.name for one in fields(Guards)} == {*QUICK, *SLOW, SCRIPTED}
 
@@ -88,6 +81,7 @@ def test_without_a_guard_a_promise_breaks(guard: str) -> None:
             simulate(seed, guards=guards_without(guard))
 
 
+@pytest.mark.live
 @pytest.mark.long
 @pytest.mark.parametrize("guard", SLOW)
 def test_without_a_guard_a_promise_breaks_in_rare_cases(guard: str) -> None:
@@ -118,7 +112,7 @@ def test_several_changes_of_members_at_once_would_split_the_cluster() -> None:
         simulate(1, plan, script=remove_the_majority, guards=guards_without(SCRIPTED))
 
 
-@pytest.mark.slow
+@pytest.mark.live
 def test_a_seed_always_gives_the_same_run() -> None:
     first, second = (run("--seed", "24", hash_seed=seed).stdout for seed in ("1", "2"))
     assert first == second != ""

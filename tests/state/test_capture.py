@@ -103,7 +103,6 @@ def test_only_one_capture_can_be_open() -> None:
             capture.abandon()
 
 
-@pytest.mark.slow
 def test_a_loaded_machine_forgets_the_same_themes() -> None:
     # After a removal, the session's id stays in an index for a while.
     # The loaded machine has no such ids, but both machines must forget the same themes.

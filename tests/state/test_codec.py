@@ -522,6 +522,7 @@ def test_decoding_raises_memory_error(monkeypatch: pytest.MonkeyPatch) -> None:
         decode(encode(Barrier()))
 
 
+@pytest.mark.live
 def test_only_the_compiled_msgpack_is_used() -> None:
     """msgpack's pure Python version has another nesting limit, so answers could differ."""
     done = subprocess.run(

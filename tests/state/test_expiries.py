@@ -57,7 +57,10 @@ def test_removed_keys_take_no_memory() -> None:
             expiries.add(expires_ms, key)
             assert expiries.first() == (0, b"stays")
             expiries.remove(expires_ms, key)
-        left_bytes, _ = tracemalloc.get_traced_memory()
+        # Other threads of this process allocate memory too.
+        left = tracemalloc.take_snapshot().filter_traces(
+            [tracemalloc.Filter(inclusive=True, filename_pattern="*expiries.py")]
+        )
     finally:
         tracemalloc.stop()
-    assert left_bytes < 10_000
+    assert 0 < sum(one.size for one in left.traces) < 10_000

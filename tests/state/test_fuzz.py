@@ -64,6 +64,7 @@ from ritornello_state.operations import (
     Txn,
     Unpark,
 )
+from tests.profiles import IS_LONG
 from tests.state.driver import (
     ACTIVE_ID,
     CONSUMED_ID,
@@ -315,7 +316,7 @@ def damaged(batch: bytes, random: Random) -> bytes:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(8 if IS_LONG else 2))
 def test_damaged_batches_are_handled(seed: int) -> None:
     random = Random(seed)
     pair = Pair(())

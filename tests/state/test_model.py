@@ -3,7 +3,6 @@
 To repeat a run, call `play` as in the notes of its failure.
 """
 
-import random
 from collections.abc import Sequence
 
 import pytest
@@ -24,6 +23,7 @@ from ritornello_state.operations import (
     Tick,
     Txn,
 )
+from tests.profiles import SEED
 from tests.state.model_run import (
     Abandon,
     Batch,
@@ -54,12 +54,11 @@ def test_runs_reach_every_operation_failure_and_transition() -> None:
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 def test_soak(capsys: pytest.CaptureFixture[str]) -> None:
-    seed = random.SystemRandom().getrandbits(32)
     coverage = Coverage()
     for number in range(LONG_RUNS):
-        coverage.add(play(f"{seed}/{number}", STEPS_A_RUN))
+        coverage.add(play(f"{SEED}/{number}", STEPS_A_RUN))
     with capsys.disabled():
-        print(f"\nseed {seed}: {coverage.report()}")  # noqa: T201 - what a soak is for
+        print(f"\nseed {SEED}: {coverage.report()}")  # noqa: T201 - what a soak is for
     assert sum(coverage.steps.values()) >= 100_000
     assert coverage.missing() == []
 

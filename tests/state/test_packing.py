@@ -5,12 +5,12 @@ import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
 from itertools import islice
-from random import SystemRandom
 
 import pytest
 
 from ritornello_state import Phase, Session, StateMachine, Theme, load
 from ritornello_state.operations import Acquire, Append, New, Remove, Send, SetLimits
+from tests.profiles import SEED
 from tests.state.disk import Disk, whole
 from tests.state.driver import LEVEL_5, Driver, contents, everything, replay, rich_batches
 from tests.state.model_steps import random_batches
@@ -65,8 +65,8 @@ def test_a_machine_that_always_packs_is_equal_to_one_that_never_does() -> None:
 
 @pytest.mark.long
 def test_machines_are_equal_in_many_histories() -> None:
-    for _ in range(100):
-        compare(SystemRandom().getrandbits(32), 300)
+    for number in range(100):
+        compare(SEED + number, 300)
 
 
 def filled(count: int, data: bytes = bytes(256)) -> Driver:
@@ -124,7 +124,7 @@ def test_packing_ends_although_operations_keep_unpacking_sessions() -> None:
     assert not has_more
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_removed_sessions_leave_no_memory_behind() -> None:
     count = 10_000  # enough to split the tables
     driver, disk, used_bytes = Driver(), Disk(), []

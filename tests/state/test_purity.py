@@ -139,7 +139,7 @@ def run(script: str, *options: str, hash_seed: str = "0") -> str:
     return done.stdout.decode()
 
 
-@pytest.mark.slow
+@pytest.mark.live
 def test_all_processes_give_the_same_answers() -> None:
     expected = run(READ + APPLY)
     assert expected.count("\n") == len(batches(1))
@@ -152,13 +152,14 @@ def test_all_processes_give_the_same_answers() -> None:
     assert run(READ + APPLY, "-W", "error", "-X", "dev", "-bb") == expected
 
 
+@pytest.mark.live
 def test_only_pure_modules_are_imported() -> None:
     used = set(run(IMPORTED).split())
     assert {"msgpack", "ritornello_state"} <= used
     assert used <= {*ALLOWED, "ritornello_state", "builtins", "abc", "blake2"}
 
 
-@pytest.mark.slow
+@pytest.mark.live
 def test_the_machine_creates_no_reference_cycles() -> None:
     """A node excludes the machine's records from garbage collection, so cycles would leak."""
     run(READ + CYCLES)

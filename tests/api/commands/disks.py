@@ -1,9 +1,7 @@
 """Disks of nodes with some history, for tests of the commands that read disks."""
 
-import asyncio
 import os
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -87,18 +85,6 @@ def trio(directories: list[Path], cluster_id: str) -> list[NodeSettings]:
     ]
 
 
-@asynccontextmanager
-async def running(settings: list[NodeSettings]) -> AsyncIterator[list[Node]]:
-    """Start nodes, and wait until they are ready."""
-    nodes = [Node(one) for one in settings]
-    try:
-        await asyncio.gather(*(node.start() for node in nodes))
-        await asyncio.gather(*(node.wait_until_ready() for node in nodes))
-        yield nodes
-    finally:
-        await asyncio.gather(*(node.stop() for node in nodes))
-
-
 def die(node: Node) -> None:
     """Stop a node as if it was killed, without a last checkpoint."""
     node.replica.stop()
@@ -177,3 +163,11 @@ def open_to_others(directory: Path) -> list[Path]:
 def names(directory: Path) -> list[str]:
     """The names in a directory, sorted."""
     return sorted(one.name for one in directory.iterdir())
+
+
+def flip(path: Path, offset: int) -> None:
+    with path.open("r+b") as file:
+        file.seek(offset)
+        (byte,) = file.read(1)
+        file.seek(offset)
+        file.write(bytes([byte ^ 0x40]))

@@ -4,9 +4,8 @@ import asyncio
 import os
 import sqlite3
 import ssl
-import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, closing, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractContextManager, asynccontextmanager, closing
 from pathlib import Path
 
 import pytest
@@ -19,6 +18,11 @@ from ritornello_api.process.statuses import ExitStatus
 from ritornello_cluster import Node
 from ritornello_state.operations import New
 from tests.api.commands.disks import LONG, OLD, alone, contents, die, grow, names, run
+from tests.api.servers import in_a_thread
+from tests.web_servers import web_server
+
+pytestmark = pytest.mark.live
+
 
 Serve = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -34,33 +38,13 @@ async def old(tmp_path: Path) -> Path:
 
 @asynccontextmanager
 async def serving(serve: Serve, context: ssl.SSLContext | None) -> AsyncIterator[str]:
-    app = web.Application()
-    app.router.add_get(SNAPSHOT, serve)
-    runner = web.AppRunner(app)
-    await runner.setup()
-    try:
-        site = web.TCPSite(runner, "127.0.0.1", 0, ssl_context=context)
-        await site.start()
-        port = runner.addresses[0][1]
+    async with web_server(web.get(SNAPSHOT, serve), context) as port:
         yield f"http{'' if context is None else 's'}://localhost:{port}"
-    finally:
-        await runner.cleanup()
 
 
-@contextmanager
-def node(serve: Serve, context: ssl.SSLContext | None = None) -> Iterator[str]:
+def node(serve: Serve, context: ssl.SSLContext | None = None) -> AbstractContextManager[str]:
     """A fake node, on a loop in another thread, because commands have their own loop."""
-    loop = asyncio.new_event_loop()
-    thread = threading.Thread(target=loop.run_forever)
-    thread.start()
-    server = serving(serve, context)
-    try:
-        yield asyncio.run_coroutine_threadsafe(server.__aenter__(), loop).result(60)
-        asyncio.run_coroutine_threadsafe(server.__aexit__(None, None, None), loop).result(60)
-    finally:
-        loop.call_soon_threadsafe(loop.stop)
-        thread.join()
-        loop.close()
+    return in_a_thread(serving(serve, context))
 
 
 def file_server(path: Path) -> Serve:

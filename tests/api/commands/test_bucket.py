@@ -1,4 +1,4 @@
-"""Backups in a real S3 server: `make test-s3`."""
+"""Backups in a real S3 server."""
 
 import asyncio
 import random
@@ -16,7 +16,7 @@ from tests.api.commands.disks import OLD, grow, run
 from tests.api.servers import server
 from tests.sdk.functions.s3_server import seaweedfs, use
 
-pytestmark = pytest.mark.s3
+pytestmark = pytest.mark.needs("s3")
 
 RIGHTS = {
     "backup": ["Read:safe", "Write:safe", "List:safe"],

@@ -11,6 +11,8 @@ from ritornello_cluster import Address
 from tests.api.commands.disks import run
 from tests.api.servers import HTTP, in_a_thread, server
 
+pytestmark = pytest.mark.live
+
 
 def test_a_node_is_found_by_its_settings(tmp_path: Path) -> None:
     with in_a_thread(server(tmp_path, authority=trustme.CA())) as node:

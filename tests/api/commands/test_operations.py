@@ -88,7 +88,7 @@ def environment() -> dict[str, str]:
     return {**others, "PYTHONPATH": str(ROOT)}
 
 
-@pytest.mark.slow
+@pytest.mark.live
 def test_the_command_is_installed(installed: Path, tmp_path: Path) -> None:
     def output_of(*words: str) -> str:
         command = [str(installed), *words]
@@ -105,9 +105,8 @@ def test_the_command_is_installed(installed: Path, tmp_path: Path) -> None:
     assert output_of("--version").startswith("ritornello-server, version ")
 
 
-@pytest.mark.slow
 @pytest.mark.first
-@pytest.mark.skipif(shutil.which("curl") is None, reason="it needs curl")
+@pytest.mark.needs("curl")
 def test_the_commands_print_what_the_page_shows(installed: Path, tmp_path: Path) -> None:
     bash = shutil.which("bash")
     assert bash is not None

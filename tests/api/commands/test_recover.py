@@ -7,7 +7,6 @@ import re
 import shutil
 import sqlite3
 import struct
-import tarfile
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -36,13 +35,18 @@ from tests.api.commands.disks import (
     contents,
     die,
     fill,
+    flip,
     grow,
     names,
     open_to_others,
     run,
-    running,
     write_listed,
 )
+from tests.archives import unpack
+from tests.cluster.test_node import running
+
+pytestmark = pytest.mark.live
+
 
 NEW_CLUSTER = re.compile(r"new cluster (\S+)")
 
@@ -88,14 +92,6 @@ def has_room(path: Path) -> bool:
     data = path.read_bytes()
     last_frame = data.rfind(data[40:48])  # each frame begins with the segment's tag
     return last_frame < len(data) - 2 * PAGE_BYTES
-
-
-def flip(path: Path, offset: int) -> None:
-    with path.open("r+b") as file:
-        file.seek(offset)
-        (byte,) = file.read(1)
-        file.seek(offset)
-        file.write(bytes([byte ^ 0x40]))
 
 
 def frames(path: Path) -> list[tuple[int, int]]:
@@ -456,8 +452,7 @@ def test_a_changed_record_is_reported(disk: Path) -> None:
 
 def test_messages_names_and_groups_of_a_changed_checkpoint_are_salvaged(tmp_path: Path) -> None:
     disk = tmp_path / "disk"
-    with tarfile.open(FORMATS / "1204ff5" / "data.tar.xz") as archive:
-        archive.extractall(disk, filter="data")
+    unpack(FORMATS / "1204ff5" / "data.tar.xz", disk)
     changed_record(disk)
     missing_journal(disk)
     machine, _, status = salvage(disk)
@@ -472,8 +467,7 @@ def test_messages_names_and_groups_of_a_changed_checkpoint_are_salvaged(tmp_path
 
 def test_links_values_and_times_of_a_changed_checkpoint_are_salvaged(tmp_path: Path) -> None:
     disk = tmp_path / "disk"
-    with tarfile.open(FORMATS / "2bd58f4" / "data.tar.xz") as archive:
-        archive.extractall(disk, filter="data")
+    unpack(FORMATS / "2bd58f4" / "data.tar.xz", disk)
     changed_record(disk)
     missing_journal(disk)
     with closing(sqlite3.connect(disk / "state.db")) as connection, connection:
@@ -492,8 +486,7 @@ def test_links_values_and_times_of_a_changed_checkpoint_are_salvaged(tmp_path: P
 @pytest.mark.parametrize("damaged", ["3", "5"])
 def test_declarations_of_a_changed_checkpoint_are_salvaged(tmp_path: Path, damaged: str) -> None:
     disk = tmp_path / "disk"
-    with tarfile.open(FORMATS / "76d2d73" / "data.tar.xz") as archive:
-        archive.extractall(disk, filter="data")
+    unpack(FORMATS / "76d2d73" / "data.tar.xz", disk)
     missing_journal(disk)
     with closing(sqlite3.connect(disk / "state.db")) as connection, connection:
         sql = "UPDATE declarations SET body = x'00' WHERE instr(CAST(body AS TEXT), ?)"
@@ -540,7 +533,6 @@ def test_unreadable_pages_of_chunks(disk: Path) -> None:
             assert session.data == original.data
 
 
-@pytest.mark.slow
 def test_unreadable_pages_of_sessions(tmp_path: Path) -> None:
     """Sessions before and after the unreadable pages are salvaged."""
     machine = StateMachine()

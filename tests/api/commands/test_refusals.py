@@ -23,6 +23,9 @@ from ritornello_cluster.storage.errors import (
 from tests.api.commands.disks import alone, contents, grow, names, run
 from tests.api.servers import HTTP
 
+pytestmark = pytest.mark.live
+
+
 Words = Callable[[Path, Path], tuple[str | Path, ...]]
 
 # The arguments of each command. The first directory is the one that the command should refuse.

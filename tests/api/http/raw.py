@@ -1,6 +1,7 @@
 """Requests as raw bytes, for tests of requests that no client library sends."""
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -40,3 +41,17 @@ async def is_closed(reader: asyncio.StreamReader) -> bool:
     """Wait until the server has closed the connection."""
     async with asyncio.timeout(READY_S):
         return await reader.read() == b""
+
+
+class Slow:
+    """A client that requests a path, and reads only when it is told to."""
+
+    def __init__(self, running: Running, path: str) -> None:
+        self.socket = socket.socket()
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        self.socket.connect(("127.0.0.1", running.port))
+        self.socket.sendall(f"GET {path} HTTP/1.1\r\nHost: {running.host}\r\n\r\n".encode())
+        self.socket.setblocking(False)  # noqa: FBT003 - its only argument
+
+    async def read(self) -> bytes:
+        return await asyncio.get_running_loop().sock_recv(self.socket, 1 << 20)

@@ -13,6 +13,9 @@ from tests.api.http.client import Client, client
 from tests.api.security.files import entry, swap
 from tests.api.servers import Running, cluster_of_three, server
 
+pytestmark = pytest.mark.live
+
+
 READER, WORKER = "rit_" + "r" * 43, "rit_" + "w" * 43
 TOKENS = entry(READER, "reader", '["read"]') + entry(
     WORKER, "worker", '["operate"]', 'themes = ["1-99", 200]', "expires = 2100-01-01T00:00:00Z"

@@ -10,7 +10,11 @@ from ritornello_api.telemetry import activity
 from ritornello_api.telemetry.activity import STEP_MS
 from tests.api.http.client import Client, client
 from tests.api.security.files import entry
-from tests.api.servers import Running, server, until
+from tests.api.servers import Running, server
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 ACTIVITY = "/v1/activity"
 

@@ -19,7 +19,11 @@ from ritornello_api.http.route import Route
 from ritornello_cluster import Address
 from tests.api.http import contract, raw
 from tests.api.http.client import client
-from tests.api.servers import HTTP, READY_S, Running, server, until
+from tests.api.servers import HTTP, READY_S, Running, server
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 HOST = b"Host: localhost\r\n"
 

@@ -22,6 +22,9 @@ from tests.api.http import raw
 from tests.api.http.client import Answer, Client, client
 from tests.api.servers import HTTP, Running, server
 
+pytestmark = pytest.mark.live
+
+
 NEW = "/v1/themes/7/sessions"
 BYTES = {"Accept": "application/octet-stream"}
 
@@ -384,7 +387,6 @@ async def test_a_body_that_is_not_compressed_as_declared_is_refused(
     assert "Traceback" not in caplog.text, "clients cannot fill the log"
 
 
-@pytest.mark.slow
 async def test_a_body_beyond_the_limit_is_refused_before_it_fills_the_memory(
     tmp_path: Path,
 ) -> None:
@@ -463,7 +465,6 @@ TEXT = st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=40
 KEYS = TEXT.filter(lambda key: len(key.encode()) <= 256 and key not in {".", ".."})
 
 
-@pytest.mark.slow
 def test_any_key_and_any_data_are_returned_unchanged(tmp_path: Path) -> None:
     with asyncio.Runner() as runner:
         stack = AsyncExitStack()

@@ -3,10 +3,16 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from ritornello_cluster.memory import derived_limit
 from ritornello_state.limits import LIMIT_RANGES
 from tests.api.http.client import Client, client
-from tests.api.servers import cluster_of_three, until
+from tests.api.servers import cluster_of_three
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 NEW = "/v1/themes/7/sessions"
 LIMITS = "/v1/cluster/limits"

@@ -21,6 +21,7 @@ _LINKS = {
 }
 
 
+@pytest.mark.live
 async def test_every_file_that_the_page_needs_is_served(caller: Client) -> None:
     seen: set[str] = set()
     left = ["/"]
@@ -38,12 +39,14 @@ async def test_every_file_that_the_page_needs_is_served(caller: Client) -> None:
     assert files <= seen
 
 
+@pytest.mark.live
 async def test_a_browser_does_not_load_an_unchanged_file_again(caller: Client) -> None:
     tag = (await caller.get("/")).headers["ETag"]
     answer = await caller.get("/", headers={"If-None-Match": tag})
     assert (answer.status, answer.body) == (304, b"")
 
 
+@pytest.mark.live
 @pytest.mark.parametrize("path", ["/console/app/none.js", "/console/..%2Fhttp/app.py"])
 async def test_no_other_files_are_served(caller: Client, path: str) -> None:
     assert (await caller.get(path)).problem == (404, "not_found")

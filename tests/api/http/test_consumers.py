@@ -10,7 +10,11 @@ import pytest
 from ritornello_state import Created
 from tests.api.http import raw
 from tests.api.http.client import Client, client
-from tests.api.servers import Running, cluster_of_three, until
+from tests.api.servers import Running, cluster_of_three
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 NEW = "/v1/themes/7/sessions"
 MINE = {"Ritornello-Consumer": "worker-1"}

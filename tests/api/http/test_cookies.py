@@ -11,6 +11,9 @@ from tests.api.http.client import client
 from tests.api.security.files import entry
 from tests.api.servers import Running, cluster_of_three, server
 
+pytestmark = pytest.mark.live
+
+
 ALICE, BOB = "rit_" + "a" * 43, "rit_" + "b" * 43
 
 

@@ -7,6 +7,9 @@ import pytest
 from tests.api.http.client import Client
 from tests.api.servers import Running
 
+pytestmark = pytest.mark.live
+
+
 KEY = "/v1/themes/7/keys/a"
 FORMATS = ("application/json", "application/msgpack", "application/octet-stream")
 

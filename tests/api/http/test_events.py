@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass, replace
@@ -19,8 +18,14 @@ from ritornello_api.security import new_token
 from ritornello_api.settings.build import OperationSettings
 from ritornello_state import encode
 from ritornello_state.operations import New
+from tests.api.http.raw import Slow
+from tests.api.http.test_listing import new
 from tests.api.security.files import entry, swap
-from tests.api.servers import HTTP, Running, cluster_of_three, server, until
+from tests.api.servers import HTTP, Running, cluster_of_three, server
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 EVENTS = "/v1/events"
 WAIT_S = 60.0
@@ -99,14 +104,6 @@ async def following(
         assert first is not None
         assert first.retry_ms == 1000
         yield stream
-
-
-async def new(client: ClientSession, theme: int = 7, **query: str | int) -> str:
-    query = {"repeat_after": 3600, **query}
-    async with client.post(f"/v1/themes/{theme}/sessions", data=b"x", params=query) as answer:
-        assert answer.status == 201, await answer.text()
-        found: str = (await answer.json())["id"]
-        return found
 
 
 async def post(client: ClientSession, path: str, epoch: int | None = None, **query: Any) -> Any:
@@ -386,26 +383,11 @@ async def test_an_installed_snapshot_causes_a_resync_for_later_clients(
         assert (await stream.next()).event == "resync"
 
 
-class Slow:
-    """A client that reads only when it is told to."""
-
-    def __init__(self, running: Running) -> None:
-        self.socket = socket.socket()
-        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        self.socket.connect(("127.0.0.1", running.port))
-        self.socket.sendall(f"GET {EVENTS} HTTP/1.1\r\nHost: {running.host}\r\n\r\n".encode())
-        self.socket.setblocking(False)  # noqa: FBT003 - its only argument
-
-    async def read(self) -> bytes:
-        return await asyncio.get_running_loop().sock_recv(self.socket, 1 << 20)
-
-
-@pytest.mark.slow
 async def test_a_slow_reader_gets_resync_instead_of_a_queue(
     tmp_path: Path, small: OperationSettings
 ) -> None:
     async with server(tmp_path, operation=small) as running:
-        slow = Slow(running)
+        slow = Slow(running, EVENTS)
         with closing(slow.socket):
             await until(lambda: running.front.history.followers)
             for _ in range(5):  # more than the buffers of its connection hold
@@ -417,12 +399,11 @@ async def test_a_slow_reader_gets_resync_instead_of_a_queue(
                 text = text[-100:] + await asyncio.wait_for(slow.read(), WAIT_S)
 
 
-@pytest.mark.slow
 async def test_a_client_that_does_not_read_is_disconnected(tmp_path: Path) -> None:
     http = replace(HTTP, request_timeout_ms=500)
     operation = OperationSettings(events_history=1_000_000)
     async with server(tmp_path, http=http, operation=operation) as running:
-        slow = Slow(running)
+        slow = Slow(running, EVENTS)
         with closing(slow.socket):
             await until(lambda: running.front.history.followers)
             await many(running, 20_000, key_bytes=256)
@@ -447,7 +428,6 @@ async def test_the_number_of_streams_is_limited(
         assert (await answer.json())["code"] == "overloaded"
 
 
-@pytest.mark.slow
 async def test_many_readers_get_all_events_in_the_same_order(
     running: Running, client: ClientSession
 ) -> None:

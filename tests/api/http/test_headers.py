@@ -16,6 +16,9 @@ from tests.api.http.client import Client, client
 from tests.api.security.files import entry
 from tests.api.servers import HTTP, READY_S, Running, server
 
+pytestmark = pytest.mark.live
+
+
 NEW = "/v1/themes/7/sessions"
 
 
@@ -318,7 +321,6 @@ async def test_a_connection_without_a_request_is_closed(tmp_path: Path) -> None:
             assert await raw.is_closed(reader)
 
 
-@pytest.mark.slow
 async def test_a_client_that_does_not_read_a_large_answer_is_disconnected(tmp_path: Path) -> None:
     async with (
         server(tmp_path, http=replace(HTTP, request_timeout_ms=1000)) as running,

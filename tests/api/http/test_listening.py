@@ -9,6 +9,8 @@ import pytest
 from ritornello_api.http.listening import HttpListener
 from ritornello_cluster.network.settings import Address
 
+pytestmark = pytest.mark.live
+
 
 class Connected(asyncio.Protocol):
     handshake = None

@@ -15,6 +15,9 @@ from ritornello_api.security import new_token
 from tests.api.security.files import entry
 from tests.api.servers import Running, cluster_of_three, server
 
+pytestmark = pytest.mark.live
+
+
 LIST = "/v1/themes/7/sessions"
 
 
@@ -248,15 +251,6 @@ async def test_the_node_does_other_work_during_a_search(
     assert page.sessions == []
     assert page.place is None
     assert turns >= 10
-
-
-async def test_a_page_has_the_index_after_which_its_events_begin(
-    running: Running, client: ClientSession
-) -> None:
-    await new(client)
-    async with client.get(LIST) as answer:
-        index = int(answer.headers["Ritornello-Applied-Index"])
-    assert 0 < index <= running.front.gateway.applied_index
 
 
 @pytest.mark.parametrize(

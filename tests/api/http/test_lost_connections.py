@@ -3,6 +3,7 @@
 from pathlib import Path
 from typing import Any
 
+import pytest
 from aiohttp import ClientSession
 
 from ritornello_api.security import new_token
@@ -10,6 +11,9 @@ from tests.api.http.test_listing import ids
 from tests.api.security.files import entry
 from tests.api.servers import Running, server
 from tests.api.websocket.clients import connect
+
+pytestmark = pytest.mark.live
+
 
 ALL = "/v1/sessions"
 NO_EPOCH = 2**53 - 1

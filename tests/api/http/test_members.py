@@ -11,7 +11,11 @@ from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.server import Server
 from ritornello_state.members import LEVEL
 from tests.api.http.client import Client, client
-from tests.api.servers import READY_S, cluster_of_three, one_more, running, until
+from tests.api.servers import READY_S, cluster_of_three, one_more, running
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 MEMBERS = "/v1/members"
 

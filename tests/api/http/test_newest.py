@@ -6,6 +6,9 @@ from aiohttp import ClientSession
 from ritornello_api import listing
 from tests.api.http.test_listing import LIST, get, ids, new, pages, refused
 
+pytestmark = pytest.mark.live
+
+
 EVERYWHERE = "/v1/sessions"
 
 

@@ -28,6 +28,7 @@ OPERATIONS = [
 IDS = [f"{method} {path}" for method, path, _ in OPERATIONS]
 
 
+@pytest.mark.live
 async def test_the_server_returns_the_document(caller: Client) -> None:
     answer = await caller.get("/openapi.json")
     assert answer.json == DOCUMENT
@@ -46,7 +47,7 @@ def test_the_document_has_exactly_the_routes_of_the_server() -> None:
     assert len(set(names)) == len(names)
 
 
-@pytest.mark.slow
+@pytest.mark.live
 @pytest.mark.parametrize("path", DOCUMENT["paths"])
 async def test_a_path_accepts_exactly_the_documented_methods(caller: Client, path: str) -> None:
     concrete = re.sub(r"\{theme\}", "7", re.sub(r"\{(id|key|name)\}", "1", path))
@@ -97,6 +98,7 @@ def _contents() -> list[dict[str, Any]]:
     return found
 
 
+@pytest.mark.live
 async def test_the_examples_of_bodies_are_accepted(caller: Client) -> None:
     for method, path, operation in OPERATIONS:
         content = operation.get("requestBody", {}).get("content", {}).get("application/json", {})
@@ -107,6 +109,7 @@ async def test_the_examples_of_bodies_are_accepted(caller: Client) -> None:
             assert answer.status != 400, (path, answer.body)
 
 
+@pytest.mark.live
 async def test_a_body_may_be_empty_where_the_document_says_so(caller: Client) -> None:
     for method, path, operation in OPERATIONS:
         if (body := operation.get("requestBody")) is None:

@@ -15,6 +15,9 @@ from tests.api.http.client import Client, client
 from tests.api.security.files import entry
 from tests.api.servers import HTTP, Running, server
 
+pytestmark = pytest.mark.live
+
+
 SITE = "https://console.example.org"
 TOKEN = "rit_" + "t" * 43
 NEW = "/v1/themes/7/sessions"

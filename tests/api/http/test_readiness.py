@@ -6,6 +6,8 @@ from ritornello_api.gateway import Gateway
 from tests.api.http.client import client
 from tests.api.servers import Running
 
+pytestmark = pytest.mark.live
+
 
 async def test_a_node_that_waits_for_a_connection_serves_requests_but_is_not_ready(
     running: Running, monkeypatch: pytest.MonkeyPatch

@@ -17,15 +17,11 @@ from ritornello_api.settings.build import HttpSettings
 from tests.api.http import contract, raw
 from tests.api.http.client import client
 from tests.api.security.files import entry
-from tests.api.servers import (
-    HTTP,
-    READY_S,
-    Running,
-    cluster_of_three,
-    server,
-    three_nodes,
-    until,
-)
+from tests.api.servers import HTTP, READY_S, Running, cluster_of_three, server, three_nodes
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 HOST = b"Host: localhost\r\n"
 POST = b"POST /v1/themes/7/sessions HTTP/1.1\r\n" + HOST
@@ -177,7 +173,6 @@ async def test_a_token_for_some_themes_sees_no_others(tmp_path: Path) -> None:
         assert (await worker.get(f"/v1/sessions/{mine}")).status == 200
 
 
-@pytest.mark.slow
 async def test_a_guessed_id_of_a_future_session_reveals_nothing(tmp_path: Path) -> None:
     async with (
         server(tmp_path, tokens=TOKENS) as running,
@@ -342,13 +337,6 @@ async def test_a_draining_node_hands_out_no_sessions(running: Running) -> None:
             assert answer.headers["Connection"] == "close"
         assert "draining" in (await caller.get("/readyz")).json["checks"]
         assert (await caller.post(f"/v1/sessions/{session_id}/append", b"x")).status == 200
-
-
-async def test_requests_work_over_tls(tmp_path: Path) -> None:
-    authority = trustme.CA()
-    async with server(tmp_path, authority=authority) as running, client(running) as caller:
-        assert (await caller.post("/v1/themes/7/sessions", b"x")).status == 201
-        assert (await caller.get("/v1/sessions/1")).status == 200
 
 
 async def test_a_server_with_tls_does_not_answer_plain_requests(

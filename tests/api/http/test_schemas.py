@@ -54,6 +54,7 @@ def test_values_in_paths_queries_and_headers_are_no_unions() -> None:
         assert isinstance(only.get("type"), str), one["name"]
 
 
+@pytest.mark.live
 @pytest.mark.parametrize(
     ("media", "null"),
     [("application/json", b"null\n"), ("application/msgpack", b"\xc0")],

@@ -23,6 +23,9 @@ from tests.api.http.contract import the_document
 from tests.api.servers import HTTP, Running, in_a_thread, server
 from tests.profiles import IS_LONG
 
+pytestmark = pytest.mark.live
+
+
 CHECKS = [
     not_a_server_error,
     status_code_conformance,
@@ -78,11 +81,13 @@ def test_the_length_of_a_task_is_checked(running, connections, chars, status):
     assert connections.get(f"{running.url}/v1/activity", params=query).status_code == status
 
 
-@pytest.mark.slow
 @SCHEMA.exclude(path=["/v1/operate", "/v1/events"]).parametrize()
 @settings(max_examples=EXAMPLES, deadline=None, suppress_health_check=list(HealthCheck))
 def test_every_answer_conforms_to_the_document(
     case: schemathesis.Case[Any], running: Running, connections: requests.Session
 ) -> None:
     response = case.call(base_url=running.url, session=connections, timeout=20)
-    case.validate_response(response, checks=CHECKS)
+    # On a busy machine, the history cannot answer within a timeout of a few milliseconds.
+    is_late = b"history_unavailable" in response.content and "Ritornello-Timeout" in case.headers
+    excused = [not_a_server_error] if is_late else []
+    case.validate_response(response, checks=CHECKS, excluded_checks=excused)

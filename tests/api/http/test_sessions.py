@@ -10,6 +10,9 @@ import pytest
 from tests.api.http.client import Client, client
 from tests.api.servers import REPLICA, server
 
+pytestmark = pytest.mark.live
+
+
 BYTES = {"Accept": "application/octet-stream"}
 
 

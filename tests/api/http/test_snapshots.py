@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import socket
 import sqlite3
 from contextlib import closing
 from dataclasses import replace
@@ -16,9 +15,15 @@ from ritornello_api.security import new_token
 from ritornello_cluster.checkpoints import Checkpoints, CheckpointSettings
 from ritornello_cluster.storage.errors import DiskError, DiskFullError
 from ritornello_cluster.storage.state_file import StateFile
+from tests.api.http.raw import Slow
 from tests.api.security.files import entry
-from tests.api.servers import HTTP, REPLICA, Running, cluster_of_three, server, until
+from tests.api.servers import HTTP, REPLICA, Running, cluster_of_three, server
 from tests.cluster.storage.state_files import verify
+from tests.cluster.test_copies import copies as copies_in
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 SNAPSHOT = "/v1/cluster/snapshot"
 MIB = 1 << 20
@@ -51,15 +56,7 @@ def cluster_id(running: Running) -> str:
 
 
 def copies(running: Running) -> list[str]:
-    """The copies of the state that are on disk, by name and by open descriptor."""
-    directory = running.server.settings.node.data_directory
-    opened = []
-    for one in Path("/proc/self/fd").iterdir():
-        try:
-            opened.append(str(one.readlink()))
-        except FileNotFoundError:
-            continue
-    return [one for one in [*map(str, directory.iterdir()), *opened] if "state.db.copy-" in one]
+    return copies_in(running.server.settings.node.data_directory)
 
 
 async def test_a_snapshot_is_an_sqlite_file(
@@ -140,30 +137,15 @@ async def test_a_snapshot_is_consistent_under_load(
     await asyncio.gather(working, return_exceptions=True)
 
 
-class Slow:
-    """A client that requests a snapshot, and reads only when it is told to."""
-
-    def __init__(self, running: Running) -> None:
-        self.socket = socket.socket()
-        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        self.socket.connect(("127.0.0.1", running.port))
-        self.socket.sendall(f"GET {SNAPSHOT} HTTP/1.1\r\nHost: {running.host}\r\n\r\n".encode())
-        self.socket.setblocking(False)  # noqa: FBT003 - its only argument
-
-    async def read(self, size: int) -> bytes:
-        return await asyncio.get_running_loop().sock_recv(self.socket, size)
-
-
 async def add_large_sessions(client: ClientSession) -> None:
     """Create more data than the buffers of a connection hold."""
     for _ in range(16):
         await new(client, os.urandom(MIB))
 
 
-@pytest.mark.slow
 async def test_only_one_snapshot_is_sent_at_a_time(running: Running, client: ClientSession) -> None:
     await add_large_sessions(client)
-    with closing(Slow(running).socket) as slow:
+    with closing(Slow(running, SNAPSHOT).socket) as slow:
         await until(lambda: copies(running))
         async with client.get(SNAPSHOT) as answer:
             assert answer.status == 429
@@ -184,22 +166,20 @@ async def test_only_one_snapshot_is_sent_at_a_time(running: Running, client: Cli
     await until(lambda: not copies(running))
 
 
-@pytest.mark.slow
 async def test_a_client_that_does_not_read_is_disconnected(tmp_path: Path) -> None:
     http = replace(HTTP, request_timeout_ms=500)
     async with server(tmp_path, http=http) as running, ClientSession(running.url) as client:
         await add_large_sessions(client)
-        slow = Slow(running)
+        slow = Slow(running, SNAPSHOT)
         with closing(slow.socket):
             await until(lambda: copies(running))
             await until(lambda: not copies(running))
             received = 0
-            while piece := await slow.read(MIB):
+            while piece := await slow.read():
                 received += len(piece)
             assert received < 16 * MIB  # the download is incomplete
 
 
-@pytest.mark.slow
 async def test_a_download_that_takes_too_long_is_ended(
     running: Running, client: ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:

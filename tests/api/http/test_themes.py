@@ -9,6 +9,9 @@ from ritornello_api.http.themes import PolicyView
 from ritornello_state.policy import POLICY_RANGES
 from tests.api.http.client import Client
 
+pytestmark = pytest.mark.live
+
+
 THEME = "/v1/themes/7"
 POLICY = f"{THEME}/policy"
 

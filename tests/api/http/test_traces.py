@@ -8,6 +8,9 @@ import pytest
 from tests.api.http.client import Client, client
 from tests.api.servers import server
 
+pytestmark = pytest.mark.live
+
+
 PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 OTHER = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-00"
 KEEP = {"traceparent": PARENT, "tracestate": "rojo=00f067aa0ba902b7,congo=t61rcWkgMzE"}

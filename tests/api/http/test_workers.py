@@ -12,9 +12,13 @@ from ritornello_api.security.tokens import new_token
 from ritornello_state.members import DEFAULTS_LEVEL, LINKS_LEVEL
 from tests.api.http.client import Answer, Client, client
 from tests.api.security.files import entry
-from tests.api.servers import REPLICA, server, until
+from tests.api.servers import REPLICA, server
 from tests.api.test_functions import Node
 from tests.api.websocket.clients import connect
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 PLAIN = {"parameters": [{"name": "address"}], "attempts": 3, "keep_ms": 1000}
 SCHEDULE = "/v1/themes/report/keys/schedule"
@@ -175,7 +179,6 @@ async def test_a_schedule_is_failing_from_a_failure_until_a_success(
     assert await error() == ""
 
 
-@pytest.mark.slow
 async def test_a_failing_schedule_is_a_warning(node: Any, caller: Client) -> None:
     def warned() -> list[tuple[str, str]]:
         found = node.front.warnings.current()

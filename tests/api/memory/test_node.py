@@ -3,7 +3,8 @@
 import asyncio
 import itertools
 import random
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -57,6 +58,10 @@ async def ask(gateway: MemoryGateway, operation: Operation) -> Any:
     done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     gateway.submit(encode(operation), done.set_result)
     return await done
+
+
+def watch(gateway: MemoryGateway, on_applied: Callable[[Applied], None]) -> None:
+    gateway.watchers.append(SimpleNamespace(on_applied=on_applied, on_installed=lambda: None))
 
 
 class Bare:
@@ -157,14 +162,7 @@ async def test_random_operations_have_the_same_results_on_a_bare_state_machine(
 
 async def test_operations_of_one_turn_are_one_batch(gateway: MemoryGateway) -> None:
     batches: list[int] = []
-
-    class Watcher:
-        def on_applied(self, applied: Applied) -> None:
-            batches.append(len(applied.results))
-
-        def on_installed(self) -> None: ...
-
-    gateway.watchers.append(Watcher())
+    watch(gateway, lambda applied: batches.append(len(applied.results)))
     await asyncio.gather(*(ask(gateway, New(THEME)) for _ in range(10)))
     assert batches == [10]  # no Tick, since the time has not changed
     gateway.memory.clock.advance(1_000)
@@ -176,14 +174,11 @@ async def test_leases_expire_while_the_clock_runs(gateway: MemoryGateway) -> Non
     gateway.memory.clock.go_on()
     ready = asyncio.Event()
 
-    class Watcher:
-        def on_applied(self, _applied: Applied) -> None:
-            if gateway.ready_count(THEME):
-                ready.set()
+    def notice_ready(_applied: Applied) -> None:
+        if gateway.ready_count(THEME):
+            ready.set()
 
-        def on_installed(self) -> None: ...
-
-    gateway.watchers.append(Watcher())
+    watch(gateway, notice_ready)
     await ask(gateway, SetPolicy(THEME, (("lease_ms", 100), ("repeat_ms", 0))))
     await ask(gateway, New(THEME))
     async with asyncio.timeout(60):
@@ -221,17 +216,13 @@ async def test_heartbeats_wait_during_an_advance_without_heartbeats(gateway: Mem
     batches: list[Any] = []
     held: list[Any] = []
 
-    class Watcher:
-        """Sends a heartbeat after each applied batch. Real consumers may do so at any time."""
+    def beat(applied: Applied) -> None:
+        """Send a heartbeat after each applied batch. Real consumers may do so at any time."""
+        if len(batches) < 50:
+            batches.append(applied)
+            gateway.submit(encode(Heartbeat(b"a")), held.append, is_ending=True)
 
-        def on_applied(self, applied: Applied) -> None:
-            if len(batches) < 50:
-                batches.append(applied)
-                gateway.submit(encode(Heartbeat(b"a")), held.append, is_ending=True)
-
-        def on_installed(self) -> None: ...
-
-    gateway.watchers.append(Watcher())
+    watch(gateway, beat)
     await gateway.memory.advance(31_000, None)
     assert gateway.memory.reaper.reaped == 1
     assert held

@@ -9,6 +9,8 @@ import pytest
 
 from ritornello_api.memory.server import MemoryServer
 
+pytestmark = pytest.mark.live
+
 
 @pytest.fixture
 async def server() -> AsyncIterator[MemoryServer]:

@@ -16,6 +16,9 @@ from tests.api.http.client import Client
 from tests.api.security.files import entry
 from tests.api.servers import REPLICA, server
 
+pytestmark = pytest.mark.live
+
+
 CHANGED = "the run has changed since this action began"
 
 
@@ -45,7 +48,6 @@ async def park(http: Client, id: str, reason: str = "broken") -> None:
     assert answer.status == 200
 
 
-@pytest.mark.slow
 async def test_the_same_error_at_the_same_place_is_one_cause(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -111,6 +113,7 @@ async def test_a_loss_and_a_timeout_are_causes(
     assert await counts(http) == {"the loss of its worker": 2, "not done within … s": 2}
 
 
+@pytest.mark.quick
 async def test_an_action_goes_page_by_page_acts_once_and_is_one_line_of_the_audit_log(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -137,7 +140,6 @@ async def test_an_action_goes_page_by_page_acts_once_and_is_one_line_of_the_audi
         }
 
 
-@pytest.mark.slow
 async def test_cancelled_runs_undo_their_steps_and_are_started_again_once(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -180,7 +182,6 @@ async def test_cancelled_runs_undo_their_steps_and_are_started_again_once(
         assert (run["phase"], run["group"]) == ("returned", "g")
 
 
-@pytest.mark.slow
 async def test_a_retry_ends_no_sleep_and_a_rewind_says_what_is_done_again(
     ritornello_server: LocalServer, http: Client
 ) -> None:

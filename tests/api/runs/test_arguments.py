@@ -25,6 +25,8 @@ from ritornello_api.runs.arguments import problem_with
 from tests.api.http.client import Client
 from tests.api.runs.test_declared import declaration, declare
 
+pytestmark = pytest.mark.live
+
 
 class Color(enum.Enum):
     RED = "red"
@@ -195,8 +197,7 @@ def test_the_server_accepts_each_example() -> None:
             assert check([kind], [value], 1), (kind, value)
 
 
-@pytest.mark.slow
-@settings(max_examples=150, derandomize=True, deadline=None, suppress_health_check=[*HealthCheck])
+@settings(max_examples=150, suppress_health_check=[*HealthCheck])
 @given(st.lists(TYPES, min_size=1, max_size=2), st.integers(0, 2), st.data())
 def test_the_server_accepts_what_start_or_a_worker_accepts(
     typed: list[Any], by_place: int, data: st.DataObject

@@ -10,6 +10,9 @@ import ritornello
 from ritornello.testing import LocalServer
 from tests.api.http.client import Client
 
+pytestmark = pytest.mark.live
+
+
 START = "/v1/functions/ship/runs"
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}  # the default of curl
 
@@ -50,7 +53,6 @@ async def test_a_start_writes_what_python_writes_and_a_worker_finishes_it(
     assert (await http.post(f"{run}/messages/paid")).problem == (409, "run_ended")
 
 
-@pytest.mark.slow
 async def test_a_start_can_wait_for_a_result_of_null(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -217,7 +219,6 @@ async def test_a_message_is_shown_as_it_was_sent(http: Client, data: bytes, show
     assert shown in (await http.get("/v1/runs/1")).body
 
 
-@pytest.mark.slow
 async def test_steps_come_in_pages_with_children_and_questions(
     ritornello_server: LocalServer, http: Client
 ) -> None:

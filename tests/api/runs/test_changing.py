@@ -9,10 +9,12 @@ import ritornello
 from ritornello.testing import LocalServer
 from tests.api.http.client import Client
 
+pytestmark = pytest.mark.live
+
+
 START = "/v1/functions/ship/runs"
 
 
-@pytest.mark.slow
 async def test_a_cancelled_run_undoes_its_steps_even_if_it_is_parked(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -48,7 +50,6 @@ async def test_without_a_declaration_the_caller_says_how_to_cancel(http: Client)
     assert (await http.get("/v1/sessions/1")).status == 404
 
 
-@pytest.mark.slow
 async def test_a_parked_run_shows_its_failure_and_is_repaired(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -86,7 +87,6 @@ async def test_a_parked_run_shows_its_failure_and_is_repaired(
         assert (await http.post("/v1/runs/1/cancel")).problem == (409, "run_ended")
 
 
-@pytest.mark.slow
 async def test_bringing_forward_ends_one_sleep_and_no_wait_for_a_message(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -113,7 +113,6 @@ async def test_bringing_forward_ends_one_sleep_and_no_wait_for_a_message(
     assert (await http.get("/v1/runs/1/steps")).json["steps"][0]["took_ms"] < 3_600_000
 
 
-@pytest.mark.slow
 async def test_bringing_forward_ends_a_pause_but_no_timer_of_asyncio(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -138,7 +137,6 @@ async def test_bringing_forward_ends_a_pause_but_no_timer_of_asyncio(
         assert (await http.post("/v1/runs/1/bring_forward")).problem == (409, "wrong_phase")
 
 
-@pytest.mark.slow
 async def test_a_schedule_runs_now_unless_its_run_has_begun(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -210,7 +208,6 @@ async def test_a_rewind_takes_a_run_from_its_worker_and_is_in_the_audit_log(
     assert "runs_rewind" in caplog.messages
 
 
-@pytest.mark.slow
 async def test_a_cancel_never_deletes_the_result_of_a_run_that_has_just_returned(
     http: Client,
 ) -> None:

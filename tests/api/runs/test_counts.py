@@ -12,7 +12,11 @@ from aiohttp import ClientSession
 
 from ritornello_api import listing
 from tests.api.http.client import Client
-from tests.api.servers import Running, server, until
+from tests.api.servers import Running, server
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 FUNCTIONS = ("ship", "pay")
 QUERIES: tuple[dict[str, str], ...] = (
@@ -99,7 +103,6 @@ class Operator:
         front.gateway.on_installed()
 
 
-@pytest.mark.slow
 async def test_notes_never_change_a_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listing, "TURN_IDS", 3)
     async with server(tmp_path) as node, ClientSession() as session:

@@ -14,6 +14,9 @@ from tests.api.http.client import Client, client
 from tests.api.security.files import entry
 from tests.api.servers import server
 
+pytestmark = pytest.mark.live
+
+
 START = "/v1/functions/ship/runs"
 
 
@@ -64,7 +67,6 @@ def doubling(kind: Any) -> dict[str, Any]:
     return {"properties": {"a": {"$ref": "#/$defs/0"}}, "$defs": parts | {"60": {}}}
 
 
-@pytest.mark.slow
 async def test_no_schema_hangs_or_fails_a_start(http: Client) -> None:
     schemas = [
         {"properties": 7},

@@ -16,7 +16,10 @@ from tests.api.http.client import Client, client
 from tests.api.runs.test_declared import START, declaration, declare
 from tests.api.runs.test_lists import listed
 from tests.api.security.files import entry
-from tests.api.servers import cluster_of_three, server, until
+from tests.api.servers import cluster_of_three, server
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
 
 
 async def finished(http: Client, result: bytes = b"7", keep: str = "1h", **fields: Any) -> str:
@@ -26,7 +29,6 @@ async def finished(http: Client, result: bytes = b"7", keep: str = "1h", **field
     return run
 
 
-@pytest.mark.slow
 async def test_what_failed_yesterday_is_found_with_its_step_until_keep_ends(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -84,7 +86,6 @@ async def test_what_failed_yesterday_is_found_with_its_step_until_keep_ends(
     assert not (await http.get("/v1/runs/1/steps")).json["has_details"]
 
 
-@pytest.mark.slow
 async def test_an_end_selects_a_round_and_deleting_takes_all_rounds(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -112,7 +113,6 @@ async def test_an_end_selects_a_round_and_deleting_takes_all_rounds(
     assert (await http.delete("/v1/runs/2/history")).status == 404
 
 
-@pytest.mark.slow
 async def test_a_search_for_an_id_is_paged_with_the_keys_that_look_like_it(http: Client) -> None:
     await declare(http, "w", declaration())
     for key in ("2", "other", "2", "no", "2", "2"):
@@ -209,6 +209,7 @@ async def test_an_expired_time_is_named_only_if_a_request_asks_for_it(
     assert (await http.delete("/v1/runs/1/history")).status == 404
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "themes", ['["bill"]', pytest.param('["bill", "1-100000"]', marks=pytest.mark.slow)]
 )
@@ -236,7 +237,6 @@ async def test_a_token_sees_and_deletes_only_its_own_history(tmp_path: Path, the
         assert await listed(owner, "ended=true") == "2 1"
 
 
-@pytest.mark.slow
 async def test_each_node_knows_at_once_what_another_has_done(tmp_path: Path) -> None:
     async with (
         cluster_of_three(tmp_path) as nodes,

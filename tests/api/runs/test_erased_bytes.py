@@ -10,6 +10,8 @@ from ritornello import App
 from tests.markers import files_in, marker, places_in, searched_cluster
 from tests.sdk.functions.working import parked, working
 
+pytestmark = pytest.mark.live
+
 
 async def until_none(places: Callable[[], list[str]]) -> None:
     for _ in range(240):  # generous, for busy machines
@@ -66,7 +68,6 @@ def shop(app: App, secret: str, is_busy: asyncio.Event, may_end: asyncio.Event) 
     return order, mail, report
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(240)
 async def test_no_file_backup_log_or_answer_has_an_erased_run(tmp_path: Path) -> None:
     secret, other, deleted = marker(), marker(), marker()

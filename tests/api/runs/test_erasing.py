@@ -19,8 +19,12 @@ from tests.api.http.client import Client, client
 from tests.api.runs.test_actions import act
 from tests.api.runs.test_ended import declaration, declare
 from tests.api.security.files import entry
-from tests.api.servers import cluster_of_three, server, until
+from tests.api.servers import cluster_of_three, server
 from tests.sdk.cli.commands import Shell
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 ENDS = ("", "finish?keep=1h", "finish?keep=0")  # open; with a result; only in the history
 
@@ -52,6 +56,7 @@ async def erase(http: Client, query: str, **fields: Any) -> int:
     return count
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (1, 2))])
 async def test_exactly_the_selected_runs_and_their_descendants_go(
     http: Client, monkeypatch: pytest.MonkeyPatch, seed: int
@@ -170,7 +175,6 @@ async def test_an_erasure_is_refused_before_any_effect(
         ]
 
 
-@pytest.mark.slow
 async def test_a_node_whose_history_lacks_the_runs_asks_the_others(tmp_path: Path) -> None:
     async with (
         cluster_of_three(tmp_path) as nodes,

@@ -17,6 +17,8 @@ from tests.api.http.client import Client, client
 from tests.api.security.files import entry
 from tests.api.servers import server
 
+pytestmark = pytest.mark.live
+
 
 async def listed(http: Client, query: str) -> str:
     """The ids on all pages."""
@@ -30,7 +32,6 @@ async def listed(http: Client, query: str) -> str:
         cursor = f"&cursor={page['cursor']}"
 
 
-@pytest.mark.slow
 async def test_open_runs_are_filtered(ritornello_server: LocalServer, http: Client) -> None:
     app = ritornello.App()
     numbers = iter(["x", "1"])
@@ -74,7 +75,6 @@ async def test_open_runs_are_filtered(ritornello_server: LocalServer, http: Clie
         assert (await http.get(f"/v1/runs?{wrong}")).status == 400, wrong
 
 
-@pytest.mark.slow
 async def test_children_have_their_short_arguments(
     ritornello_server: LocalServer, http: Client
 ) -> None:
@@ -157,7 +157,6 @@ async def test_a_token_sees_only_its_functions(tmp_path: Path) -> None:
     ],
     ids=["many", "large"],
 )
-@pytest.mark.slow
 async def test_a_long_journal_is_read_in_pieces(records: list[bytes]) -> None:
     reading = asyncio.ensure_future(read([b'{"function":"ship"}', *records], Turns()))
     turns = 0

@@ -19,6 +19,9 @@ from tests.api.servers import REPLICA, server
 from tests.sdk.cli.commands import Shell
 from tests.sdk.functions.working import parked, working
 
+pytestmark = pytest.mark.live
+
+
 LONG = "x" * 300
 NAMES = ("once", "short", "long", "of_step", "of_failed")
 ALL = {"once": 1, "short": 2, "long": LONG + "2", "of_step": 3, "of_failed": 4}

@@ -15,16 +15,18 @@ from ritornello_state.limits import HOUR_MS, MIB
 from tests.api.http.client import Client, client
 from tests.api.runs.test_actions import act
 from tests.api.security.files import entry
-from tests.api.servers import server, until
+from tests.api.servers import server
 from tests.api.telemetry.test_warnings import eventually, listed
 from tests.sdk.cli.commands import Shell
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
 
 
 async def done(http: Client, theme: object) -> int:
     return len((await http.get(f"/v1/themes/{theme}/sessions?phase=done")).json["sessions"])
 
 
-@pytest.mark.slow
 async def test_open_runs_end_in_a_full_cluster_and_one_command_frees_it(
     ritornello_server: LocalServer, http: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -67,7 +69,6 @@ async def test_open_runs_end_in_a_full_cluster_and_one_command_frees_it(
         assert not (await order.start(key="open")).created
 
 
-@pytest.mark.slow
 async def test_results_and_kept_steps_stay_for_the_new_keep_and_for_parents(
     ritornello_server: LocalServer, http: Client
 ) -> None:

@@ -1,12 +1,11 @@
 """Write files of tokens and certificates, and replace them while they are in use."""
 
-import asyncio
-from collections.abc import Callable
 from pathlib import Path
 
 import trustme
 
 from ritornello_api.security import hash_token
+from tests.waiting import until  # noqa: F401 - tests of earlier releases import it from here
 
 LONG_S = 60.0  # generous, for busy machines
 
@@ -36,9 +35,3 @@ def write_pair(directory: Path, authority: trustme.CA, *names: str) -> tuple[Pat
     swap(certificate, b"".join(blob.bytes() for blob in issued.cert_chain_pems))
     swap(key, issued.private_key_pem.bytes())
     return certificate, key
-
-
-async def until(is_so: Callable[[], bool]) -> None:
-    async with asyncio.timeout(LONG_S):
-        while not is_so():  # noqa: ASYNC110 - it waits for another thread
-            await asyncio.sleep(0.005)

@@ -10,6 +10,9 @@ from tests.api.security.files import entry
 from tests.api.servers import server
 from tests.api.websocket.clients import connect
 
+pytestmark = pytest.mark.live
+
+
 OPS, WORKER = new_token(), new_token()
 TOKENS = entry(OPS, "ops", '["admin"]') + entry(WORKER, "worker")
 

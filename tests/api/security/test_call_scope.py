@@ -15,6 +15,9 @@ from tests.api.security.files import entry
 from tests.api.servers import Running, server
 from tests.api.websocket.clients import connect
 
+pytestmark = pytest.mark.live
+
+
 CALLER, WORKER, OTHER = ("rit_" + letter * 43 for letter in "cwo")
 TOKENS = (
     entry(CALLER, "caller", '["call"]')

@@ -10,7 +10,8 @@ import pytest
 from ritornello_api.security import FileWatch, Watched
 from ritornello_api.security.errors import FileError
 from ritornello_api.security.files import FILE_BYTES_MAX
-from tests.api.security.files import swap, until
+from tests.api.security.files import swap
+from tests.waiting import until
 
 
 def words(*paths: Path) -> Watched[list[str]]:
@@ -148,6 +149,7 @@ def test_a_file_that_others_can_access_causes_one_warning_each_time(
     assert caplog.text.count("chmod o=") == 2
 
 
+@pytest.mark.live
 async def test_a_watch_notices_changes(path: Path) -> None:
     watched = words(path)
     watch = FileWatch(watched, check_ms=10)
@@ -161,6 +163,7 @@ async def test_a_watch_notices_changes(path: Path) -> None:
     watching.cancel()
 
 
+@pytest.mark.live
 async def test_a_watch_checks_on_request(tmp_path: Path, path: Path) -> None:
     other = tmp_path / "other"
     swap(other, "uno")
@@ -183,6 +186,7 @@ async def test_a_watch_checks_on_request(tmp_path: Path, path: Path) -> None:
     watching.cancel()
 
 
+@pytest.mark.live
 async def test_one_request_causes_one_check(path: Path) -> None:
     checks = 0
 
@@ -204,6 +208,7 @@ async def test_one_request_causes_one_check(path: Path) -> None:
     watching.cancel()
 
 
+@pytest.mark.live
 async def test_a_defect_does_not_end_a_watch(path: Path, caplog: pytest.LogCaptureFixture) -> None:
     def load(contents: tuple[bytes, ...]) -> int:
         return int(contents[0], 36) if b"?" not in contents[0] else 1 // 0

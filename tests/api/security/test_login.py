@@ -1,4 +1,4 @@
-"""The login, with a provider that can misbehave. `make test-login` uses a real one."""
+"""The login, with a provider that can misbehave. `tests/browser/test_login.py` has a real one."""
 
 import asyncio
 import logging
@@ -22,6 +22,9 @@ from tests.api.commands.disks import run
 from tests.api.http.client import client
 from tests.api.security.files import entry, swap
 from tests.api.servers import HTTP, READY_S, one_node, running, with_tokens
+
+pytestmark = pytest.mark.live
+
 
 PROGRAM = new_token()
 SOCKET = "/v1/operate"

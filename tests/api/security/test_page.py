@@ -4,6 +4,8 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from ritornello_api.security import Scope, hash_token
 from ritornello_api.security.principals import Themes
 from ritornello_api.security.tokens_file import parse_file
@@ -33,6 +35,7 @@ def test_the_file_on_the_page_is_valid() -> None:
     assert (second.scope, second.themes, second.expires_s) == (Scope.READ, None, float("inf"))
 
 
+@pytest.mark.live
 def test_the_commands_of_the_page_make_tokens() -> None:
     for _ in range(5):
         shell = subprocess.run(  # noqa: S603 - our own text

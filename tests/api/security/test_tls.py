@@ -14,7 +14,12 @@ from cryptography.hazmat.primitives import serialization
 
 from ritornello_api.security import FileWatch, ServerTls
 from ritornello_api.security.errors import FileError
-from tests.api.security.files import swap, until, write_pair
+from tests.api.security.files import swap, write_pair
+from tests.waiting import until
+from tests.web_servers import web_server
+
+pytestmark = pytest.mark.live
+
 
 BOTH_VERSIONS = pytest.mark.parametrize(
     "version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=["1.2", "1.3"]
@@ -125,7 +130,6 @@ async def test_a_watch_loads_renewed_files(tmp_path: Path, authority: trustme.CA
     watching.cancel()
 
 
-@pytest.mark.slow
 @BOTH_VERSIONS
 @pytest.mark.parametrize("which", ["certificate", "key"])
 @pytest.mark.parametrize("damage", ["missing", "empty", "cut", "of another pair"])
@@ -215,15 +219,7 @@ async def test_http_requests_work_after_a_renewal(tmp_path: Path, authority: tru
     async def answer(_request: web.Request) -> web.Response:
         return web.Response(text="yes")
 
-    application = web.Application()
-    application.router.add_get("/", answer)
-    runner = web.AppRunner(application)
-    await runner.setup()
-    site = web.TCPSite(runner, "127.0.0.1", 0, ssl_context=tls.context)
-    await site.start()
-    port = runner.addresses[0][1]
-
-    async def get() -> str:
+    async def get(port: int) -> str:
         connector = TCPConnector(ssl=client_context(authority))
         async with (
             ClientSession(connector=connector) as client,
@@ -231,13 +227,11 @@ async def test_http_requests_work_after_a_renewal(tmp_path: Path, authority: tru
         ):
             return await response.text()
 
-    try:
-        assert await get() == "yes"
+    async with web_server(web.get("/", answer), tls.context) as port:
+        assert await get(port) == "yes"
         write_pair(tmp_path, authority, "localhost")
         assert tls.files.check()
-        assert await get() == "yes"
-    finally:
-        await runner.cleanup()
+        assert await get(port) == "yes"
 
 
 def encrypted(key: bytes) -> bytes:

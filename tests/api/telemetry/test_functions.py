@@ -16,9 +16,12 @@ from ritornello_api.memory.server import MemoryServer
 from ritornello_api.telemetry import activity, functions, warning_list
 from tests.api.http.client import Client, client
 from tests.api.http.test_activity import _no_automatic_steps  # noqa: F401 - a fixture
-from tests.api.servers import Running, running, three_nodes, until
+from tests.api.servers import Running, running, three_nodes
 from tests.api.telemetry.test_metrics import parsed
 from tests.api.telemetry.test_warnings import eventually
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
 
 
 @pytest.fixture
@@ -135,7 +138,6 @@ async def test_later_functions_share_a_label(http: Client, monkeypatch: pytest.M
     assert parked == {"a": 0, "b": 1, "(others)": 2}
 
 
-@pytest.mark.slow
 async def test_the_sum_over_nodes_counts_each_attempt_once(tmp_path: Path) -> None:
     async def work(callers: list[Client]) -> None:
         """At each node, a run fails, and is parked at the next node."""

@@ -338,7 +338,7 @@ def test_after_a_full_disk_the_log_says_what_it_lost(monkeypatch: pytest.MonkeyP
         assert re.match("dropped 2 lines .*, 1 of them", json.loads(pipe.readline())["message"])
 
 
-@pytest.mark.slow
+@pytest.mark.live
 @pytest.mark.parametrize(
     ("end", "status", "is_read"),
     [("sys.exit(7)", 7, True), ("sys.exit(7)", 7, False), ("1 / 0", 1, True)],

@@ -22,7 +22,11 @@ from ritornello_api.websocket.frames import JSON
 from ritornello_cluster.memory import derived_limit
 from ritornello_cluster.meters import REQUEST_BUCKETS_S
 from tests.api.security.files import entry, swap
-from tests.api.servers import READY_S, Running, cluster_of_three, server, until
+from tests.api.servers import READY_S, Running, cluster_of_three, server
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 DOCS = Path(__file__).parents[3] / "docs" / "metrics.md"
 
@@ -360,7 +364,6 @@ async def test_a_draining_node_can_still_be_scraped(tmp_path: Path) -> None:
 # A cluster
 
 
-@pytest.mark.slow
 async def test_a_cluster_has_one_leader_and_all_peers_are_connected(tmp_path: Path) -> None:
     async with (
         cluster_of_three(tmp_path) as nodes,

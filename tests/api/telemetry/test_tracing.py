@@ -20,6 +20,7 @@ from ritornello_api.telemetry.tracing import Tracing, tracing_problem
 from ritornello_api.websocket.frames import JSON, InvalidRequest
 from ritornello_api.words import requests as ask
 from tests.api.servers import server
+from tests.web_servers import web_server
 
 ROOT = Path(__file__).parents[3]
 TRACE, PARENT = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"
@@ -167,6 +168,7 @@ def test_a_reused_number_gives_one_span(bench: Bench) -> None:
 # With a real server
 
 
+@pytest.mark.live
 async def test_a_server_makes_spans(tmp_path: Path, bench: Bench) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Tracing, "to_otlp", lambda *_: bench.tracing)
@@ -206,16 +208,11 @@ async def collector() -> AsyncIterator[tuple[str, list[bytes]]]:
         bodies.append(await request.read())
         return web.Response()
 
-    app = web.Application()
-    app.router.add_post("/v1/traces", take)
-    runner = web.AppRunner(app)
-    await runner.setup()
-    site = web.TCPSite(runner, "127.0.0.1", 0)
-    await site.start()
-    yield f"http://127.0.0.1:{runner.addresses[0][1]}/v1/traces", bodies
-    await runner.cleanup()
+    async with web_server(web.post("/v1/traces", take)) as port:
+        yield f"http://127.0.0.1:{port}/v1/traces", bodies
 
 
+@pytest.mark.live
 async def test_spans_are_sent_before_the_node_stops(
     collector: tuple[str, list[bytes]],
 ) -> None:
@@ -244,7 +241,7 @@ async def test_a_stuck_exporter_does_not_delay_the_stop() -> None:
 # Off
 
 
-@pytest.mark.slow
+@pytest.mark.live
 def test_opentelemetry_is_not_imported_while_tracing_is_off() -> None:
     code = (
         "import sys, ritornello_api.server, ritornello_api.telemetry.tracing\n"

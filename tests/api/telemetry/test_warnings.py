@@ -29,7 +29,8 @@ from ritornello_state.limits import DAY_MS, HOUR_MS, MINUTE_MS
 from ritornello_state.policy import DEFAULT_POLICY
 from tests.api.http.client import Client, client
 from tests.api.security.files import entry, write_pair
-from tests.api.servers import HTTP, READY_S, cluster_of_three, running, server, three_nodes, until
+from tests.api.servers import HTTP, READY_S, cluster_of_three, running, server, three_nodes
+from tests.waiting import until
 
 PAGE = Path(__file__).parents[3] / "docs/operations.md"
 SNAPSHOT = "/v1/cluster/snapshot"
@@ -72,7 +73,7 @@ async def listed(caller: Client, *codes: str) -> list[tuple[str, str | None]]:
 # On real nodes
 
 
-@pytest.mark.slow
+@pytest.mark.live
 async def test_every_node_lists_the_certificates_of_all(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -97,6 +98,7 @@ async def test_every_node_lists_the_certificates_of_all(
     assert len(lines) == 2, "each node logs its own, once"
 
 
+@pytest.mark.live
 async def test_a_renewed_certificate_ends_the_warning(tmp_path: Path) -> None:
     authority = trustme.CA()
     certificate, key = write_pair(tmp_path, authority, "localhost")
@@ -115,7 +117,7 @@ async def test_a_renewed_certificate_ends_the_warning(tmp_path: Path) -> None:
         await eventually(lambda: listed(caller, "certificate_expires"), [])
 
 
-@pytest.mark.slow
+@pytest.mark.live
 async def test_a_backup_from_any_node_makes_up_for_a_failed_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -140,6 +142,7 @@ async def test_a_backup_from_any_node_makes_up_for_a_failed_one(
         await eventually(lambda: listed(first, "backup_failed"), [])
 
 
+@pytest.mark.live
 async def test_a_slow_disk_is_listed_and_counted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -162,7 +165,7 @@ async def test_a_slow_disk_is_listed_and_counted(
         await eventually(lambda: lasting(caller), ["disk_slow"])
 
 
-@pytest.mark.slow
+@pytest.mark.live
 async def test_a_history_that_fails_or_has_a_gap_is_listed(tmp_path: Path) -> None:
     codes = "history_not_written", "history_incomplete"
     async with server(tmp_path) as node, client(node) as caller:
@@ -177,6 +180,7 @@ async def test_a_history_that_fails_or_has_a_gap_is_listed(tmp_path: Path) -> No
         assert "ritornello_history_gaps 1.0" in (await caller.get("/metrics")).body.decode()
 
 
+@pytest.mark.live
 async def test_a_token_for_some_themes_shows_only_their_warnings(tmp_path: Path) -> None:
     tokens = entry(LIMITED, "limited", '["read"]', "themes = [7]") + entry(ADMIN, "a", '["admin"]')
     codes = "sessions_parked", "theme_paused"
@@ -194,6 +198,7 @@ async def test_a_token_for_some_themes_shows_only_their_warnings(tmp_path: Path)
         assert await listed(limited, *codes) == [("sessions_parked", "7")]
 
 
+@pytest.mark.live
 async def test_due_sessions_without_a_worker_are_listed_since_they_were_due() -> None:
     memory = MemoryServer()
     await memory.start()
@@ -213,6 +218,7 @@ async def test_due_sessions_without_a_worker_are_listed_since_they_were_due() ->
         await memory.stop()
 
 
+@pytest.mark.live
 async def test_a_warning_that_comes_and_goes_is_logged_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -313,7 +319,7 @@ def test_the_documentation_lists_all_codes() -> None:
     assert re.findall(r"^\| `(\w+)` \|", section, re.MULTILINE) == list(CODES)
 
 
-@pytest.mark.slow
+@pytest.mark.live
 async def test_all_nodes_know_the_age_of_the_last_backup_also_after_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -20,8 +20,12 @@ from ritornello_api.websocket.outbox import Outbox
 from ritornello_api.websocket.service import Service
 from ritornello_state import Failure, Operation, Phase, Session, encode
 from ritornello_state.operations import SetLimits, SetPolicy
-from tests.api.servers import HTTP, Running, cluster_of_three, server, until
+from tests.api.servers import HTTP, Running, cluster_of_three, server
 from tests.api.websocket.clients import connect
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 THEME = 7
 QUICK = replace(HTTP, request_timeout_ms=800)
@@ -182,9 +186,7 @@ async def test_a_job_that_is_finished_right_before_the_close_is_not_repeated(nod
 
 
 async def test_the_end_of_the_stream_without_a_close_frame_stores_nothing(node: Running) -> None:
-    raw = await Raw.connect(node)
-    raw.send({"op": "new", "seq": 1, "theme": THEME})
-    created = await raw.answer(1)
+    raw, created = await Raw.holding_a_session(node)
     raw.writer.close()
     await until(lambda: not node.front.connections)
     await asyncio.sleep(0.1)
@@ -227,9 +229,7 @@ async def test_a_client_that_breaks_the_protocol_is_told_and_its_sessions_are_st
     http = replace(HTTP, websocket_frame_bytes=64 * 1024)
     crowd = FRAME_REQUESTS_MAX + 1
     async with server(tmp_path, http=http) as node:
-        raw = await Raw.connect(node)
-        raw.send({"op": "new", "seq": 1, "theme": THEME})
-        created = await raw.answer(1)
+        raw, created = await Raw.holding_a_session(node)
         match what:
             case "kind":
                 raw.writer.write(frame(1, b"{}"))
@@ -406,9 +406,7 @@ async def test_a_client_that_is_gone_at_the_limit_is_noticed_when_its_requests_e
 ) -> None:
     async with server(tmp_path, http=replace(HTTP, websocket_requests_in_flight=4)) as node:
         await do(node, SetPolicy(THEME, (("lease_ms", SHORT_LEASE_MS),)))
-        raw = await Raw.connect(node)
-        raw.send({"op": "new", "seq": 1, "theme": THEME})
-        created = await raw.answer(1)
+        raw, created = await Raw.holding_a_session(node)
         raw.transport.pause_reading()  # the connection still works, but the client reads nothing
         for _ in range(9):
             raw.send({"op": "acquire", "themes": [8], "wait": 0.4})
@@ -424,9 +422,7 @@ async def test_a_late_tcp_acknowledgement_does_not_keep_a_connection_open(tmp_pa
     """Small answers are sent all the time, and the latest is usually not acknowledged yet."""
     async with server(tmp_path) as node:
         await do(node, SetPolicy(THEME, (("lease_ms", SHORT_LEASE_MS),)))
-        raw = await Raw.connect(node)
-        raw.send({"op": "new", "seq": 1, "theme": THEME})
-        created = await raw.answer(1)
+        raw, created = await Raw.holding_a_session(node)
         raw.transport.pause_reading()
         raw_socket: socket.socket = raw.writer.get_extra_info("socket")
         for number in range(400):
@@ -523,7 +519,6 @@ async def test_a_close_is_noticed_at_the_limit_of_requests(tmp_path: Path) -> No
         assert last_cause(node, created["id"])[0] == "disconnected"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("protocol", [MSGPACK, JSON])
 async def test_a_large_session_has_its_own_frame(tmp_path: Path, protocol: str) -> None:
     async with server(tmp_path) as node, connect(node, protocol) as ws:
@@ -540,7 +535,6 @@ async def test_a_large_session_has_its_own_frame(tmp_path: Path, protocol: str) 
         assert all("session" in one for one in answers)
 
 
-@pytest.mark.slow
 async def test_a_slow_reader_gets_all_answers_and_memory_is_limited(tmp_path: Path) -> None:
     http = replace(QUICK, websocket_send_buffer_bytes=64 * 1024, websocket_frame_bytes=64 * 1024)
     async with server(tmp_path, http=http) as node:
@@ -556,7 +550,6 @@ async def test_a_slow_reader_gets_all_answers_and_memory_is_limited(tmp_path: Pa
         raw.writer.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_one_frame", [True, False])
 async def test_requests_are_read_again_once_the_client_has_read_its_pushes(
     tmp_path: Path, is_one_frame: bool
@@ -595,9 +588,7 @@ async def test_a_slow_reader_keeps_its_sessions(tmp_path: Path) -> None:
         await do(node, SetPolicy(THEME, (("lease_ms", SHORT_LEASE_MS),)))
         async with connect(node) as ws:
             large = await ws.ask("new", theme=8, repeat_after=60, text="x" * 900_000)
-        raw = await Raw.connect(node)
-        raw.send({"op": "new", "seq": 1, "theme": THEME})
-        created = await raw.answer(1)
+        raw, created = await Raw.holding_a_session(node)
         count = 24
         for seq in range(count):
             raw.send({"op": "get", "seq": 2 + seq, "id": large["id"]})
@@ -612,7 +603,6 @@ async def test_a_slow_reader_keeps_its_sessions(tmp_path: Path) -> None:
         raw.transport.abort()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_credit", [False, True])
 async def test_a_client_that_reads_nothing_is_closed_and_its_sessions_are_stored(
     tmp_path: Path,
@@ -624,9 +614,7 @@ async def test_a_client_that_reads_nothing_is_closed_and_its_sessions_are_stored
                 (await ws.ask("new", theme=THEME, repeat_after=0, text="x" * 900_000))["id"]
                 for _ in range(30)
             ]
-        raw = await Raw.connect(node)
-        raw.send({"op": "new", "seq": 1, "theme": THEME})
-        created = await raw.answer(1)
+        raw, created = await Raw.holding_a_session(node)
         raw.transport.pause_reading()
         if has_credit:
             raw.send({"op": "credit", "themes": [THEME], "count": 100})
@@ -642,16 +630,13 @@ async def test_a_client_that_reads_nothing_is_closed_and_its_sessions_are_stored
         raw.transport.abort()
 
 
-@pytest.mark.slow
 async def test_a_flood_of_pings_does_not_fill_the_memory_with_pongs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Megabytes of pongs come before the close frame, and a busy machine reads them slowly.
     monkeypatch.setattr("ritornello_api.websocket.connection._CLOSE_S", 60)
     async with server(tmp_path, http=replace(QUICK, ping_ms=100)) as node:
-        raw = await Raw.connect(node)
-        raw.send({"op": "new", "seq": 1, "theme": THEME})
-        created = await raw.answer(1)
+        raw, created = await Raw.holding_a_session(node)
         out = outbox(node)
         raw.transport.pause_reading()
         kept_bytes = 0
@@ -704,7 +689,6 @@ async def test_a_flood_of_empty_frames_does_not_block_the_loop(
         raw.transport.abort()
 
 
-@pytest.mark.slow
 async def test_the_last_ping_is_answered_after_nothing_was_read_for_a_while(
     tmp_path: Path,
 ) -> None:
@@ -783,6 +767,13 @@ class Raw:
         )
         assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 101")
         return cls(reader, writer)
+
+    @classmethod
+    async def holding_a_session(cls, node: Running) -> tuple["Raw", dict[str, Any]]:
+        """Connect, and create a session with the `seq` 1."""
+        raw = await cls.connect(node)
+        raw.send({"op": "new", "seq": 1, "theme": THEME})
+        return raw, await raw.answer(1)
 
     def send(self, *requests: dict[str, Any]) -> None:
         for one in requests:

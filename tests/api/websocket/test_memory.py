@@ -15,8 +15,11 @@ from ritornello_api.holding.endings import Ending
 from ritornello_api.holding.waiting import Waiter
 from ritornello_api.websocket.connection import Connection
 from ritornello_api.websocket.service import Service
-from tests.api.servers import server, until
+from tests.api.servers import server
 from tests.api.websocket.clients import connect
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
 
 
 def parts() -> list[object]:
@@ -55,7 +58,6 @@ _UPGRADE = (
 )
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("end", ["closed", "reset"])
 @pytest.mark.parametrize("path", ["operate", "events"])

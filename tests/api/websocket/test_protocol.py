@@ -156,7 +156,7 @@ def matches(expected: Any, found: Any, names: dict[str, Any]) -> bool:
             return bool(expected == found)
 
 
-@pytest.mark.slow
+@pytest.mark.live
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 async def test_the_examples_work(tmp_path: Path, protocol: str) -> None:
     script = list(lines())

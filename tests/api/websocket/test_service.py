@@ -17,16 +17,19 @@ from ritornello_api.security.tokens import new_token
 from ritornello_api.websocket.frames import FRAME_REQUESTS_MAX, JSON
 from ritornello_api.words import requests as ask
 from ritornello_cluster.failures import TimedOut
-from ritornello_state import Failure, Operation, Phase, encode
+from ritornello_state import Phase
 from ritornello_state.members import LEVEL
-from ritornello_state.operations import Heartbeat, SetLimits, SetPolicy, Touch
+from ritornello_state.operations import SetLimits, SetPolicy, Touch
 from tests.api.security.files import entry
-from tests.api.servers import HTTP, Running, server, until, with_tokens
+from tests.api.servers import HTTP, Running, server, with_tokens
 from tests.api.websocket.clients import PROTOCOLS, Client, connect
+from tests.api.websocket.test_connection import do
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 THEME, OTHER = 7, 8
-HEARTBEAT = Heartbeat.code
-HELD = frozenset({"code", "outcome", "retryable", "detail"})
 
 
 @pytest.fixture
@@ -44,12 +47,6 @@ async def ws(node: Running) -> AsyncIterator[Client]:
 def phase(node: Running, session_id: str) -> Phase | None:
     session = node.front.gateway.state.session(int(session_id, 16))
     return None if session is None else session.phase
-
-
-async def do(node: Running, operation: Operation) -> None:
-    done: asyncio.Future[Any] = asyncio.Future()
-    node.front.gateway.submit(encode(operation), done.set_result)
-    assert not isinstance(await done, Failure)
 
 
 # Beginning
@@ -195,7 +192,6 @@ async def test_many_requests_in_one_frame_are_all_answered(node: Running, ws: Cl
     assert node.front.websockets.requests[ask.New] == count
 
 
-@pytest.mark.slow
 async def test_invalid_requests_among_valid_ones_are_answered_one_by_one(ws: Client) -> None:
     requests = [ws.request("fly" if n % 2 else "heartbeat") for n in range(FRAME_REQUESTS_MAX)]
     answers = await ws.ask_all(*requests)
@@ -264,7 +260,6 @@ WAYS_TO_TOUCH = list(
 )
 
 
-@pytest.mark.slow
 async def test_a_consumer_holds_the_session_that_it_touches(
     node: Running,
     short_leases: None,  # noqa: ARG001

@@ -10,11 +10,16 @@ from dataclasses import replace
 from pathlib import Path
 from types import FrameType
 
+import pytest
+
 import ritornello_api
 import ritornello_cluster
 import ritornello_state
 from tests.api.servers import REPLICA, server
 from tests.api.websocket.clients import connect
+
+pytestmark = pytest.mark.live
+
 
 # So that an operation is rarely interrupted by periodic work.
 RARE_PULSES = replace(

@@ -27,7 +27,11 @@ from ritornello_state.operations import (
     Txn,
 )
 from ritornello_state.policy import History
-from tests.cluster.test_node import running, single_node, three_nodes, until
+from tests.cluster.test_node import running, single_node, three_nodes
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 THEME = 7
 
@@ -99,6 +103,7 @@ async def test_a_replay_adds_no_run_twice_and_brings_no_deleted_one_back(tmp_pat
         assert await ended(node) == ([kept, unwritten], False)
 
 
+@pytest.mark.quick
 async def test_an_old_copy_of_the_file_has_a_gap_but_no_deleted_run(tmp_path: Path) -> None:
     settings, path = single_node(tmp_path), tmp_path / "history.db"
     async with Node(settings) as node:
@@ -186,7 +191,6 @@ async def test_runs_wait_in_the_queue_while_the_file_is_full(
         assert not node.history.status().problem
 
 
-@pytest.mark.slow
 async def test_a_node_works_and_stops_while_the_file_hangs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -214,7 +218,6 @@ async def test_a_node_works_and_stops_while_the_file_hangs(
     assert node.replica.checkpoints.index == node.machine.applied_index
 
 
-@pytest.mark.slow
 async def test_the_oldest_details_give_way(tmp_path: Path) -> None:
     settings = replace(single_node(tmp_path), history=HistorySettings(size_bytes=4 * MIB))
     async with Node(settings) as node:
@@ -227,7 +230,6 @@ async def test_the_oldest_details_give_way(tmp_path: Path) -> None:
         assert await details(node, ids[-1]) is not None
 
 
-@pytest.mark.slow
 async def test_a_node_says_that_it_has_no_room_for_old_summaries(tmp_path: Path) -> None:
     settings = replace(single_node(tmp_path), history=HistorySettings(size_bytes=1))
     async with Node(settings) as node:
@@ -257,7 +259,6 @@ def with_a_short_log(settings: NodeSettings) -> NodeSettings:
     return replace(settings, replica=replace(settings.replica, checkpoint=short))
 
 
-@pytest.mark.slow
 async def test_a_node_copies_what_a_snapshot_has_skipped(tmp_path: Path) -> None:
     *two, third = map(with_a_short_log, three_nodes(tmp_path))
     async with running([*two, third]) as (first, second, away):

@@ -13,6 +13,7 @@ from ritornello_cluster.network.frames import HEADER_BYTES, frame
 from ritornello_cluster.network.handshake import Handshake, Hello, Role
 from ritornello_cluster.network.settings import Address, Identity, Security, TransportSettings
 from ritornello_cluster.network.transport import Transport
+from tests.waiting import until
 
 CLUSTER = "orchestra"
 SECRET = b"sixteen bytes or more of it"
@@ -78,13 +79,6 @@ class Recorder:
             while not condition():
                 self._changed.clear()
                 await self._changed.wait()
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Poll a condition that has no event."""
-    async with asyncio.timeout(WAIT_S):
-        while not condition():  # noqa: ASYNC110 - counters have no events
-            await asyncio.sleep(0.005)
 
 
 class Node:

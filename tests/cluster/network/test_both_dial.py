@@ -20,9 +20,12 @@ from tests.cluster.network.nodes import (
     Stranger,
     handshake,
     settings_with,
-    until,
 )
 from tests.cluster.network.test_transport import Authority, fake_resolver
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 # A test that waits for one of these timeouts fails.
 PATIENT = settings_with(handshake_timeout_ms=60_000, silence_timeout_ms=600_000)
@@ -61,6 +64,7 @@ async def dialed_by(node: Node, peer: str) -> AsyncIterator[Stranger]:
             yield call
 
 
+@pytest.mark.quick
 @either_order
 @pytest.mark.parametrize("stale", ["refuses", "hangs", "no name", "another node", "other cluster"])
 async def test_nodes_connect_if_only_one_can_reach_the_other(

@@ -1,6 +1,10 @@
 """A node learns at once that the process of a peer has ended."""
 
+import pytest
+
 from tests.cluster.network.nodes import Node, pair
+
+pytestmark = pytest.mark.live
 
 
 async def test_a_peer_whose_port_refuses_connections_is_reported_as_ended() -> None:

@@ -10,6 +10,8 @@ from ritornello_cluster.network.errors import BindError
 from ritornello_cluster.network.listening import listen
 from ritornello_cluster.network.settings import Bind
 
+pytestmark = pytest.mark.live
+
 
 async def hosts(bind: Bind) -> list[str]:
     """The hosts that `bind` listens on. All of them must use the same port."""

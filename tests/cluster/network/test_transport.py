@@ -45,8 +45,11 @@ from tests.cluster.network.nodes import (
     handshake,
     pair,
     settings_with,
-    until,
 )
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 # Delivery
 
@@ -67,7 +70,6 @@ async def test_payloads_arrive_in_order_in_both_directions_at_once() -> None:
         assert b.counters["frames_in"] == b.counters["frames_out"] == len(sent)
 
 
-@pytest.mark.slow
 async def test_many_small_payloads_arrive_in_order() -> None:
     async with pair() as (a, b):
         for i in range(50_000):
@@ -165,7 +167,6 @@ async def test_a_restarted_peer_is_connected_again() -> None:
                 assert a.listener.events == [("+", "b", 1), ("-", "b"), ("+", "b", 2)]
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("no_collector")
 async def test_a_closed_connection_is_freed_without_the_garbage_collector() -> None:
     async with Node("b", {"a": NOWHERE}) as b:

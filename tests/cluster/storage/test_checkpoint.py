@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from ritornello_cluster.checkpoints import Store
 from ritornello_cluster.storage.checkpoint import (
     CheckpointArrival,
     CheckpointCopy,
@@ -40,6 +39,7 @@ from tests.cluster.storage.state_files import (
     verify,
 )
 from tests.state.disk import whole
+from tests.waiting import until
 
 
 async def ask(method: Callable[..., None], *arguments: Any) -> Any:
@@ -85,11 +85,6 @@ def steps(count: int) -> Log:
     for _ in range(count):
         log.step()
     return log
-
-
-def as_store(thread: CheckpointThread) -> Store:
-    """Let the type checker verify that `CheckpointThread` implements `Store`."""
-    return thread
 
 
 async def test_checkpoints_are_written_in_the_background(
@@ -241,13 +236,6 @@ def size_of(path: str) -> int:
     return Path(path).stat().st_size
 
 
-async def wait_for_answers(answers: list[object], count: int) -> None:
-    """Wait for `count` answers."""
-    async with asyncio.timeout(60):
-        while len(answers) < count:  # noqa: ASYNC110 - answers have no event
-            await asyncio.sleep(0.001)
-
-
 # Transfer between nodes
 
 
@@ -344,6 +332,7 @@ async def test_copies_of_a_killed_process_are_removed(path: Path) -> None:
 # Closing
 
 
+@pytest.mark.live
 async def test_requests_after_close_are_refused(thread: CheckpointThread, path: Path) -> None:
     await written(thread, steps(1).machine)
     answers: list[object] = []
@@ -351,7 +340,7 @@ async def test_requests_after_close_are_refused(thread: CheckpointThread, path: 
     thread.copy(answers.append)  # waits until the checkpoint is finished
     thread.close(answers.append)
     thread.begin(answers.append)
-    await wait_for_answers(answers, 4)
+    await until(lambda: len(answers) >= 4)
     begun, copied, closed, refused = answers
     assert begun is None
     assert isinstance(copied, ClosedError)
@@ -361,6 +350,7 @@ async def test_requests_after_close_are_refused(thread: CheckpointThread, path: 
     opened(path).close()
 
 
+@pytest.mark.live
 async def test_closing_does_not_wait_for_loading(
     thread: CheckpointThread, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -370,7 +360,7 @@ async def test_closing_does_not_wait_for_loading(
     answers: list[object] = []
     load(thread, str(path) + ".bak", answers.append)
     thread.close(answers.append)
-    await wait_for_answers(answers, 2)
+    await until(lambda: len(answers) >= 2)
     assert isinstance(answers[0], ClosedError)
     assert answers[1] is None
 

@@ -120,7 +120,7 @@ def test_an_open_directory_is_locked(directory: OsDirectory, tmp_path: Path) -> 
     OsDirectory(str(tmp_path)).close()
 
 
-@pytest.mark.slow
+@pytest.mark.live
 def test_the_lock_is_released_when_its_process_is_killed(tmp_path: Path) -> None:
     root = Path(disk.__file__).parents[2]
     with subprocess.Popen(  # noqa: S603 - our own
@@ -185,6 +185,7 @@ def test_a_file_that_does_not_fit_on_the_disk_is_removed(
     assert directory.names() == []
 
 
+@pytest.mark.live
 def test_creating_a_file_gently_can_be_aborted(
     directory: OsDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:

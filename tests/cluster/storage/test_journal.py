@@ -8,7 +8,7 @@ import os
 import shutil
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -32,17 +32,14 @@ from ritornello_cluster.storage.journal import (
 )
 from ritornello_cluster.storage.records import Base, Commit, Entry, Record, Truncate, Vote
 from tests.cluster.storage.journal_model import IDENTITY, Model
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 SETTINGS = JournalSettings(
     segment_bytes=1 << 16, frame_max_bytes=1 << 20, spares_max=1, recycled_max=1
 )
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Poll for a change that another thread makes."""
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.001)
 
 
 class Gate:

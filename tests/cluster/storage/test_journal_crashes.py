@@ -6,7 +6,6 @@ last durable frame, or after a later frame.
 """
 
 import errno
-import random
 import re
 from contextlib import closing
 from itertools import count
@@ -20,6 +19,7 @@ from ritornello_cluster.storage.errors import DiskError, DiskFullError
 from ritornello_cluster.storage.journal_files import JournalFiles, JournalSettings
 from ritornello_cluster.storage.records import Base, Commit, Entry, Record
 from tests.cluster.storage.journal_model import IDENTITY, Model, Writer
+from tests.profiles import SEED
 from tests.simulation.disk import Crashed, Operation, VirtualDirectory
 
 STEPS_A_RUN = 120
@@ -213,17 +213,16 @@ def test_the_runs_cover_all_events() -> None:
 
 @pytest.mark.slow
 def test_seeded_runs_lose_nothing() -> None:
-    seed = random.SystemRandom().getrandbits(32)
     for number in range(SEEDED_RUNS):
-        _play_and_note_seed(f"{seed}-{number}")
+        _play_and_note_seed(f"{SEED}-{number}")
 
 
+@pytest.mark.live
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 def test_many_seeded_runs_lose_nothing() -> None:
-    seed = random.SystemRandom().getrandbits(32)
     for number in range(LONG_RUNS):
-        _play_and_note_seed(f"{seed}-{number}")
+        _play_and_note_seed(f"{SEED}-{number}")
 
 
 @given(st.integers(0, 2**64), st.integers(1, 40))

@@ -6,7 +6,11 @@ import pytest
 
 from ritornello_cluster.storage import journal
 from ritornello_cluster.storage.records import Base, Commit
-from tests.cluster.storage.test_journal import JournalRig, rig, until
+from tests.cluster.storage.test_journal import JournalRig, rig
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
 
 __all__ = ["rig"]
 

@@ -12,6 +12,9 @@ import pytest
 from tests.cluster.storage.state_files import Log, listing, listing_of, opened
 from tests.state.disk import whole
 
+pytestmark = pytest.mark.live
+
+
 KILLS = 5
 
 
@@ -63,7 +66,6 @@ def kill_repeatedly(path: Path, kills: int, seed: int) -> int:
     return hot
 
 
-@pytest.mark.slow
 def test_a_killed_process_leaves_a_checkpoint(tmp_path: Path) -> None:
     assert kill_repeatedly(tmp_path / "state.db", KILLS, seed=1)
 

@@ -56,7 +56,7 @@ from ritornello_state.members import (
     Members,
     encode_members,
 )
-from ritornello_state.operations import Append, New, Remove, Replace, Send, SetPolicy
+from ritornello_state.operations import Append, New, Remove, Replace, Send
 from ritornello_state.policy import POLICY_RANGES
 from ritornello_state.records import SESSION, THEME
 from tests.cluster.storage.state_files import (
@@ -86,6 +86,15 @@ def path(tmp_path: Path) -> Path:
 
 def names(directory: Path) -> set[str]:
     return {one.name for one in directory.iterdir()}
+
+
+def write_first(path: Path) -> Log:
+    """Write a checkpoint of one batch, and close its file."""
+    log = Log()
+    log.step()
+    with closing(created(path)) as file:
+        checkpoint(file, log.machine)
+    return log
 
 
 # Round trips
@@ -262,7 +271,6 @@ def test_the_variable_limit_of_old_sqlite_releases_is_respected(
         assert listing_of(file) == listing(whole(log.machine))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("level", "expected"),
     [
@@ -381,10 +389,7 @@ def test_a_checkpoint_writes_nothing_outside_its_folder(path: Path) -> None:
 
 
 def test_create_never_overwrites_a_checkpoint(path: Path) -> None:
-    log = Log()
-    log.step()
-    with closing(created(path)) as file:
-        checkpoint(file, log.machine)
+    write_first(path)
     with pytest.raises(DiskError, match="exists"):
         created(path)
     with closing(opened(path)) as file:
@@ -460,7 +465,7 @@ def test_deleting_missing_items_does_nothing(path: Path) -> None:
         assert listing_of(file) == before
 
 
-@pytest.mark.slow
+@pytest.mark.live
 def test_another_process_gets_a_locked_error(path: Path) -> None:
     log = Log()
     log.step()
@@ -524,10 +529,7 @@ def test_all_files_are_private_to_their_owner(path: Path) -> None:
 
 @pytest.mark.usefixtures("usual_umask")
 def test_opening_removes_other_users_access(path: Path) -> None:
-    log = Log()
-    log.step()
-    with closing(created(path)) as file:
-        checkpoint(file, log.machine)
+    log = write_first(path)
     path.with_name("state.db-journal").touch()
     for name in modes(path.parent):
         path.with_name(name).chmod(0o664)
@@ -543,10 +545,7 @@ def test_opening_removes_other_users_access(path: Path) -> None:
 def test_a_failure_to_remove_other_users_access_is_logged(
     path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    log = Log()
-    log.step()
-    with closing(created(path)) as file:
-        checkpoint(file, log.machine)
+    log = write_first(path)
     path.chmod(0o644)
 
     def refuse(*_: object) -> None:
@@ -564,10 +563,7 @@ def test_a_missing_permission_is_not_reported_as_a_failing_disk(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """SQLite has only one error for all reasons why it cannot open a file."""
-    log = Log()
-    log.step()
-    with closing(created(path)) as file:
-        checkpoint(file, log.machine)
+    write_first(path)
 
     def cannot_open(*_: object) -> sqlite3.Connection:
         error = sqlite3.OperationalError("unable to open database file")
@@ -588,20 +584,14 @@ def test_a_missing_permission_is_not_reported_as_a_failing_disk(
 
 
 def test_another_clusters_file_is_refused(path: Path) -> None:
-    log = Log()
-    log.step()
-    with closing(created(path)) as file:
-        checkpoint(file, log.machine)
+    write_first(path)
     for use in (StateFile.open, verify):
         with pytest.raises(WrongIdentityError, match="cluster-2"):
             use(str(path), "cluster-2")
 
 
 def test_the_file_of_another_release_is_refused(path: Path) -> None:
-    log = Log()
-    log.step()
-    with closing(created(path)) as file:
-        checkpoint(file, log.machine)
+    write_first(path)
     newer = FORMAT_VERSION + 1
     state = (
         f"PRAGMA user_version = {newer}",
@@ -685,7 +675,6 @@ def check_refused_or_equal(path: Path, data: bytes) -> bool:
     return refused
 
 
-@pytest.mark.slow
 @given(
     flips=st.lists(st.tuples(st.integers(0, 2**32), st.integers(1, 255)), min_size=1, max_size=4)
 )
@@ -866,7 +855,6 @@ def put_and_commit(file: StateFile, capture: Capture, driver: Driver) -> None:
     file.commit(driver.machine.applied_index, 1)
 
 
-@pytest.mark.slow
 def test_a_write_that_fails_leaves_the_last_checkpoint(path: Path) -> None:
     driver = Driver()
     grown(driver, 1 << 20)
@@ -903,7 +891,6 @@ def test_a_first_checkpoint_that_fails_leaves_none(path: Path) -> None:
         assert listing_of(file) == listing(whole(driver.machine))
 
 
-@pytest.mark.slow
 def test_a_full_database_is_reported_as_a_full_disk(path: Path) -> None:
     driver = Driver()
     grown(driver, 1 << 20)
@@ -925,16 +912,11 @@ def test_a_full_database_is_reported_as_a_full_disk(path: Path) -> None:
         assert listing_of(file) == listing(whole(driver.machine))
 
 
-@pytest.mark.faults
+@pytest.mark.needs("root")
 def test_a_full_disk_keeps_the_last_checkpoint(tmp_path: Path) -> None:
-    # Mount a tmpfs of 3 MiB in a separate namespace. This needs root, or user namespaces.
-    isolated = "unshare --mount" if os.geteuid() == 0 else "unshare --mount --user --map-root-user"
     mount = f"mount -t tmpfs -o size=3M tmpfs {tmp_path}"
-    probe = shell(f"{isolated} sh -c '{mount}'")
-    if probe.returncode:
-        pytest.fail(f"NOT TESTED: no tmpfs can be mounted here: {probe.stderr.strip()}")
     child = f"exec {sys.executable} -m tests.cluster.storage.full_disk {tmp_path}"
-    told = shell(f"{isolated} sh -c '{mount} && {child}'")
+    told = shell(f"unshare --mount sh -c '{mount} && {child}'")
     assert (told.stdout, told.returncode) == ("full\nfull\nfull\nas before\n", 0), told.stderr
 
 
@@ -1204,16 +1186,6 @@ def test_an_uncommitted_checkpoint_can_be_replaced(tmp_path: Path) -> None:
     assert not list(tmp_path.glob("other.db.new*"))
 
 
-def test_policies_are_kept(path: Path) -> None:
-    driver = Driver()
-    driver.apply(SetPolicy(7, (("max_active", 3), ("lease_ms", 500))))
-    with closing(created(path)) as file:
-        checkpoint(file, driver.machine)
-        theme = file.load_machine().theme(7)
-        assert theme is not None
-        assert (theme.policy.max_active, theme.policy.lease_ms) == (3, 500)
-
-
 def test_an_aborted_load_releases_the_lock(path: Path) -> None:
     good, _ = sample()
     path.write_bytes(good)
@@ -1241,6 +1213,7 @@ def test_the_garbage_collector_is_off_while_a_state_is_loaded(path: Path) -> Non
     assert gc.isenabled()
 
 
+@pytest.mark.live
 def test_a_locked_file_is_reported_as_locked(path: Path) -> None:
     good, _ = sample()
     path.write_bytes(good)

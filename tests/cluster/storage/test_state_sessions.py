@@ -17,6 +17,9 @@ from tests.cluster.storage.state_files import checkpoint, created, listing, open
 from tests.state.disk import whole
 from tests.state.driver import Driver
 
+pytestmark = pytest.mark.live
+
+
 SESSIONS = 60
 SPAN_SESSIONS = 7
 
@@ -73,7 +76,6 @@ def assert_loads(path: Path, machine: StateMachine) -> None:
     assert (loaded.size_bytes, loaded.next_due_ms) == (machine.size_bytes, machine.next_due_ms)
 
 
-@pytest.mark.slow
 def test_helpers_read_all_sessions(
     tmp_path: Path, helpers: list, own_spans: list, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -84,7 +86,6 @@ def test_helpers_read_all_sessions(
     assert [one.returncode is not None for one in helpers] == [True, True]
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("helpers")
 def test_the_node_reads_large_sessions_itself(
     tmp_path: Path, own_spans: list, monkeypatch: pytest.MonkeyPatch
@@ -107,7 +108,6 @@ def test_no_helper_starts_if_most_sessions_are_large(
     assert helpers == []
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("helpers")
 @pytest.mark.parametrize("trouble", ["cannot start", "ends at once", "has other code"])
 def test_the_node_loads_without_its_helpers(
@@ -121,7 +121,6 @@ def test_the_node_loads_without_its_helpers(
     assert len(own_spans) == -(-SESSIONS // SPAN_SESSIONS)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("helpers")
 @pytest.mark.parametrize(
     ("damage", "message"),
@@ -142,7 +141,6 @@ def test_damage_is_reported(tmp_path: Path, damage: str, message: str) -> None:
         receive(str(path))
 
 
-@pytest.mark.slow
 def test_an_aborted_load_ends_the_helpers(tmp_path: Path, helpers: list) -> None:
     def stop() -> None:
         if helpers:

@@ -7,6 +7,8 @@ import pytest
 from ritornello.sync import Client
 from tests.sdk.cli.commands import Shell
 
+pytestmark = pytest.mark.live
+
 
 @pytest.mark.parametrize("value", ["", ",", " "])
 def test_an_empty_address_is_refused(shell: Shell, value: str) -> None:

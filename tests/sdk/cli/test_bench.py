@@ -7,8 +7,9 @@ import pytest
 from ritornello.testing import LocalServer
 from tests.sdk.cli.commands import LONG_S, Shell
 
+pytestmark = pytest.mark.live
 
-@pytest.mark.slow
+
 def test_at_least_one_operation_is_measured() -> None:
     quick = ("--sessions", 1, "--seconds", 0.1, "--warm-up", 0)
     with (

@@ -7,7 +7,7 @@ import pytest
 from tests.sdk.cli.commands import LONG_S
 from tests.sdk.cli.test_run import WITH_THREADS, Program, press_ctrl_c, wait_for_line
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.live
 
 MORE = """
 import asyncio

@@ -1,7 +1,5 @@
 """`ritornello functions`, and the commands that start, list, read and cancel runs."""
 
-import threading
-import time
 from collections.abc import Iterator
 from enum import StrEnum
 from pathlib import Path
@@ -16,7 +14,11 @@ from ritornello_api.http import app as http
 from ritornello_api.http.routes import ROUTES
 from ritornello_cluster.history.writer import Writer
 from tests.api.servers import in_a_thread, server
-from tests.sdk.cli.commands import LONG_S, Shell
+from tests.sdk.cli.commands import Shell
+from tests.sdk.functions.working import in_background
+from tests.waiting import until_sync
+
+pytestmark = pytest.mark.live
 
 
 class Size(StrEnum):
@@ -66,18 +68,10 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
         def yearly() -> None:
             pass
 
-        worker = app.worker()
-        thread = threading.Thread(target=worker.run)
-        thread.start()
-        try:
-            found, end_s = Shell(node.url), time.monotonic() + LONG_S
-            while "-01-01" not in found.good("functions").out:
-                assert time.monotonic() < end_s
-                time.sleep(0.02)
+        with in_background(app.worker()):
+            found = Shell(node.url)
+            until_sync(lambda: "-01-01" in found.good("functions").out)
             yield found
-        finally:
-            worker.stop()
-            thread.join()
 
 
 def test_functions_are_shown(shell: Shell) -> None:
@@ -169,7 +163,6 @@ def test_a_task_is_shown_with_its_own_call_and_result(shell: Shell) -> None:
     ]
 
 
-@pytest.mark.slow
 def test_a_terminal_is_asked_before_a_run_is_cancelled(shell: Shell) -> None:
     shell.good("runs", "start", "relay", "--key", "kept")
     asked = shell.at_terminal("runs", "cancel", "relay/kept", typed=b"n\n")
@@ -198,7 +191,6 @@ def test_a_function_without_a_declaration_needs_a_choice_to_cancel(shell: Shell)
     assert shell("runs", "show", "nobody/a").status == 3
 
 
-@pytest.mark.slow
 def test_an_old_server_is_named(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

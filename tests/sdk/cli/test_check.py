@@ -19,6 +19,9 @@ from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import Result, Shell
 
+pytestmark = pytest.mark.live
+
+
 PROGRAM = """
 import asyncio, time
 from dataclasses import dataclass

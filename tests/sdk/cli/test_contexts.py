@@ -12,6 +12,9 @@ from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import Shell
 
+pytestmark = pytest.mark.live
+
+
 NOWHERE = "http://127.0.0.1:1"
 
 

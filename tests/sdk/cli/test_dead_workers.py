@@ -16,6 +16,9 @@ from tests.api.servers import Running
 from tests.sdk.cli.commands import Shell
 from tests.sdk.cli.test_run import WITH_A_LOOP, WITH_THREADS, Program, wait_for_line
 
+pytestmark = pytest.mark.live
+
+
 KILLED = "the worker was killed by SIGKILL, maybe because memory ran out"
 
 # The run forks a child process, which outlives the worker and holds a session of its own.
@@ -38,7 +41,6 @@ def program(shell: Shell, client: Client, theme: int, tmp_path: Path) -> Program
     return Program(shell, client, theme, tmp_path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("text", [WITH_A_LOOP, WITH_THREADS], ids=["loop", "threads"])
 def test_another_worker_continues_at_once(program: Program, client: Client, text: str) -> None:
     program.write(text)
@@ -62,7 +64,6 @@ def test_another_worker_continues_at_once(program: Program, client: Client, text
     assert view.due_ms - view.updated_ms > 10_000
 
 
-@pytest.mark.slow
 def test_sessions_of_living_processes_are_left_alone(
     program: Program, client: Client, monkeypatch: pytest.MonkeyPatch, shell: Shell
 ) -> None:

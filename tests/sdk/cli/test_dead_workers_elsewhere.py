@@ -2,11 +2,15 @@
 
 import socket
 
+import pytest
+
 import ritornello.sync
 from ritornello.cli.worker.dead_workers import Loss, take_over
 from ritornello.cli.worker.processes import Place
 from ritornello.core.core import process
 from ritornello.testing import LocalServer
+
+pytestmark = pytest.mark.live
 
 
 def test_a_connection_to_another_cluster_with_the_same_name_is_ignored(

@@ -8,6 +8,9 @@ import pytest
 
 from tests.sdk.cli.commands import LONG_S, Shell
 
+pytestmark = pytest.mark.live
+
+
 KEY = "caf\u00e9-\u20ac-\U0001f600"
 
 
@@ -25,7 +28,6 @@ def run(shell: Shell, encoding: str, *words: object) -> tuple[int, str, str]:
         return process.returncode, out, errors
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("encoding", "shown"),
     [("ascii", r"caf\xe9-\u20ac-\U0001f600"), ("cp1252", "caf\u00e9-\u20ac-\\U0001f600")],
@@ -38,21 +40,18 @@ def test_unknown_characters_are_escaped(
     assert out.split("\t")[2] == shown
 
 
-@pytest.mark.slow
 def test_errors_are_escaped(shell: Shell) -> None:
     status, _, errors = run(shell, "ascii", "work", "ship", "--", KEY)
     assert status == 2
     assert r"there is no command 'caf\xe9-\u20ac-\U0001f600'" in errors
 
 
-@pytest.mark.slow
 def test_json_stays_valid(shell: Shell, started: int) -> None:
     _, out, _ = run(shell, "cp1252", "--json", "sessions", "list", started)
     assert msgspec.json.decode(out)["key"] == KEY
     assert out.isascii()
 
 
-@pytest.mark.slow
 def test_tables_of_a_terminal_show_escapes(
     shell: Shell, started: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

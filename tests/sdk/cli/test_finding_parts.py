@@ -1,7 +1,11 @@
 """`ritornello sessions find --part`."""
 
+import pytest
+
 from ritornello.sync import Client
 from tests.sdk.cli.commands import Shell
+
+pytestmark = pytest.mark.live
 
 
 def test_sessions_are_found_by_a_part_of_their_key(

@@ -14,6 +14,9 @@ from ritornello.sync import Client
 from tests.api.servers import Running
 from tests.sdk.cli.commands import LONG_S
 
+pytestmark = pytest.mark.live
+
+
 # Creates an orphan process that exits at once, then lists all zombies.
 LEAVES_ONE_BEHIND = "(sleep 0 &); sleep 0.5; grep -ls 'State:.Z' /proc/[0-9]*/status; exit 100"
 
@@ -27,7 +30,7 @@ async def ship() -> None: ...
 """
 
 
-@pytest.mark.faults
+@pytest.mark.needs("root")
 def test_it_reaps_orphans_of_commands(
     node: Running, client: Client, theme: int, tmp_path: Path
 ) -> None:
@@ -39,14 +42,14 @@ def test_it_reaps_orphans_of_commands(
         assert client.get(created.id).data == b"-"
 
 
-@pytest.mark.faults
+@pytest.mark.needs("root")
 def test_it_forwards_signals_to_workers(node: Running, tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(SHOP)
     with contained(node, tmp_path, "run", "shop:app", "--processes", "2") as output:
         assert any("connected" in line for line in output)  # it may name other tests' runs first
 
 
-@pytest.mark.faults
+@pytest.mark.needs("root")
 def test_it_does_not_miss_a_signal_while_it_imports_the_client(tmp_path: Path) -> None:
     (tmp_path / "aiohttp.py").write_text("import os; os.kill(1, 15); os._exit(0)")
     command = (sys.executable, "-c", "import ritornello_command; ritornello_command.main()")

@@ -6,8 +6,9 @@ import ritornello.sync
 from ritornello.testing import LocalServer
 from tests.sdk.cli.commands import Shell
 
+pytestmark = pytest.mark.live
 
-@pytest.mark.slow
+
 def test_output_is_printed_as_text(ritornello_server: LocalServer) -> None:
     app, shell = ritornello.sync.App(), Shell(ritornello_server.url)
 
@@ -26,7 +27,6 @@ def test_output_is_printed_as_text(ritornello_server: LocalServer) -> None:
     assert "chat/c" in shell("runs", "follow", "chat/c").errors
 
 
-@pytest.mark.slow
 def test_half_an_answer_is_not_taken_for_all(ritornello_server: LocalServer) -> None:
     app = ritornello.sync.App()
 

@@ -18,6 +18,9 @@ from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import LONG_S, Shell
 from tests.sdk.cli.test_run import WITH_A_LOOP, WITH_THREADS, Program, wait_for_line
 
+pytestmark = pytest.mark.live
+
+
 SLOW_IMPORT = """
 import pathlib, time
 while not pathlib.Path("imported").exists():
@@ -68,7 +71,6 @@ def wait_for(port: int, path: str, *parts: str) -> None:
         time.sleep(0.02)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "processes"), [(BLOCKING, 1), (WITH_THREADS, 2)], ids=["loop", "processes"]
 )
@@ -93,7 +95,6 @@ def test_a_worker_is_always_live_and_ready_only_while_it_takes_runs(
             process.send_signal(signal.SIGINT)
 
 
-@pytest.mark.slow
 def test_a_worker_with_a_wrong_token_is_not_ready(
     program: Program, shell: Shell, port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -105,7 +106,6 @@ def test_a_worker_with_a_wrong_token_is_not_ready(
             assert probe(port, "/livez") == "200 live"
 
 
-@pytest.mark.slow
 def test_a_worker_stays_ready_when_its_node_has_just_gone(
     program: Program, shell: Shell, port: int, tmp_path: Path
 ) -> None:
@@ -119,7 +119,6 @@ def test_a_worker_stays_ready_when_its_node_has_just_gone(
             assert probe(port, "/readyz") == "200 ready"
 
 
-@pytest.mark.slow
 def test_a_worker_that_hangs_after_the_timeout_of_its_runs_is_not_live(
     program: Program, port: int
 ) -> None:
@@ -129,7 +128,6 @@ def test_a_worker_that_hangs_after_the_timeout_of_its_runs_is_not_live(
         wait_for(port, "/livez", "503 all runs hang")
 
 
-@pytest.mark.slow
 def test_a_child_process_does_not_keep_the_port(program: Program, shell: Shell, port: int) -> None:
     program.write(more=FORKS)
     given = {"cwd": program.file.parent, "stdin": subprocess.PIPE}
@@ -140,7 +138,6 @@ def test_a_child_process_does_not_keep_the_port(program: Program, shell: Shell, 
         socket.create_server(("", port)).close()
 
 
-@pytest.mark.slow
 def test_work_answers_probes_too(shell: Shell, theme: int, port: int) -> None:
     with shell.begin("work", theme, "--health-bind", f"localhost:{port}", "--", "true"):
         wait_for(port, "/readyz", "200 ready")

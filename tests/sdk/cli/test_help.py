@@ -12,6 +12,8 @@ from ritornello.cli.commands.completion import SHELLS, VARIABLE
 from ritornello.cli.main import ritornello
 from tests.sdk.cli.commands import LONG_S, Shell
 
+pytestmark = pytest.mark.live
+
 
 def walk(command: click.Command, words: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
     yield words
@@ -58,13 +60,11 @@ def test_version(shell: Shell) -> None:
     assert shell.good("--version").out.startswith("ritornello, version ")
 
 
-@pytest.mark.slow
 def test_it_runs_as_a_module() -> None:
     command = [sys.executable, "-m", "ritornello", "--version"]
     assert subprocess.check_output(command, timeout=LONG_S).startswith(b"ritornello, version ")  # noqa: S603 - our own command
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", SHELLS)
 def test_shells_complete_commands(shell: Shell, name: str) -> None:
     assert VARIABLE in shell("completion", name, url="").out

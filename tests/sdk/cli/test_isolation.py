@@ -18,7 +18,7 @@ from ritornello.sync import Client
 from tests.sdk.cli.commands import LONG_S, Shell
 from tests.sdk.cli.test_run import press_ctrl_c, wait_for_line
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.live
 
 ENDED = {"done", "parked"}
 PROGRAM = """

@@ -5,6 +5,9 @@ import pytest
 from ritornello.sync import Client
 from tests.sdk.cli.commands import Shell
 
+pytestmark = pytest.mark.live
+
+
 KEYS = [
     "山田\N{IDEOGRAPHIC SPACE}太郎",
     "10\N{NO-BREAK SPACE}000\N{NARROW NO-BREAK SPACE}€",

@@ -10,8 +10,9 @@ from ritornello.cli import INTERRUPTED
 from tests.api.servers import cluster_of_three, one_more, running
 from tests.sdk.cli.commands import LONG_S, Shell
 
+pytestmark = pytest.mark.live
 
-@pytest.mark.slow
+
 async def test_a_node_is_added_and_removed(tmp_path: Path) -> None:
     async with cluster_of_three(tmp_path) as nodes:
         shell = Shell(",".join(one.url for one in nodes))
@@ -40,7 +41,6 @@ async def test_a_node_is_added_and_removed(tmp_path: Path) -> None:
         assert (await asyncio.to_thread(shell, "members", "remove", "node-4")).status == 4
 
 
-@pytest.mark.slow
 def test_removing_a_member_at_a_terminal_asks_for_confirmation(shell: Shell) -> None:
     result = shell.at_terminal("members", "remove", "node-9", typed=b"n\n")
     assert (result.status, "Remove node-9? Its server stops." in result.out) == (130, True)

@@ -1,6 +1,5 @@
 """`ritornello runs`: show, rewind and repair runs of functions."""
 
-import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +12,11 @@ from ritornello_api.http import app as http
 from ritornello_api.http.routes import ROUTES
 from tests.api.servers import Running, in_a_thread, server
 from tests.sdk.cli.commands import Shell
+from tests.sdk.functions.working import in_background
+from tests.waiting import until_sync
+
+pytestmark = pytest.mark.live
+
 
 BANK = {"is_open": False}
 
@@ -39,21 +43,14 @@ def pay(node: Running, theme: int) -> Iterator[Function[[str], int]]:
         return cents // found
 
     BANK["is_open"] = False
-    worker = app.worker()
-    thread = threading.Thread(target=worker.run)
-    thread.start()
-    yield pay
-    worker.stop()
-    thread.join()
+    with in_background(app.worker()):
+        yield pay
 
 
 def parked(pay: Function[[str], int], key: str) -> ritornello.sync.Run[int]:
     run = pay.start("EUR", key=key)
     pay.send(key, "cents", 900)
-    end_s = time.monotonic() + 60
-    while run.status().phase != "parked":
-        assert time.monotonic() < end_s
-        time.sleep(0.005)
+    until_sync(lambda: run.status().phase == "parked")
     return run
 
 
@@ -106,7 +103,6 @@ def test_a_key_of_several_runs_deletes_none(shell: Shell, pay: Function[[str], i
     assert [shell("runs", "delete", name).status for _ in range(2)] == [0, 3]
 
 
-@pytest.mark.slow
 def test_parked_runs_are_rewound_together(shell: Shell, pay: Function[[str], int]) -> None:
     found = [parked(pay, f"order-{number}") for number in range(3)]
     name = pay.__name__
@@ -124,7 +120,6 @@ def test_parked_runs_are_rewound_together(shell: Shell, pay: Function[[str], int
     assert [one.result(timeout=60) for one in found] == [300] * 3
 
 
-@pytest.mark.slow
 def test_many_runs_are_counted_cancelled_and_started_again(
     shell: Shell, pay: Function[[str], int], node: Running
 ) -> None:
@@ -154,7 +149,6 @@ def test_many_runs_are_counted_cancelled_and_started_again(
     assert [shell.good("--json", *rest).json["count"] for _ in range(2)] == [2, 0]
 
 
-@pytest.mark.slow
 def test_parked_runs_are_changed_on_a_server_without_actions(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

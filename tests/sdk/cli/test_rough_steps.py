@@ -20,7 +20,7 @@ from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import LONG_S
 from tests.sdk.cli.test_run import Program, wait_for_line
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.live
 
 # A run does the deed with the number of its argument. After each deed, it says that it is done.
 HEAD = """

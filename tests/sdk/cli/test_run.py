@@ -14,6 +14,9 @@ import pytest
 from ritornello.sync import Client
 from tests.sdk.cli.commands import LONG_S, Shell
 
+pytestmark = pytest.mark.live
+
+
 WITH_A_LOOP = """
 import asyncio, os, ritornello
 app = ritornello.App()
@@ -89,7 +92,6 @@ def program(shell: Shell, client: Client, theme: int, tmp_path: Path) -> Program
     return made
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("text", [WITH_A_LOOP, WITH_THREADS], ids=["loop", "threads"])
 def test_a_signal_lets_runs_finish(program: Program, client: Client, text: str) -> None:
     program.write(text)
@@ -103,7 +105,6 @@ def test_a_signal_lets_runs_finish(program: Program, client: Client, text: str) 
     assert client.get(run).phase == "done"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("text", [WITH_A_LOOP, WITH_THREADS], ids=["loop", "threads"])
 def test_a_second_signal_returns_unfinished_runs(
     program: Program, client: Client, text: str
@@ -121,7 +122,6 @@ def test_a_second_signal_returns_unfinished_runs(
     assert (view.phase, view.attempts, view.history[0].cause) == ("ready", 0, "shutdown")
 
 
-@pytest.mark.slow
 def test_a_third_signal_ends_it_at_once(program: Program) -> None:
     # This step blocks the event loop, so it cannot be cancelled.
     program.write(WITH_A_LOOP.replace("asyncio.sleep", "__import__('time').sleep"))
@@ -135,7 +135,6 @@ def test_a_third_signal_ends_it_at_once(program: Program) -> None:
         assert process.wait(LONG_S) == 130
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "step", ["__import__('time').sleep", "asyncio.to_thread, __import__('time').sleep"]
 )
@@ -154,7 +153,6 @@ def test_a_step_that_cannot_be_cancelled_delays_neither_its_run_nor_the_exit(
     assert (view.phase, view.attempts, view.history[0].cause) == ("ready", 0, "shutdown")
 
 
-@pytest.mark.slow
 def test_a_blocked_worker_that_stops_leaves_new_runs_to_others(
     program: Program, client: Client
 ) -> None:
@@ -172,7 +170,6 @@ def test_a_blocked_worker_that_stops_leaves_new_runs_to_others(
             session.remove()
 
 
-@pytest.mark.slow
 def test_two_signals_at_once_count_as_one(program: Program) -> None:
     program.start("order-1", 0.5)
     with program.run() as process:
@@ -182,7 +179,6 @@ def test_two_signals_at_once_count_as_one(program: Program) -> None:
         assert process.wait(LONG_S) == 0
 
 
-@pytest.mark.slow
 def test_a_worker_that_dies_is_replaced(program: Program) -> None:
     with program.run("--processes", 2) as process:
         program.start("order-1", 2)
@@ -195,7 +191,6 @@ def test_a_worker_that_dies_is_replaced(program: Program) -> None:
         assert process.wait(LONG_S) == 0
 
 
-@pytest.mark.slow
 def test_workers_end_when_their_parent_dies(program: Program) -> None:
     program.start("order-1", 0.1)
     with program.run("--processes", 2) as process:
@@ -204,7 +199,6 @@ def test_workers_end_when_their_parent_dies(program: Program) -> None:
         process.communicate(timeout=LONG_S)  # returns once all workers have exited
 
 
-@pytest.mark.slow
 def test_a_broken_program_is_reported_once(program: Program) -> None:
     program.write(more="1 / 0")
     with program.run("--processes", 3) as process:
@@ -213,7 +207,6 @@ def test_a_broken_program_is_reported_once(program: Program) -> None:
     assert output.count("ritornello: shop cannot be imported: ZeroDivisionError") == 1
 
 
-@pytest.mark.slow
 def test_a_changed_program_is_restarted(program: Program) -> None:
     with program.run("--reload") as process:
         wait_for_line(process, "shop:app runs")
@@ -225,7 +218,6 @@ def test_a_changed_program_is_restarted(program: Program) -> None:
         process.send_signal(signal.SIGTERM)
 
 
-@pytest.mark.slow
 def test_an_app_may_name_its_own_cluster(program: Program, shell: Shell) -> None:
     program.write(WITH_A_LOOP.replace("App()", f"App({shell.url!r})"))
     address, shell.url = shell.url, "http://127.0.0.1:1"
@@ -233,7 +225,6 @@ def test_an_app_may_name_its_own_cluster(program: Program, shell: Shell) -> None
         wait_for_line(process, f"connected to {address}")
 
 
-@pytest.mark.slow
 def test_a_missing_server_is_reported(program: Program, shell: Shell) -> None:
     shell.url = "http://127.0.0.1:1"
     with program.run() as process:
@@ -264,7 +255,6 @@ def begin(*_):
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("text", [WITH_A_LOOP, WITH_THREADS], ids=["loop", "threads"])
 def test_the_log_and_sentry_name_the_run(program: Program, text: str) -> None:
     program.write(text, WITH_SENTRY)
@@ -277,7 +267,6 @@ def test_the_log_and_sentry_name_the_run(program: Program, text: str) -> None:
         assert process.wait(LONG_S) == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("own", "threshold"), [("", 20_000), ("gc.set_threshold(500)", 500)])
 def test_a_worker_with_many_runs_collects_garbage_less_often(
     program: Program, own: str, threshold: int

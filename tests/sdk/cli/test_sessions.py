@@ -18,6 +18,8 @@ from ritornello_api.process import release
 from tests.api.servers import Running
 from tests.sdk.cli.commands import Shell
 
+pytestmark = pytest.mark.live
+
 
 def test_a_session_from_creation_to_removal(shell: Shell, theme: int) -> None:
     (row,) = shell.good("new", theme, "--key", "order-1", "--data", "ship it").rows
@@ -137,7 +139,6 @@ def test_a_held_session_is_not_changed(shell: Shell, client: Client, theme: int)
         session.remove()
 
 
-@pytest.mark.slow
 def test_removing_a_session_at_a_terminal_asks_for_confirmation(
     shell: Shell, client: Client, theme: int
 ) -> None:
@@ -164,7 +165,6 @@ def test_an_unknown_theme_is_shown_as_it_was_typed(shell: Shell) -> None:
     assert shell.good("themes", "show", "shpi").rows[0][0] == "shpi"
 
 
-@pytest.mark.slow
 def test_parked_sessions_are_changed_together(shell: Shell, client: Client, theme: int) -> None:
     for number in range(5):
         with client.new(theme, key=f"{number}") as session:

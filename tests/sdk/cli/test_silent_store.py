@@ -9,6 +9,9 @@ from tests.sdk.cli.commands import LONG_S
 from tests.sdk.cli.test_run import Program
 from tests.sdk.functions.s3_server import use
 
+pytestmark = pytest.mark.live
+
+
 WITH_A_LOOP = """
 import ritornello
 app = ritornello.App(options=ritornello.Options(close_s=2))
@@ -27,7 +30,6 @@ def export(_: float) -> None:
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("text", [WITH_A_LOOP, WITH_THREADS], ids=["loop", "threads"])
 def test_a_silent_store_does_not_hold_a_worker_that_stops(
     shell, client, theme, tmp_path, monkeypatch, text

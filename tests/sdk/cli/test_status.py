@@ -5,8 +5,13 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from tests.api.servers import Running, Server, in_a_thread, three_nodes, until
+import pytest
+
+from tests.api.servers import Running, Server, in_a_thread, three_nodes
 from tests.sdk.cli.commands import Shell
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
 
 
 @asynccontextmanager

@@ -8,6 +8,8 @@ import pytest
 from ritornello.sync import Client
 from tests.sdk.cli.commands import LONG_S, Shell
 
+pytestmark = pytest.mark.live
+
 
 def run(shell: Shell, words: str, redirections: str) -> tuple[int, str]:
     """Run a command from a shell, and return its exit status and standard error."""
@@ -22,14 +24,12 @@ def run(shell: Shell, words: str, redirections: str) -> tuple[int, str]:
     return done.returncode, done.stderr
 
 
-@pytest.mark.slow
 def test_streams_may_be_closed(shell: Shell) -> None:
     """If a connection reused a closed stream's descriptor, the output would go to the server."""
     assert run(shell, "members", ">&-") == (0, "")
     assert run(shell, "sessions show 999999", "<&- >&- 2>&-") == (3, "")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     ["--json status", "--help", "sessions show {theme}/k --data"],
@@ -42,7 +42,6 @@ def test_a_full_disk_is_an_error(shell: Shell, client: Client, theme: int, words
     assert "No space left on device" in errors
 
 
-@pytest.mark.slow
 def test_brackets_in_keys_are_not_markup(shell: Shell, theme: int) -> None:
     keys = ["[/nope]", "[red]x[/red]", "[link=http://there]y[/link]", "\\[z]"]
     for key in keys:
@@ -53,7 +52,6 @@ def test_brackets_in_keys_are_not_markup(shell: Shell, theme: int) -> None:
         assert key in seen.out
 
 
-@pytest.mark.slow
 def test_the_live_view_ends_if_no_node_answers_at_first(shell: Shell) -> None:
     shell.url = "http://127.0.0.1:1"
     seen = shell.at_terminal("--timeout", "0.3", "top")

@@ -6,6 +6,8 @@ from ritornello.sync import Client
 from tests.api.servers import Running
 from tests.sdk.cli.commands import Shell
 
+pytestmark = pytest.mark.live
+
 
 def test_status_says_what_is_wrong_since_when_and_what_to_do(shell: Shell, node: Running) -> None:
     warnings = node.front.warnings

@@ -14,6 +14,8 @@ from ritornello.sync import Client
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import LONG_S, Shell
 
+pytestmark = pytest.mark.live
+
 
 def test_events(shell: Shell, client: Client, theme: int) -> None:
     with client.new(theme, key="k") as session:
@@ -43,7 +45,6 @@ def test_events_that_a_restart_has_discarded_are_reported(shell: Shell, tmp_path
     assert f"events up to {place} are gone" in result.errors
 
 
-@pytest.mark.slow
 def test_events_arrive_as_they_happen(shell: Shell, client: Client, theme: int) -> None:
     with shell.begin("tail", "--theme", theme, "--after", "0") as process:
         assert process.stdout is not None
@@ -58,7 +59,6 @@ def test_events_arrive_as_they_happen(shell: Shell, client: Client, theme: int) 
         assert (process.returncode, errors.strip()) == (130, ""), out
 
 
-@pytest.mark.slow
 def test_tail_ends_when_its_reader_closes_the_pipe(
     shell: Shell, client: Client, theme: int
 ) -> None:
@@ -70,7 +70,6 @@ def test_tail_ends_when_its_reader_closes_the_pipe(
         assert process.wait(LONG_S) == 0
 
 
-@pytest.mark.slow
 def test_lists_end_quietly_when_their_reader_closes_the_pipe(
     shell: Shell, client: Client, theme: int
 ) -> None:
@@ -93,7 +92,6 @@ def test_lists_end_quietly_when_their_reader_closes_the_pipe(
             assert head.stdout.count(b"\n") == 1
 
 
-@pytest.mark.slow
 def test_a_terminal_gets_tables_and_a_script_gets_lines(shell: Shell, theme: int) -> None:
     shell.good("new", theme, "--key", "order-1", "--data", "ship it")
     seen = shell.at_terminal("sessions", "list", theme)
@@ -109,7 +107,6 @@ def test_a_terminal_gets_tables_and_a_script_gets_lines(shell: Shell, theme: int
     assert "\x1b" not in lines
 
 
-@pytest.mark.slow
 def test_long_values_are_not_truncated(
     shell: Shell, theme: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -121,7 +118,6 @@ def test_long_values_are_not_truncated(
     assert "".join(word for word in seen.out.split() if word in key and word != "B") == key
 
 
-@pytest.mark.slow
 def test_the_live_view(shell: Shell, theme: int) -> None:
     shell.good("new", theme)
     seen = shell.at_terminal("top", "--count", "2", "--every", "0.05")
@@ -134,7 +130,6 @@ def test_the_live_view(shell: Shell, theme: int) -> None:
     assert shell("top", "--every", "0").status == 2
 
 
-@pytest.mark.slow
 def test_the_benchmark(shell: Shell, theme: int) -> None:
     words = ("bench", "--theme", theme, "--seconds", "0.3", "--warm-up", "0.1")
     one, other = shell.good("--json", *words, "--sessions", 1, "--sessions", 20).jsons
@@ -168,7 +163,6 @@ def ignoring(numbers: list[signal.Signals]) -> Iterator[None]:
 
 
 # A process that a shell script starts with `&` ignores SIGINT.
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("number", "ignored"), [(signal.SIGINT, []), (signal.SIGTERM, [signal.SIGINT])]
 )

@@ -4,7 +4,6 @@ import asyncio
 import os
 import signal
 import time
-from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -19,15 +18,12 @@ from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import LONG_S, Result, Shell
+from tests.waiting import until_sync
+
+pytestmark = pytest.mark.live
+
 
 SH = ("--", "sh", "-c")
-
-
-def until(holds: Callable[[], object]) -> None:
-    end_s = time.monotonic() + LONG_S
-    while not holds():
-        assert time.monotonic() < end_s, "timed out"
-        time.sleep(0.02)
 
 
 def run(shell: Shell, theme: int, script: str, *options: object) -> Result:
@@ -38,7 +34,6 @@ def run(shell: Shell, theme: int, script: str, *options: object) -> Result:
         return Result(process.returncode, out, errors)
 
 
-@pytest.mark.slow
 def test_the_exit_status_is_the_verdict(shell: Shell, client: Client, theme: int) -> None:
     client.set_policy(theme, repeat_ms=3_600_000, jitter_permille=0)
     verdicts = {
@@ -62,7 +57,6 @@ def test_the_exit_status_is_the_verdict(shell: Shell, client: Client, theme: int
         assert (view.phase == "parked") == (became == "parked")
 
 
-@pytest.mark.slow
 def test_data_is_the_input_and_the_output_is_appended(
     shell: Shell, client: Client, theme: int
 ) -> None:
@@ -78,7 +72,6 @@ def test_data_is_the_input_and_the_output_is_appended(
     assert found.chunks == (b"ship it\n", text.encode())
 
 
-@pytest.mark.slow
 def test_a_second_failure_prints_a_hint_about_the_input(
     shell: Shell, client: Client, theme: int
 ) -> None:
@@ -88,20 +81,17 @@ def test_a_second_failure_prints_a_hint_about_the_input(
     assert "standard error is not appended" in run(shell, theme, "exit 1").errors
 
 
-@pytest.mark.slow
 def test_a_command_may_ignore_its_input(shell: Shell, client: Client, theme: int) -> None:
     client.new(theme, b"x" * 1_000_000, after=0)
     assert run(shell, theme, "exec <&-; exit 0").rows[0][2] == "removed"
 
 
-@pytest.mark.slow
 def test_the_output_of_a_command_is_limited(shell: Shell, client: Client, theme: int) -> None:
     client.new(theme, after=0)
     ((_, _, became, _, reason),) = run(shell, theme, "head -c 3000000 /dev/zero").rows
     assert (became, reason) == ("failed", "sh printed more than 1048576 bytes")
 
 
-@pytest.mark.slow
 def test_a_command_that_cannot_be_run_is_reported(
     shell: Shell, client: Client, theme: int, tmp_path: Path
 ) -> None:
@@ -114,7 +104,6 @@ def test_a_command_that_cannot_be_run_is_reported(
     assert f"cannot run {script}: No such file or directory" in out
 
 
-@pytest.mark.slow
 def test_outcomes_are_printed_as_json(shell: Shell, client: Client) -> None:
     created = client.new("deliver", key="order-1", after=0)
     script = '[ "$RITORNELLO_THEME_NAME" = deliver ]'
@@ -127,7 +116,6 @@ def test_outcomes_are_printed_as_json(shell: Shell, client: Client) -> None:
     assert (found["theme_name"], found["key"]) == ("deliver", "order-1")
 
 
-@pytest.mark.slow
 def test_several_commands_run_at_a_time(
     shell: Shell, client: Client, theme: int, tmp_path: Path
 ) -> None:
@@ -141,7 +129,6 @@ def test_several_commands_run_at_a_time(
     assert [row[2] for row in Result(0, out, "").rows] == ["removed"] * 3
 
 
-@pytest.mark.slow
 def test_no_more_sessions_are_taken_than_the_count(
     shell: Shell, client: Client, theme: int
 ) -> None:
@@ -152,7 +139,6 @@ def test_no_more_sessions_are_taken_than_the_count(
     assert [one.attempts for one in client.list(theme)] == [0, 0, 0]
 
 
-@pytest.mark.slow
 def test_background_processes_of_a_command_are_not_waited_for(
     shell: Shell, client: Client, theme: int, tmp_path: Path
 ) -> None:
@@ -167,7 +153,6 @@ def test_background_processes_of_a_command_are_not_waited_for(
         os.kill(int(pid.read_text()), signal.SIGKILL)
 
 
-@pytest.mark.slow
 def test_a_key_with_a_null_byte_fails_the_attempt(shell: Shell, client: Client, theme: int) -> None:
     created = client.new(theme, key="a\0b", after=0)
     result = run(shell, theme, "exit 0")
@@ -179,7 +164,6 @@ def test_a_key_with_a_null_byte_fails_the_attempt(shell: Shell, client: Client, 
     assert client.get(created.id).history[0].cause == "failed"
 
 
-@pytest.mark.slow
 def test_it_ends_when_its_reader_closes_the_pipe(shell: Shell, client: Client, theme: int) -> None:
     client.new(theme, after=0)
     with shell.begin("work", theme, "--", "true") as process:
@@ -191,7 +175,6 @@ def test_it_ends_when_its_reader_closes_the_pipe(shell: Shell, client: Client, t
         assert process.stderr.read() == ""
 
 
-@pytest.mark.slow
 def test_a_full_disk_ends_it(shell: Shell, client: Client, theme: int) -> None:
     client.new(theme, after=0)
     with (
@@ -203,7 +186,6 @@ def test_a_full_disk_ends_it(shell: Shell, client: Client, theme: int) -> None:
         assert process.stderr.read() == "ritornello: [Errno 28] No space left on device\n"
 
 
-@pytest.mark.slow
 def test_it_ends_if_no_node_answers_at_first(shell: Shell) -> None:
     shell.url = "http://127.0.0.1:1"
     with shell.begin("--timeout", "0.3", "work", "7", "--", "true") as process:
@@ -212,7 +194,6 @@ def test_it_ends_if_no_node_answers_at_first(shell: Shell) -> None:
     assert "no answer in time; http://127.0.0.1:1" in errors
 
 
-@pytest.mark.slow
 def test_a_token_without_permission_ends_it(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -228,7 +209,6 @@ def test_a_token_without_permission_ends_it(
             assert wrong not in errors
 
 
-@pytest.mark.slow
 def test_a_token_for_one_theme_is_enough(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -272,14 +252,13 @@ def slow(tmp_path: Path) -> SlowCommand:
     return SlowCommand(tmp_path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_a_signal_lets_commands_finish(
     shell: Shell, client: Client, theme: int, slow: SlowCommand, number: signal.Signals
 ) -> None:
     created, other = client.new(theme, after=0), client.new(theme, after=0)
     with shell.begin("work", theme, *SH, slow.script) as process:
-        until(slow.pids.exists)
+        until_sync(slow.pids.exists)
         process.send_signal(number)
         assert process.stderr is not None
         assert "waiting for running commands" in process.stderr.readline()
@@ -290,13 +269,12 @@ def test_a_signal_lets_commands_finish(
     assert (client.get(other.id).attempts, client.get(other.id).phase) == (0, "ready")
 
 
-@pytest.mark.slow
 def test_a_second_signal_ends_commands_and_counts_no_attempt(
     shell: Shell, client: Client, theme: int, slow: SlowCommand
 ) -> None:
     created = client.new(theme, after=0)
     with shell.begin("work", theme, *SH, slow.script) as process:
-        until(slow.pids.exists)
+        until_sync(slow.pids.exists)
         process.send_signal(signal.SIGTERM)
         assert process.stderr is not None
         process.stderr.readline()
@@ -305,12 +283,11 @@ def test_a_second_signal_ends_commands_and_counts_no_attempt(
         out, _ = process.communicate(timeout=LONG_S)
         assert process.returncode == 130
         assert Result(0, out, "").rows[0][2] == "given back"
-    until(lambda: not slow.runs)
+    until_sync(lambda: not slow.runs)
     view = client.get(created.id)
     assert (view.phase, view.attempts, view.history[0].cause) == ("ready", 0, "shutdown")
 
 
-@pytest.mark.slow
 def test_a_command_that_exceeds_its_timeout_is_ended(
     shell: Shell, client: Client, theme: int, slow: SlowCommand
 ) -> None:
@@ -318,11 +295,10 @@ def test_a_command_that_exceeds_its_timeout_is_ended(
     result = run(shell, theme, slow.script, "--handler-timeout", "0.5")
     assert result.rows[0][2] == "failed", result
     assert result.errors == ""
-    until(lambda: not slow.runs)
+    until_sync(lambda: not slow.runs)
     assert client.get(created.id).history[0].cause == "failed"
 
 
-@pytest.mark.slow
 def test_child_processes_of_a_command_get_time_to_clean_up(
     shell: Shell, client: Client, theme: int, tmp_path: Path
 ) -> None:
@@ -338,7 +314,6 @@ def test_child_processes_of_a_command_get_time_to_clean_up(
     assert saved.exists()
 
 
-@pytest.mark.slow
 def test_a_command_that_ignores_sigterm_is_killed(
     shell: Shell, client: Client, theme: int, tmp_path: Path
 ) -> None:
@@ -346,26 +321,25 @@ def test_a_command_that_ignores_sigterm_is_killed(
     pids = tmp_path / "pids"
     script = f"trap '' TERM; echo $$ > '{pids}'; while :; do sleep 0.05; done"
     run(shell, theme, script, "--handler-timeout", "0.3")
-    until(lambda: not is_alive(pids.read_text().strip()))
+    until_sync(lambda: not is_alive(pids.read_text().strip()))
 
 
-@pytest.mark.slow
 def test_the_command_of_a_lost_session_is_ended(
     shell: Shell, client: Client, theme: int, slow: SlowCommand
 ) -> None:
     client.set_policy(theme, lease_ms=1000, repeat_ms=0, jitter_permille=0)
     created = client.new(theme, after=0)
     with shell.begin("work", theme, "--count", 1, *SH, slow.script) as process:
-        until(slow.pids.exists)
+        until_sync(slow.pids.exists)
         process.send_signal(signal.SIGSTOP)  # as if the machine were suspended
-        until(lambda: client.get(created.id).phase != "active")
+        until_sync(lambda: client.get(created.id).phase != "active")
         other = client.take(created.id)
         assert slow.runs
         process.send_signal(signal.SIGCONT)
         out, _ = process.communicate(timeout=LONG_S)
         assert process.returncode == 0
         assert Result(0, out, "").rows[0][2] == "lost"
-    until(lambda: not slow.runs)
+    until_sync(lambda: not slow.runs)
     assert other.epoch == 2
     other.append(b"; by another")
     assert client.get(created.id).chunks == (b"; by another",)
@@ -388,14 +362,13 @@ async def test_a_command_is_ended_even_if_it_has_just_begun(turns: int) -> None:
     assert running.cancelled()
 
 
-@pytest.mark.slow
 def test_the_session_of_a_killed_worker_is_retried(
     shell: Shell, client: Client, theme: int, slow: SlowCommand
 ) -> None:
     client.set_policy(theme, lease_ms=1000, repeat_ms=0, jitter_permille=0)
     created = client.new(theme, b"x", after=0)
     with shell.begin("work", theme, *SH, slow.script) as process:
-        until(slow.pids.exists)
+        until_sync(slow.pids.exists)
         process.kill()
         process.wait(LONG_S)
     view: SessionView | None = None
@@ -405,9 +378,9 @@ def test_the_session_of_a_killed_worker_is_retried(
         view = client.get(created.id)
         return view.phase == "ready"
 
-    until(is_back)
+    until_sync(is_back)
     assert view is not None
     assert (view.attempts, view.history[0].cause) == (1, "stale")
     slow.go_on.touch()  # the old command is still running, but its output is lost
     assert run(shell, theme, "cat; exit 0").rows[0][2] == "removed"
-    until(lambda: not slow.runs)
+    until_sync(lambda: not slow.runs)

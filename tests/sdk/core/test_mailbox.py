@@ -86,6 +86,7 @@ def test_a_mailbox_keeps_no_call_for_a_closed_loop() -> None:
     assert made == [1]
 
 
+@pytest.mark.live
 async def test_a_request_before_close_is_done(ritornello_server: LocalServer) -> None:
     client = ritornello.Client(ritornello_server.url)
     await client.new("ship", after=0)  # connects
@@ -95,6 +96,7 @@ async def test_a_request_before_close_is_done(ritornello_server: LocalServer) ->
     assert (await creating).created
 
 
+@pytest.mark.live
 async def test_a_verdict_is_not_overtaken_by_the_end_of_its_connection(
     ritornello_server: LocalServer,
 ) -> None:

@@ -15,6 +15,8 @@ from ritornello.core.thread import CoreThread, run_in_thread
 from ritornello.errors import ClientClosed, DeadlineExceeded, RitornelloError
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
 
 def _end_the_program() -> str:
     raise SystemExit("no credentials")

@@ -9,7 +9,7 @@ import pytest
 import ritornello.sync
 from tests.sdk.django.projects import MANAGE, environment, manage, sqlite
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.live
 
 EXTRA = """
 import logging

@@ -2,18 +2,21 @@
 
 import os
 import threading
-import time
 from contextlib import contextmanager
 
 import pytest
 
 from ritornello.errors import RunParked
 from tests.sdk.django.projects import in_this_process, new_app, postgresql, sqlite
+from tests.waiting import until_sync
+
+pytestmark = pytest.mark.live
+
 
 LONG_S = 30
 
 
-@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.postgres)])
+@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.needs("postgres"))])
 def shop(request, tmp_path):
     default = sqlite(tmp_path / "shop.db")
     if request.param == "postgresql":
@@ -24,13 +27,6 @@ def shop(request, tmp_path):
 
 def texts(shop):
     return sorted(shop.Entry.objects.values_list("text", flat=True))
-
-
-def wait_until(is_true):
-    end_s = time.monotonic() + LONG_S
-    while not is_true():
-        assert time.monotonic() < end_s
-        time.sleep(0.01)
 
 
 @contextmanager
@@ -51,6 +47,7 @@ def by_sql():
     yield
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("how", ["atomic", "other", "manual", "sql"])
 @pytest.mark.usefixtures("shop")
 def test_a_transaction_across_steps_is_refused_before_the_first_step(ritornello_server, how):
@@ -172,7 +169,7 @@ def others():
         return cursor.fetchone()[0] - 1
 
 
-@pytest.mark.postgres
+@pytest.mark.needs("postgres")
 @pytest.mark.parametrize("keeping", KEEPING)
 def test_no_run_fails_after_a_restart_of_the_database(
     postgres, postgres_database, ritornello_server, keeping
@@ -205,13 +202,13 @@ def test_no_run_fails_after_a_restart_of_the_database(
                 book_later.sync.start().result()
             connection.close()
             if keeping == "new":
-                wait_until(lambda: others() == 0)
+                until_sync(lambda: others() == 0)
         assert texts(shop) == sorted(["before", "after", "thread", "async"] * 3)
         if keeping == "kept":
-            wait_until(lambda: others() == 0)
+            until_sync(lambda: others() == 0)
 
 
-@pytest.mark.postgres
+@pytest.mark.needs("postgres")
 def test_the_next_try_of_a_step_gets_a_new_connection(
     postgres, postgres_database, ritornello_server
 ):
@@ -237,7 +234,7 @@ def test_the_next_try_of_a_step_gets_a_new_connection(
             assert transfer.start().result() == ["credit", "debit"]
 
 
-@pytest.mark.postgres
+@pytest.mark.needs("postgres")
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_a_forked_worker_leaves_the_pool_of_its_parent_alone(postgres, postgres_database):
     from django.db import connection

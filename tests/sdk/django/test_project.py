@@ -8,6 +8,7 @@ import pytest
 import ritornello
 
 
+@pytest.mark.live
 def test_a_function_of_an_installed_app_writes_a_row(shop, ritornello_server):
     with ritornello_server.run(shop.app):
         number = shop.durable.book.start("rent").result()

@@ -19,7 +19,10 @@ from tests.sdk.django.projects import MANAGE, environment, in_this_process, mana
 
 BACKEND = "ritornello.django.tasks.Backend"
 
-pytestmark = pytest.mark.skipif(version("django").startswith("5."), reason="needs Django 6")
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.skipif(version("django").startswith("5."), reason="needs Django 6"),
+]
 
 
 def backend(**more):
@@ -163,7 +166,6 @@ def test_a_task_says_if_it_cannot_follow_a_transaction(tasks, worker, tmp_path, 
     assert caplog.text.count("runs even if that of 'other' rolls back") == 1
 
 
-@pytest.mark.slow
 def test_large_arguments_and_results(shop, tasks, ritornello_server, tmp_path):
     from ritornello.functions.world.stores import store_at
 
@@ -216,7 +218,6 @@ def test_an_exception_fails_a_task_until_it_is_unparked(
     assert result.started_at < result.last_attempted_at
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("how", "kind"), [("exit", SystemExit), ("a set", TypeError)])
 def test_other_faults_fail_a_task_too(how, kind, tasks, worker):
     result = after(worker, tasks.misbehave.enqueue(how), "1d")
@@ -224,7 +225,6 @@ def test_other_faults_fail_a_task_too(how, kind, tasks, worker):
     assert [one.exception_class for one in result.errors] == [kind]
 
 
-@pytest.mark.slow
 def test_a_receiver_that_fails_does_not_repeat_a_task(tasks, worker):
     from django.tasks.signals import task_finished
 
@@ -249,7 +249,6 @@ def test_a_task_uses_steps(name, tasks, worker, signals):
     assert len(signals) == 3
 
 
-@pytest.mark.slow
 def test_an_unparked_task_continues_with_the_step_that_failed(tasks, worker, ritornello_server):
     tasks.broken.add("second")
     result = after(worker, tasks.with_steps.enqueue(), "1d")
@@ -260,7 +259,6 @@ def test_an_unparked_task_continues_with_the_step_that_failed(tasks, worker, rit
     assert tasks.done == ["first", "second", "second"]
 
 
-@pytest.mark.slow
 def test_a_task_that_goes_on_after_a_failed_step_fails(tasks, worker):
     tasks.broken.add("first")
     result = after(worker, tasks.go_on_after_a_step.enqueue(), "1d")
@@ -270,21 +268,18 @@ def test_a_task_that_goes_on_after_a_failed_step_fails(tasks, worker):
     assert "OutOfStock: first" in error.traceback
 
 
-@pytest.mark.slow
 def test_a_task_can_continue_later(tasks, worker):
     result = after(worker, tasks.later.enqueue(), "6m")
     assert (result.status, result.errors, tasks.done) == ("SUCCESSFUL", [], ["try", "try"])
     assert result.attempts == 1
 
 
-@pytest.mark.slow
 def test_a_sleep_of_asyncio_does_not_repeat_a_task(tasks, worker):
     # In a test, other functions leave their worker for a sleep of over a second.
     assert after(worker, tasks.write_async.enqueue("tea", 1.5), "1m").status == "SUCCESSFUL"
     assert tasks.done == ["tea"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "theme"), [("chain", "tasks"), ("chain_async", "async_tasks")])
 def test_a_task_that_runs_again_does_not_enqueue_again(
     name, theme, tasks, worker, ritornello_server
@@ -298,7 +293,6 @@ def test_a_task_that_runs_again_does_not_enqueue_again(
     assert sorted(tasks.done) == ["chain", "chain", "next", "next"]
 
 
-@pytest.mark.slow
 def test_in_a_durable_function_enqueue_is_a_step(shop, tasks, ritornello_server):
     @shop.app.function
     def remind():
@@ -351,7 +345,6 @@ def test_only_modules_with_the_task_are_imported(tasks, tmp_path, monkeypatch): 
             del sys.modules[one]
 
 
-@pytest.mark.slow
 def test_calls_that_cannot_work_are_refused(tasks, worker, signals):  # noqa: ARG001
     from django.tasks import task
     from django.tasks.exceptions import InvalidTask
@@ -379,7 +372,6 @@ def test_results_that_do_not_exist(tasks, worker):
             tasks.record.get_result(id)
 
 
-@pytest.mark.slow
 def test_options_and_backends_without_a_list_of_queues(shop, tasks, ritornello_server):
     from django.core.exceptions import ImproperlyConfigured
     from django.test import override_settings
@@ -414,7 +406,6 @@ def test_a_task_with_attempts_is_retried(name, tasks, worker, signals):
     assert (final.status, final.attempts) == ("FAILED", 1)
 
 
-@pytest.mark.slow
 def test_a_task_can_have_more_attempts_than_its_queue(tasks, worker, signals):
     tasks.broken.add("tea")
     result = after(worker, tasks.restock.enqueue("tea"), "3h")
@@ -444,7 +435,6 @@ def test_the_settings_have_options_for_all_tasks_and_for_one(shop, tasks, ritorn
             after(worker, results[0], "1d")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("attempts", [None, 2])
 def test_a_task_fails_at_its_time_limit(attempts, shop, tasks, signals, ritornello_server):
     from django.test import override_settings
@@ -545,7 +535,6 @@ def test_failures_go_by_task_and_cause(shop, tasks, mails, worker, caplog):
     assert tasks.record.get_result(other.id).status == "FAILED"
 
 
-@pytest.mark.slow
 def test_what_users_of_celery_are_told_to_write(shop, tasks, ritornello_server):
     from django.tasks.exceptions import TaskResultDoesNotExist
     from django.test import override_settings
@@ -603,7 +592,6 @@ def test_a_check_of_open_runs_causes_no_effects(shop, tasks, worker, ritornello_
     assert tasks.done == ["first"]
 
 
-@pytest.mark.slow
 def test_a_task_survives_a_killed_worker(ritornello_cluster, tmp_path):
     settings = {
         "TASKS": backend(OPTIONS={"pause": 0}),
@@ -642,7 +630,6 @@ def test_a_task_survives_a_killed_worker(ritornello_cluster, tmp_path):
     assert said == "2 2"
 
 
-@pytest.mark.slow
 def test_an_isolated_worker_of_a_queue_keeps_its_limits_and_schedules(
     tasks, ritornello_cluster, tmp_path
 ):
@@ -708,13 +695,11 @@ for one in results:
         return shell.stdout.read().splitlines()
 
 
-@pytest.mark.slow
 def test_a_task_whose_process_is_killed_uses_up_its_attempts(ritornello_cluster, tmp_path):
     ends = ends_of(["crash", "block_in_a_step"], ["--isolate"], ritornello_cluster(1), tmp_path)
     assert ends == ["FAILED 2", "FAILED 1"]
 
 
-@pytest.mark.slow
 def test_a_poisonous_task_parks_only_itself(ritornello_cluster, tmp_path):
     calls = ["crash", "stand_by", "stand_by", "stand_by_async", "stand_by_async"]
     ends = ends_of(calls, [], ritornello_cluster(1), tmp_path)

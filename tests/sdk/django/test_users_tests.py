@@ -9,14 +9,17 @@ import pytest
 
 from tests.sdk.django.projects import environment, postgresql, sqlite
 
+pytestmark = pytest.mark.live
+
+
 TESTS = Path(__file__).parent / "project" / "shop" / "users_tests.py"
 
 
 @pytest.mark.parametrize(
     "kind",
     [
-        pytest.param("memory", marks=pytest.mark.slow),
-        pytest.param("postgresql", marks=pytest.mark.postgres),
+        "memory",
+        pytest.param("postgresql", marks=pytest.mark.needs("postgres")),
     ],
 )
 def test_with_pytest_django(request, tmp_path, kind):

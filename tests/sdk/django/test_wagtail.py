@@ -3,15 +3,16 @@
 import os
 import signal
 import subprocess
-import time
 from contextlib import contextmanager
 
 import pytest
 
 import ritornello.sync
 from tests.sdk.django.projects import MANAGE, environment, manage, postgresql
+from tests.suite.needs import WAGTAIL
+from tests.waiting import until_sync
 
-pytestmark = pytest.mark.postgres
+pytestmark = pytest.mark.needs("postgres", "wagtail")
 
 PAGES = 30
 APPS = ["django.contrib.auth", "django.contrib.contenttypes", "django.contrib.postgres"]
@@ -32,21 +33,13 @@ print(Page.objects.search("teapot").count(), default_task_backend.get_result({!r
 """
 
 
-def until(is_true):
-    for _ in range(1200):
-        if is_true():
-            return
-        time.sleep(0.1)
-    pytest.fail("waited in vain")
-
-
+@pytest.mark.long
 def test_pages_are_indexed_through_a_killed_worker_and_a_restart_of_the_database(
     ritornello_cluster, postgres, postgres_database, tmp_path, monkeypatch
 ):
     import psycopg
 
-    if "WAGTAIL_PATH" in os.environ:
-        monkeypatch.setenv("PYTHONPATH", os.environ["WAGTAIL_PATH"], prepend=os.pathsep)
+    monkeypatch.setenv("PYTHONPATH", str(WAGTAIL), prepend=os.pathsep)
     url, log = ritornello_cluster(1).urls[0], tmp_path / "worker.log"
     options = {"pause": 0.2, "pause_max": 1, "attempts": 100}
     settings = {
@@ -89,14 +82,14 @@ def test_pages_are_indexed_through_a_killed_worker_and_a_restart_of_the_database
         # With the lock, tasks are half done when their worker or their database goes away.
         holder.execute("LOCK wagtailsearch_indexentry")
         with worker():
-            until(waiting)
+            until_sync(waiting)
         before = waiting()
         with worker():
-            until(lambda: waiting() - before)
+            until_sync(lambda: waiting() - before)
             postgres.kill()
-            until(lambda: failing() >= PAGES // 2)
+            until_sync(lambda: failing() >= PAGES // 2)
             postgres.start()
-            until(lambda: not app.count_runs().total)
+            until_sync(lambda: not app.count_runs().total)
     finally:
         holder.close()
         app.client().close()

@@ -7,8 +7,9 @@ import pytest
 from tests.api.servers import in_a_thread, server
 from tests.sdk.docs.pages import PAGES, run, sections
 
+pytestmark = pytest.mark.live
 
-@pytest.mark.slow
+
 async def test_the_page_about_clusters_can_be_followed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

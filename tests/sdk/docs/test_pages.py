@@ -122,7 +122,7 @@ def secured(directory: Path, servers: ExitStack) -> Running:
     return servers.enter_context(in_a_thread(made))
 
 
-@pytest.mark.slow
+@pytest.mark.live
 @pytest.mark.parametrize("case", list(cases()), ids=lambda case: case.title)
 async def test_the_output_of_a_page_is_correct(
     case: Case, url: str, servers: ExitStack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -144,6 +144,7 @@ async def test_the_output_of_a_page_is_correct(
             module.client.close()
 
 
+@pytest.mark.live
 @pytest.mark.parametrize(
     "case", [*recipes_of(FUNCTION_RECIPES), *recipes_of(HOOKS)], ids=lambda case: case.title
 )
@@ -178,6 +179,7 @@ def test_examples_can_be_followed_in_any_order_with_one_server() -> None:
             assert before == title, f"{before!r} and {title!r} both use the theme {theme}"
 
 
+@pytest.mark.live
 def test_the_program_for_users_of_other_systems_runs(
     ritornello_server: LocalServer, capsys: pytest.CaptureFixture[str]
 ) -> None:

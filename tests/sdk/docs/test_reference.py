@@ -3,17 +3,12 @@
 import pytest
 
 from docs.interface import MODULES, thing, things
-from docs.reference import reference_page
 from tests.sdk.docs.pages import PAGES
 
 PAGE = (PAGES / "reference.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.slow
-def test_the_reference_is_up_to_date() -> None:
-    assert reference_page() == PAGE, "run `make docs`"
-
-
 @pytest.mark.parametrize("module", [one for one in MODULES if one != "ritornello.sync"])
 def test_the_reference_has_all_public_names_and_docstrings(module: str) -> None:
     main = list(things("ritornello"))

@@ -51,6 +51,7 @@ async def test_an_unknown_language_is_refused(tmp_path: Path) -> None:
         await run_page(tmp_path, "```rust\nfn main() {}\n```\n")
 
 
+@pytest.mark.live
 def test_the_output_of_a_shell_must_match(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     text = "```python\n# it.py\nprint('a', 'OLD')\n```\n```console\n$ python it.py\n{}\n```\n"

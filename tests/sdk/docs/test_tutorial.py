@@ -9,6 +9,9 @@ import pytest
 from ritornello.testing.ports import free_ports
 from tests.sdk.docs.pages import PAGES, ROOT, Block, run_shell, sections
 
+pytestmark = pytest.mark.live
+
+
 README = ROOT / "README.md"
 
 
@@ -26,7 +29,6 @@ def blocks_of(page: Path) -> list[Block]:
 
 
 # Several tests, so that they can run at the same time. `test_pages.py` checks that any order works.
-@pytest.mark.slow
 @pytest.mark.first
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize(

@@ -17,6 +17,10 @@ from ritornello.core.link import Link
 from ritornello.errors import ClientClosed, DeadlineExceeded
 from ritornello.testing import LocalServer
 from tests.sdk.faults.deaf import DeafProxy, deaf_proxy
+from tests.waiting import until
+from tests.web_servers import web_server
+
+pytestmark = pytest.mark.live
 
 
 def connection_count(client: Client) -> int:
@@ -56,15 +60,8 @@ async def closing_url() -> AsyncIterator[str]:
         await ws.close(code=1013)
         return ws
 
-    app = web.Application()
-    app.router.add_get("/v1/operate", operate)
-    runner = web.AppRunner(app)
-    await runner.setup()
-    site = web.TCPSite(runner, "127.0.0.1", 0)
-    await site.start()
-    (address,) = runner.addresses
-    yield f"http://127.0.0.1:{address[1]}"
-    await runner.cleanup()
+    async with web_server(web.get("/v1/operate", operate)) as port:
+        yield f"http://127.0.0.1:{port}"
 
 
 async def test_a_node_that_closes_each_connection_is_not_flooded(closing_url: str) -> None:
@@ -84,9 +81,7 @@ async def test_a_client_leaves_a_node_that_does_not_renew_leases(
     async with client.new(theme) as session:
         await asyncio.sleep(1)
         with local.faults.withhold(of="heartbeat") as withheld:
-            async with asyncio.timeout(60):
-                while connection_count(client) == 1:  # noqa: ASYNC110
-                    await asyncio.sleep(0.02)
+            await until(lambda: connection_count(client) != 1)
             assert withheld.happened == 1
         assert session.lease_remaining > 0
         await session.append(b"x")
@@ -104,9 +99,7 @@ async def test_a_client_leaves_a_node_that_stops_reading(
         await overfill_buffers(client, 122)
         assert connection_count(client) >= 2
         proxy.hear()
-        async with asyncio.timeout(60):
-            while not proxy.closed_count:  # noqa: ASYNC110 - until the old connection is closed
-                await asyncio.sleep(0.02)
+        await until(lambda: proxy.closed_count)
 
 
 async def test_a_client_leaves_a_node_that_stops_reading_but_still_sends(
@@ -138,9 +131,7 @@ async def test_a_client_closes_in_time_while_its_node_reads_nothing(
     with pytest.raises(ClientClosed):
         await making
     proxy.hear()
-    async with asyncio.timeout(60):
-        while not proxy.closed_count:  # noqa: ASYNC110 - it can only poll
-            await asyncio.sleep(0.02)
+    await until(lambda: proxy.closed_count)
 
 
 @pytest.mark.parametrize("turns", range(7))

@@ -37,6 +37,10 @@ from ritornello.errors import (
 )
 from ritornello.testing import LocalServer
 from tests.sdk.faults.sessions import THEME, TOO_LARGE
+from tests.sdk.faults.test_order import resumed
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
 
 
 async def wait_until_released(client: Client, key: str, theme: int = THEME) -> str:
@@ -197,7 +201,6 @@ async def test_a_cancellation_from_inside_the_body_is_a_failure(client: Client) 
     assert await wait_until_released(client, "own") == "failed"
 
 
-@pytest.mark.slow
 async def test_a_session_is_stored_after_its_verdict_was_refused(client: Client) -> None:
     """The test is repeated, because the threads of the caller and of the client race."""
     for number in range(100):
@@ -277,7 +280,7 @@ async def test_a_cancelled_resume_does_not_return_a_session_in_use(
 ) -> None:
     async with client.new(THEME) as session:
         with local.faults.delay(0.5, of="resume"), pytest.raises(TimeoutError):
-            await asyncio.wait_for(_resumed(client, session), 0.2)
+            await asyncio.wait_for(resumed(client, session), 0.2)
         await asyncio.sleep(0.6)
         await session.append(b"still mine")
         await session.remove()
@@ -294,10 +297,6 @@ async def test_a_refused_verdict_of_a_cancelled_caller_leaves_the_session_to_its
     with pytest.raises(Skipped):  # it may rely on the verdict of the cancelled caller
         await other.remove()
     await other.remove()
-
-
-async def _resumed(client: Client, session: Session) -> None:
-    await client.resume(session.id, session.epoch)
 
 
 # Workers
@@ -327,7 +326,6 @@ async def test_a_stopped_worker_counts_no_attempts(client: Client) -> None:
         assert view.attempts == 0
 
 
-@pytest.mark.slow
 def test_a_stopped_sync_worker_counts_no_attempts(
     sync_client: ritornello.sync.Client,
 ) -> None:
@@ -436,13 +434,11 @@ async def test_a_worker_that_stops_during_a_pending_request_counts_no_attempt(
 
         with local.faults.withhold(of="append") as withheld:
             running = asyncio.ensure_future(worker.run())
-            while not withheld.happened:  # noqa: ASYNC110 - it can only poll
-                await asyncio.sleep(0.01)
+            await until(lambda: withheld.happened)
             worker.stop()
             await running
-            async with asyncio.timeout(60):
-                while (view := await client.get((15, "unanswered"))).phase == "active":  # noqa: ASYNC110
-                    await asyncio.sleep(0.02)
+            await wait_until_released(client, "unanswered", 15)
+            view = await client.get((15, "unanswered"))
     assert (view.attempts, view.history[-1].cause) == (0, "shutdown")
     assert view.chunks == (b"x",)
 

@@ -10,6 +10,11 @@ from aiohttp import web
 from ritornello import Client, Event, Options
 from ritornello.errors import ClientClosed, DeadlineExceeded, Outcome
 from ritornello.testing import LocalServer
+from tests.waiting import until
+from tests.web_servers import web_server
+
+pytestmark = pytest.mark.live
+
 
 THEME = 131
 
@@ -46,28 +51,18 @@ class EndingNode:
 @pytest.fixture
 async def ending() -> AsyncIterator[EndingNode]:
     found = EndingNode()
-    app = web.Application()
-    app.router.add_get("/behind/v1/events", found.answer)
-    runner = web.AppRunner(app)
-    await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", 0).start()
-    found.url = f"http://127.0.0.1:{runner.addresses[0][1]}/behind"
-    yield found
-    await runner.cleanup()
+    async with web_server(web.get("/behind/v1/events", found.answer)) as port:
+        found.url = f"http://127.0.0.1:{port}/behind"
+        yield found
 
 
 @pytest.fixture
 async def hung() -> AsyncIterator[HungNode]:
     found = HungNode()
-    app = web.Application()
-    app.router.add_route("*", "/{path:.*}", found.answer)
-    runner = web.AppRunner(app)
-    await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", 0).start()
-    found.url = f"http://127.0.0.1:{runner.addresses[0][1]}"
-    yield found
-    found.end()
-    await runner.cleanup()
+    async with web_server(web.route("*", "/{path:.*}", found.answer)) as port:
+        found.url = f"http://127.0.0.1:{port}"
+        yield found
+        found.end()
 
 
 def client_of_both(hung: HungNode, local: LocalServer, silence_s: float) -> Client:
@@ -135,9 +130,7 @@ async def test_closing_the_client_fails_requests_in_flight(
     async with Client(hung.url, options=Options(close_s=0.1)) as client:
         call = client.set_policy(THEME, max_attempts=5) if is_change else client.themes()
         calling = asyncio.ensure_future(call)
-        async with asyncio.timeout(60):
-            while not hung.requests:  # noqa: ASYNC110 - in another thread
-                await asyncio.sleep(0.01)
+        await until(lambda: hung.requests)
     with pytest.raises(ClientClosed) as raised:
         await calling
     assert raised.value.outcome is (Outcome.UNKNOWN if is_change else Outcome.NOT_APPLIED)
@@ -193,13 +186,8 @@ async def refusing() -> AsyncIterator[str]:
         fields = {"code": "no_leader", "outcome": "not_applied", "retryable": True, "detail": "why"}
         return web.json_response(fields, status=503)
 
-    app = web.Application()
-    app.router.add_get("/{path:.*}", refuse)
-    runner = web.AppRunner(app)
-    await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", 0).start()
-    yield f"http://127.0.0.1:{runner.addresses[0][1]}"
-    await runner.cleanup()
+    async with web_server(web.get("/{path:.*}", refuse)) as port:
+        yield f"http://127.0.0.1:{port}"
 
 
 async def test_the_error_prefers_the_answer_of_a_node_to_a_failed_connection(refusing: str) -> None:

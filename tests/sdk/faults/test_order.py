@@ -24,6 +24,8 @@ from ritornello.errors import (
 from ritornello.testing import LocalServer
 from tests.sdk.faults.sessions import THEME, TOO_LARGE
 
+pytestmark = pytest.mark.live
+
 
 async def phase(client: Client, session: Session) -> str:
     """The phase of a session, or `removed`."""
@@ -355,7 +357,6 @@ async def test_a_body_is_cancelled_once(local: LocalServer, client: Client) -> N
     assert is_clean
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_outage", [False, True])
 async def test_a_session_with_many_pending_requests_can_be_lost(
     local: LocalServer, client: Client, *, is_outage: bool

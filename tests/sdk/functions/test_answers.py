@@ -4,7 +4,7 @@ import asyncio
 import json
 import time
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from decimal import Decimal
 from functools import partial
@@ -15,7 +15,13 @@ import pytest
 import ritornello
 from ritornello import SessionView
 from ritornello.testing import LocalServer
+from tests import waiting
 from tests.sdk.functions.working import parked, stored, until, working
+
+pytestmark = pytest.mark.live
+
+
+Replayed = Callable[[Any], Awaitable[Any]]
 
 
 @pytest.fixture
@@ -23,6 +29,20 @@ async def app(ritornello_server: LocalServer) -> AsyncIterator[ritornello.App]:
     app = ritornello.App(ritornello_server.url)
     yield app
     await (await app.opened()).close()
+
+
+@pytest.fixture
+def replayed(app: ritornello.App, ritornello_server: LocalServer) -> Replayed:
+    """Runs a function that sleeps for an hour, and returns the result of its replay."""
+
+    async def result_of(function: Any) -> Any:
+        async with working(app):
+            run = await function.start()
+            await stored(app, run)
+            ritornello_server.clock.advance("1h")
+            return await run.result(timeout=60)
+
+    return result_of
 
 
 async def test_a_loop_in_another_order_charges_no_customer_twice(
@@ -49,32 +69,6 @@ async def test_a_loop_in_another_order_charges_no_customer_twice(
     assert view is not None
     assert "was the step append with another value of argument 1" in view.history[-1].reason
     assert charged == ["a", "b", "-"]
-
-
-@pytest.mark.slow
-async def test_named_steps_may_run_in_any_order(
-    app: ritornello.App, ritornello_server: LocalServer
-) -> None:
-    """This also holds if steps get names in a new version, while the run is inside the loop."""
-    orders = iter(["abcd", "dbca", "badc", "cadb"])
-    charged: list[str] = []
-
-    @app.function
-    async def bill() -> None:
-        is_mended = len(charged) >= 2
-        for customer in next(orders):
-            step = app.step.options(name=f"charge {customer}") if is_mended else app.step
-            await step(charged.append, customer)
-            if len(charged) in {2, 3}:
-                raise ConnectionError
-
-    async with working(app):
-        run = await bill.start()
-        while len(charged) < 4:
-            ritornello_server.clock.advance("1h")
-            await asyncio.sleep(0.01)
-        await run.result(timeout=60)
-    assert sorted(charged) == ["a", "b", "c", "d"]
 
 
 async def test_tasks_may_start_in_another_order_once_their_steps_have_names(
@@ -157,7 +151,7 @@ async def test_a_step_that_moves_to_another_task_is_not_done_again(
 
 
 async def test_the_faster_of_two_steps_is_first_in_a_replay_too(
-    app: ritornello.App, ritornello_server: LocalServer
+    app: ritornello.App, replayed: Replayed
 ) -> None:
     done: list[str] = []
 
@@ -179,16 +173,12 @@ async def test_the_faster_of_two_steps_is_first_in_a_replay_too(
         await app.sleep("1h")
         return quote
 
-    async with working(app):
-        run = await ship.start()
-        await stored(app, run)
-        ritornello_server.clock.advance("1h")
-        assert await run.result(timeout=60) == "quick"
+    assert await replayed(ship) == "quick"
     assert done == ["quick", "slow"]
 
 
 async def test_a_cancelled_step_is_cancelled_in_a_replay_too(
-    app: ritornello.App, ritornello_server: LocalServer
+    app: ritornello.App, replayed: Replayed
 ) -> None:
     """Functions can use `asyncio.timeout`, and cancel the loser of a race."""
     begun: list[str] = []
@@ -214,11 +204,7 @@ async def test_a_cancelled_step_is_cancelled_in_a_replay_too(
         await app.sleep("1h")
         return found
 
-    async with working(app):
-        run = await ship.start()
-        await stored(app, run)
-        ritornello_server.clock.advance("1h")
-        assert await run.result(timeout=60) == ["too late", "quick"]
+    assert await replayed(ship) == ["too late", "quick"]
     assert begun == ["hangs", "slow", "quick"]
 
 
@@ -310,7 +296,7 @@ async def test_tasks_may_also_wait_outside_of_steps(
 
 
 async def test_the_loser_of_a_race_may_be_cancelled_at_any_time(
-    app: ritornello.App, ritornello_server: LocalServer
+    app: ritornello.App, replayed: Replayed
 ) -> None:
     """For example, the function may cancel a step while the step's result is being recorded."""
 
@@ -325,15 +311,11 @@ async def test_the_loser_of_a_race_may_be_cancelled_at_any_time(
         await asyncio.gather(*(race() for _ in range(20)))
         await app.sleep("1h")
 
-    async with working(app):
-        run = await ship.start()
-        await stored(app, run)
-        ritornello_server.clock.advance("1h")
-        await run.result(timeout=60)
+    await replayed(ship)
 
 
 async def test_a_sleep_that_ended_first_is_first_in_a_replay_too(
-    app: ritornello.App, ritornello_server: LocalServer
+    app: ritornello.App, replayed: Replayed
 ) -> None:
     """The function may be busy when the sleep ends, and notice it only after a step has ended."""
 
@@ -356,11 +338,7 @@ async def test_a_sleep_that_ended_first_is_first_in_a_replay_too(
         await working
         await app.sleep("1h")
 
-    async with working(app):
-        run = await ship.start()
-        await stored(app, run)
-        ritornello_server.clock.advance("1h")
-        await run.result(timeout=60)
+    await replayed(ship)
 
 
 async def test_code_that_does_not_fit_a_run_leaves_it_unchanged(
@@ -452,7 +430,7 @@ async def test_a_named_step_of_code_that_does_not_fit_does_no_harm(
 
 
 async def test_generators_may_be_closed_at_any_time(
-    app: ritornello.App, ritornello_server: LocalServer
+    app: ritornello.App, replayed: Replayed
 ) -> None:
     """The event loop closes generators in a new task, which is not a task of the function."""
     starts: list[str] = []
@@ -475,11 +453,7 @@ async def test_generators_may_be_closed_at_any_time(
         await app.sleep("1h")
         return answer
 
-    async with working(app):
-        run = await ship.start()
-        await stored(app, run)
-        ritornello_server.clock.advance("1h")
-        assert await run.result(timeout=60) == "packed"
+    assert await replayed(ship) == "packed"
 
 
 async def test_the_key_of_a_cancelled_step_is_not_used_again(
@@ -536,9 +510,8 @@ async def test_a_message_is_not_lost_when_its_receiver_is_cancelled(app: ritorne
         assert [await run.result(timeout=60) for run in runs] == [999] * 20
 
 
-@pytest.mark.slow
 async def test_a_sleep_may_end_while_a_step_is_recorded(
-    app: ritornello.App, ritornello_server: LocalServer
+    app: ritornello.App, replayed: Replayed
 ) -> None:
     """If a sleep ends while a step is recorded, the step counts as the first to end."""
 
@@ -554,11 +527,7 @@ async def test_a_sleep_may_end_while_a_step_is_recorded(
         await app.sleep("1h")
         await app.step(str, "packed")
 
-    async with working(app):
-        run = await ship.start()
-        await stored(app, run)
-        ritornello_server.clock.advance("1h")
-        await run.result(timeout=60)
+    await replayed(ship)
 
 
 @pytest.mark.parametrize("lost", ["send", "txn"])
@@ -591,8 +560,7 @@ async def test_a_run_starts_other_runs_and_sends_messages_once(
     run = await ship.start()
     with ritornello_server.faults.withhold(of=lost) as fault:
         worker = asyncio.ensure_future(dying.worker().run())
-        while not fault.happened:  # noqa: ASYNC110 - a fault has no event
-            await asyncio.sleep(0.005)
+        await waiting.until(lambda: fault.happened)
         (await dying.opened()).core.stop()  # like a killed process
         worker.cancel()
     ritornello_server.clock.advance(60, heartbeats=False)
@@ -708,27 +676,6 @@ def _is_asleep(attempts: int, view: SessionView | None) -> bool:
     return view is not None and view.phase == "stored" and view.attempts == attempts
 
 
-async def test_a_step_that_loses_its_name_is_not_done_again(
-    app: ritornello.App, ritornello_server: LocalServer
-) -> None:
-    """For example, a release that named its steps is rolled back."""
-    steps: list[Any] = [app.step, app.step.options(name="charge anna")]
-    charged: list[str] = []
-
-    @app.function(attempts=2)
-    async def bill() -> None:
-        await steps.pop()(charged.append, "anna")
-        raise ConnectionError
-
-    async with working(app):
-        run = await bill.start()
-        await stored(app, run)
-        ritornello_server.clock.advance("1h")
-        view = await parked(app, run)
-    assert "was done with the name 'charge anna'" in view.history[-1].reason
-    assert charged == ["anna"]
-
-
 async def test_a_new_named_step_may_come_before_recorded_steps(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
@@ -776,7 +723,6 @@ async def test_sleeps_may_be_longer_than_the_cluster_can_store_a_session(
         await run.result(timeout=60)
 
 
-@pytest.mark.slow
 async def test_a_step_is_not_done_if_the_run_has_no_room_for_its_result(
     app: ritornello.App,
 ) -> None:

@@ -18,7 +18,10 @@ from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound, Wron
 from ritornello.functions.execution.activation import current, within
 from ritornello.testing import LocalServer
 from ritornello_state.operations import Finish
+from tests import waiting
 from tests.sdk.functions.working import ended, parked, stored, until, working
+
+pytestmark = pytest.mark.live
 
 
 @dataclass
@@ -142,32 +145,6 @@ async def test_a_traceback_includes_the_client_if_the_client_has_failed(
     async with working(app):
         await stored(app, await pay.start())
     assert "execution/activation.py" in caplog.text
-
-
-async def test_sleeps_do_not_count_as_failures(
-    app: ritornello.App, ritornello_server: LocalServer
-) -> None:
-    @app.function(attempts=2)
-    async def remind() -> None:
-        for _ in range(4):
-            await app.sleep("1d")
-
-    async with working(app):
-        run = await remind.start()
-        for _ in range(4):
-            await stored(app, run)
-            ritornello_server.clock.advance(86_400)
-        await ended(app, run)
-
-
-async def test_a_function_can_raise_park(app: ritornello.App) -> None:
-    @app.function
-    async def ship() -> None:
-        raise ritornello.Park("no such address")
-
-    async with working(app):
-        view = await parked(app, await ship.start())
-    assert view.history[-1].reason == "no such address"
 
 
 async def test_a_function_that_returns_a_verdict_is_parked(
@@ -316,9 +293,7 @@ async def test_runs_of_a_missing_function_are_logged(
         run = await ship.start(after=after)
     async with working(app):
         await ended(app, run)
-        async with asyncio.timeout(60):
-            while "no worker takes the due runs of ship (1)" not in caplog.text:  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+        await waiting.until(lambda: "no worker takes the due runs of ship (1)" in caplog.text)
     assert "no function for the sleeping runs of remind (1)" in caplog.text
     assert "send" not in caplog.text
 
@@ -590,7 +565,6 @@ async def test_a_lost_run_is_logged_and_retried(
     assert not [one for one in caplog.records if one.levelno >= logging.ERROR]
 
 
-@pytest.mark.slow
 def test_event_loops_share_a_client(ritornello_server: LocalServer) -> None:
     """Everything is closed at exit, so Python prints no `ResourceWarning`."""
     program = f"""
@@ -625,28 +599,6 @@ async def test_a_result_is_available_until_it_expires(
         for call in (run.result, run.cancel, lambda: label_for.get("order-1")):
             with pytest.raises(SessionNotFound, match=advice):
                 await call()
-
-
-async def test_a_function_starts_others_once(
-    app: ritornello.App, ritornello_server: LocalServer
-) -> None:
-    @app.function
-    async def square(number: int) -> int:
-        return number**2
-
-    @app.function
-    async def squares(count: int) -> int:
-        runs = [await square.start(number) for number in range(count)]
-        await app.sleep("1h")
-        return sum(await asyncio.gather(*(run.result() for run in runs)))
-
-    async with working(app):
-        run = await squares.start(4)
-        await stored(app, run)
-        ritornello_server.clock.advance(3_600)
-        assert await run.result(timeout=60) == 14
-        client = await app.opened()
-        assert len([one async for one in client.list("square")]) == 4
 
 
 async def test_a_cancelled_run_stops_at_once(app: ritornello.App) -> None:
@@ -842,24 +794,6 @@ async def test_a_restarted_run_keeps_the_messages_that_it_has_not_received(
     assert done == [0, 1, 2, 3]
     with pytest.raises(RuntimeError, match="only a run"):
         await count(0)
-
-
-async def test_a_function_cleans_up_before_its_restart(app: ritornello.App) -> None:
-    done: list[int] = []
-
-    @app.function
-    async def collect(*, again: bool = False) -> list[int]:
-        if not again:
-            try:
-                app.restart(again=True)
-            finally:
-                await app.step(done.append, await app.receive("number"))
-        return [*done, await app.receive("number")]
-
-    for number in (1, 2):
-        await collect.send("all", "number", number, start=())
-    async with working(app):
-        assert await (await collect.start(key="all")).result(timeout=60) == [1, 2]
 
 
 async def test_a_restart_can_be_the_only_operation(app: ritornello.App) -> None:

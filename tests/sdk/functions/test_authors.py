@@ -24,6 +24,9 @@ from tests.api.servers import server
 from tests.sdk.functions.test_questions import asked
 from tests.sdk.functions.working import stored, until, working
 
+pytestmark = pytest.mark.live
+
+
 ANSWER = "ritornello.answer.0"
 
 
@@ -37,6 +40,7 @@ def refunds(app: ritornello.App) -> Any:
     return refund
 
 
+@pytest.mark.quick
 async def test_no_client_can_send_an_answer(ritornello_server: LocalServer) -> None:
     app = ritornello.App()
     refund = refunds(app)
@@ -158,7 +162,6 @@ async def command(url: str, token: str, line: str) -> str:
     return done.output
 
 
-@pytest.mark.slow
 async def test_the_token_of_a_function_is_enough_for_its_runs(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -14,6 +14,8 @@ import ritornello.sync
 from ritornello.errors import ClientClosed, RunParked
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
 
 def shop(app: ritornello.App | ritornello.sync.App) -> SimpleNamespace:
     """Functions that start each other across the styles."""
@@ -43,7 +45,7 @@ def shop(app: ritornello.App | ritornello.sync.App) -> SimpleNamespace:
 
 @pytest.mark.parametrize(
     ("kind", "size"),
-    [(ritornello.sync.App, 1), pytest.param(ritornello.App, 1_100_000, marks=pytest.mark.slow)],
+    [(ritornello.sync.App, 1), (ritornello.App, 1_100_000)],
     ids=["small", "large"],
 )
 def test_runs_of_both_kinds_start_each_other_and_survive_kills(
@@ -333,7 +335,6 @@ async def test_failures_of_def_functions_stop_a_worker_with_an_event_loop(
         await app.worker(options=ritornello.WorkerOptions(failures_max=2)).run()
 
 
-@pytest.mark.slow
 async def test_a_worker_with_an_event_loop_replaces_a_thread_that_hangs(
     ritornello_server: LocalServer,
 ) -> None:

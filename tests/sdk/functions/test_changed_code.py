@@ -7,6 +7,8 @@ from ritornello import Cancelled
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
 
 @pytest.mark.parametrize("way", ["return", "restart"])
 async def test_code_that_ends_before_recorded_steps_is_refused(
@@ -78,3 +80,42 @@ async def test_patched_has_one_value_in_a_function_and_its_steps(
         is_new = True
         new = await sell.start()
         assert [await old.result(), await new.result()] == [[False, False], [True, True]]
+
+
+async def test_a_loop_over_a_set_goes_on_once_all_its_steps_have_names(
+    ritornello_server: LocalServer,
+) -> None:
+    app, done = ritornello.App(), []
+    order, named = "ab", set()
+
+    def ship(item: str) -> None:
+        done.append(f"ship {item}")
+
+    def pack(item: str) -> None:
+        if len(done) == 1 and not named:
+            raise ConnectionError
+        done.append(f"pack {item}")
+
+    @app.function(attempts=1)
+    async def deliver() -> None:
+        for item in order:
+            for step in (ship, pack):
+                name = f"{step.__name__} {item}" if step in named else None
+                await app.step.options(name=name)(step, item)
+
+    async with ritornello_server.run(app), ritornello_server.client() as client:
+        run = await deliver.start()
+        with pytest.raises(RunParked, match="ConnectionError"):
+            await run.result()
+        order, named = "ba", {ship}
+        await client.unpark(run.id)
+        with pytest.raises(RunParked, match="was the step ship, and is now the step pack"):
+            await run.result()
+        order, named = "ab", set()
+        await client.unpark(run.id)
+        with pytest.raises(RunParked, match="which was done with the name 'ship b'"):
+            await run.result()
+        order, named = "ba", {ship, pack}
+        await client.unpark(run.id)
+        await run.result()
+    assert done == ["ship a", "ship b", "pack a", "pack b"]

@@ -26,6 +26,8 @@ from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import working
 
+pytestmark = pytest.mark.live
+
 
 @dataclass
 class Transfer:
@@ -173,7 +175,6 @@ print(exact_checksums((to, dict.fromkeys(to), {frozenset(to), None}), [], Known(
 """
 
 
-@pytest.mark.slow
 def test_sets_are_the_same_value_in_each_process() -> None:
     command = [sys.executable, "-c", SETS]
     one, other = (

@@ -15,12 +15,15 @@ from ritornello.functions.execution.tasks import TaskActivation
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import stored, working
 
+pytestmark = pytest.mark.live
+
 
 @pytest.fixture
 def app(ritornello_server: LocalServer) -> ritornello.App:
     return ritornello.App(ritornello_server.url)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("keep", ["1h", 0])
 def test_results_of_children_stay_while_their_parent_is_open(
     ritornello_server: LocalServer, keep: object
@@ -354,7 +357,7 @@ async def test_results_of_any_size_are_collected(
 
 @pytest.mark.parametrize(
     "count",
-    [pytest.param(2_100, marks=pytest.mark.slow), pytest.param(100_000, marks=pytest.mark.long)],
+    [2_100, pytest.param(100_000, marks=pytest.mark.long)],
 )
 async def test_a_parent_can_have_many_children(
     app: ritornello.App, count: int, monkeypatch: pytest.MonkeyPatch

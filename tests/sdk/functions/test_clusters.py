@@ -10,6 +10,8 @@ from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import stored, working
 
+pytestmark = pytest.mark.live
+
 
 @pytest.fixture
 def other_server() -> Iterator[LocalServer]:

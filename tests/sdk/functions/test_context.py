@@ -8,6 +8,8 @@ import ritornello
 import ritornello.sync
 from ritornello.errors import IdempotencyMismatch, SessionNotFound
 
+pytestmark = pytest.mark.live
+
 
 class Carrying(ritornello.Hooks):
     def __init__(self, carry) -> None:
@@ -47,7 +49,6 @@ def test_each_way_to_start_carries_the_context_once(ritornello_server):
     assert child.prepare().call.context == {"request": "5"}
 
 
-@pytest.mark.slow
 async def test_the_context_outlasts_large_arguments_restarts_and_rewinds(
     ritornello_server, tmp_path
 ):

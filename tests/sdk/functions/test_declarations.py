@@ -23,6 +23,8 @@ from ritornello_state.members import LINKS_LEVEL
 from tests.api.servers import REPLICA, server
 from tests.sdk.functions.working import working
 
+pytestmark = pytest.mark.live
+
 
 def get(server: LocalServer, path: str) -> Any:
     with urlopen(f"{server.url}/v1/{path}") as answer:  # noqa: S310 - our own server
@@ -119,7 +121,6 @@ def test_an_annotation_without_a_schema_stops_no_worker(ritornello_server: Local
     assert len(worker["functions"]) == len(kinds)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("style", ["async", "def", "mixed"])
 def test_a_worker_has_more_functions_than_one_acquire_can_name(
     ritornello_server: LocalServer, style: str

@@ -19,6 +19,9 @@ from ritornello.testing import LocalServer
 from tests.sdk.functions.test_declarations import get
 from tests.sdk.functions.working import parked, stored, working
 
+pytestmark = pytest.mark.live
+
+
 Cell = Callable[[str], None]
 
 

@@ -19,6 +19,9 @@ from tests.sdk.functions.generator.deployments import play
 from tests.sdk.functions.test_rounds import HOUR_MS, call_of
 from tests.sdk.functions.working import working
 
+pytestmark = pytest.mark.live
+
+
 HANDED_BACK = "it waits for a worker that has its schedule"
 
 
@@ -80,7 +83,6 @@ def test_code_without_the_schedule_is_checked_against_a_run_that_has_begun(
         assert (obstacle is not None) == is_obstacle
 
 
-@pytest.mark.slow
 def test_a_schedule_ends_after_ten_minutes_of_handing_back(
     ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -149,7 +151,6 @@ def test_a_worker_that_restarts_moves_no_time(ritornello_server: LocalServer) ->
             assert call_of(ritornello_server, "report")["at"] == first_ms + HOUR_MS
 
 
-@pytest.mark.slow
 async def test_a_schedule_follows_within_seconds_when_a_canary_leaves(
     ritornello_server: LocalServer,
 ) -> None:
@@ -175,7 +176,6 @@ async def test_a_schedule_follows_within_seconds_when_a_canary_leaves(
         await planned(24)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_message", [False, True])
 @pytest.mark.usefixtures("_at_noon")
 def test_the_schedule_of_a_deleted_function_ends_and_loses_nothing(
@@ -212,6 +212,7 @@ def test_the_schedule_of_a_deleted_function_ends_and_loses_nothing(
     assert runs[1:] == [(runs[0][0] + timedelta(days=1), 2)]
 
 
+@pytest.mark.quick
 def test_a_new_schedule_runs_beside_a_worker_without_it(ritornello_server: LocalServer) -> None:
     done: list[str] = []
     with (
@@ -267,7 +268,6 @@ def test_a_cancelled_schedule_stays_off_until_a_worker_starts(
                 view_of(ritornello_server)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4, 9))
 def test_no_deployment_loses_a_schedule_or_leaves_it_at_old_times(seed: int) -> None:
     play(seed)

@@ -26,6 +26,9 @@ from ritornello.front import run as blocking
 from ritornello.functions.checking import Checker
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
+
 OPTIONS: dict[str, Any] = {
     "plain": {"keep": 0},
     "undo": {"undo": True},
@@ -159,7 +162,6 @@ async def cancel_tree(server: LocalServer, root: Node, chance: random.Random) ->
     return stage
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_random_trees(ritornello_server: LocalServer, seed: int) -> None:
     chance = random.Random(seed)
@@ -168,6 +170,7 @@ async def test_random_trees(ritornello_server: LocalServer, seed: int) -> None:
     await cancel_tree(ritornello_server, root, chance)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("function", ["plain_def", "undo_def"])
 async def test_a_child_that_is_being_started_does_not_escape(
     ritornello_server: LocalServer, function: str

@@ -10,6 +10,8 @@ import ritornello
 from ritornello import Cancelled
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
 
 @pytest.mark.parametrize("first", ["timeout", "task"])
 async def test_a_helper_undoes_steps_after_it_has_caught_an_error(

@@ -15,6 +15,8 @@ import ritornello.sync
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
 
 def test_steps_of_the_standard_library_keep_their_types(ritornello_server: LocalServer) -> None:
     app = ritornello.sync.App()

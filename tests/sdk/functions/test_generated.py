@@ -63,7 +63,7 @@ def test_a_run_ends_with_all_its_steps_done_or_undone() -> None:
     ids=lambda it: it.__module__.split(".")[4],
 )
 def test_more_seeds(check: Check) -> None:
-    _try(check, range(100, 400))
+    _try(check, range(100, 250))  # the check of a release has thousands
 
 
 def _moved_step(luck: int) -> None:
@@ -169,6 +169,7 @@ RULES: dict[str, tuple[Any, Check, int]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES)
 def test_a_missing_rule_is_found(rule: str) -> None:
     missing, check, seed = RULES[rule]

@@ -14,6 +14,8 @@ from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import until, working
 
+pytestmark = pytest.mark.live
+
 
 def listening(app: ritornello.App) -> tuple[Any, list[GivenUp]]:
     heard: list[GivenUp] = []
@@ -59,6 +61,7 @@ async def test_each_giving_up_starts_the_function_with_its_cause(
         await run.cancel()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("is_scheduled", [False, True])
 async def test_a_lost_answer_starts_no_second_run(
     ritornello_server: LocalServer, *, is_scheduled: bool

@@ -12,13 +12,14 @@ from ritornello.errors import DeadlineExceeded, SessionNotFound
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import until, working
 
+pytestmark = pytest.mark.live
+
 
 @pytest.fixture
 def app(ritornello_server: LocalServer) -> ritornello.App:
     return ritornello.App(ritornello_server.url)
 
 
-@pytest.mark.slow
 async def test_start_many_starts_each_run_once(app: ritornello.App) -> None:
     @app.function
     async def double(number: int) -> int:
@@ -134,7 +135,6 @@ async def test_as_completed_yields_runs_as_they_end(app: ritornello.App) -> None
         assert await (await first.start()).result(timeout=60) == 0.1
 
 
-@pytest.mark.slow
 def test_as_completed_lets_time_pass_in_tests(ritornello_server: LocalServer) -> None:
     app = ritornello.sync.App(ritornello_server.url)
 

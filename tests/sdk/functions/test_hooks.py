@@ -11,6 +11,9 @@ import ritornello.sync
 from ritornello.errors import RunParked, StepFailed
 from ritornello.functions.hooks import NotDone
 
+pytestmark = pytest.mark.live
+
+
 tenant = ContextVar("tenant", default="nobody")
 
 
@@ -118,6 +121,7 @@ def test_a_hook_refuses_before_the_effect(run_steps, method):
     assert "job 1: Park" in notes
 
 
+@pytest.mark.quick
 def test_an_error_at_the_end_of_a_hook_loses_and_repeats_no_step(run_steps, caplog):
     class Broken(ritornello.Hooks):
         @contextmanager
@@ -178,7 +182,6 @@ async def test_a_hook_sees_the_timeout_of_a_step(ritornello_server):
 
 
 @pytest.mark.parametrize("step_s", [0.01, 60], ids=["between steps", "in a step"])
-@pytest.mark.slow
 async def test_a_hook_sees_the_timeout_of_a_function(ritornello_server, step_s):
     notes = []
     app = ritornello.App(hooks=[Noting(notes)])

@@ -10,6 +10,8 @@ import ritornello
 import ritornello.sync
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
 
 def test_only_the_largest_results_are_left_out(ritornello_server: LocalServer) -> None:
     app = ritornello.sync.App()
@@ -41,7 +43,6 @@ def test_steps_are_kept_after_a_key_was_freed(ritornello_server: LocalServer) ->
             run.cancel()  # from now on, sessions with a key begin with a higher epoch
 
 
-@pytest.mark.slow
 async def test_a_long_timeline_is_kept_and_deleted(ritornello_server: LocalServer) -> None:
     app = ritornello.App()
 

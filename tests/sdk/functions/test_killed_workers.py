@@ -1,8 +1,13 @@
 """The status of a run whose worker was killed."""
 
+import pytest
+
 import ritornello
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import stored, working
+
+pytestmark = pytest.mark.live
+
 
 KILLED = "the worker was killed by SIGKILL"
 

@@ -14,6 +14,9 @@ from ritornello import Cleaned
 from ritornello.errors import LargeValueMissing, RunParked
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
+
 LARGE = "é" * 600_000  # more than 1 MiB
 
 
@@ -22,7 +25,6 @@ class Report:
     text: str
 
 
-@pytest.mark.slow
 async def test_all_values_can_be_large_and_are_cleaned_up(
     ritornello_server: LocalServer, tmp_path: Path
 ) -> None:
@@ -158,7 +160,6 @@ def test_a_wrong_place_is_refused(place: str) -> None:
         ritornello.App(large_values=place)
 
 
-@pytest.mark.slow
 async def test_ids_in_large_arguments_tell_steps_apart(
     ritornello_server: LocalServer, tmp_path: Path
 ) -> None:

@@ -16,6 +16,8 @@ from ritornello import Later
 from ritornello.errors import BadRequest, RunParked
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
 
 def app_with(**options: Any) -> ritornello.App:
     app = ritornello.App()

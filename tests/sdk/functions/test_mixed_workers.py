@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
@@ -12,9 +12,13 @@ import ritornello
 from ritornello.core.rest import Ask
 from ritornello.functions.world.cluster import ClusterWorld
 from ritornello.testing import LocalServer
+from tests import waiting
 from tests.api.servers import Running
 from tests.sdk.functions.generator.rollouts import play
 from tests.sdk.functions.working import until, working
+
+pytestmark = pytest.mark.live
+
 
 WAITS = "it waits for a worker whose code fits"
 NONE_FITS = "(no live worker has code that fits)"
@@ -46,12 +50,6 @@ def release(url: str | None, *, is_new: bool, sleep: Any = 1.2, **options: Any) 
     return app, refund
 
 
-async def eventually(condition: Callable[[], object], timeout_s: float = 30) -> None:
-    async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110 - no event tells of it
-            await asyncio.sleep(0.01)
-
-
 @asynccontextmanager
 async def absent(server: LocalServer) -> AsyncIterator[None]:
     """A live worker of `refund` that takes no run, as if it were full."""
@@ -63,7 +61,6 @@ async def absent(server: LocalServer) -> AsyncIterator[None]:
         await asyncio.wrap_future(client.core.rest(ritornello.rest.remove_worker("full"), dict, 10))
 
 
-@pytest.mark.slow
 async def test_a_canary_on_a_follower_gets_its_runs_and_none_fails(nodes: list[Running]) -> None:
     leader = next(one for one in nodes if one.front.gateway.leader == one.node_id)
     follower = next(one for one in nodes if one is not leader)
@@ -80,6 +77,7 @@ async def test_a_canary_on_a_follower_gets_its_runs_and_none_fails(nodes: list[R
     assert 0 < sum(step == "check" for step, _ in done) < 100
 
 
+@pytest.mark.quick
 async def test_a_run_fails_only_when_no_live_worker_may_fit(ritornello_server: LocalServer) -> None:
     new, refund = release(None, is_new=True, sleep="1m")
     async with ritornello_server.run(new) as running:
@@ -159,7 +157,7 @@ async def test_a_run_is_not_given_to_another_worker_against_a_limit(
             await asyncio.sleep(0.1)
             assert (await run.status()).summary == WAITS
             await (other.remove() if options else client.resume_theme("refund"))
-            await eventually(lambda: ("pay", "1") in done)  # the clock stands still
+            await waiting.until(lambda: ("pay", "1") in done)  # the clock stands still
 
 
 async def test_a_reason_of_a_user_is_no_hand_back(ritornello_server: LocalServer) -> None:
@@ -175,7 +173,6 @@ async def test_a_reason_of_a_user_is_no_hand_back(ritornello_server: LocalServer
         assert (await run.status()).phase == "sleeping"
 
 
-@pytest.mark.slow
 def test_no_deployment_fails_a_run() -> None:
     play(1)
 

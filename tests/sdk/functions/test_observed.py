@@ -24,6 +24,9 @@ import ritornello.sync
 from ritornello import current_run, logs, otel, sentry
 from ritornello.errors import RunParked, StepFailed
 
+pytestmark = pytest.mark.live
+
+
 log = logging.getLogger("shop")
 
 
@@ -202,7 +205,6 @@ def test_baggage_arrives_in_each_try_of_a_step(run_job):
     assert seen == [{"tenant": "Zoë, Inc.", "a": "x" * 4000, "b": "x" * 4000}] * 2
 
 
-@pytest.mark.slow
 def test_baggage_reaches_children_and_a_repeated_start_may_have_other_baggage(ritornello_server):
     app = ritornello.sync.App(hooks=[otel.Tracing()])
 
@@ -264,6 +266,7 @@ def events(request):
     client.close()
 
 
+@pytest.mark.quick
 def test_sentry_gets_one_event_for_each_failure_with_its_own_user(run_job, events):
     def begin():
         if (key := current_run().key) != "parks":
@@ -298,13 +301,11 @@ def test_sentry_gets_one_event_for_each_failure_with_its_own_user(run_job, event
     ]
 
 
-@pytest.mark.slow
 def test_sentry_gets_no_event_for_an_error_that_the_function_catches(run_job, events):
     run_job(fails_once, "a", hooks=[sentry.Reporting()], attempts=2)
     assert events == []
 
 
-@pytest.mark.slow
 async def test_sentry_gets_an_event_for_a_timeout(ritornello_server, events):
     app = ritornello.App(hooks=[sentry.Reporting()])
 

@@ -10,6 +10,8 @@ from ritornello.errors import InvalidMessage, RunParked
 from ritornello.testing import LocalServer
 from tests.sdk.cli.commands import Shell
 
+pytestmark = pytest.mark.live
+
 
 def nested(depth: int) -> Any:
     found: list[Any] = []

@@ -15,6 +15,8 @@ from ritornello.functions.world.cluster import ClusterWorld
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import stored, until, working
 
+pytestmark = pytest.mark.live
+
 
 @pytest.fixture
 def app(ritornello_server: LocalServer) -> ritornello.App:
@@ -30,6 +32,7 @@ async def first_of(**calls):
     return tasks[done], done.result()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("happens", "winner"),
     [
@@ -437,7 +440,6 @@ def test_receive_takes_several_names_and_checks_types(ritornello_server: LocalSe
         assert run.result() == [*map(repr, [*received, ("deposit", 3, why), None])]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_slow", [False, True])
 async def test_a_large_gather_ends(
     app: ritornello.App, monkeypatch: pytest.MonkeyPatch, *, is_slow: bool

@@ -13,6 +13,8 @@ from ritornello import Ended, Missed
 from ritornello.errors import LimitExceeded, RunParked
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
 
 @dataclass
 class Progress:
@@ -125,7 +127,6 @@ async def test_output_that_ends_without_a_word_may_be_incomplete(
         assert [str(one) async for one in chunks] == ["[output may be missing]", "[removed]"]
 
 
-@pytest.mark.slow
 async def test_a_follower_too_many_is_told_the_limit(ritornello_server: LocalServer) -> None:
     async def read() -> list[object]:
         return [one async for one in client.follow(made.id)]

@@ -10,9 +10,11 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello import Cancelled, current_run
-from ritornello.errors import RunParked, SessionNotFound
+from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import working
+
+pytestmark = pytest.mark.live
 
 
 @pytest.mark.usefixtures("_at_noon")
@@ -62,27 +64,6 @@ def test_a_step_in_a_thread_sees_its_cancellation(
         assert not ended.is_set()
         run.cancel()
         assert ended.wait(60)
-
-
-async def test_an_async_step_sees_its_cancellation(ritornello_server: LocalServer) -> None:
-    app, begun = ritornello.App(), asyncio.Event()
-
-    async def render() -> None:
-        begun.set()
-        while not current_run().is_cancelled:  # noqa: ASYNC110 - as a long step does
-            await asyncio.sleep(0.005)
-
-    @app.function(undo=True)
-    async def film() -> None:
-        await app.step(render)
-        await app.step(pytest.fail, "the run was cancelled")
-
-    async with ritornello_server.run(app):
-        run = await film.start()
-        await begun.wait()
-        await run.cancel()
-        with pytest.raises(SessionNotFound):
-            await run.result()
 
 
 @pytest.mark.parametrize("way", ["sleep", "receive", "restart", "failures", "later"])

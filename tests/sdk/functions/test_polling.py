@@ -9,6 +9,8 @@ import ritornello
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import working
 
+pytestmark = pytest.mark.live
+
 
 @pytest.fixture
 def app(ritornello_server: LocalServer) -> ritornello.App:

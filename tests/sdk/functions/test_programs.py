@@ -13,6 +13,8 @@ import ritornello
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import working
 
+pytestmark = pytest.mark.live
+
 
 @pytest.fixture
 def app(ritornello_server: LocalServer) -> ritornello.App:
@@ -91,7 +93,6 @@ async def test_an_unrecorded_asyncio_sleep_is_repeated_only_once(
     assert slept_s[0] > 0.29 > slept_s[1]
 
 
-@pytest.mark.slow
 async def test_a_thread_can_wait_for_the_result_of_a_later_one(app: ritornello.App) -> None:
     @app.function(attempts=1)
     async def convert() -> bool:

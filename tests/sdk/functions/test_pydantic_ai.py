@@ -40,6 +40,8 @@ import ritornello.sync
 from ritornello.errors import RunParked
 from ritornello.pydantic_ai import Durability
 
+pytestmark = pytest.mark.live
+
 
 @pytest.fixture
 def app():
@@ -73,7 +75,6 @@ async def test_outside_of_a_run_the_agent_works_as_usual(app):
     assert (await agent.run("Where is it?")).output == '{"look_up":"shipped"}'
 
 
-@pytest.mark.slow
 async def test_each_request_and_tool_call_is_done_once(ritornello_server, app):
     class Answer(BaseModel):
         cents: int
@@ -108,7 +109,6 @@ async def test_each_request_and_tool_call_is_done_once(ritornello_server, app):
     assert names == ["support.model", "support.price"] * 2 + ["support.model"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kills", [False, True])
 async def test_concurrent_calls_and_agents_get_their_own_results(ritornello_server, app, kills):
     async def model(messages, _):
@@ -221,7 +221,6 @@ async def texts_of(run):
     return list(texts.values())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("again", ["text", "no text", "another model"])
 async def test_a_reader_can_tell_that_a_response_begins_again(ritornello_server, app, again):
     requests = count()
@@ -257,7 +256,6 @@ async def test_a_reader_can_tell_that_a_response_begins_again(ritornello_server,
         assert await texts_of(run) == ["I will look." * (again != "no text"), "Shipped."]
 
 
-@pytest.mark.slow
 async def test_the_text_before_a_pause_of_the_model_stays(ritornello_server, app):
     class Pausing(FunctionModel):
         @asynccontextmanager
@@ -278,7 +276,6 @@ async def test_the_text_before_a_pause_of_the_model_stays(ritornello_server, app
         assert await texts_of(run) == ["One.", "Two."]
 
 
-@pytest.mark.slow
 async def test_a_reader_can_tell_agents_apart(ritornello_server, app):
     def writer(name):
         model = TestModel(custom_output_text=f"I am the {name}.")

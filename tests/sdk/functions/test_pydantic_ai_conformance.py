@@ -6,6 +6,8 @@ from pydantic_ai.durable_exec import conformance
 import ritornello
 from ritornello.pydantic_ai import Durability
 
+pytestmark = pytest.mark.live
+
 
 class Engine:
     """Each run stays open after its agent has ended, so that a rewind can replay it."""
@@ -52,7 +54,6 @@ class Engine:
         return conformance.EngineRun(self.latest.id, output, units)
 
 
-@pytest.mark.slow
 class TestConformance(conformance.DurableEngineSuite):
     @pytest.fixture
     def engine(self, ritornello_server):

@@ -19,6 +19,8 @@ from tests.api.security.files import entry
 from tests.api.servers import cluster_of_three, server
 from tests.sdk.functions.working import working
 
+pytestmark = pytest.mark.live
+
 
 async def asked(client: Client, count: int = 1) -> list[Question]:
     async with asyncio.timeout(60):
@@ -64,6 +66,7 @@ def test_each_question_gets_its_own_answer(ritornello_server: LocalServer, *, ki
             client.answer(third.id, "No")
 
 
+@pytest.mark.quick
 async def test_of_answers_at_the_same_time_only_one_counts(tmp_path: Path) -> None:
     """Two people answer at different nodes, at about the time when the run gives up."""
     async with cluster_of_three(tmp_path) as nodes, AsyncExitStack() as stack:
@@ -191,7 +194,6 @@ async def test_a_question_is_closed_when_its_run_no_longer_waits(
             assert len((await client.get(run.id)).messages) == 1  # the newest one always stays
 
 
-@pytest.mark.slow
 async def test_a_long_list_has_pages(ritornello_server: LocalServer) -> None:
     app = ritornello.App()
 

@@ -9,6 +9,8 @@ from ritornello.errors import LimitExceeded, RunParked, SessionNotFound, WrongPh
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import parked, stored, until, working
 
+pytestmark = pytest.mark.live
+
 
 @pytest.fixture
 def app(ritornello_server: LocalServer) -> ritornello.App:
@@ -204,7 +206,6 @@ async def test_a_parked_run_stays_parked_when_it_forgets_a_message(app: ritornel
         assert await run.result(timeout=60) == 20
 
 
-@pytest.mark.slow
 async def test_a_full_run_can_only_be_rewound_to_its_start(app: ritornello.App) -> None:
     pages = 10_000
 

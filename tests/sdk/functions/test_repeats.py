@@ -23,6 +23,8 @@ from ritornello.functions.world.stores import Folder
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import ended, parked, until, working
 
+pytestmark = pytest.mark.live
+
 
 @dataclass
 class Cart:
@@ -161,7 +163,6 @@ print(arguments_of((to,), {}, Known()).data, arguments_of(({"to": [to]},), {}, K
 """
 
 
-@pytest.mark.slow
 def test_a_large_set_has_the_same_key_in_each_process() -> None:
     command = [sys.executable, "-c", KEY_OF_A_SET]
     one, other = (
@@ -188,6 +189,7 @@ def test_a_key_that_changes_with_the_arguments_is_logged(
 # Stops, timeouts and cancellations
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("width", [1, 3])
 async def test_a_run_leaves_a_stopping_worker_between_two_steps(
     ritornello_server: LocalServer, width: int
@@ -354,7 +356,7 @@ async def test_only_the_write_is_repeated_if_the_store_refuses(
     assert calls.count("render") == 1
 
 
-@pytest.mark.parametrize("room_bytes", [pytest.param(None, marks=pytest.mark.slow), 100_000])
+@pytest.mark.parametrize("room_bytes", [None, 100_000])
 async def test_results_go_to_the_store_before_the_run_is_full(
     ritornello_server: LocalServer, tmp_path: Path, room_bytes: int | None
 ) -> None:
@@ -438,7 +440,6 @@ async def test_giving_up_is_an_error_in_the_log(
     assert levels == [logging.WARNING, logging.ERROR]
 
 
-@pytest.mark.slow
 async def test_a_step_can_have_thousands_of_attempts(ritornello_server: LocalServer) -> None:
     app, calls = ritornello.App(), []
 

@@ -7,6 +7,9 @@ import pytest
 import ritornello
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
+
 HOUR_MS = 3_600_000
 
 

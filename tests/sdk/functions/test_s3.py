@@ -1,4 +1,4 @@
-"""Large values in a real S3 server: `make test-s3`.
+"""Large values in a real S3 server.
 
 These tests use plain workers, because `ritornello_server.run` replaces an app's store.
 """
@@ -21,7 +21,7 @@ from ritornello.errors import LargeValueMissing
 from tests.sdk.functions.s3_server import seaweedfs, use
 from tests.sdk.functions.working import stored, working
 
-pytestmark = pytest.mark.s3
+pytestmark = pytest.mark.needs("s3")
 
 LARGE = "é" * 600_000
 HASH = sha256(f'"{LARGE}"'.encode()).hexdigest()

@@ -13,6 +13,9 @@ from ritornello.functions.schedules.times import Schedule
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import stored, working
 
+pytestmark = pytest.mark.live
+
+
 MINUTE_MS = 60_000
 
 

@@ -16,6 +16,9 @@ from ritornello.errors import IdempotencyMismatch, RunParked, SealBroken, Secret
 from ritornello.sync import App
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
+
 OLD, NEW = "fb" * 32, "02" * 32
 
 

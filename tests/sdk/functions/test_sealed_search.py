@@ -14,6 +14,9 @@ from tests.markers import files_in, marker, places_in, searched_cluster
 from tests.sdk.cli.commands import Shell
 from tests.sdk.functions.working import stored, working
 
+pytestmark = pytest.mark.live
+
+
 SECRET = "5e" * 32
 PADDING = " " * 1_100_000
 
@@ -114,7 +117,6 @@ async def use_everything(urls, folder: Path, *, sealed: bool) -> tuple[dict[str,
     return marks, rows.encode()
 
 
-@pytest.mark.slow
 async def test_no_value_of_a_sealed_function_reaches_a_node(tmp_path, monkeypatch):
     async with searched_cluster(tmp_path / "nodes") as nodes:
         urls = nodes.cluster.urls

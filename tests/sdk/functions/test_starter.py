@@ -7,6 +7,8 @@ import ritornello.sync
 from ritornello import current_run
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
 
 def test_options_and_arguments_can_have_the_same_names(ritornello_server: LocalServer) -> None:
     app = ritornello.sync.App()

@@ -4,7 +4,7 @@ import asyncio
 import runpy
 import threading
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from random import Random
 from typing import Any
@@ -19,6 +19,9 @@ from ritornello.testing import LocalServer
 from ritornello_api.holding import stays
 from tests.sdk.functions.test_sealed import OLD
 from tests.sdk.functions.working import ended, stored, working
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
 
 
 @pytest.fixture(autouse=True)
@@ -111,12 +114,6 @@ async def _working(app: ritornello.App, places: int) -> AsyncIterator[None]:
         await asyncio.wait_for(running, 60)
 
 
-async def _until(has_come: Callable[[], object]) -> None:
-    async with asyncio.timeout(60):
-        while not has_come():  # noqa: ASYNC110 - there is no event
-            await asyncio.sleep(0.005)
-
-
 async def test_a_conversation_needs_no_replay(chat: Chat) -> None:
     words = [*map(str, range(20))]
     async with _working(chat.app, 1):
@@ -143,7 +140,7 @@ async def test_one_of_two_workers_gets_each_message_once(
 async def test_the_oldest_gives_way_to_other_work(chat: Chat) -> None:
     async with _working(chat.app, 2):
         runs = [await chat.start(key, key) for key in "abc"]
-        await _until(lambda: chat.here == 2)
+        await until(lambda: chat.here == 2)
         assert [await chat.end(one) for one in reversed(runs)] == [["c"], ["b"], ["a"]]
     assert chat.begun == {"a": 2, "b": 1, "c": 1}
 
@@ -152,7 +149,7 @@ async def test_a_stay_ends_by_itself(chat: Chat, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(cluster, "_STAY_S", 0.05)
     async with working(chat.app):
         run = await chat.start("a", "hi")
-        await _until(lambda: not chat.here)
+        await until(lambda: not chat.here)
         assert await chat.end(run) == ["hi"]
 
 
@@ -180,7 +177,7 @@ async def test_max_active_neither_counts_it_nor_lets_it_pass(app: ritornello.App
         run = await one.start("a", key="a")
         await stored(app, run)
         await one.start("b")
-        await _until(lambda: "b begins" in events)
+        await until(lambda: "b begins" in events)
         await one.send("a", "go")
         await asyncio.sleep(0.05)
         gate.set()
@@ -204,7 +201,7 @@ async def test_an_erased_run_gives_nothing_to_the_next_one_with_its_key(chat: Ch
     async with _working(chat.app, 1):
         await (await chat.start("a", "secret")).erase()
         assert await chat.end(await chat.start("a", "anew")) == ["anew"]
-        await _until(lambda: not chat.here)
+        await until(lambda: not chat.here)
 
 
 async def test_it_stays_although_an_earlier_server_refuses_the_request(
@@ -251,9 +248,9 @@ async def test_a_cancellation_interrupts_a_step_after_a_stay(app: ritornello.App
         run = await one.start(key="a")
         await stored(app, run)
         await one.send("a", "go")
-        await _until(lambda: "step" in events)
+        await until(lambda: "step" in events)
         await run.cancel()
-        await _until(lambda: "interrupted" in events)
+        await until(lambda: "interrupted" in events)
     assert events == ["top", "step", "interrupted"]
 
 
@@ -349,7 +346,6 @@ async def test_questions_and_output_of_a_sealed_run(ritornello_server: LocalServ
         assert (await run.result(), len(begun)) == ("yes", 1)
 
 
-@pytest.mark.slow
 async def test_a_conversation_outlives_lost_answers(
     chat: Chat, ritornello_server: LocalServer
 ) -> None:
@@ -362,7 +358,6 @@ async def test_a_conversation_outlives_lost_answers(
         assert await chat.end(run) == chat.steps == ["hi", "store", "and", "append"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_workers_share_more_conversations_than_they_have_places(
     chat: Chat, seed: int

@@ -21,6 +21,9 @@ from ritornello.functions.world import stores
 from tests.sdk.functions.s3_server import use
 from tests.sdk.functions.working import working
 
+pytestmark = pytest.mark.live
+
+
 LARGE = "é" * 600_000
 NAME = "a" * 64
 
@@ -143,7 +146,6 @@ def aws_without_the_right_to_list(files: dict[str, bytes]):
             server.shutdown()
 
 
-@pytest.mark.slow
 async def test_a_value_is_found_aside_if_s3_forbids_missing_keys(
     ritornello_server, monkeypatch, caplog
 ) -> None:
@@ -168,7 +170,6 @@ async def test_a_value_is_found_aside_if_s3_forbids_missing_keys(
     assert caplog.text.count("s3:ListBucket") == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("place", ["s3://shop"])
 @pytest.mark.parametrize(("setting", "attempts"), [(None, 3), ("1", 1)])
 def test_a_call_to_a_silent_s3_server_ends(shop, monkeypatch, setting, attempts) -> None:

@@ -4,9 +4,9 @@ import os
 import threading
 import time
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 
 import pytest
 
@@ -14,6 +14,9 @@ import ritornello.sync
 from ritornello.errors import SessionNotFound
 from ritornello.sync import App, Run
 from ritornello.testing import LocalServer
+from tests.sdk.functions.working import in_background
+
+pytestmark = pytest.mark.live
 
 
 @pytest.fixture
@@ -21,16 +24,8 @@ def app(ritornello_server: LocalServer) -> App:
     return App(ritornello_server.url)
 
 
-@contextmanager
-def working(app: App) -> Iterator[None]:
-    worker = app.worker(concurrency=2)
-    thread = threading.Thread(target=worker.run)
-    thread.start()
-    try:
-        yield
-    finally:
-        worker.stop()
-        thread.join()
+def working(app: App) -> AbstractContextManager[None]:
+    return in_background(app.worker(concurrency=2))
 
 
 def wait_for_phase(app: App, run: Run[None], phase: str) -> ritornello.SessionView:

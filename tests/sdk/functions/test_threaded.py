@@ -10,7 +10,10 @@ import ritornello
 import ritornello.sync
 from ritornello.errors import StepFailed
 from ritornello.functions.execution.threaded import THREADS_PER_RUN
+from tests import waiting
 from tests.sdk.functions.working import until, working
+
+pytestmark = pytest.mark.live
 
 
 @pytest.fixture
@@ -33,12 +36,7 @@ class Gate:
         self.notes.append("ended")
 
 
-async def eventually(condition) -> None:
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110 - of another thread
-            await asyncio.sleep(0.005)
-
-
+@pytest.mark.quick
 async def test_a_blocking_step_holds_up_no_other_run(app):
     count = 40  # more than asyncio's own threads
     all_there = threading.Barrier(count, timeout=60)
@@ -52,7 +50,7 @@ async def test_a_blocking_step_holds_up_no_other_run(app):
     assert sorted(await app.results(await job.start_many([()] * count))) == [*range(count)]
     worker.stop()
     await running
-    await eventually(lambda: not any("def-step" in str(it) for it in threading.enumerate()))
+    await waiting.until(lambda: not any("def-step" in str(it) for it in threading.enumerate()))
 
 
 @pytest.mark.parametrize(
@@ -129,7 +127,6 @@ async def test_a_step_in_a_thread_uses_the_app_without_await(app):
         assert (await run.result(timeout=60), await run.value("state")) == (1, "begun")
 
 
-@pytest.mark.slow
 async def test_a_cancelled_step_ends_before_its_function_goes_on(app):
     gate = Gate()
 
@@ -138,7 +135,7 @@ async def test_a_cancelled_step_ends_before_its_function_goes_on(app):
         steps = [
             asyncio.ensure_future(app.step(one)) for one in (gate.block, lambda: asyncio.sleep(99))
         ]
-        await app.step(eventually, lambda: gate.notes)
+        await app.step(waiting.until, lambda: gate.notes)
         for one in steps:
             one.cancel()
         threading.Timer(0.1, gate.is_open.set).start()
@@ -152,7 +149,6 @@ async def test_a_cancelled_step_ends_before_its_function_goes_on(app):
     assert gate.notes == ["begun", "ended", "next"]
 
 
-@pytest.mark.slow
 async def test_a_stop_records_the_steps_in_threads_and_begins_no_others(app):
     gate, count = Gate(), THREADS_PER_RUN + 3
 
@@ -162,7 +158,7 @@ async def test_a_stop_records_the_steps_in_threads_and_begins_no_others(app):
 
     async with working(app):
         run = await job.start()
-        await eventually(lambda: len(gate.notes) == THREADS_PER_RUN)
+        await waiting.until(lambda: len(gate.notes) == THREADS_PER_RUN)
         asyncio.get_running_loop().call_soon(gate.is_open.set)  # after the stop
     assert gate.notes.count("ended") == THREADS_PER_RUN
     async with working(app):
@@ -179,9 +175,9 @@ async def test_a_worker_does_not_begin_a_step_beside_the_thread_of_a_lost_run(ap
 
     async with working(app):
         run = await job.start()
-        await eventually(lambda: gate.notes)
+        await waiting.until(lambda: gate.notes)
         await run.rewind(0)
-        await eventually(lambda: "cannot be interrupted" in caplog.text)
+        await waiting.until(lambda: "cannot be interrupted" in caplog.text)
         await until(app, run, lambda view: view.phase == "active")
         await asyncio.sleep(0.1)
         gate.is_open.set()

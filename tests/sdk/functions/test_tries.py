@@ -11,6 +11,8 @@ import ritornello.sync
 from ritornello.errors import RunParked, StepFailed
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
 
 class Declined(Exception): ...
 

@@ -6,7 +6,10 @@ import ritornello
 from ritornello.errors import RunNotFound, RunParked, WrongPhase
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
 
+
+@pytest.mark.quick
 async def test_a_small_group_does_not_wait_behind_a_large_one(
     ritornello_server: LocalServer,
 ) -> None:

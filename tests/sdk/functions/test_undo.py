@@ -14,6 +14,8 @@ from ritornello import Cancelled, Later
 from ritornello.errors import RunParked, SessionNotFound, WrongPhase
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
 
 @pytest.mark.parametrize("kills", [False, True])
 @pytest.mark.parametrize("waits_in", ["sleep", "receive"])
@@ -192,7 +194,6 @@ def _plan(chance: random.Random, names: list[str], depth: int = 0) -> list[Any]:
     return plan
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds", [range(15), pytest.param(range(15, 1000), marks=pytest.mark.long)]
 )

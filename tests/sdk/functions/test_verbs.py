@@ -14,6 +14,8 @@ from tests.api.security.files import entry
 from tests.api.servers import server
 from tests.sdk.functions.working import parked, stored, until, working
 
+pytestmark = pytest.mark.live
+
 
 @pytest.fixture
 def app(ritornello_server: LocalServer) -> ritornello.App:

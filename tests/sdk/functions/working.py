@@ -1,11 +1,13 @@
 """Run an app's worker, and wait until a run is in a given phase."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 
 from ritornello import App, Run, SessionView, WorkerOptions
 from ritornello.errors import SessionNotFound
+from ritornello.sync import Worker
 
 
 @asynccontextmanager
@@ -17,6 +19,18 @@ async def working(app: App) -> AsyncIterator[None]:
     finally:
         worker.stop()
         await running
+
+
+@contextmanager
+def in_background(worker: Worker) -> Iterator[None]:
+    """Run a worker without an event loop in a thread."""
+    thread = threading.Thread(target=worker.run)
+    thread.start()
+    try:
+        yield
+    finally:
+        worker.stop()
+        thread.join()
 
 
 async def until(

@@ -14,7 +14,7 @@ import random
 import signal
 import threading
 import time
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from itertools import count
 
 from sqlalchemy import Engine, MetaData, Pool, create_engine, event, text
@@ -25,7 +25,9 @@ import ritornello.sync
 from ritornello.sqlalchemy import Outbox
 from ritornello.testing import Cluster
 from tests import mariadb, pgpool, postgres
-from tests.sdk.outbox.shops import RolledBack, until
+from tests.sdk.functions.working import in_background
+from tests.sdk.outbox.shops import RolledBack
+from tests.waiting import until_sync
 
 _SERVERS = {"postgres": postgres, "mariadb": mariadb, "pgpool": pgpool}
 _PSYCOPG = "postgresql+psycopg"
@@ -90,18 +92,6 @@ def _write(seed, urls, url, group, first):
     os.kill(os.getpid(), signal.SIGKILL)
 
 
-@contextmanager
-def _working(app):
-    worker = app.worker()
-    thread = threading.Thread(target=worker.run)
-    thread.start()
-    try:
-        yield
-    finally:
-        worker.stop()
-        thread.join()
-
-
 def check(seed, cluster, url, disturb):
     """Run one seed in an empty database. Returns the number of orders."""
     chance, seen = random.Random(seed), {}
@@ -122,7 +112,7 @@ def check(seed, cluster, url, disturb):
     with engine.begin() as connection:
         connection.execute(text("CREATE TABLE orders (number integer)"))
     try:
-        with _working(executing):
+        with in_background(executing.worker()):
             for turn in range(_ROUNDS):
                 writers = [
                     processes.Process(
@@ -149,9 +139,11 @@ def check(seed, cluster, url, disturb):
                     one.join()
                     assert one.exitcode == -signal.SIGKILL
                     one.close()
-            with _working(relaying):
-                until(lambda: not column("SELECT id FROM ritornello_outbox WHERE function <> ''"))
-                until(lambda: not [*executing.client().list("deliver")])
+            with in_background(relaying.worker()):
+                until_sync(
+                    lambda: not column("SELECT id FROM ritornello_outbox WHERE function <> ''")
+                )
+                until_sync(lambda: not [*executing.client().list("deliver")])
         orders = column("SELECT number FROM orders ORDER BY number")
     finally:
         engine.dispose()

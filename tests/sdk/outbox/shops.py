@@ -1,7 +1,6 @@
 """A program with an outbox, for each library. Its cluster is real: no test kit runs the app."""
 
 import json
-import time
 from contextlib import contextmanager
 from unittest.mock import patch
 
@@ -9,6 +8,7 @@ import pytest
 
 import ritornello.sync
 from ritornello.names import OUTBOX_THEME
+from tests.waiting import until_sync
 
 
 class RolledBack(Exception):
@@ -20,17 +20,9 @@ def each(*kinds):
     found = []
     for kind in kinds:
         for library in ("sqlalchemy", "django"):
-            marks = [pytest.mark.slow] if library == "django" else []
-            marks = marks if kind == "sqlite" else [getattr(pytest.mark, kind)]
+            marks = [] if kind == "sqlite" else [pytest.mark.needs(kind)]
             found.append(pytest.param((library, kind), marks=marks, id=f"{library}-{kind}"))
     return found
-
-
-def until(condition):
-    end_s = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < end_s
-        time.sleep(0.005)
 
 
 class Shop:
@@ -60,7 +52,7 @@ class Shop:
         return [json.loads(one.chunks[0])["args"][0] for one in found]
 
     def settled(self, function="pay"):
-        until(lambda: not self.rows())
+        until_sync(lambda: not self.rows())
         return self.runs(function)
 
     def table(self):

@@ -9,7 +9,10 @@ import pytest
 from ritornello.names import OUTBOX_THEME
 from ritornello.outbox import relay
 from tests.sdk.django.projects import ROOT
-from tests.sdk.outbox.shops import RolledBack, each, until, with_django, with_sqlalchemy
+from tests.sdk.outbox.shops import RolledBack, each, with_django, with_sqlalchemy
+from tests.waiting import until_sync
+
+pytestmark = pytest.mark.live
 
 
 def write(shop, what, **columns):
@@ -58,7 +61,7 @@ def test_a_standby_that_lags_neither_repeats_nor_hides_a_row(opened, pgpool):
         assert shop.rows() == []
 
 
-@pytest.mark.pgpool
+@pytest.mark.needs("pgpool", "postgres")
 def test_a_task_is_found_in_the_outbox_while_the_standby_lags(database, pgpool, ritornello_server):
     with with_django(ritornello_server.url, {"default": database("pgpool")[1]}) as shop:
         from ritornello.django.outbox import waiting
@@ -69,7 +72,7 @@ def test_a_task_is_found_in_the_outbox_while_the_standby_lags(database, pgpool, 
         assert waiting("pay", "a") == (b"{}", None)
 
 
-@pytest.mark.mariadb
+@pytest.mark.needs("mariadb")
 @pytest.mark.parametrize("library", ["sqlalchemy", "django"])
 @pytest.mark.parametrize("level", ["read uncommitted", "repeatable read", "serializable"])
 def test_an_open_transaction_delays_no_other_start(library, level, database, ritornello_server):
@@ -88,7 +91,7 @@ def test_an_open_transaction_delays_no_other_start(library, level, database, rit
             with shop.transaction():
                 for number in range(done - 10, done):
                     shop.start(shop.pay, number)
-            until(lambda: not slow.rows())
+            until_sync(lambda: not slow.rows())
             assert shop.runs() == [*range(done)]
         raise RolledBack
 

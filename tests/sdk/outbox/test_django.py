@@ -3,9 +3,10 @@ import subprocess
 import pytest
 
 from tests.sdk.django.projects import MANAGE, environment, manage, sqlite
-from tests.sdk.outbox.shops import RolledBack, until, with_django
+from tests.sdk.outbox.shops import RolledBack, with_django
+from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.live
 
 
 @pytest.fixture
@@ -31,7 +32,7 @@ def test_a_run_depends_on_the_database_with_the_open_transaction(shop):
                 start_on_commit(shop.pay, "unclear")
             Outbox("other").start_on_commit(shop.pay, "other")
         raise RolledBack
-    until(shop.runs)
+    until_sync(shop.runs)
     start_on_commit(shop.pay, "without a transaction")
     with (
         override_settings(RITORNELLO={}),
@@ -95,7 +96,7 @@ def test_a_worker_starts_what_a_killed_process_has_left(shop, ritornello_server,
 
     with subprocess.Popen([*MANAGE, "ritornello", "run"], env=environment(**settings)) as worker:  # noqa: S603
         try:
-            until(lambda: not shop.rows())
+            until_sync(lambda: not shop.rows())
             run = shop.client.get(("book", "committed"), wait=50)
         finally:
             worker.terminate()

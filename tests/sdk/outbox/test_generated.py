@@ -3,12 +3,13 @@ import pytest
 from ritornello.testing import Cluster
 
 
+@pytest.mark.live
 @pytest.mark.parametrize(
     ("kind", "seeds"),
     [
-        pytest.param("postgres", (0, 3), marks=pytest.mark.postgres),
-        pytest.param("mariadb", (0,), marks=pytest.mark.mariadb),
-        pytest.param("pgpool", (0,), marks=pytest.mark.pgpool),
+        pytest.param("postgres", (0, 3), marks=pytest.mark.needs("postgres")),
+        pytest.param("mariadb", (0,), marks=pytest.mark.needs("mariadb")),
+        pytest.param("pgpool", (0,), marks=pytest.mark.needs("pgpool", "postgres")),
     ],
 )
 def test_each_committed_order_has_one_run_whatever_dies(kind, seeds, request):

@@ -11,7 +11,11 @@ from ritornello import Options
 from ritornello.models import Trace
 from ritornello.outbox import relay
 from tests.sdk.django.projects import ROOT
-from tests.sdk.outbox.shops import RolledBack, until
+from tests.sdk.outbox.shops import RolledBack
+from tests.waiting import until_sync
+
+pytestmark = pytest.mark.live
+
 
 TRACE = Trace(f"00-{'a' * 32}-{'b' * 16}-01")
 
@@ -46,7 +50,6 @@ def test_a_run_starts_if_and_only_if_its_transaction_commits(shop):
     assert shop.settled() == ["first", "\0 ü 🎻"]
 
 
-@pytest.mark.slow
 def test_a_commit_does_not_wait_for_the_cluster(shop, ritornello_server):
     with ritornello_server.faults.refuse():
         with shop.transaction():
@@ -56,6 +59,7 @@ def test_a_commit_does_not_wait_for_the_cluster(shop, ritornello_server):
     assert shop.settled() == [1]
 
 
+@pytest.mark.quick
 def test_a_row_that_outlives_its_run_and_all_keys_does_not_start_again(
     shop, ritornello_server, monkeypatch, caplog
 ):
@@ -71,14 +75,13 @@ def test_a_row_that_outlives_its_run_and_all_keys_does_not_start_again(
         patched.setattr(table, "delete", fail)
         with shop.transaction():
             shop.start(shop.pay.options(key="a"), 1)
-        until(lambda: "the database is away" in caplog.text)
+        until_sync(lambda: "the database is away" in caplog.text)
         shop.client.remove(("pay", "a"))
         ritornello_server.clock.advance("400d")
 
     assert shop.settled() == []
 
 
-@pytest.mark.slow
 def test_a_parked_receipt_is_reported_with_the_cure(shop, caplog):
     with shop.transaction():
         shop.start(shop.pay, 1)
@@ -88,11 +91,11 @@ def test_a_parked_receipt_is_reported_with_the_cure(shop, caplog):
 
     with relaying(shop):
         shop.sql("ALTER TABLE ritornello_outbox RENAME TO away")  # this error must not hide it
-        until(lambda: "Has the migration" in caplog.text)
+        until_sync(lambda: "Has the migration" in caplog.text)
         shop.sql("ALTER TABLE away RENAME TO ritornello_outbox")
         with shop.transaction():
             shop.start(shop.pay, 2)
-        until(lambda: f"ritornello sessions unpark {receipt.id}" in caplog.text)
+        until_sync(lambda: f"ritornello sessions unpark {receipt.id}" in caplog.text)
         shop.client.unpark(receipt.id)
         assert shop.settled() == [1, 2]
 
@@ -117,7 +120,6 @@ def test_a_late_relay_starts_nothing_again(shop, monkeypatch):
     assert shop.settled() == [1, 2]
 
 
-@pytest.mark.slow
 def test_options_and_the_trace_reach_the_run(opened):
     with opened(options=Options(trace=lambda: TRACE)) as shop:
         with shop.transaction():
@@ -150,14 +152,13 @@ def test_a_wrong_start_is_refused_before_it_writes(shop):
     assert (shop.rows(), shop.receipts()) == ([], [])
 
 
-@pytest.mark.slow
 def test_a_full_function_delays_only_its_own_runs(shop, caplog):
     shop.client.set_policy("pay", max_sessions=1)
     with shop.transaction():
         for number in range(3):
             shop.start(shop.pay, number)
             shop.start(shop.post.options(group="ann"), number)
-    until(lambda: shop.rows() == ["pay", "pay"])
+    until_sync(lambda: shop.rows() == ["pay", "pay"])
 
     assert "max_sessions" in shop.rows("error")[0]
     assert "a run of pay cannot start: LimitExceeded" in caplog.text
@@ -166,7 +167,6 @@ def test_a_full_function_delays_only_its_own_runs(shop, caplog):
         assert shop.settled() == shop.runs("post") == [0, 1, 2]
 
 
-@pytest.mark.slow
 def test_a_failing_store_delays_only_the_run_and_its_group(opened, tmp_path, caplog):
     folder = tmp_path / "large"
     folder.mkdir()
@@ -175,7 +175,7 @@ def test_a_failing_store_delays_only_the_run_and_its_group(opened, tmp_path, cap
         with shop.transaction():
             for group, what in [("ann", "x" * 2**20), ("ann", "after it"), ("bob", "other")]:
                 shop.start(shop.post.options(group=group, key=what[:5]), what)
-        until(lambda: len(shop.rows()) == 2)
+        until_sync(lambda: len(shop.rows()) == 2)
         assert shop.runs("post") == ["other"]
         assert "a run of post cannot start" in caplog.text
 
@@ -196,7 +196,7 @@ def test_a_worker_starts_stored_rows_and_names_those_that_it_cannot_start(
         shop.sql(f"INSERT INTO ritornello_outbox ({', '.join(row)}) VALUES ({values})")  # noqa: S608
 
     with relaying(shop):
-        until(lambda: "runs of renamed have waited" in caplog.text)
+        until_sync(lambda: "runs of renamed have waited" in caplog.text)
 
     assert (shop.runs(), shop.rows()) == (["order-1"], ["renamed"])
     assert shop.client.get(("pay", "a")).group == "ann"
@@ -207,11 +207,10 @@ def test_a_stored_sealed_row_starts_without_its_secret(shop):
     values = ", ".join(f"'{one}'" for one in row.values())
     shop.sql(f"INSERT INTO ritornello_outbox ({', '.join(row)}) VALUES ({values})")  # noqa: S608
     with relaying(shop):
-        until(lambda: not shop.rows())
+        until_sync(lambda: not shop.rows())
     assert shop.client.get(("pay", "s")).json() == [json.loads(row["start"])["call"]]
 
 
-@pytest.mark.slow
 def test_only_a_step_can_start_on_commit(shop, ritornello_server):
     def write():
         with shop.transaction():

@@ -8,7 +8,10 @@ import pytest
 
 import ritornello
 from ritornello.errors import RunParked
-from tests.sdk.outbox.shops import RolledBack, until, with_sqlalchemy
+from tests.sdk.outbox.shops import RolledBack, with_sqlalchemy
+from tests.waiting import until_sync
+
+pytestmark = pytest.mark.live
 
 
 @pytest.fixture
@@ -17,7 +20,6 @@ def shop(ritornello_server, tmp_path):
         yield found
 
 
-@pytest.mark.slow
 def test_connections_and_scoped_sessions_start_runs(shop):
     from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
@@ -72,7 +74,6 @@ def test_a_wrong_session_is_refused(shop):
         asyncio.run(shop.outbox.astart_on_commit(shop.session, shop.pay, 1))
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_a_forked_process_has_its_own_relay(shop):
     def commit(number):
@@ -93,7 +94,6 @@ def test_a_forked_process_has_its_own_relay(shop):
     assert (process.exitcode, shop.runs()) == (0, [1, 2])
 
 
-@pytest.mark.slow
 def test_in_a_test_the_run_exists_after_the_commit(shop, ritornello_server):
     from sqlalchemy import create_engine
     from sqlalchemy.orm import Session
@@ -120,9 +120,9 @@ def test_in_a_test_the_run_exists_after_the_commit(shop, ritornello_server):
 @pytest.mark.parametrize(
     "driver",
     [
-        pytest.param("aiosqlite", marks=pytest.mark.slow),
-        pytest.param("asyncpg", marks=pytest.mark.postgres),
-        pytest.param("psycopg", marks=pytest.mark.postgres),
+        "aiosqlite",
+        pytest.param("asyncpg", marks=pytest.mark.needs("postgres")),
+        pytest.param("psycopg", marks=pytest.mark.needs("postgres")),
     ],
 )
 def test_asyncio(driver, request, ritornello_server, tmp_path):
@@ -157,13 +157,13 @@ def test_asyncio(driver, request, ritornello_server, tmp_path):
                 await outbox.astart_on_commit(connection, pay, 0)
                 raise RolledBack
         await commit(1)
-        await asyncio.to_thread(until, lambda: paid)
+        await asyncio.to_thread(until_sync, lambda: paid)
         await engine.dispose()
         if server is not None:
             await asyncio.to_thread(server.restart)
         async with engine.begin() as connection:
             await outbox.astart_on_commit(connection, pay, 2)
-        await asyncio.to_thread(until, lambda: 2 in paid)
+        await asyncio.to_thread(until_sync, lambda: 2 in paid)
         worker.stop()
         await working
         async with ritornello_server.run(app):
@@ -206,7 +206,6 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
 def test_a_program_can_end_without_close(ritornello_server, tmp_path):
     """Python 3.13.0 crashes if the relay's thread outlives the program."""
     url = f"sqlite+aiosqlite:///{tmp_path}/shop.db"
@@ -217,7 +216,7 @@ def test_a_program_can_end_without_close(ritornello_server, tmp_path):
     assert "Traceback" not in ended.stderr
 
 
-@pytest.mark.postgres
+@pytest.mark.needs("postgres")
 def test_alembic_creates_the_table(ritornello_server, postgres, postgres_database):
     import sqlalchemy
     from alembic.autogenerate import compare_metadata, produce_migrations, render_python_code
@@ -268,7 +267,6 @@ def test_a_transaction_across_steps_parks_the_run(shop, ritornello_server):
     assert done == ["before", "none", "before", "before", "before"]
 
 
-@pytest.mark.slow
 async def test_concurrent_steps_can_each_have_a_transaction(ritornello_server):
     from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
@@ -301,6 +299,6 @@ def test_a_worker_does_not_take_the_receipt_for_a_run(shop, ritornello_server, c
     shop.client.new("renamed", after="1h")
 
     with ritornello_server.run(shop.app):
-        until(lambda: "sleeping runs of" in caplog.text)
+        until_sync(lambda: "sleeping runs of" in caplog.text)
 
     assert "sleeping runs of renamed (1): " in caplog.text

@@ -4,8 +4,7 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -13,6 +12,10 @@ import pytest
 
 import ritornello.sync
 from ritornello.testing import Cluster, NodeFailed
+from tests.waiting import until_sync
+
+pytestmark = pytest.mark.live
+
 
 THEME = 7
 
@@ -51,7 +54,6 @@ def do_and_check(client: ritornello.sync.Client, key: str) -> None:
         session.remove()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "stop_node"])
 def test_a_leader_can_be_stopped_and_restarted(
     cluster: Cluster, client: ritornello.sync.Client, how: str
@@ -95,14 +97,12 @@ def test_faults_affect_each_node(cluster: Cluster) -> None:
             client.remove(session.id)
 
 
-@pytest.mark.slow
 def test_a_node_that_does_not_start_says_why(tmp_path: Path) -> None:
     with pytest.raises(NodeFailed, match="no-such-flag"):
         Cluster(1, directory=tmp_path, flags=("--no-such-flag",)).start()
     assert processes(tmp_path) == []
 
 
-@pytest.mark.slow
 def test_only_local_settings_come_from_the_environment(tmp_path, monkeypatch):
     for name in ("CONFIG", "NODE_PEERS", "NODE_BIND", "OPERATION_TRACING"):
         monkeypatch.setenv(f"RITORNELLO_{name}", "a node would refuse this")
@@ -114,7 +114,6 @@ def test_only_local_settings_come_from_the_environment(tmp_path, monkeypatch):
         Cluster(1, directory=tmp_path / "fails").start()
 
 
-@pytest.mark.slow
 def test_a_cluster_stops_its_processes(tmp_path: Path) -> None:
     with Cluster(1, directory=tmp_path) as one, one.sync_client() as client:
         client.new(THEME, after=0)
@@ -136,7 +135,6 @@ def test_a_cluster_that_has_not_started_says_what_to_do(tmp_path: Path) -> None:
     one.stop()
 
 
-@pytest.mark.slow
 def test_a_cluster_ends_with_the_process_that_has_started_it(tmp_path: Path) -> None:
     """The nodes exit even if the process that started them is killed."""
     says = (
@@ -147,17 +145,9 @@ def test_a_cluster_ends_with_the_process_that_has_started_it(tmp_path: Path) -> 
     done = subprocess.run([sys.executable, "-c", says], timeout=60, check=False)  # noqa: S603
     assert done.returncode == -signal.SIGKILL
     assert (tmp_path / "node-0").is_dir()
-    _until(lambda: not processes(tmp_path))
+    until_sync(lambda: not processes(tmp_path))
 
 
-def _until(holds: Callable[[], object]) -> None:
-    end_s = time.monotonic() + 60
-    while not holds():
-        assert time.monotonic() < end_s
-        time.sleep(0.02)
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [-1, 0, 2])
 def test_an_invalid_number_of_nodes_is_refused(nodes: int) -> None:
     with pytest.raises(ValueError, match="it must be 1, or at least 3"):

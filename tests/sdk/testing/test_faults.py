@@ -16,6 +16,9 @@ from ritornello import Options
 from ritornello.errors import DeadlineExceeded, RitornelloError
 from ritornello.testing import Fault, Faults, LocalServer
 
+pytestmark = pytest.mark.live
+
+
 THEME = 7
 JSON = "ritornello.json.v1"
 

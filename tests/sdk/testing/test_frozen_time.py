@@ -11,11 +11,14 @@ import ritornello
 import ritornello.sync
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
+
 THEN = dt.datetime(2020, 2, 3, tzinfo=dt.UTC)
 FREEZERS = pytest.mark.parametrize(
     "freeze",
     [
-        pytest.param(freezegun.freeze_time, marks=pytest.mark.slow),  # it scans all modules
+        freezegun.freeze_time,
         lambda time: time_machine.travel(time, tick=False),
     ],
     ids=["freezegun", "time-machine"],

@@ -8,7 +8,7 @@ import ritornello
 import ritornello.sync
 from ritornello.errors import DeadlineExceeded
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.live
 
 app, sync_app = ritornello.App(), ritornello.sync.App()
 

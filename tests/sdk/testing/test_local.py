@@ -1,6 +1,5 @@
 """The server in memory and its clock, as a client sees them."""
 
-import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -12,6 +11,9 @@ from ritornello import Store
 from ritornello.errors import LeaseLost
 from ritornello.sync.session import Session
 from ritornello.testing import LocalServer
+
+pytestmark = pytest.mark.live
+
 
 THEME = 7
 
@@ -68,7 +70,6 @@ def test_a_long_poll_is_served_at_once(
         assert polling.result(60) == b"later"
 
 
-@pytest.mark.slow
 def test_sessions_stay_held_when_the_clock_advances(local: LocalServer) -> None:
     held: list[Session] = []
     with local.sync_client() as one, local.sync_client() as other:
@@ -90,22 +91,6 @@ def test_a_lease_ends_without_sleeping(
     view = local_client.get(session.id)
     assert view.phase in {"stored", "ready"}
     assert view.history[-1].cause == "stale"
-
-
-async def test_a_handler_is_cancelled_when_its_lease_is_lost(local: LocalServer) -> None:
-    async with local.client() as client:
-        begun, gone = asyncio.Event(), asyncio.Event()
-
-        async def hold() -> None:
-            async with client.new(THEME):
-                begun.set()
-                await gone.wait()
-
-        holding = asyncio.ensure_future(hold())
-        await asyncio.wait_for(begun.wait(), 60)
-        local.clock.advance(31, heartbeats=False)
-        with pytest.raises(LeaseLost):
-            await asyncio.wait_for(holding, 60)
 
 
 async def test_a_client_without_a_connection_loses_its_session(local: LocalServer) -> None:

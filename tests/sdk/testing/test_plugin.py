@@ -8,6 +8,9 @@ import pytest
 
 from tests.sdk.testing.projects import run
 
+pytestmark = pytest.mark.live
+
+
 pytest_plugins = ["pytester"]
 
 ASYNCIO = """
@@ -135,7 +138,6 @@ def nothing_installed(monkeypatch):
 """
 
 
-@pytest.mark.slow
 def test_an_option_kills_functions(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_functions=FUNCTIONS)
     run(pytester).assert_outcomes(passed=2)
@@ -144,7 +146,6 @@ def test_an_option_kills_functions(pytester: pytest.Pytester) -> None:
     killed.stdout.fnmatch_lines(["FAILED *wrong-1* - assert 2 == 1"])
 
 
-@pytest.mark.slow
 def test_parked_runs_are_listed_unless_the_test_has_looked(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(PARKED)
     result = run(pytester)
@@ -154,13 +155,11 @@ def test_parked_runs_are_listed_unless_the_test_has_looked(pytester: pytest.Pyte
     assert sorted(key for _, key in listed[1:]) == ["again", "fail", "nothing"]
 
 
-@pytest.mark.slow
 def test_a_project_uses_the_server(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_asyncio=ASYNCIO, test_aiohttp=AIOHTTP, test_sync=SYNC)
     run(pytester).assert_outcomes(passed=4)
 
 
-@pytest.mark.slow
 def test_the_logs_of_nodes_are_shown_when_a_test_fails(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(CLUSTER)
     result = run(pytester)
@@ -168,7 +167,6 @@ def test_the_logs_of_nodes_are_shown_when_a_test_fails(pytester: pytest.Pytester
     result.stdout.fnmatch_lines(["*as expected*", "*log of node-0 of cluster 0*", "*serves http:*"])
 
 
-@pytest.mark.slow
 def test_the_frames_of_the_client_are_not_shown(pytester: pytest.Pytester) -> None:
     pytester.makepyfile("""
         def test_it(ritornello_sync_client):
@@ -179,7 +177,6 @@ def test_the_frames_of_the_client_are_not_shown(pytester: pytest.Pytester) -> No
     result.stdout.fnmatch_lines(["E *SessionNotFound*", "", "test_*.py:2: SessionNotFound"])
 
 
-@pytest.mark.slow
 def test_without_the_server_it_says_what_to_install(pytester: pytest.Pytester) -> None:
     pytester.makeconftest(WITHOUT_SERVER)
     pytester.makepyfile("""
@@ -193,14 +190,12 @@ def test_without_the_server_it_says_what_to_install(pytester: pytest.Pytester) -
     assert "Traceback" not in result.stdout.str()
 
 
-@pytest.mark.slow
 def test_pytest_lists_the_fixtures_with_their_docstrings(pytester: pytest.Pytester) -> None:
     listed = run(pytester, "--fixtures").stdout.str()
     for name in ("ritornello_server", "ritornello_sync_client", "ritornello_cluster"):
         assert re.search(rf"^{name} .*\n    \w", listed, re.MULTILINE), name
 
 
-@pytest.mark.slow
 def test_the_plug_in_imports_nothing_until_it_is_used(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
@@ -216,7 +211,6 @@ def test_the_plug_in_imports_nothing_until_it_is_used(pytester: pytest.Pytester)
     run(pytester, "-pno:aiohttp").assert_outcomes(passed=1)
 
 
-@pytest.mark.slow
 def test_the_client_alone_imports_nothing_of_the_server() -> None:
     says = (
         "import sys, ritornello.testing, ritornello_pytest\n"

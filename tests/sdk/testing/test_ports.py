@@ -5,6 +5,9 @@ import pytest
 
 from ritornello.testing.ports import free_ports
 
+pytestmark = pytest.mark.live
+
+
 FIND = """
 import sys
 from ritornello.testing import ports
@@ -13,7 +16,6 @@ print(ports.free_ports(1))
 """
 
 
-@pytest.mark.slow
 def test_another_process_does_not_get_a_port_whose_server_has_not_started() -> None:
     (port,) = free_ports(1)
     found = subprocess.check_output([sys.executable, "-c", FIND, str(port)], text=True)  # noqa: S603

@@ -10,6 +10,8 @@ import pytest
 from ritornello.testing import Faults
 from ritornello.testing.proxy import Proxy
 
+pytestmark = pytest.mark.live
+
 
 @pytest.mark.parametrize("turns", range(5))
 def test_a_connection_that_arrives_at_the_stop_is_closed(turns: int) -> None:

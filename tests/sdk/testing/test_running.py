@@ -9,6 +9,9 @@ import ritornello.sync
 from ritornello.errors import DeadlineExceeded, RunParked
 from ritornello.testing import LocalServer
 
+pytestmark = pytest.mark.live
+
+
 app = ritornello.App("http://127.0.0.1:9")  # no server listens here
 sync_app = ritornello.sync.App("http://127.0.0.1:9")
 done: list[str] = []
@@ -126,7 +129,6 @@ async def test_scheduled_functions_run(ritornello_server: LocalServer) -> None:
         assert done.count("report") == 1
 
 
-@pytest.mark.slow
 async def test_functions_that_wait_for_others_let_time_pass(ritornello_server: LocalServer) -> None:
     other = ritornello.App()
 

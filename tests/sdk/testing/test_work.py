@@ -10,6 +10,9 @@ from ritornello import Client, Options, Remove, Session, Store, Verdict, Worker,
 from ritornello.errors import LeaseLost
 from ritornello.testing import Fault, Faults, LocalServer
 
+pytestmark = pytest.mark.live
+
+
 THEME = 7
 SESSIONS = 60
 STEPS = 3
@@ -79,7 +82,6 @@ async def process_all(local: LocalServer, client: Client, chance: random.Random)
     return work
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_each_step_is_done_once(local: LocalServer, seed: int) -> None:
     options = Options(backoff_min_s=0.005, backoff_max_s=0.05)

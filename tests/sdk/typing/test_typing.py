@@ -31,7 +31,7 @@ def expected(text: str) -> Counter[tuple[int, str]]:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.live
 def test_only_the_mistakes_are_errors(tmp_path: Path) -> None:
     correct, wrong = ((HERE / name).read_text("utf-8") for name in ("usage.py", "mistakes.txt"))
     (tmp_path / "usage.py").write_text(correct, encoding="utf-8")

@@ -10,6 +10,9 @@ import ritornello.sync
 from ritornello import Cancelled
 from ritornello.errors import RunParked, SessionNotFound
 
+pytestmark = pytest.mark.live
+
+
 DAY_S = 86_400
 
 
@@ -79,6 +82,7 @@ WAITS = {
 }
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("way", WAITS)
 @pytest.mark.parametrize("cause", ["cancel", "deadline"])
 async def test_a_cancellation_reaches_each_wait(app, ritornello_server, way, cause):

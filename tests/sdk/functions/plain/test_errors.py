@@ -7,6 +7,8 @@ import pytest
 import ritornello.sync
 from ritornello.errors import RunParked
 
+pytestmark = pytest.mark.live
+
 
 class Declined(Exception):
     pass
@@ -79,6 +81,7 @@ async def translated(send):
 WAYS = [pool, tidy_pool, wait, first_exception, translated]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("way", WAYS)
 async def test_an_unread_error_fails_the_attempt(app, ritornello_server, way):
     mailer = Mailer()

@@ -11,6 +11,8 @@ import pytest
 
 from ritornello.errors import RunParked
 
+pytestmark = pytest.mark.live
+
 
 def in_thread(call):
     errors = []

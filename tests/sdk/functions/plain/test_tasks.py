@@ -10,6 +10,8 @@ import pytest
 from ritornello.errors import RunParked
 from ritornello.functions.world.rehearsal import RehearsedWorld
 
+pytestmark = pytest.mark.live
+
 
 class Customer:
     def __init__(self, name):

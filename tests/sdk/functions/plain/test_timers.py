@@ -10,6 +10,9 @@ import pytest
 
 from ritornello.errors import RunParked
 
+pytestmark = pytest.mark.live
+
+
 _replays = count()
 
 

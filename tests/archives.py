@@ -1,0 +1,22 @@
+"""Unpacks archives: saved data, built packages, and the source of earlier releases."""
+
+import subprocess
+import tarfile
+from io import BytesIO
+from pathlib import Path
+
+ROOT = Path(__file__).parents[1]
+
+
+def unpack(archive: Path | bytes, folder: Path) -> None:
+    data = archive if isinstance(archive, bytes) else archive.read_bytes()
+    with tarfile.open(fileobj=BytesIO(data)) as files:
+        # Debian 12's Python 3.11.2 has no filters.
+        files.extraction_filter = getattr(tarfile, "data_filter", None)
+        files.extractall(folder)  # noqa: S202 - our own archives
+
+
+def unpack_commit(commit: str, folder: Path, *paths: str) -> None:
+    """Unpack all files of a commit, or some paths. Tests that do this need `history`."""
+    command = ["git", "archive", commit, *paths]
+    unpack(subprocess.check_output(command, cwd=ROOT), folder)  # noqa: S603 - our own command

@@ -1,0 +1,64 @@
+"""Which tests run when. pyproject.toml explains the marks."""
+
+import re
+from collections.abc import Collection
+from enum import StrEnum
+from pathlib import Path
+
+import pytest
+
+_ALL_LIVE = re.compile(r"^pytestmark = \[?\s*pytest\.mark\.(live|needs)\b", re.MULTILINE)
+
+
+class Tier(StrEnum):
+    QUICK = "quick"  # `make test`
+    REST = "rest"  # `make test-all` adds these
+    LONG = "long"  # `make test-release` adds these
+
+
+def tier_of(marks: Collection[str]) -> Tier:
+    if "long" in marks:
+        return Tier.LONG
+    if "slow" in marks or "needs" in marks:
+        return Tier.REST
+    if "live" in marks and "quick" not in marks:
+        return Tier.REST
+    return Tier.QUICK
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--tier",
+        action="append",
+        type=Tier,
+        choices=[*Tier],
+        help="run the tests of this tier; can be repeated (default: quick and rest)",
+    )
+
+
+def _chosen(config: pytest.Config) -> list[Tier]:
+    return config.getoption("--tier") or [Tier.QUICK, Tier.REST]
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Skip the files without a quick test. Each process would need seconds to import them."""
+    if _chosen(config) != [Tier.QUICK] or not collection_path.match("test_*.py"):
+        return None
+    source = collection_path.read_text(encoding="utf-8")
+    if _ALL_LIVE.search(source) and "mark.quick" not in source:
+        return True
+    return None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.get_closest_marker("needs"):
+        item.add_marker("live")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    selected, deselected = [], []
+    for item in items:
+        tier = tier_of({mark.name for mark in item.iter_markers()})
+        (selected if tier in _chosen(config) else deselected).append(item)
+    config.hook.pytest_deselected(items=deselected)
+    items[:] = selected
