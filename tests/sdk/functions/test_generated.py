@@ -78,6 +78,10 @@ def test_a_step_may_move_to_another_task() -> None:
     _try(_moved_step, range(30))
 
 
+def test_a_run_may_fit_no_code_if_only_a_part_of_a_loop_over_a_set_gets_a_name() -> None:
+    assert changed.check(796).startswith("fit neither version")
+
+
 # The random functions must fail if a rule of `Order` is taken away. Each function below replaces
 # a method, and gets the real one first.
 

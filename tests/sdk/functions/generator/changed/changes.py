@@ -38,6 +38,16 @@ def is_allowed(body: Body) -> bool:
     return True
 
 
+def names_part_of_a_set(body: Body) -> bool:
+    """Whether the change gives a name to one step in a loop over a set.
+
+    A run may then fit neither version. docs/deployments.md states this limit.
+    """
+    loops = [one for one in _parts(body) if one.kind == "loop" and one.how[0] == "mixed"]
+    changes = [one for loop in loops for one in _parts(loop.bodies[0]) if one.kind == "only"]
+    return [one.bodies[0][0].kind for one in changes] == ["step", "named"]
+
+
 def _is_own(part: Part) -> bool:
     return part.kind == "named" and part.how[1] == OWN
 

@@ -53,6 +53,7 @@ class Runs(Stage):
         self._workers: list[Worker] = []
         self._fits = [(0, 0)]  # (version, order) of workers whose code fitted the run
         self._is_refused = False
+        self.fits_no_worker = False
         self.effects: dict[str, str] = {}  # calls of the steps that were executed, by step key
         self.ended: dict[str, Life] = {}  # the last worker on which a step has ended, by its key
         self.has_baskets = False  # whether the steps of a task share a dict, and change it
@@ -101,6 +102,7 @@ class Runs(Stage):
         elif found == self._fits[-1]:
             self._fits.pop()  # the run had only named steps so far, so it seemed to fit the code
             if not self._fits:
+                self.fits_no_worker = True
                 self.wrong.append(f"no worker can end the run: {end.what}")
 
     # Steps

@@ -6,7 +6,7 @@ from contextlib import suppress
 from itertools import chain
 from random import Random
 
-from tests.sdk.functions.generator.changed.changes import changed, is_allowed
+from tests.sdk.functions.generator.changed.changes import changed, is_allowed, names_part_of_a_set
 from tests.sdk.functions.generator.changed.model import Call, calls_of
 from tests.sdk.functions.generator.changed.programs import (
     Author,
@@ -78,7 +78,12 @@ def attempt(body: Body, luck: int) -> str:
         with suppress(Wrong):  # refusing the run may be correct
             runs.run()
         return "may be refused, so their calls were not counted"
-    runs.run()
+    try:
+        runs.run()
+    except Wrong:
+        if runs.fits_no_worker and names_part_of_a_set(body):
+            return "fit neither version, because only a part of a loop over a set got a name"
+        raise
     own, other = [], []
     for turn, one in enumerate(runs.turns):
         own += calls_of(versions[one.version], one.patches, turn)
