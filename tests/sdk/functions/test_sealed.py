@@ -4,6 +4,7 @@ import json
 import random
 import re
 from base64 import b64encode, urlsafe_b64encode
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from decimal import Decimal
@@ -15,6 +16,7 @@ from ritornello import Park
 from ritornello.errors import IdempotencyMismatch, RunParked, SealBroken, SecretMissing
 from ritornello.sync import App
 from ritornello.testing import LocalServer
+from tests.markers import marker, places_in
 
 pytestmark = pytest.mark.live
 
@@ -77,6 +79,36 @@ def test_readers_with_the_secret_see_values_and_others_see_steps(ritornello_serv
         assert {one.value for one in run.steps()} == {"(sealed)"}
         with pytest.raises(SecretMissing, match=r"with the secret \w{8}, and this program has"):
             run.result()
+
+
+@pytest.mark.quick
+def test_the_server_gets_no_value_in_clear(ritornello_server):
+    app, marks = App(secrets=OLD), defaultdict(marker)
+
+    def decline() -> None:
+        raise Declined(marks["final error"])
+
+    @app.function(sealed=True, final=Declined, attempts=1)
+    def pay(card: str, *, note: str) -> str:
+        app.publish("state", marks["published"])
+        app.step(lambda _: marks["step"], card)
+        with pytest.raises(Declined):
+            app.step(decline)
+        if app.receive("go") == note:
+            raise ValueError(marks["error"])
+        return marks["result"]
+
+    with ritornello_server.run(app), ritornello_server.sync_client() as client:
+        failing, passing = (pay.start(marks["card"], note=marks["note"], key=one) for one in "ab")
+        pay.send("a", "unread", marks["message"])
+        pay.send("a", "go", marks["note"])
+        pay.send("b", "go")
+        with pytest.raises(RunParked, match=marks["error"]):
+            failing.result()
+        assert (passing.result(), failing.value("state")) == (marks["result"], marks["published"])
+        stored = {one.id: repr(client.get(one.id)).encode() for one in (failing, passing)}
+    assert places_in(stored, "ValueError") == [failing.id]
+    assert [name for name, one in marks.items() if places_in(stored, one)] == []
 
 
 @pytest.mark.parametrize(
