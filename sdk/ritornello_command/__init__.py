@@ -5,6 +5,7 @@ process of a container ignores each signal for which it has no handler. So a wor
 SIGTERM in that time, take runs, and be killed with them.
 """
 
+import gc
 import os
 import signal
 
@@ -13,6 +14,10 @@ def main() -> None:
     """Run the command."""
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))  # as in a shell
+    # Modules stay until the end of the process, so do not look for garbage among them.
+    gc.disable()
     from ritornello.cli import entry  # noqa: PLC0415 - only after the handler is set
 
+    gc.freeze()
+    gc.enable()
     entry.main()
