@@ -23,7 +23,15 @@ from ritornello_cluster.storage.journal_files import JournalFiles
 from ritornello_cluster.storage.records import Identity
 from ritornello_state.members import FUNCTIONS_LEVEL, LEVEL
 from ritornello_state.operations import New, Send
-from tests.cluster.test_node import FAST, running, single_node, three_nodes
+from tests.cluster.test_node import (
+    FAST,
+    data_of,
+    ready_node,
+    running,
+    single_node,
+    started,
+    three_nodes,
+)
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -59,19 +67,14 @@ def one_more_node(settings: list[NodeSettings], name: str) -> NodeSettings:
 
 async def test_a_new_cluster_waits_for_all_its_nodes(tmp_path: Path) -> None:
     settings = three_nodes(tmp_path)
-    early = [Node(one) for one in settings[:2]]
-    await asyncio.gather(*(node.start() for node in early))
-    try:
+    async with started(settings[:2]) as early:
         await until(lambda: early[0].status().peers.get("node-2", False))
         await asyncio.sleep(1.5)  # longer than an election takes
         for node in early:
             assert node.leader is None
             assert "node-3 cannot be reached" in node.replica.outage.reason
-        async with Node(settings[2]) as last:
-            await last.wait_until_ready()
+        async with ready_node(settings[2]) as last:
             assert votes(last) == all_voters(settings)
-    finally:
-        await asyncio.gather(*(node.stop() for node in early))
 
 
 async def test_a_node_that_was_removed_while_it_was_down_says_so(tmp_path: Path) -> None:
@@ -79,8 +82,7 @@ async def test_a_node_that_was_removed_while_it_was_down_says_so(tmp_path: Path)
     async with running(settings) as nodes:
         fourth = one_more_node(settings, "node-4")
         await nodes[0].add_member("node-4", fourth.peers["node-4"])
-        async with Node(fourth) as last:
-            await last.wait_until_ready()
+        async with ready_node(fourth) as last:
             await until(lambda: votes(last).get("node-4", False))
         await nodes[0].remove_member("node-4")
         async with Node(fourth) as again:
@@ -96,9 +98,7 @@ async def test_a_node_joins_and_leaves(tmp_path: Path) -> None:
             await nodes[1].add_member("node-4", new.peers["node-4"])
             await until(lambda: votes(joining).get("node-4", False))
             await joining.wait_until_ready()
-            session = joining.machine.session((7, b"a"))
-            assert session is not None
-            assert session.data == b"kept"
+            assert data_of(joining, b"a") == b"kept"
             await joining.submit(New(7, b"c"))
             await nodes[2].remove_member("node-4")
             async with asyncio.timeout(60):
@@ -188,12 +188,9 @@ async def test_a_node_with_a_new_disk_recovers_by_itself(tmp_path: Path) -> None
         assert await nodes[0].transfer("node-4")  # node-4 is not in the settings of the other nodes
         await nodes[2].stop()
         shutil.rmtree(settings[2].data_directory)
-        async with Node(settings[2]) as again:
-            await again.wait_until_ready()
+        async with ready_node(settings[2]) as again:
             await until(lambda: votes(again) == all_voters([*settings, new]))
-            session = again.machine.session((7, b"a"))
-            assert session is not None
-            assert session.data == b"kept"
+            assert data_of(again, b"a") == b"kept"
 
 
 async def test_nodes_that_are_only_in_the_settings_make_no_majority(tmp_path: Path) -> None:
@@ -210,14 +207,10 @@ async def test_nodes_that_are_only_in_the_settings_make_no_majority(tmp_path: Pa
             for name in list(named)[3:]
         ),
     ]
-    nodes = [Node(one) for one in three_of_five]
-    await asyncio.gather(*(node.start() for node in nodes))
-    try:
+    async with started(three_of_five) as nodes:
         with pytest.raises(OperationError):
             await nodes[0].submit(New(7, b"b"), timeout_ms=1_500)
         assert {node.leader for node in nodes} == {None}
-    finally:
-        await asyncio.gather(*(node.stop() for node in nodes))
     async with running(settings[1:]) as others:  # node-2 and node-3 are a majority of the members
         await others[0].submit(New(7, b"b"))
 

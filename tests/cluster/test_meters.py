@@ -29,7 +29,7 @@ from ritornello_state.operations import (
     Store,
     Tick,
 )
-from tests.cluster.test_node import running, single_node, three_nodes
+from tests.cluster.test_node import ready_node, running, single_node, three_nodes
 from tests.cluster.test_queues import Bench
 from tests.state.driver import LEVEL_3
 from tests.waiting import until
@@ -67,8 +67,7 @@ def test_returned_histogram_values_do_not_change_later() -> None:
 def test_each_batch_is_measured_once_when_it_is_answered() -> None:
     bench = Bench()
     queue = bench.queue
-    bench.submit(1, 2, 3)
-    bench.run()
+    bench.send(1, 2, 3)
     batch = bench.sent[0][0]
     assert (queue.batches, queue.operations, queue.answered) == (1, 3, 0)
     assert queue.commit_s.values().count == 0
@@ -97,8 +96,7 @@ def test_failures_of_the_queue_are_counted_by_code() -> None:
     queue.expire(is_lagging=False)
     assert (queue.depth, queue.meters()["intake_oldest_s"]) == (0, 0.0)
     queue.submit(bytes(queue.limits.batch_bytes), lambda _: None, 1.0)
-    bench.submit(4)
-    bench.run()
+    bench.send(4)
     queue.fail("of the test")
     bench.submit(5)
     assert queue.failed == {
@@ -127,8 +125,7 @@ def test_reads_are_counted_when_they_are_answered() -> None:
 
 @pytest.mark.live
 async def test_the_metrics_of_a_node_follow_its_work(tmp_path: Path) -> None:
-    async with Node(single_node(tmp_path)) as node:
-        await node.wait_until_ready()
+    async with ready_node(single_node(tmp_path)) as node:
         before = node.meters()
         for number in range(50):
             await node.submit(New(number % 5, b"%d" % number, bytes(200)))
@@ -165,8 +162,7 @@ async def test_the_metrics_of_a_node_follow_its_work(tmp_path: Path) -> None:
 
 @pytest.mark.live
 async def test_checkpoints_are_measured(tmp_path: Path) -> None:
-    async with Node(single_node(tmp_path)) as node:
-        await node.wait_until_ready()
+    async with ready_node(single_node(tmp_path)) as node:
         await asyncio.sleep(0.15)
         # Before the first checkpoint, `checkpoint_age_s` is the time since the node started.
         aged_s = node.meters().checkpoint_age_s
@@ -181,8 +177,7 @@ async def test_checkpoints_are_measured(tmp_path: Path) -> None:
 
 @pytest.mark.live
 async def test_reaped_stale_sessions_are_counted(tmp_path: Path) -> None:
-    async with Node(single_node(tmp_path)) as node:
-        await node.wait_until_ready()
+    async with ready_node(single_node(tmp_path)) as node:
         await node.submit(SetPolicy(7, (("lease_ms", 100),)))
         for number in range(3):
             await node.submit(New(7, b"%d" % number))
@@ -192,8 +187,7 @@ async def test_reaped_stale_sessions_are_counted(tmp_path: Path) -> None:
 
 @pytest.mark.live
 async def test_released_sessions_of_an_earlier_incarnation_are_counted(tmp_path: Path) -> None:
-    async with Node(single_node(tmp_path)) as node:
-        await node.wait_until_ready()
+    async with ready_node(single_node(tmp_path)) as node:
         for number in range(4):
             await node.submit(New(7, b"%d" % number, consumer=node.consumer(b"worker")))
     async with Node(single_node(tmp_path)) as node:
@@ -390,8 +384,7 @@ async def test_a_survey_does_not_block_the_event_loop(monkeypatch: pytest.Monkey
 async def test_due_sessions_age_while_the_replicated_time_stands_still(
     tmp_path: Path,
 ) -> None:
-    async with Node(single_node(tmp_path)) as node:
-        await node.wait_until_ready()
+    async with ready_node(single_node(tmp_path)) as node:
         await node.submit(New(7, b"a", repeat_after_ms=0))
         now_ms = node.machine.now_ms
         before = await node.survey(busiest=1)

@@ -96,14 +96,35 @@ def three_nodes(directory: Path) -> list[NodeSettings]:
 
 
 @asynccontextmanager
-async def running(settings: list[NodeSettings]) -> AsyncIterator[list[Node]]:
+async def started(settings: list[NodeSettings]) -> AsyncIterator[list[Node]]:
+    """Nodes that may never become ready."""
     nodes = [Node(one) for one in settings]
     try:
         await asyncio.gather(*(node.start() for node in nodes))
-        await asyncio.gather(*(node.wait_until_ready() for node in nodes))
         yield nodes
     finally:
         await asyncio.gather(*(node.stop() for node in nodes))
+
+
+@asynccontextmanager
+async def running(settings: list[NodeSettings]) -> AsyncIterator[list[Node]]:
+    async with started(settings) as nodes:
+        await asyncio.gather(*(node.wait_until_ready() for node in nodes))
+        yield nodes
+
+
+@asynccontextmanager
+async def ready_node(settings: NodeSettings) -> AsyncIterator[Node]:
+    async with Node(settings) as node:
+        await node.wait_until_ready()
+        yield node
+
+
+def data_of(node: Node, key: bytes) -> bytes:
+    """The data of an existing session of theme 7."""
+    session = node.machine.session((7, key))
+    assert session is not None
+    return session.data
 
 
 # A cluster of one
@@ -113,16 +134,12 @@ async def test_a_single_node_is_a_durable_cluster(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")
-    async with Node(single_node(tmp_path)) as node:
-        await node.wait_until_ready()
+    async with ready_node(single_node(tmp_path)) as node:
         created = await node.submit(New(7, b"order-1", b"ship it"))
         assert isinstance(created, Created)
         await node.submit(Append(created.session_id, created.epoch, b"!"))
-    async with Node(single_node(tmp_path)) as node:
-        await node.wait_until_ready()
-        session = node.machine.session((7, b"order-1"))
-        assert session is not None
-        assert session.data == b"ship it!"
+    async with ready_node(single_node(tmp_path)) as node:
+        assert data_of(node, b"order-1") == b"ship it!"
     assert caplog.text.count("starts with an empty data directory") == 1
 
 
@@ -135,8 +152,7 @@ async def test_answered_operations_survive_a_kill(tmp_path: Path) -> None:
     node.replica.stop()
     await node.stop()
     assert not (tmp_path / "state.db").exists()
-    async with Node(settings) as again:
-        await again.wait_until_ready()
+    async with ready_node(settings) as again:
         assert again.machine.session((7, b"a")) is not None
 
 
@@ -147,8 +163,7 @@ async def test_a_checkpoint_is_written_and_the_log_is_truncated(tmp_path: Path) 
         await until(lambda: node.status().checkpoint_index >= 200)
         await until(lambda: node.replica.member.log.base_index >= 200)
         assert node.status().sessions == 200
-    async with Node(single_node(tmp_path)) as node:
-        await node.wait_until_ready()
+    async with ready_node(single_node(tmp_path)) as node:
         assert node.status().sessions == 200
 
 
@@ -179,8 +194,7 @@ async def test_consumers_of_an_earlier_incarnation_have_time_to_resume(tmp_path:
         consumer = node.consumer(b"worker")
         for key in (b"resumed", b"left"):
             assert isinstance(await node.submit(New(7, key, consumer=consumer)), Created)
-    async with Node(settings) as node:
-        await node.wait_until_ready()
+    async with ready_node(settings) as node:
         resumed, left = (node.machine.session((7, key)) for key in (b"resumed", b"left"))
         assert resumed is not None
         assert left is not None
@@ -250,8 +264,7 @@ async def test_a_node_has_no_status_before_the_start(tmp_path: Path) -> None:
 
 
 async def test_a_single_node_refuses_a_leadership_transfer_at_once(tmp_path: Path) -> None:
-    async with Node(single_node(tmp_path)) as node:
-        await node.wait_until_ready()
+    async with ready_node(single_node(tmp_path)) as node:
         assert not await node.transfer(timeout_ms=10**9)
         await node.submit(New(7))
 
@@ -275,8 +288,7 @@ async def test_a_partly_applied_state_is_not_saved(tmp_path: Path) -> None:
             await node.submit(New(7, b"second"))
         assert isinstance(await node.failure(), RuntimeError)
         assert not node.is_leader
-    async with Node(single_node(tmp_path)) as node:
-        await node.wait_until_ready()
+    async with ready_node(single_node(tmp_path)) as node:
         assert node.machine.session((7, b"first")) is not None
         assert node.machine.session((7, b"second")) is not None, "lost, though in the journal"
 
@@ -514,8 +526,7 @@ async def test_a_node_that_was_away_catches_up(
 
 
 async def test_stored_sessions_are_packed_after_a_checkpoint(tmp_path: Path) -> None:
-    async with Node(single_node(tmp_path)) as node:
-        await node.wait_until_ready()
+    async with ready_node(single_node(tmp_path)) as node:
         await asyncio.gather(*(node.submit(New(7, repeat_after_ms=0)) for _ in range(1000)))
         await until(lambda: node.machine.packed_count == 1000)
 
@@ -529,8 +540,7 @@ async def test_a_node_that_was_away_for_a_moment_needs_no_snapshot(tmp_path: Pat
             await others[number % 2].submit(New(7, b"%d" % number, bytes(100)))
         index = others[0].replica.applied_index
         await until(lambda: all(one.status().checkpoint_index >= index for one in others))
-        async with Node(away.settings) as back:
-            await back.wait_until_ready()
+        async with ready_node(away.settings) as back:
             assert back.machine.session_count == 20
             assert back.replica.snapshots.installs == 0
             leader = next(node for node in others if node.is_leader)

@@ -24,13 +24,9 @@ async def test_a_full_intake_takes_operations_that_end_sessions_or_renew_leases(
     tmp_path: Path, operation: Operation
 ) -> None:
     queue = QueueSettings(intake_operations=1, ending_reserve=2)
-    node = Node(replace(single_node(tmp_path), replica=replace(FAST, queue=queue)))
-    await node.start()
-    try:
+    async with Node(replace(single_node(tmp_path), replica=replace(FAST, queue=queue))) as node:
         assert isinstance(await node.submit(New(7)), Created)
         results = await asyncio.gather(
             node.submit(New(7)), node.submit(New(7)), node.submit(operation), return_exceptions=True
         )
-    finally:
-        await node.stop()
     assert [isinstance(one, OperationError) for one in results] == [False, True, False], results

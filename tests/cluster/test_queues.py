@@ -44,15 +44,22 @@ class Bench:
         return taken
 
     def run(self, seconds: float = 0.0) -> None:
-        until_s = self.world.now_s + seconds
-        while self.world.step(until_s):
-            pass
+        self.world.run(seconds)
 
     def submit(self, *numbers: int, timeout_s: float = 10.0, is_ending: bool = False) -> None:
         for number in numbers:
             encoded = encode(New(1, b"%d" % number))
             answer = partial(self.answer, number)
             self.queue.submit(encoded, answer, timeout_s, is_ending=is_ending)
+
+    def send(self, *numbers: int) -> None:
+        """Submit operations, and end the turn, so that the queue may send them."""
+        self.submit(*numbers)
+        self.run()
+
+    def expire_after(self, seconds: float, *, is_lagging: bool = False) -> None:
+        self.run(seconds)
+        self.queue.expire(is_lagging=is_lagging)
 
     def answer(self, number: int, result: Result) -> None:
         assert number not in self.answers, "answered twice"
@@ -71,25 +78,26 @@ class Bench:
         return [decode_header(batch.command).operation_count for batch, _, _ in self.sent]
 
 
+@pytest.fixture
+def bench() -> Bench:
+    return Bench()
+
+
 def failure(result: Result) -> Failure:
     assert isinstance(result, Failure)
     return result
 
 
-def test_a_single_operation_is_sent_at_the_end_of_the_turn() -> None:
-    bench = Bench()
+def test_a_single_operation_is_sent_at_the_end_of_the_turn(bench: Bench) -> None:
     bench.submit(1)
     assert bench.sent == []
     bench.run()
     assert bench.sizes == [1]
 
 
-def test_operations_that_arrive_during_a_commit_share_the_next_batch() -> None:
-    bench = Bench()
-    bench.submit(1)
-    bench.run()
-    bench.submit(2, 3, 4)
-    bench.run()
+def test_operations_that_arrive_during_a_commit_share_the_next_batch(bench: Bench) -> None:
+    bench.send(1)
+    bench.send(2, 3, 4)
     assert bench.sizes == [1]
     bench.queue.committed(bench.sent[0][0].command)
     bench.queue.pump()
@@ -99,8 +107,7 @@ def test_operations_that_arrive_during_a_commit_share_the_next_batch() -> None:
 
 def after_a_commit(committed: int, waiting: int) -> Bench:
     bench = Bench()
-    bench.submit(*range(committed))
-    bench.run()
+    bench.send(*range(committed))
     bench.submit(*range(committed, committed + waiting))
     bench.apply(bench.sent[0][0])
     return bench
@@ -108,8 +115,7 @@ def after_a_commit(committed: int, waiting: int) -> Bench:
 
 def test_a_late_operation_joins_the_next_ones_of_a_larger_batch() -> None:
     bench = after_a_commit(3, 1)
-    bench.submit(4, 5, 6)
-    bench.run()
+    bench.send(4, 5, 6)
     assert bench.sizes == [3, 4]
 
 
@@ -127,15 +133,12 @@ def test_other_operations_do_not_linger(sizes: list[int]) -> None:
 def test_many_waiting_operations_make_several_batches() -> None:
     settings = QueueSettings(pipelined_batches=3, pipeline_from_operations=4, batch_operations=5)
     bench = Bench(settings)
-    bench.submit(*range(30))
-    bench.run()
+    bench.send(*range(30))
     assert bench.sizes == [5, 5, 5]
 
 
-def test_callers_get_the_results_of_their_operations() -> None:
-    bench = Bench()
-    bench.submit(5, 6)
-    bench.run()
+def test_callers_get_the_results_of_their_operations(bench: Bench) -> None:
+    bench.send(5, 6)
     applied = bench.apply(bench.sent[0][0])
     assert bench.answers == {5: applied.results[0], 6: applied.results[1]}
     bench.queue.applied(bench.sent[0][0], applied)
@@ -144,8 +147,7 @@ def test_callers_get_the_results_of_their_operations() -> None:
 
 def test_batches_are_resent_with_the_same_bytes_in_the_same_order() -> None:
     bench = Bench(QueueSettings(pipeline_from_operations=1, batch_operations=1))
-    bench.submit(1, 2)
-    bench.run()
+    bench.send(1, 2)
     first = [(batch.sequence, batch.command) for batch, _, _ in bench.sent]
     bench.queue.restart()
     again = bench.sent[2:]
@@ -156,80 +158,62 @@ def test_batches_are_resent_with_the_same_bytes_in_the_same_order() -> None:
 def test_nothing_overtakes_a_batch_that_could_not_be_sent() -> None:
     bench = Bench(QueueSettings(pipeline_from_operations=1, batch_operations=1))
     bench.has_leader = False
-    bench.submit(1, 2)
-    bench.run()
+    bench.send(1, 2)
     bench.has_leader = True
-    bench.submit(3)
-    bench.run()
+    bench.send(3)
     assert [batch.sequence for batch, _, _ in bench.sent] == [0, 1, 2]
 
 
 def test_a_new_stream_begins_when_the_oldest_declined_batch_is_taken() -> None:
     bench = Bench(QueueSettings(pipeline_from_operations=1, batch_operations=1))
-    bench.submit(1, 2)
-    bench.run()
+    bench.send(1, 2)
     bench.queue.declined(1, 0)
-    bench.submit(3)
-    bench.run()
+    bench.send(3)
     assert len(bench.sent) == 2, "the declined batch is not resent at once"
-    bench.run(0.25)
-    bench.queue.expire(is_lagging=False)
+    bench.expire_after(0.25)
     bench.queue.expire(is_lagging=False)
     assert [(stream, position) for _, stream, position in bench.sent[2:]] == [(2, 0)]
     bench.queue.declined(2, 0)
-    bench.run(0.25)
-    bench.queue.expire(is_lagging=False)
+    bench.expire_after(0.25)
     assert [(stream, position) for _, stream, position in bench.sent[3:]] == [(3, 0)]
     bench.apply(bench.sent[3][0])
     assert [(stream, position) for _, stream, position in bench.sent[4:]] == [(4, 0), (4, 1)]
     bench.queue.declined(3, 0)
-    bench.submit(4)
-    bench.run()
+    bench.send(4)
     assert bench.sent[-1][1:] == (4, 2), "a decline for an earlier stream has no effect"
 
 
-def test_a_lagging_node_resends_a_declined_batch_once() -> None:
-    bench = Bench()
-    bench.submit(1)
-    bench.run()
+def test_a_lagging_node_resends_a_declined_batch_once(bench: Bench) -> None:
+    bench.send(1)
     bench.queue.declined(1, 0)
     for _ in range(30):
-        bench.run(0.2)
-        bench.queue.expire(is_lagging=True)
+        bench.expire_after(0.2, is_lagging=True)
     assert len(bench.sent) == 2, "the first resend may be in the log, though not applied yet"
     bench.queue.declined(2, 0)
-    bench.run(0.2)
-    bench.queue.expire(is_lagging=True)
+    bench.expire_after(0.2, is_lagging=True)
     assert len(bench.sent) == 3, "the leader did not take the resent batch"
 
 
-def test_a_batch_taken_after_a_decline_is_not_resent_soon() -> None:
-    bench = Bench()
-    bench.submit(1)
-    bench.run()
+def test_a_batch_taken_after_a_decline_is_not_resent_soon(bench: Bench) -> None:
+    bench.send(1)
     bench.queue.declined(1, 0)
     for _ in range(10):
-        bench.run(0.25)
-        bench.queue.expire(is_lagging=False)
+        bench.expire_after(0.25)
     assert len(bench.sent) == 2
-    bench.run(3)
-    bench.queue.expire(is_lagging=False)
+    bench.expire_after(3)
     assert len(bench.sent) == 3
 
 
 def test_a_new_leader_gets_all_declined_batches() -> None:
     bench = Bench(QueueSettings(pipeline_from_operations=1, batch_operations=1))
-    bench.submit(1, 2)
-    bench.run()
+    bench.send(1, 2)
     bench.queue.declined(1, 0)
     bench.queue.restart()
     assert [(stream, position) for _, stream, position in bench.sent[2:]] == [(2, 0), (2, 1)]
 
 
-def test_a_committed_batch_with_an_unknown_answer_is_resent() -> None:
-    bench = Bench()
-    bench.submit(1)
-    bench.run()
+def test_a_committed_batch_with_an_unknown_answer_is_resent(bench: Bench) -> None:
+    bench.send(1)
     batch = bench.sent[0][0]
     bench.queue.committed(batch.command)
     bench.queue.mark_uncommitted(batch)
@@ -237,24 +221,20 @@ def test_a_committed_batch_with_an_unknown_answer_is_resent() -> None:
     assert [one for one, _, _ in bench.sent] == [batch, batch]
 
 
-def test_a_batch_without_an_answer_is_resent_unless_the_node_lags() -> None:
-    bench = Bench()
+def test_a_batch_without_an_answer_is_resent_unless_the_node_lags(bench: Bench) -> None:
     bench.submit(1)
-    bench.run(5)
-    bench.queue.expire(is_lagging=True)
+    bench.expire_after(5, is_lagging=True)
     assert len(bench.sent) == 1
     bench.queue.expire(is_lagging=False)
     assert len(bench.sent) == 2
 
 
-def test_a_timeout_says_whether_the_operation_may_have_been_applied() -> None:
-    bench = Bench()
+def test_a_timeout_says_whether_the_operation_may_have_been_applied(bench: Bench) -> None:
     bench.submit(1, timeout_s=1.0)
     bench.run()
     bench.submit(2, timeout_s=1.0)
     bench.submit(3, timeout_s=60.0)
-    bench.run(2)
-    bench.queue.expire(is_lagging=False)
+    bench.expire_after(2)
     assert failure(bench.answers[1]) == TimedOut(was_sent=True, waited_ms=2000)
     assert failure(bench.answers[2]) == TimedOut(was_sent=False, waited_ms=2000)
     assert failure(bench.answers[1]).outcome == "unknown"
@@ -265,17 +245,14 @@ def test_a_timeout_says_whether_the_operation_may_have_been_applied() -> None:
     assert 3 in bench.answers
 
 
-def test_a_late_result_is_reported_after_an_unknown_outcome() -> None:
-    bench = Bench()
+def test_a_late_result_is_reported_after_an_unknown_outcome(bench: Bench) -> None:
     late: list[Result] = []
     bench.queue.submit(encode(New(1)), late.append, 1.0, late=late.append)
     bench.run()
     bench.queue.submit(encode(New(1)), late.append, 1.0, late=late.append)
-    bench.run(2)
-    bench.queue.expire(is_lagging=False)
+    bench.expire_after(2)
     assert {failure(one).outcome.value for one in late} == {"unknown", "not_applied"}
-    bench.run(100)
-    bench.queue.expire(is_lagging=False)
+    bench.expire_after(100)
     assert len(late) == 2
     bench.apply(bench.sent[0][0])
     assert len(late) == 3
@@ -311,36 +288,29 @@ def test_the_weight_of_a_batch_is_limited() -> None:
     assert bench.sizes == [1, 1, 1]
 
 
-def test_a_window_of_one_batch_allows_one_at_a_time() -> None:
-    bench = Bench()
+def test_a_window_of_one_batch_allows_one_at_a_time(bench: Bench) -> None:
     bench.queue.limits = replace(LIMITS, window_batches=1)
-    bench.submit(1)
-    bench.run()
-    bench.submit(2)
-    bench.run()
+    bench.send(1)
+    bench.send(2)
     assert bench.sizes == [1]
     bench.apply(bench.sent[0][0])
     assert bench.sizes == [1, 1]
 
 
-def test_the_nodes_own_operations_come_first() -> None:
-    bench = Bench()
+def test_the_nodes_own_operations_come_first(bench: Bench) -> None:
     bench.leading = [encode(Barrier())]
-    bench.submit(1)
-    bench.run()
+    bench.send(1)
     (batch, _, _) = bench.sent[0]
     assert [one[0] for one in decode_operations(batch.command)] == [Barrier.code, New.code]
     bench.apply(batch)
     assert 1 in bench.answers
 
 
-def test_waiting_operations_share_a_batch_with_the_nodes_own() -> None:
-    bench = Bench()
+def test_waiting_operations_share_a_batch_with_the_nodes_own(bench: Bench) -> None:
     for number in range(5):  # the node submits an operation of its own in each round
         bench.leading = [encode(Barrier())]
         bench.queue.flush()
-        bench.submit(number)
-        bench.run()
+        bench.send(number)
     assert bench.sizes == [1, 2, 2, 2, 2]
 
 
@@ -353,11 +323,9 @@ def operation_that_fills_a_batch() -> bytes:
     return large
 
 
-def test_the_nodes_own_operations_never_starve_a_large_one() -> None:
-    bench = Bench()
+def test_the_nodes_own_operations_never_starve_a_large_one(bench: Bench) -> None:
     large = operation_that_fills_a_batch()
-    bench.submit(1)
-    bench.run()
+    bench.send(1)
     bench.queue.submit(large, partial(bench.answer, 2), 10.0)
     for number in range(3):
         bench.leading = [encode(Barrier())]  # the node has a new operation for each batch
@@ -365,28 +333,22 @@ def test_the_nodes_own_operations_never_starve_a_large_one() -> None:
     assert 2 in bench.answers
 
 
-def test_an_expired_large_operation_does_not_delay_the_next_one() -> None:
-    bench = Bench()
+def test_an_expired_large_operation_does_not_delay_the_next_one(bench: Bench) -> None:
     large = operation_that_fills_a_batch()
-    bench.submit(1)
-    bench.run()
+    bench.send(1)
     bench.queue.submit(large, lambda _: None, 1.0)
     bench.leading = [encode(Barrier())]
     bench.apply(bench.sent[0][0])
-    bench.run(2)
-    bench.queue.expire(is_lagging=True)
+    bench.expire_after(2, is_lagging=True)
     bench.apply(bench.sent[1][0])
     bench.leading = [encode(Barrier())]
-    bench.submit(2)
-    bench.run()
+    bench.send(2)
     assert bench.sizes == [1, 1, 2]
 
 
-def test_the_nodes_own_operations_are_sent_while_a_large_one_waits() -> None:
-    bench = Bench()
+def test_the_nodes_own_operations_are_sent_while_a_large_one_waits(bench: Bench) -> None:
     large = operation_that_fills_a_batch()
-    bench.submit(1)
-    bench.run()
+    bench.send(1)
     bench.queue.submit(large, lambda _: None, 9.0)
     bench.leading = [encode(Barrier())]
     bench.queue.flush()
@@ -396,10 +358,8 @@ def test_the_nodes_own_operations_are_sent_while_a_large_one_waits() -> None:
     assert bench.sizes == [1, 1, 1, 1]
 
 
-def test_reads_share_a_barrier_while_it_waits() -> None:
-    bench = Bench()
-    bench.submit(1)
-    bench.run()
+def test_reads_share_a_barrier_while_it_waits(bench: Bench) -> None:
+    bench.send(1)
     read: list[Result] = []
     for _ in range(3):
         bench.queue.read(read.append, 5.0)
@@ -431,14 +391,12 @@ def test_the_number_of_waiting_reads_is_limited() -> None:
     assert not isinstance(read[4], Failure)
 
 
-def test_a_read_with_more_time_outlives_its_shared_barrier() -> None:
-    bench = Bench()
+def test_a_read_with_more_time_outlives_its_shared_barrier(bench: Bench) -> None:
     bench.has_leader = False
     read: list[Result] = []
     bench.queue.read(read.append, 1.0)
     bench.queue.read(read.append, 10.0)
-    bench.run(2)
-    bench.queue.expire(is_lagging=False)
+    bench.expire_after(2)
     assert read == [TimedOut(was_sent=False, waited_ms=2000)]
     bench.has_leader = True
     bench.queue.restart()
@@ -449,10 +407,8 @@ def test_a_read_with_more_time_outlives_its_shared_barrier() -> None:
     assert not isinstance(read[1], Failure)
 
 
-def test_a_stopped_queue_fails_waiting_and_new_operations() -> None:
-    bench = Bench()
-    bench.submit(1)
-    bench.run()
+def test_a_stopped_queue_fails_waiting_and_new_operations(bench: Bench) -> None:
+    bench.send(1)
     bench.submit(2)
     bench.queue.stop("enough")
     bench.submit(3)
@@ -465,33 +421,26 @@ def test_a_stopped_queue_fails_waiting_and_new_operations() -> None:
     assert bench.queue.is_empty
 
 
-def test_a_failing_callback_does_not_affect_other_callers() -> None:
-    bench = Bench()
-
+def test_a_failing_callback_does_not_affect_other_callers(bench: Bench) -> None:
     def refuse(_: Result) -> None:
         raise RuntimeError("mine")
 
     bench.queue.submit(encode(New(1)), refuse, 1.0)
-    bench.submit(2)
-    bench.run()
+    bench.send(2)
     bench.apply(bench.sent[0][0])
     assert 2 in bench.answers
 
 
-def test_a_refused_batch_fails_all_its_operations() -> None:
-    bench = Bench()
-    bench.submit(1, 2)
-    bench.run()
+def test_a_refused_batch_fails_all_its_operations(bench: Bench) -> None:
+    bench.send(1, 2)
     batch = bench.sent[0][0]
     refused = bench.machine.apply(2, b"nonsense")
     bench.queue.applied(batch, refused)
     assert failure(bench.answers[1]).code == failure(bench.answers[2]).code == "malformed"
 
 
-def test_a_queue_recognises_its_own_batches() -> None:
-    bench = Bench()
-    bench.submit(1)
-    bench.run()
+def test_a_queue_recognises_its_own_batches(bench: Bench) -> None:
+    bench.send(1)
     batch = bench.sent[0][0]
     assert bench.queue.committed(bytes(batch.command)) is batch
     other = DoubleQueue("a", 8, bench.host, bench, QueueSettings())
@@ -499,14 +448,12 @@ def test_a_queue_recognises_its_own_batches() -> None:
     assert bench.queue.committed(encode(Append(1, 1, b""))) is None
 
 
-def test_no_read_joins_a_barrier_that_was_answered() -> None:
-    bench = Bench()
+def test_no_read_joins_a_barrier_that_was_answered(bench: Bench) -> None:
     bench.has_leader = False
     read: list[Result] = []
     bench.submit(1)
     bench.queue.read(read.append, 1.0)
-    bench.run(2)
-    bench.queue.expire(is_lagging=False)
+    bench.expire_after(2)
     assert len(read) == 1
     bench.queue.read(read.append, 10.0)
     bench.has_leader = True
@@ -515,8 +462,7 @@ def test_no_read_joins_a_barrier_that_was_answered() -> None:
     assert len(read) == 2
 
 
-def test_reads_of_a_stopped_queue_fail() -> None:
-    bench = Bench()
+def test_reads_of_a_stopped_queue_fail(bench: Bench) -> None:
     read: list[Result] = []
     bench.queue.read(read.append, 1.0)
     bench.queue.fail("enough")
@@ -526,8 +472,7 @@ def test_reads_of_a_stopped_queue_fail() -> None:
 
 def test_the_number_of_committed_batches_not_yet_applied_is_limited() -> None:
     bench = Bench(QueueSettings(batch_operations=1, pipeline_from_operations=1))
-    bench.submit(*range(100))
-    bench.run()
+    bench.send(*range(100))
     for batch, _, _ in bench.sent:
         bench.queue.committed(batch.command)
         bench.queue.pump()
@@ -543,8 +488,7 @@ class SessionBench(Bench):
     def __init__(self, *, may_order: bool = True) -> None:
         super().__init__()
         self.queue.may_order = may_order
-        self.submit(0)
-        self.run()
+        self.send(0)
         self.apply(self.sent[0][0])
         self.told: list[str] = []
 
@@ -624,8 +568,7 @@ def test_an_operation_behind_an_unknown_outcome_is_skipped() -> None:
     lost = bench.append(b"1", timeout_s=1.0)
     bench.run()
     bench.append(b"2", lost)
-    bench.run(2.0)
-    bench.queue.expire(is_lagging=False)
+    bench.expire_after(2.0)
     bench.finish()
     assert bench.told == ["timed_out", "skipped"]
     assert bench.chunks == [b"1"]
@@ -641,8 +584,7 @@ def test_operations_of_a_caller_that_has_left_do_not_time_out() -> None:
     answers: list[Result] = []
     bench.queue.submit(encode(New(1)), answers.append, 1.0, asker=leaver)
     leaver.has_left = True
-    bench.run(5.0)
-    bench.queue.expire(is_lagging=False)
+    bench.expire_after(5.0)
     bench.queue.suspend("nobody leads")
     assert not answers
     bench.has_leader = True

@@ -71,24 +71,21 @@ def test_a_snapshot_replaces_entries_that_were_never_committed() -> None:
     assert records == [Vote(3, None), Base(7, 3)]
 
 
-def test_a_missing_checkpoint_is_refused() -> None:
-    with pytest.raises(MisalignedError, match=r"after entry 5, but the checkpoint .* missing"):
-        align(journal((5, 2), 2), None)
-
-
-def test_an_old_checkpoint_is_refused() -> None:
-    with pytest.raises(MisalignedError, match="ends with entry 3, but the journal begins after 5"):
-        align(journal((5, 2), 2), (3, 1))
-
-
-def test_another_history_is_refused() -> None:
-    with pytest.raises(MisalignedError, match="entry 5 in term 3, the journal in 2"):
-        align(journal((5, 2), 2), (5, 3))
-
-
-def test_another_history_of_committed_entries_is_refused() -> None:
-    with pytest.raises(MisalignedError, match="entry 8 in term 4, the journal in 3"):
-        align(journal((5, 2), 3, 3, 3, 3, 3, commit=10), (8, 4))
+@pytest.mark.parametrize(
+    ("found", "checkpoint", "problem"),
+    [
+        (journal((5, 2), 2), None, "after entry 5, but the checkpoint .* missing"),
+        (journal((5, 2), 2), (3, 1), "ends with entry 3, but the journal begins after 5"),
+        (journal((5, 2), 2), (5, 3), "entry 5 in term 3, the journal in 2"),
+        (journal((5, 2), 3, 3, 3, 3, 3, commit=10), (8, 4), "entry 8 in term 4, the journal in 3"),
+    ],
+    ids=["missing", "old", "another history", "another history of committed entries"],
+)
+def test_a_checkpoint_that_does_not_fit_the_journal_is_refused(
+    found: Recovered, checkpoint: tuple[int, int] | None, problem: str
+) -> None:
+    with pytest.raises(MisalignedError, match=problem):
+        align(found, checkpoint)
 
 
 def test_a_checkpoint_without_its_journal_is_refused() -> None:

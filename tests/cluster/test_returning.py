@@ -7,7 +7,7 @@ import pytest
 from ritornello_cluster import Node, RemovedError
 from ritornello_state.operations import New
 from tests.cluster.test_membership import all_voters, one_more_node, votes
-from tests.cluster.test_node import running, three_nodes
+from tests.cluster.test_node import ready_node, running, three_nodes
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -41,8 +41,7 @@ async def test_a_removed_member_that_waits_returns_without_a_restart(tmp_path):
     address = fourth.peers["node-4"]
     async with running(settings) as nodes:
         await nodes[0].add_member("node-4", address)
-        async with Node(fourth) as joined:
-            await joined.wait_until_ready()
+        async with ready_node(fourth) as joined:
             await until(lambda: votes(joined).get("node-4", False))
             await nodes[0].remove_member("node-4")
             async with asyncio.timeout(60):

@@ -24,9 +24,16 @@ from ritornello_cluster.snapshots import Snapshots
 from ritornello_cluster.storage.errors import DamagedError, DiskError, StorageError
 from ritornello_state import StateMachine
 from tests.cluster.consensus.rig import Rig
-from tests.simulation.cluster import Cluster, Plan, simulate
+from tests.simulation.cluster import Cluster, Plan
 from tests.simulation.node import SimNode
 from tests.simulation.store import CheckpointDisk, VirtualArrival, VirtualCopy, VirtualStore
+from tests.simulation.test_scenarios import (
+    copies_made,
+    follower_of,
+    healthy_cluster,
+    leader_of,
+    replica_of,
+)
 
 INDEX, TERM = 10, 1  # the leader's checkpoint; its log has only later entries
 DATA = bytes(250)
@@ -142,19 +149,22 @@ class Leader(Side):
         return waits
 
 
+@pytest.fixture
+def leader() -> Leader:
+    return Leader()
+
+
 # The leader's side
 
 
-def test_each_refusal_delays_the_next_offer_more() -> None:
-    leader = Leader()
+def test_each_refusal_delays_the_next_offer_more(leader: Leader) -> None:
     waits = leader.waits(9)
     assert waits == pytest.approx([0.1, 1, 2, 4, 8, 16, 32, 60, 60], abs=0.3)
     assert leader.store.copies == 9
 
 
 @pytest.mark.parametrize("how", ["taken", "reconnected", "leads again"])
-def test_the_delay_between_offers_is_reset(how: str) -> None:
-    leader = Leader()
+def test_the_delay_between_offers_is_reset(leader: Leader, how: str) -> None:
     leader.waits(4)
     match how:
         case "taken":
@@ -170,8 +180,7 @@ def test_the_delay_between_offers_is_reset(how: str) -> None:
     assert leader.waits(3) == pytest.approx([0.1, 1, 2], abs=0.3)
 
 
-def test_a_follower_that_has_caught_up_by_itself_gets_no_offer() -> None:
-    leader = Leader()
+def test_a_follower_that_has_caught_up_by_itself_gets_no_offer(leader: Leader) -> None:
     offer, _ = leader.next_offer()
     leader.refuse(offer)
     progress = leader.member.replication.progress["b"]
@@ -182,8 +191,7 @@ def test_a_follower_that_has_caught_up_by_itself_gets_no_offer() -> None:
     assert leader.store.copies == 1
 
 
-def test_the_log_is_not_kept_for_a_follower_that_waits_for_an_offer() -> None:
-    leader = Leader()
+def test_the_log_is_not_kept_for_a_follower_that_waits_for_an_offer(leader: Leader) -> None:
     offer, _ = leader.next_offer()
     assert leader.snapshots.index_for("b") == INDEX
     leader.refuse(offer)
@@ -193,9 +201,8 @@ def test_the_log_is_not_kept_for_a_follower_that_waits_for_an_offer() -> None:
 
 
 def test_the_leader_logs_that_a_follower_has_no_room_for_a_snapshot(
-    caplog: pytest.LogCaptureFixture,
+    leader: Leader, caplog: pytest.LogCaptureFixture
 ) -> None:
-    leader = Leader()
     for _ in range(2):
         offer, _ = leader.next_offer()
         leader.refuse(offer, at=100)
@@ -209,9 +216,8 @@ def test_the_leader_logs_that_a_follower_has_no_room_for_a_snapshot(
 
 @pytest.mark.parametrize("is_truncated", [False, True])
 def test_the_leader_logs_that_a_snapshot_was_overtaken(
-    caplog: pytest.LogCaptureFixture, *, is_truncated: bool
+    leader: Leader, caplog: pytest.LogCaptureFixture, *, is_truncated: bool
 ) -> None:
-    leader = Leader()
     offer, _ = leader.next_offer()
     member = leader.member
     if is_truncated:
@@ -222,9 +228,8 @@ def test_the_leader_logs_that_a_snapshot_was_overtaken(
 
 
 def test_the_leader_suspects_its_own_disk_when_a_complete_snapshot_is_refused(
-    caplog: pytest.LogCaptureFixture,
+    leader: Leader, caplog: pytest.LogCaptureFixture
 ) -> None:
-    leader = Leader()
     offer, _ = leader.next_offer()
     leader.refuse(offer, at=250)
     leader.pass_time(0.5)
@@ -237,9 +242,8 @@ def test_the_leader_suspects_its_own_disk_when_a_complete_snapshot_is_refused(
 
 
 def test_a_failed_copy_is_retried_with_a_growing_delay(
-    caplog: pytest.LogCaptureFixture,
+    leader: Leader, caplog: pytest.LogCaptureFixture
 ) -> None:
-    leader = Leader()
     leader.snapshots.end_sending()  # stop the copy that `Leader()` has started
     leader.store.error = StorageError("no room")
     leader.store.copies = 0
@@ -290,24 +294,11 @@ def test_a_follower_acknowledges_the_last_chunk_before_it_verifies_the_snapshot(
 
 def lose_disk(cluster: Cluster) -> SimNode:
     """Kill a follower, and empty its disk."""
-    follower = next(node for node in cluster.nodes.values() if node is not cluster.leader())
+    follower = follower_of(cluster)
     cluster.kill(follower)
     follower.directory = type(follower.directory)()
     follower.checkpoint_disk.contents = None
     return follower
-
-
-def copies_made(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """Return a list, to which the time of each later request for a copy is added."""
-    copy = VirtualStore.copy
-    asked: list[float] = []
-
-    def count(self: VirtualStore, then: Callable[[Copy | StorageError], None]) -> None:
-        asked.append(self._world.now_s)
-        copy(self, then)
-
-    monkeypatch.setattr(VirtualStore, "copy", count)
-    return asked
 
 
 @pytest.mark.slow
@@ -326,19 +317,13 @@ def test_a_follower_without_room_causes_few_copies_and_catches_up_later(
 
     monkeypatch.setattr(VirtualArrival, "write", write_or_not)
 
-    def script(cluster: Cluster) -> None:
-        nonlocal is_full
-        cluster.prepare()
-        cluster.run(2)
+    with healthy_cluster(plan=PLAN) as cluster:
         follower = lose_disk(cluster)
         cluster.run(9)
         assert 2 <= len(asked) <= 4
         is_full = False
         cluster.run(9)
-        assert follower.replica is not None
-        assert follower.replica.snapshots.installs == 1
-
-    simulate(1, PLAN, script=script)
+        assert replica_of(follower).snapshots.installs == 1
     assert "has no room for a snapshot of" in caplog.text
 
 
@@ -352,15 +337,10 @@ def test_the_leader_waits_for_a_follower_that_loads_slowly(monkeypatch: pytest.M
 
     monkeypatch.setattr(VirtualArrival, "verify", load)
 
-    def script(cluster: Cluster) -> None:
-        cluster.prepare()
-        cluster.run(2)
+    with healthy_cluster(plan=PLAN) as cluster:
         follower = lose_disk(cluster)
         cluster.run(16)
-        assert follower.replica is not None
-        assert follower.replica.snapshots.installs == len(asked) == 1
-
-    simulate(1, PLAN, script=script)
+        assert replica_of(follower).snapshots.installs == len(asked) == 1
 
 
 @pytest.mark.slow
@@ -369,14 +349,9 @@ def test_a_leader_with_a_damaged_checkpoint_makes_few_copies_until_another_leads
 ) -> None:
     verify = VirtualArrival.verify
     asked = copies_made(monkeypatch)
-    damaged: list[SimNode] = []
 
-    def script(cluster: Cluster) -> None:
-        cluster.prepare()
-        cluster.run(2)
-        leader = cluster.leader()
-        assert leader is not None
-        damaged.append(leader)
+    with healthy_cluster(plan=PLAN) as cluster:
+        leader = leader_of(cluster)
 
         def load(self: VirtualArrival, digest: bytes, then: Callable[..., Any]) -> None:
             if cluster.leader() is leader:
@@ -392,8 +367,5 @@ def test_a_leader_with_a_damaged_checkpoint_makes_few_copies_until_another_leads
             cluster.transfer()
             cluster.run(1.5)
         cluster.run(5)
-        assert follower.replica is not None
-        assert follower.replica.snapshots.installs == 1
-
-    simulate(1, PLAN, script=script)
-    assert f"state.db of this node, {damaged[0].name}, may be damaged" in caplog.text
+        assert replica_of(follower).snapshots.installs == 1
+    assert f"state.db of this node, {leader.name}, may be damaged" in caplog.text

@@ -4,6 +4,7 @@ outcome = simulate(seed)            # raises ViolationError, with the seed in it
 """
 
 from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
 from ritornello_cluster.checkpoints import CheckpointSettings
@@ -691,6 +692,20 @@ class Cluster:
         )
 
 
+@contextmanager
+def simulated(seed: int, plan: Plan, guards: Guards = ALL_GUARDS) -> Iterator[Cluster]:
+    """A started cluster, which must recover at the end. Raises `ViolationError`."""
+    cluster = Cluster(seed, plan, guards)
+    with library_clock(lambda: cluster.world.now_s):
+        try:
+            cluster.start()
+            yield cluster
+            cluster.settle()
+            cluster.check()
+        except Exception as error:
+            raise ViolationError(f"seed {seed}: {error}") from error
+
+
 def simulate(
     seed: int,
     plan: Plan | None = None,
@@ -698,16 +713,8 @@ def simulate(
     script: Callable[[Cluster], None] | None = None,
 ) -> Outcome:
     """Run a seed, including the recovery at the end. Raises `ViolationError`."""
-    plan = plan or plan_of(seed)
-    cluster = Cluster(seed, plan, guards)
-    with library_clock(lambda: cluster.world.now_s):
-        try:
-            cluster.start()
-            (script or _random_script)(cluster)
-            cluster.settle()
-            cluster.check()
-        except Exception as error:
-            raise ViolationError(f"seed {seed}: {error}") from error
+    with simulated(seed, plan or plan_of(seed), guards) as cluster:
+        (script or _random_script)(cluster)
     return cluster.outcome()
 
 

@@ -2,13 +2,12 @@
 
 import pytest
 
-from tests.simulation.cluster import Cluster
-from tests.simulation.test_scenarios import follower_of, leader_of, play, term
+from tests.simulation.test_scenarios import follower_of, healthy_cluster, leader_of, term
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_killed_leader_is_replaced_before_the_election_timeout(seed: int) -> None:
-    def script(cluster: Cluster) -> None:
+    with healthy_cluster(seed) as cluster:
         old = leader_of(cluster)
         old.kill()
         cluster.run(0.4)
@@ -18,11 +17,9 @@ def test_a_killed_leader_is_replaced_before_the_election_timeout(seed: int) -> N
         assert cluster.acknowledged > before
         old.start()
 
-    play(script, seed)
-
 
 def test_a_follower_of_an_earlier_release_waits_for_its_timeout() -> None:
-    def script(cluster: Cluster) -> None:
+    with healthy_cluster() as cluster:
         old, earlier = leader_of(cluster), follower_of(cluster)
         earlier.on_ended = lambda _: None
         old.kill()
@@ -30,11 +27,9 @@ def test_a_follower_of_an_earlier_release_waits_for_its_timeout() -> None:
         assert leader_of(cluster) is not old
         old.start()
 
-    play(script)
-
 
 def test_a_live_leader_stays_if_a_follower_takes_it_for_ended() -> None:
-    def script(cluster: Cluster) -> None:
+    with healthy_cluster() as cluster:
         before, leader = term(cluster), leader_of(cluster)
         cluster.network.cut(leader.name, follower_of(cluster).name)
         follower_of(cluster).on_ended(leader.name)
@@ -42,5 +37,3 @@ def test_a_live_leader_stays_if_a_follower_takes_it_for_ended() -> None:
         cluster.network.heal()
         cluster.run(3)
         assert (term(cluster), leader_of(cluster)) == (before, leader)
-
-    play(script)

@@ -1,6 +1,7 @@
 """When followers get entries, and learn that these are committed."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 
 import pytest
@@ -8,7 +9,7 @@ import pytest
 from ritornello_cluster.consensus.replication import CALLERS_S, COMMIT_DELAY_S, SPARE_PERIOD_S
 from ritornello_state import Created, Operation, Result, encode
 from ritornello_state.operations import New, Remove
-from tests.simulation.cluster import Cluster, Plan, simulate
+from tests.simulation.cluster import Cluster, Plan, simulated
 from tests.simulation.network import Conditions
 from tests.simulation.node import SimNode
 
@@ -80,19 +81,18 @@ class Quiet:
         applied_s.setdefault(name, self.cluster.world.now_s)
 
 
-def play(script: Callable[[Quiet], None]) -> None:
-    def whole(cluster: Cluster) -> None:
+@contextmanager
+def quiet_cluster() -> Iterator[Quiet]:
+    with simulated(1, PLAN) as cluster:
         cluster.prepare()
         cluster.run(3)
-        script(Quiet(cluster))
-
-    simulate(1, PLAN, script=whole)
+        yield Quiet(cluster)
 
 
 def test_one_write_after_the_other_costs_two_messages() -> None:
     """The commit index travels with the next entry. The spare follower gets entries in bulk."""
 
-    def script(quiet: Quiet) -> None:
+    with quiet_cluster() as quiet:
         quiet.cluster.run(CALLERS_S)
         before = quiet.cluster.network.delivered
         quiet.write_often()
@@ -100,12 +100,11 @@ def test_one_write_after_the_other_costs_two_messages() -> None:
         quiet.cluster.run(SPARE_PERIOD_S + 2 * NETWORK_S)
         assert set(quiet.lags().values()) == {0}
 
-    play(script)
-
 
 @pytest.mark.parametrize("fault", [SimNode.kill, partial(SimNode.pause, pause_s=0.3)])
 def test_the_spare_follower_replaces_one_that_fails(fault: Callable[[SimNode], None]) -> None:
-    def script(quiet: Quiet) -> None:
+    with quiet_cluster() as quiet:
+
         def fail(answers: int) -> None:
             if answers == 10:
                 lags = quiet.lags()
@@ -119,41 +118,33 @@ def test_the_spare_follower_replaces_one_that_fails(fault: Callable[[SimNode], N
             if node not in quiet.cluster.up():
                 quiet.cluster.revive(node)
 
-    play(script)
-
 
 def test_followers_with_callers_get_each_entry_at_once() -> None:
-    def script(quiet: Quiet) -> None:
+    with quiet_cluster() as quiet:
         for node in quiet.followers:
             quiet.write(node, STORED)
         lags = []
         quiet.write_often(lambda _: lags.extend(quiet.lags().values()))
         assert max(lags) == 0
 
-    play(script)
-
 
 def test_a_follower_learns_of_the_last_write_soon() -> None:
-    def script(quiet: Quiet) -> None:
+    with quiet_cluster() as quiet:
         _, later_s = quiet.write(quiet.leader, STORED)
         for node in quiet.followers:
             assert later_s[node.name] == pytest.approx(COMMIT_DELAY_S + NETWORK_S, abs=1e-5)
 
-    play(script)
-
 
 def test_a_follower_whose_caller_waits_learns_of_its_write_at_once() -> None:
-    def script(quiet: Quiet) -> None:
+    with quiet_cluster() as quiet:
         asked, other = quiet.followers
         _, later_s = quiet.write(asked, STORED)
         assert later_s[asked.name] == pytest.approx(NETWORK_S, abs=1e-5)
         assert later_s[other.name] == pytest.approx(COMMIT_DELAY_S + NETWORK_S, abs=1e-5)
 
-    play(script)
-
 
 def test_followers_learn_at_once_of_what_their_clients_may_wait_for() -> None:
-    def script(quiet: Quiet) -> None:
+    with quiet_cluster() as quiet:
         created, later_s = quiet.write(quiet.leader, DUE)  # a worker may wait for a session
         assert isinstance(created, Created)
         removed = Remove(created.session_id, None)
@@ -161,5 +152,3 @@ def test_followers_learn_at_once_of_what_their_clients_may_wait_for() -> None:
         for node in quiet.followers:
             assert later_s[node.name] == pytest.approx(NETWORK_S, abs=1e-5)
             assert also_later_s[node.name] == pytest.approx(NETWORK_S, abs=1e-5)
-
-    play(script)

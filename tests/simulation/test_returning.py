@@ -1,17 +1,15 @@
 """A member is removed, and added again while its old disk is still there."""
 
-from collections.abc import Iterator
-
 import pytest
 
 from ritornello_cluster.membership import Change
 from tests.profiles import IS_LONG
 from tests.simulation.cluster import Cluster
 from tests.simulation.node import SimNode
-from tests.simulation.test_scenarios import follower_of, play
+from tests.simulation.test_scenarios import follower_of, healthy_cluster, leader_of, replica_of
 
 
-def change(cluster: Cluster, wanted: Change) -> Iterator[float]:
+def change(cluster: Cluster, wanted: Change) -> None:
     """Ask one leader after another until the change is committed."""
     while True:
         leader = cluster.leader()
@@ -20,19 +18,11 @@ def change(cluster: Cluster, wanted: Change) -> Iterator[float]:
             if members is not None and wanted.is_in(members):
                 return
             leader.host.run(leader.replica.membership.schedule, wanted)
-        yield 0.2
-
-
-def wait_for(cluster: Cluster, script: Iterator[float]) -> None:
-    for wait_s in script:
-        cluster.run(wait_s)
+        cluster.run(0.2)
 
 
 def is_voter(cluster: Cluster, node: SimNode) -> bool:
-    leader = cluster.leader()
-    assert leader is not None
-    assert leader.replica is not None
-    members = leader.replica.membership.committed
+    members = replica_of(leader_of(cluster)).membership.committed
     listed = None if members is None else members.get(node.name)
     return listed is not None and listed.is_voter and listed.disk == node.disk
 
@@ -43,15 +33,15 @@ def is_voter(cluster: Cluster, node: SimNode) -> bool:
 def test_a_removed_member_returns_with_its_disk_when_it_is_added_again(
     seed: int, away_s: float
 ) -> None:
-    def script(cluster: Cluster) -> None:
+    with healthy_cluster(seed) as cluster:
         node = follower_of(cluster)
         cluster.leaving.add(node.name)  # it may stop by itself, and is started again
         node.address = node.name
-        wait_for(cluster, change(cluster, Change(node.name)))
+        change(cluster, Change(node.name))
         cluster.run(away_s)
         assert not is_voter(cluster, node)
         disk = node.disk
-        wait_for(cluster, change(cluster, Change(node.name, node.name)))
+        change(cluster, Change(node.name, node.name))
         for _ in range(60):
             cluster.run(0.5)
             if is_voter(cluster, node):
@@ -60,34 +50,30 @@ def test_a_removed_member_returns_with_its_disk_when_it_is_added_again(
         assert is_voter(cluster, node), cluster.describe()
         assert node.disk == disk
 
-    play(script, seed)
-
 
 @pytest.mark.slow
 def test_a_removed_member_does_not_return_by_itself_or_at_another_address() -> None:
-    def script(cluster: Cluster) -> None:
+    with healthy_cluster() as cluster:
         node = follower_of(cluster)
         cluster.leaving.add(node.name)
         node.address = node.name
-        wait_for(cluster, change(cluster, Change(node.name)))
+        change(cluster, Change(node.name))
         cluster.run(20)
         assert node.starts > 2  # it stops each time that it hears from the leader
-        wait_for(cluster, change(cluster, Change(node.name, "elsewhere")))
+        change(cluster, Change(node.name, "elsewhere"))
         cluster.run(20)
         assert not is_voter(cluster, node)
-        wait_for(cluster, change(cluster, Change(node.name, node.name)))
+        change(cluster, Change(node.name, node.name))
         cluster.run(20)
         assert is_voter(cluster, node)
         cluster.leaving.clear()
-
-    play(script)
 
 
 @pytest.mark.slow
 def test_a_member_restarts_if_it_was_removed_and_added_again_while_isolated() -> None:
     """The cluster has forgotten the results of its incarnation, and refuses more batches of it."""
 
-    def script(cluster: Cluster) -> None:
+    with healthy_cluster() as cluster:
         node = follower_of(cluster)
         node.kill()
         node.address = node.name
@@ -96,14 +82,12 @@ def test_a_member_restarts_if_it_was_removed_and_added_again_while_isolated() ->
         starts = node.starts
         cluster.network.isolate(node.name)
         cluster.leaving.add(node.name)
-        wait_for(cluster, change(cluster, Change(node.name)))
+        change(cluster, Change(node.name))
         cluster.run(10)
-        wait_for(cluster, change(cluster, Change(node.name, node.name)))
+        change(cluster, Change(node.name, node.name))
         cluster.run(1)
         cluster.network.heal()
         cluster.run(20)
         assert is_voter(cluster, node), cluster.describe()
         assert node.starts > starts
         cluster.leaving.clear()
-
-    play(script)

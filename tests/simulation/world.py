@@ -56,6 +56,12 @@ class World:
         self.now_s = max(self.now_s, until_s)
         return False
 
+    def run(self, seconds: float) -> None:
+        """Let time pass, and run all calls that are due."""
+        until_s = self.now_s + seconds
+        while self.step(until_s):
+            pass
+
 
 class VirtualHost:
     """The clock and the timers of one process of a node. The timers end with the process."""

@@ -106,8 +106,7 @@ def test_only_one_capture_can_be_open() -> None:
 def test_a_loaded_machine_forgets_the_same_themes() -> None:
     # After a removal, the session's id stays in an index for a while.
     # The loaded machine has no such ids, but both machines must forget the same themes.
-    driver = Driver()
-    driver.apply_bytes(LEVEL_3)
+    driver = Driver(replay([LEVEL_3]))
     driver.succeed(SetPolicy(1, (("backoff", Backoff.EXPONENTIAL),)))  # default of named themes
     for _ in range(3):
         driver.results(*[New(1, repeat_after_ms=60_000)] * 4000)

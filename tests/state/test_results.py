@@ -8,15 +8,14 @@ import pytest
 from ritornello_state import Failure, Operation, load
 from ritornello_state import operations as op
 from ritornello_state.limits import DAY_MS, MIB, STARTS_PERCENT
-from tests.state.driver import LEVEL_9, LEVEL_10, Driver, everything
+from tests.state.driver import LEVEL_9, LEVEL_10, Driver, everything, replay
 
 DECLARE = op.Declare(b"worker", new=((7, "ship", 2, DAY_MS, b"{}"),))
 START = op.New(7, data=b"call", repeat_after_ms=0)
 
 
 def with_results(count: int, key_bytes: int, result: bytes = b'{"ok":true}') -> Driver:
-    driver = Driver()
-    driver.apply_bytes(LEVEL_10)
+    driver = Driver(replay([LEVEL_10]))
     driver.tick(1_800_000_000_000)
     ids = range(1, count + 1)
     driver.apply(*(op.New(7, b"%0*d" % (key_bytes, one) if key_bytes else None) for one in ids))
@@ -72,8 +71,7 @@ def test_removing_the_smallest_result_frees_room() -> None:
 )
 def test_new_runs_are_refused_first_and_steps_last(operation: Operation, percent: int) -> None:
     def is_refused(used: float, level: bytes = LEVEL_10, declare: Operation = DECLARE) -> bool:
-        driver = Driver()
-        driver.apply_bytes(level)
+        driver = Driver(replay([level]))
         driver.apply(declare, op.New(7), START, op.Txn((op.Link(1, ()),)))
         driver.succeed(op.Append(1, 1, bytes(int(MIB * used / 100) - driver.machine.size_bytes)))
         driver.succeed(op.SetLimits((("state_bytes", MIB),)))

@@ -92,9 +92,7 @@ class Rig:
     # Called by tests
 
     def run(self, seconds: float = 0.0) -> None:
-        until_s = self.world.now_s + seconds
-        while self.world.step(until_s):
-            pass
+        self.world.run(seconds)
 
     def deliver(self, peer: str, message: Message) -> None:
         self.member.receive(peer, encode(message))

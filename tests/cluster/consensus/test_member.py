@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from ritornello_cluster.consensus.engine import Role
-from ritornello_cluster.consensus.guards import ALL_GUARDS
+from ritornello_cluster.consensus.guards import ALL_GUARDS, Guards
 from ritornello_cluster.consensus.log import NO_OP, Recovered
 from ritornello_cluster.consensus.member import ConsensusSettings, DivergedError
 from ritornello_cluster.consensus.messages import (
@@ -41,23 +41,31 @@ def recovered(*terms: int, commit: int = 1, base: tuple[int, int] = (1, 0)) -> R
     )
 
 
+def leading(log: Recovered | None = None, guards: Guards = ALL_GUARDS) -> Rig:
+    """A member that has won an election, and has the first entry of its term on disk."""
+    rig = Rig(log, guards=guards)
+    rig.lead()
+    rig.sync()
+    return rig
+
+
+@pytest.fixture
+def rig() -> Rig:
+    return Rig()
+
+
 # A resent prefix
 
 
-def test_a_resent_prefix_truncates_nothing() -> None:
-    rig = Rig()
+@pytest.mark.parametrize(("has_guard", "left"), [(True, [2, 3, 4]), (False, [2])])
+def test_a_resent_prefix_truncates_the_log_only_without_its_guard(
+    has_guard: bool, left: list[int]
+) -> None:
+    rig = Rig(guards=replace(ALL_GUARDS, matching_entries_stay=has_guard))
     rig.follow(1, (1, 0), (1, batch(2)), (1, batch(3)), (1, batch(4)))
     rig.sync()
     rig.follow(1, (1, 0), (1, batch(2)))
-    assert [index for index, _, _ in rig.entries] == [2, 3, 4]
-
-
-def test_without_its_guard_a_resent_prefix_truncates_the_log() -> None:
-    rig = Rig(guards=replace(ALL_GUARDS, matching_entries_stay=False))
-    rig.follow(1, (1, 0), (1, batch(2)), (1, batch(3)), (1, batch(4)))
-    rig.sync()
-    rig.follow(1, (1, 0), (1, batch(2)))
-    assert [index for index, _, _ in rig.entries] == [2]
+    assert [index for index, _, _ in rig.entries] == left
 
 
 def test_only_a_conflicting_suffix_is_truncated() -> None:
@@ -146,8 +154,7 @@ def test_a_conflicting_previous_entry_is_answered_with_the_commit_index() -> Non
 # Votes and acknowledgements are sent only once they are on disk
 
 
-def test_entries_are_acknowledged_when_they_are_on_disk() -> None:
-    rig = Rig()
+def test_entries_are_acknowledged_when_they_are_on_disk(rig: Rig) -> None:
     rig.follow(1, (1, 0), (1, batch(2)))
     assert rig.take(Appended) == []
     rig.sync()
@@ -184,24 +191,21 @@ def test_truncated_entries_are_no_longer_acknowledged() -> None:
     assert rig.acknowledged() == 3
 
 
-def test_a_vote_is_sent_after_it_is_on_disk() -> None:
-    rig = Rig()
+def test_a_vote_is_sent_after_it_is_on_disk(rig: Rig) -> None:
     rig.deliver("b", VoteRequest(1, 1, 0))
     assert rig.take(Vote) == []
     rig.sync()
     assert rig.take(Vote, "b") == [Vote(1)]
 
 
-def test_a_late_vote_is_not_sent_in_a_later_term() -> None:
-    rig = Rig()
+def test_a_late_vote_is_not_sent_in_a_later_term(rig: Rig) -> None:
     rig.deliver("b", VoteRequest(1, 1, 0))
     rig.deliver("c", VoteRequest(2, 1, 0))
     rig.sync()
     assert rig.take(Vote) == [Vote(2)]
 
 
-def test_a_candidate_requests_votes_after_its_own_is_on_disk() -> None:
-    rig = Rig()
+def test_a_candidate_requests_votes_after_its_own_is_on_disk(rig: Rig) -> None:
     rig.member.elections.start_election()
     rig.run()
     assert rig.take(VoteRequest) == []
@@ -216,9 +220,7 @@ def test_a_member_votes_once_per_term() -> None:
     assert rig.take(Vote) == []
 
 
-def test_a_failing_observer_stops_the_member(monkeypatch: pytest.MonkeyPatch) -> None:
-    rig = Rig()
-
+def test_a_failing_observer_stops_the_member(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(_peer: str, _message: object) -> None:
         raise RuntimeError("a defect")
 
@@ -227,8 +229,7 @@ def test_a_failing_observer_stops_the_member(monkeypatch: pytest.MonkeyPatch) ->
     assert isinstance(rig.failure, RuntimeError)
 
 
-def test_a_failing_disk_stops_the_member() -> None:
-    rig = Rig()
+def test_a_failing_disk_stops_the_member(rig: Rig) -> None:
     rig.follow(1, (1, 0), (1, batch(2)))
     rig.writes.pop(0)[1](StorageError("no"))
     rig.run()
@@ -242,9 +243,7 @@ def test_a_failing_disk_stops_the_member() -> None:
 
 
 def test_a_leader_sends_entries_before_they_are_on_its_disk() -> None:
-    rig = Rig()
-    rig.lead()
-    rig.sync()
+    rig = leading()
     rig.deliver("b", Appended(1, 2))
     rig.sent.clear()
     rig.member.propose(batch(3))
@@ -254,8 +253,7 @@ def test_a_leader_sends_entries_before_they_are_on_its_disk() -> None:
     assert append.entries == ((1, batch(3)),)
 
 
-def test_a_leader_counts_its_own_copy_once_it_is_on_disk() -> None:
-    rig = Rig()
+def test_a_leader_counts_its_own_copy_once_it_is_on_disk(rig: Rig) -> None:
     rig.lead()
     rig.deliver("b", Appended(1, 2))
     assert rig.committed == 0
@@ -271,9 +269,7 @@ def test_without_its_guard_a_leader_counts_entries_not_yet_on_disk() -> None:
 
 
 def test_an_ack_of_another_term_is_ignored() -> None:
-    rig = Rig(Recovered(term=4))
-    rig.lead()
-    rig.sync()
+    rig = leading(Recovered(term=4))
     rig.deliver("b", Appended(3, 2))
     assert rig.committed == 0
     rig.deliver("b", Appended(5, 2))
@@ -281,16 +277,13 @@ def test_an_ack_of_another_term_is_ignored() -> None:
 
 
 def test_an_ack_beyond_the_log_is_ignored() -> None:
-    rig = Rig()
-    rig.lead()
-    rig.sync()
+    rig = leading()
     rig.deliver("b", Appended(1, 3))
     assert rig.committed == 0
     assert rig.member.replication.progress["b"].match_index == 0
 
 
-def test_a_leader_steps_down_after_an_ack_of_a_higher_term() -> None:
-    rig = Rig()
+def test_a_leader_steps_down_after_an_ack_of_a_higher_term(rig: Rig) -> None:
     rig.lead()
     rig.deliver("b", Appended(7, 1))
     assert rig.member.engine.role is Role.FOLLOWER
@@ -319,15 +312,12 @@ def test_without_its_guard_a_member_that_votes_twice_makes_a_leader() -> None:
 
 
 def test_without_its_guard_an_ack_of_another_leadership_commits() -> None:
-    rig = Rig(Recovered(term=4), guards=replace(ALL_GUARDS, acks_name_their_term=False))
-    rig.lead()
-    rig.sync()
+    rig = leading(Recovered(term=4), replace(ALL_GUARDS, acks_name_their_term=False))
     rig.deliver("b", Appended(3, 2))
     assert rig.committed == 2
 
 
-def test_a_follower_takes_no_proposals() -> None:
-    rig = Rig()
+def test_a_follower_takes_no_proposals(rig: Rig) -> None:
     assert not rig.member.propose(batch(2))
     rig.lead()
     assert rig.member.propose(batch(3))
@@ -348,9 +338,7 @@ def test_a_learner_of_a_single_voter_waits_for_the_voters_disk() -> None:
 
 
 def test_the_next_leader_replaces_an_entry_that_was_not_sent() -> None:
-    rig = Rig()
-    rig.lead()
-    rig.sync()
+    rig = leading()
     rig.member.propose(batch(3))
     rig.member.receive("b", encode(Term(9)))
     rig.run()
@@ -359,9 +347,7 @@ def test_the_next_leader_replaces_an_entry_that_was_not_sent() -> None:
 
 
 def test_a_large_entry_goes_in_one_message() -> None:
-    rig = Rig()
-    rig.lead()
-    rig.sync()
+    rig = leading()
     rig.deliver("b", Appended(1, 2))
     rig.sent.clear()
     large = batch(3) + bytes(3_000_000)
@@ -372,9 +358,7 @@ def test_a_large_entry_goes_in_one_message() -> None:
 
 
 def test_acks_cause_no_resends() -> None:
-    rig = Rig()
-    rig.lead()
-    rig.sync()
+    rig = leading()
     rig.deliver("b", Appended(1, 2))
     rig.sent.clear()
     for number in range(3, 6):
@@ -388,9 +372,7 @@ def test_acks_cause_no_resends() -> None:
 
 
 def test_a_new_leader_probes_where_a_followers_log_matches() -> None:
-    rig = Rig(recovered(1, 1, 1, 1))
-    rig.lead()
-    rig.sync()
+    rig = leading(recovered(1, 1, 1, 1))
     (probe,) = rig.take(Append, "b")
     assert (probe.previous_index, probe.entries) == (5, ((2, NO_OP),))
     rig.deliver("b", Conflict(2, 5, 3))
@@ -400,18 +382,14 @@ def test_a_new_leader_probes_where_a_followers_log_matches() -> None:
 
 
 def test_a_follower_that_needs_compacted_entries_is_behind() -> None:
-    rig = Rig(recovered(3, base=(100, 3), commit=100))
-    rig.lead()
-    rig.sync()
+    rig = leading(recovered(3, base=(100, 3), commit=100))
     rig.deliver("b", Conflict(4, 101, 7))
     rig.deliver("b", Conflict(4, 100, 7))
     assert rig.behind == ["b"]
 
 
 def test_a_follower_with_a_commit_index_below_the_base_is_probed_at_the_base() -> None:
-    rig = Rig(recovered(3, 3, 3, base=(100, 3), commit=100))
-    rig.lead()
-    rig.sync()
+    rig = leading(recovered(3, 3, 3, base=(100, 3), commit=100))
     rig.sent.clear()
     rig.deliver("b", Conflict(4, 103, 100))
     probe, heartbeat = rig.take(Append, "b")
@@ -424,9 +402,7 @@ def test_a_follower_with_a_commit_index_below_the_base_is_probed_at_the_base() -
 
 
 def test_a_follower_that_lacks_the_base_is_behind_after_one_more_probe() -> None:
-    rig = Rig(recovered(3, 3, 3, base=(100, 3), commit=100))
-    rig.lead()
-    rig.sync()
+    rig = leading(recovered(3, 3, 3, base=(100, 3), commit=100))
     rig.deliver("b", Conflict(4, 103, 7))
     rig.sent.clear()
     rig.deliver("b", Conflict(4, 104, 7))  # response to a heartbeat sent before the probe
@@ -441,9 +417,7 @@ def test_a_follower_that_lacks_the_base_is_behind_after_one_more_probe() -> None
 
 
 def test_an_old_conflict_at_the_new_base_causes_no_snapshot() -> None:
-    rig = Rig(recovered(3, 3, 3, base=(100, 3), commit=100))
-    rig.lead()
-    rig.sync()
+    rig = leading(recovered(3, 3, 3, base=(100, 3), commit=100))
     rig.deliver("c", Appended(4, 104))
     rig.deliver("b", Conflict(4, 103, 102))
     assert rig.take(Append, "b")[-2].previous_index == 101
@@ -456,9 +430,7 @@ def test_an_old_conflict_at_the_new_base_causes_no_snapshot() -> None:
 
 
 def test_a_reconnected_follower_is_probed_before_it_counts_as_behind() -> None:
-    rig = Rig()
-    rig.lead()
-    rig.sync()
+    rig = leading()
     for peer in ("b", "c"):
         rig.deliver(peer, Appended(1, 2))
     rig.member.rebase(2, 1)
@@ -484,8 +456,7 @@ def test_a_follower_commits_only_entries_that_match_the_leaders() -> None:
     assert rig.member.committed_index == 2
 
 
-def test_a_follower_commits_only_entries_on_its_disk() -> None:
-    rig = Rig()
+def test_a_follower_commits_only_entries_on_its_disk(rig: Rig) -> None:
     rig.follow(1, (1, 0), (1, batch(2)), commit=2)
     assert rig.member.committed_index == 1
     rig.sync()
@@ -495,15 +466,13 @@ def test_a_follower_commits_only_entries_on_its_disk() -> None:
 # Elections
 
 
-def test_a_node_that_hears_a_leader_denies_a_pre_vote() -> None:
-    rig = Rig()
+def test_a_node_that_hears_a_leader_denies_a_pre_vote(rig: Rig) -> None:
     rig.follow(1, (1, 0))
     rig.deliver("c", PreVoteRequest(1, 1, 0, 1))
     assert rig.take(PreVote) == []
 
 
-def test_a_node_without_a_leader_grants_a_pre_vote_and_stays_in_its_term() -> None:
-    rig = Rig()
+def test_a_node_without_a_leader_grants_a_pre_vote_and_stays_in_its_term(rig: Rig) -> None:
     rig.deliver("c", PreVoteRequest(0, 1, 0, 7))
     assert rig.take(PreVote) == [PreVote(0, 7)]
     assert rig.member.term == 0
@@ -515,8 +484,7 @@ def test_a_candidate_that_lacks_entries_gets_no_pre_vote() -> None:
     assert rig.take(PreVote) == []
 
 
-def test_a_majority_of_pre_votes_begins_an_election() -> None:
-    rig = Rig()
+def test_a_majority_of_pre_votes_begins_an_election(rig: Rig) -> None:
     rig.run(1.1)
     request = rig.take(PreVoteRequest, "b")[-1]
     assert rig.member.term == 0
@@ -535,8 +503,7 @@ def test_a_message_of_an_old_term_is_answered_with_the_new_term() -> None:
     assert rig.entries == []
 
 
-def test_a_leader_without_a_majority_steps_down() -> None:
-    rig = Rig()
+def test_a_leader_without_a_majority_steps_down(rig: Rig) -> None:
     with library_clock(lambda: rig.world.now_s):
         rig.lead()
         rig.sync()
@@ -547,8 +514,7 @@ def test_a_leader_without_a_majority_steps_down() -> None:
         assert not rig.member.is_leader
 
 
-def test_a_leader_that_was_suspended_hears_its_followers_before_it_steps_down() -> None:
-    rig = Rig()
+def test_a_leader_that_was_suspended_hears_its_followers_before_it_steps_down(rig: Rig) -> None:
     with library_clock(lambda: rig.world.now_s):
         rig.lead()
         rig.sync()
@@ -561,9 +527,7 @@ def test_a_leader_that_was_suspended_hears_its_followers_before_it_steps_down() 
 
 
 def test_leadership_is_transferred_only_to_a_follower_with_all_entries() -> None:
-    rig = Rig()
-    rig.lead()
-    rig.sync()
+    rig = leading()
     assert not rig.member.hand_over("b")
     rig.deliver("b", Appended(1, 2))
     rig.sent.clear()
@@ -571,8 +535,7 @@ def test_leadership_is_transferred_only_to_a_follower_with_all_entries() -> None
     assert rig.take(TimeoutNow, "b") == [TimeoutNow(1)]
 
 
-def test_timeout_now_starts_an_election_despite_a_live_leader() -> None:
-    rig = Rig()
+def test_timeout_now_starts_an_election_despite_a_live_leader(rig: Rig) -> None:
     rig.follow(1, (1, 0))
     rig.deliver("c", TimeoutNow(1))
     assert rig.member.term == 1, "the message is ignored, as c is not the leader"
@@ -600,24 +563,20 @@ def test_a_single_node_leads_and_commits_entries_on_its_disk() -> None:
 @pytest.mark.parametrize(
     "command", [b"", b"\x00anything", b"\x01more", b"\x02members", b"\x03version", b"\x0f"]
 )
-def test_entries_that_the_library_would_unpickle_are_refused(command: bytes) -> None:
-    rig = Rig()
+def test_entries_that_the_library_would_unpickle_are_refused(rig: Rig, command: bytes) -> None:
     with pytest.raises(MalformedMessageError):
         rig.follow(1, (1, 0), (1, command))
     assert rig.entries == []
 
 
 def test_a_second_leader_of_a_term_is_ignored() -> None:
-    rig = Rig()
-    rig.lead()
-    rig.sync()
+    rig = leading()
     rig.follow(1, (1, 0), (1, batch(2)))
     assert rig.member.is_leader
     assert [command for _, _, command in rig.entries] == [NO_OP]
 
 
-def test_received_entries_are_written_to_disk() -> None:
-    rig = Rig()
+def test_received_entries_are_written_to_disk(rig: Rig) -> None:
     rig.follow(1, (1, 0), (1, batch(2)), (1, batch(3)))
     written = [record for records, _ in rig.writes for record in records]
     assert Entry(2, 1, batch(2)) in written

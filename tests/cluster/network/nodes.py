@@ -134,16 +134,23 @@ class Node:
 
 
 @contextlib.asynccontextmanager
-async def pair(
-    settings: TransportSettings = SETTINGS, security: Security = SECURITY
+async def a_dials_b(
+    a_security: Security, b_security: Security, settings: TransportSettings = SETTINGS
 ) -> AsyncIterator[tuple[Node, Node]]:
-    """Two connected nodes. Node a has dialed node b."""
+    """Two nodes that may fail to connect."""
     async with (
-        Node("b", {"a": NOWHERE}, settings=settings, security=security) as b,
-        Node("a", {"b": b.address}, settings=settings, security=security) as a,
+        Node("b", {"a": NOWHERE}, settings=settings, security=b_security) as b,
+        Node("a", {"b": b.address}, settings=settings, security=a_security) as a,
     ):
-        await a.listener.until(lambda: a.transport.is_connected("b"))
-        await b.listener.until(lambda: b.transport.is_connected("a"))
+        yield a, b
+
+
+@contextlib.asynccontextmanager
+async def pair(settings: TransportSettings = SETTINGS) -> AsyncIterator[tuple[Node, Node]]:
+    """Two connected nodes. Node a has dialed node b."""
+    async with a_dials_b(SECURITY, SECURITY, settings) as (a, b):
+        await a.wait_connected("b")
+        await b.wait_connected("a")
         yield a, b
 
 
@@ -206,6 +213,15 @@ class Stranger:
         except OSError:
             pass
         return True
+
+
+@contextlib.asynccontextmanager
+async def dialed_by_a_stranger(
+    settings: TransportSettings = SETTINGS,
+) -> AsyncIterator[tuple[Node, Stranger]]:
+    """Node b, whose only peer is a, and a bare connection to it."""
+    async with Node("b", {"a": NOWHERE}, settings=settings) as b, Stranger.dial(b.address) as one:
+        yield b, one
 
 
 def talk(dialer: Handshake, acceptor: Handshake) -> list[bytes]:

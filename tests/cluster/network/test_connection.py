@@ -165,6 +165,11 @@ class Side:
         return self.transport.send(self.peer, payload, may_wait=may_wait)
 
 
+@pytest.fixture
+def side() -> Side:
+    return Side.opened()
+
+
 def feed(connection: Connection, stream: bytes, reads: list[int] | None = None) -> None:
     sizes = iter(reads or [])
     while stream:
@@ -179,15 +184,13 @@ def feed(connection: Connection, stream: bytes, reads: list[int] | None = None) 
 # Writing
 
 
-def test_a_payload_is_written_at_once() -> None:
-    side = Side.opened()
+def test_a_payload_is_written_at_once(side: Side) -> None:
     assert side.send(b"ack")
     assert side.wire.calls == [frame(b"ack")]
     assert LOOP.turn() == 0
 
 
-def test_a_payload_takes_waiting_ones_along() -> None:
-    side = Side.opened()
+def test_a_payload_takes_waiting_ones_along(side: Side) -> None:
     assert side.send(b"relay", may_wait=True)
     assert side.send(b"ack")
     assert side.wire.calls == [frame(b"relay") + frame(b"ack")]
@@ -195,8 +198,7 @@ def test_a_payload_takes_waiting_ones_along() -> None:
     assert len(side.wire.calls) == 1
 
 
-def test_payloads_that_may_wait_are_written_in_one_call() -> None:
-    side = Side.opened()
+def test_payloads_that_may_wait_are_written_in_one_call(side: Side) -> None:
     payloads = [b"%d" % i for i in range(100)]
     assert all(side.send(one, may_wait=True) for one in payloads)
     assert side.wire.calls == []
@@ -215,8 +217,7 @@ def test_a_large_burst_is_written_at_once() -> None:
     assert len(side.wire.calls) == 3
 
 
-def test_large_payloads_are_written_without_a_copy() -> None:
-    side = Side.opened()
+def test_large_payloads_are_written_without_a_copy(side: Side) -> None:
     for _ in range(3):
         side.send(bytes(20_000), may_wait=True)
     side.send(bytes(20_000))
@@ -297,8 +298,7 @@ def test_send_returns_false_without_a_connection() -> None:
 # Closing
 
 
-def test_nothing_is_delivered_after_the_connection_ended() -> None:
-    side = Side.opened()
+def test_nothing_is_delivered_after_the_connection_ended(side: Side) -> None:
     feed(side.connection, frame(b"before"))
     space = side.connection.get_buffer(-1)  # the event loop would now read into this buffer
     stream = frame(b"after")
@@ -309,8 +309,7 @@ def test_nothing_is_delivered_after_the_connection_ended() -> None:
     assert side.listener.payloads == [b"before"]
 
 
-def test_a_replaced_connection_is_reported_lost_before_its_successor() -> None:
-    side = Side.opened()
+def test_a_replaced_connection_is_reported_lost_before_its_successor(side: Side) -> None:
     old = side.connection
     connection, wire = side.connect()
     side.shake(connection, wire)
@@ -324,8 +323,7 @@ def test_a_replaced_connection_is_reported_lost_before_its_successor() -> None:
     assert side.transport.is_connected("a")
 
 
-def test_a_connection_that_ended_and_is_replaced_is_reported_lost_once() -> None:
-    side = Side.opened()
+def test_a_connection_that_ended_and_is_replaced_is_reported_lost_once(side: Side) -> None:
     side.connection.connection_lost(None)  # then the peer reconnects before the loop's next turn
     connection, wire = side.connect()
     side.shake(connection, wire)
@@ -334,8 +332,7 @@ def test_a_connection_that_ended_and_is_replaced_is_reported_lost_once() -> None
 
 
 @pytest.mark.parametrize("ending", Ending)
-def test_every_ending_is_reported_and_counted_once(ending: Ending) -> None:
-    side = Side.opened()
+def test_every_ending_is_reported_and_counted_once(side: Side, ending: Ending) -> None:
     side.connection.refused = Reason.SECRET if ending is Ending.REFUSED else None
     side.connection.drop(ending, "detail")
     side.connection.drop(Ending.SILENT, "again")
@@ -387,8 +384,7 @@ def test_a_failing_listener_ends_only_its_connection(
     assert "Failing: a reason" in caplog.text
 
 
-def test_a_payload_cannot_be_read_after_the_callback() -> None:
-    side = Side.opened()
+def test_a_payload_cannot_be_read_after_the_callback(side: Side) -> None:
     kept: list[memoryview] = []
     side.listener.payload_hook = lambda _, payload: kept.append(payload)
     feed(side.connection, frame(b"mine"))
@@ -408,8 +404,7 @@ def test_a_connection_that_timed_out_before_it_was_made_is_aborted() -> None:
 # Silence
 
 
-def test_silence_is_counted_in_ticks() -> None:
-    side = Side.opened()
+def test_silence_is_counted_in_ticks(side: Side) -> None:
     side.connection.tick(3, counts=True)  # not silent: the handshake came before this tick
     side.connection.tick(3, counts=True)
     side.connection.tick(3, counts=True)
@@ -448,8 +443,7 @@ def test_silent_peers_are_dropped_even_if_every_tick_is_late() -> None:
     assert ticks(side, 7, 7, 7, 7) == [False, False, False, True]
 
 
-def test_a_ping_is_sent_when_nothing_else_was() -> None:
-    side = Side.opened()
+def test_a_ping_is_sent_when_nothing_else_was(side: Side) -> None:
     side.connection.tick(9, counts=True)
     assert side.wire.calls == []  # the handshake was sent since the last tick
     side.connection.tick(9, counts=True)

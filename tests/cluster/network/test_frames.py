@@ -59,10 +59,7 @@ def test_payloads_survive_any_split_into_reads(
 def test_one_read_can_deliver_several_payloads() -> None:
     reader = FrameReader(LIMIT_BYTES, 4096)
     stream = frame(b"one") + frame(b"two") + frame(b"three")
-    reader.space()[: len(stream)] = stream
-    payloads: list[bytes] = []
-    reader.received(len(stream), into(payloads))
-    assert payloads == [b"one", b"two", b"three"]
+    assert feed(reader, stream) == [b"one", b"two", b"three"]
 
 
 def test_payloads_are_delivered_without_a_copy() -> None:

@@ -51,11 +51,8 @@ def test_certificate_names_fit_in_one_short_line() -> None:
     assert names_of(certificate(("DNS", "x\n" * 500))) == ascii(("x\n" * 500)[:200])
 
 
-def write(directory: Path, *names: str, authority: trustme.CA | None = None) -> TlsFiles:
-    authority = authority or trustme.CA()
-    files = TlsFiles(directory / "node.pem", directory / "node.key", directory / "ca.pem")
-    issued = authority.issue_cert(*names)
-    # Replace each file as a whole, as tools that rotate secrets do.
+def replace_files(files: TlsFiles, issued: trustme.LeafCert, authority: trustme.CA) -> None:
+    """Replace each file as a whole, as tools that rotate secrets do."""
     for path, data in [
         (files.certificate, b"".join(blob.bytes() for blob in issued.cert_chain_pems)),
         (files.key, issued.private_key_pem.bytes()),
@@ -64,6 +61,12 @@ def write(directory: Path, *names: str, authority: trustme.CA | None = None) -> 
         new = path.with_suffix(".new")
         new.write_bytes(data)
         new.replace(path)
+
+
+def write(directory: Path, *names: str, authority: trustme.CA | None = None) -> TlsFiles:
+    authority = authority or trustme.CA()
+    files = TlsFiles(directory / "node.pem", directory / "node.key", directory / "ca.pem")
+    replace_files(files, authority.issue_cert(*names), authority)
     return files
 
 

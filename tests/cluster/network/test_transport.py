@@ -42,10 +42,13 @@ from tests.cluster.network.nodes import (
     WAIT_S,
     Node,
     Stranger,
+    a_dials_b,
+    dialed_by_a_stranger,
     handshake,
     pair,
     settings_with,
 )
+from tests.cluster.network.test_tls import replace_files
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -152,19 +155,17 @@ async def test_three_nodes_have_one_connection_for_each_pair() -> None:
 
 
 async def test_a_restarted_peer_is_connected_again() -> None:
-    async with Node("b", {"a": NOWHERE}) as b:
+    async with pair() as (a, b):
         address = b.address
-        async with Node("a", {"b": address}) as a:
+        await b.transport.stop()
+        await a.listener.until(lambda: not a.transport.is_connected("b"))
+        assert not a.transport.send("b", b"lost")
+        await a.wait_for_counts(3, "dial_failures")
+        async with Node("b", {"a": NOWHERE}, bind=address, incarnation=2) as later:
             await a.wait_connected("b")
-            await b.transport.stop()
-            await a.listener.until(lambda: not a.transport.is_connected("b"))
-            assert not a.transport.send("b", b"lost")
-            await a.wait_for_counts(3, "dial_failures")
-            async with Node("b", {"a": NOWHERE}, bind=address, incarnation=2) as later:
-                await a.wait_connected("b")
-                assert a.transport.send("b", b"found")
-                await later.listener.until(lambda: later.listener.payloads == [b"found"])
-                assert a.listener.events == [("+", "b", 1), ("-", "b"), ("+", "b", 2)]
+            assert a.transport.send("b", b"found")
+            await later.listener.until(lambda: later.listener.payloads == [b"found"])
+            assert a.listener.events == [("+", "b", 1), ("-", "b"), ("+", "b", 2)]
 
 
 @pytest.mark.usefixtures("no_collector")
@@ -190,10 +191,7 @@ async def test_stop_sends_the_remaining_payloads() -> None:
 
 
 async def test_stop_does_not_wait_for_a_peer_that_does_not_read() -> None:
-    async with (
-        Node("b", {"a": NOWHERE}, settings=settings_with(close_timeout_ms=50)) as b,
-        Stranger.dial(b.address) as stranger,
-    ):
+    async with dialed_by_a_stranger(settings_with(close_timeout_ms=50)) as (b, stranger):
         await stranger.shake(handshake(Role.DIALER, "a"))
         await b.wait_connected("a")
         for _ in range(30):
@@ -220,8 +218,7 @@ async def test_a_stopped_transport_neither_sends_nor_listens() -> None:
 
 async def test_a_newer_connection_replaces_the_older_one() -> None:
     async with (
-        Node("b", {"a": NOWHERE}) as b,
-        Stranger.dial(b.address) as first,
+        dialed_by_a_stranger() as (b, first),
         Stranger.dial(b.address) as second,
     ):
         await first.shake(handshake(Role.DIALER, "a"))
@@ -246,8 +243,7 @@ async def test_a_newer_connection_replaces_the_older_one() -> None:
 
 async def test_an_earlier_incarnation_is_refused_and_a_later_one_replaces() -> None:
     async with (
-        Node("b", {"a": NOWHERE}) as b,
-        Stranger.dial(b.address) as first,
+        dialed_by_a_stranger() as (b, first),
         Stranger.dial(b.address) as stale,
         Stranger.dial(b.address) as later,
     ):
@@ -336,10 +332,7 @@ async def test_the_send_buffer_for_a_peer_that_does_not_read_is_limited() -> Non
     if has_bug and isinstance(asyncio.get_running_loop(), asyncio.SelectorEventLoop):
         pytest.skip("this asyncio never pauses `writelines` (CVE-2024-12254); nodes run on uvloop")
     settings = settings_with(send_buffer_bytes=4 * 1024 * 1024)
-    async with (
-        Node("b", {"a": NOWHERE}, settings=settings) as b,
-        Stranger.dial(b.address) as stranger,
-    ):
+    async with dialed_by_a_stranger(settings) as (b, stranger):
         await stranger.shake(handshake(Role.DIALER, "a"))
         await b.wait_connected("a")
         stranger.reader._transport.pause_reading()  # type: ignore[attr-defined]  # noqa: SLF001
@@ -366,10 +359,7 @@ async def test_a_malformed_payload_is_not_counted_as_a_listener_error(
             raise ValueError("a defect")
         raise MalformedPayloadError("it is no message")
 
-    async with (
-        Node("b", {"a": NOWHERE}) as b,
-        Stranger.dial(b.address) as stranger,
-    ):
+    async with dialed_by_a_stranger() as (b, stranger):
         b.listener.payload_hook = refuse
         await stranger.shake(handshake(Role.DIALER, "a"))
         stranger.send(b"one", b"two")
@@ -433,7 +423,7 @@ async def test_strangers_are_refused(case: Case, caplog: pytest.LogCaptureFixtur
 async def test_another_version_is_refused_and_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async with Node("b", {"a": NOWHERE}) as b, Stranger.dial(b.address) as stranger:
+    async with dialed_by_a_stranger() as (b, stranger):
         stranger.send(msgpack.packb([Kind.HELLO, 3, 4, "orchestra", "a"]))
         await check_refused(b, stranger, "refused_version")
     assert "it speaks protocol 3.4, this node 1.2" in caplog.text
@@ -448,10 +438,7 @@ async def test_a_dialer_refuses_a_node_with_another_id() -> None:
 
 async def test_both_sides_log_a_refusal(caplog: pytest.LogCaptureFixture) -> None:
     other = Security(secret=b"some other secret")
-    async with (
-        Node("b", {"a": NOWHERE}) as b,
-        Node("a", {"b": b.address}, security=other) as a,
-    ):
+    async with a_dials_b(other, SECURITY) as (a, b):
         await a.wait_for_counts(2, "refused_by_peer")
         assert b.counters["refused_secret"] >= 2
         assert a.listener.events == b.listener.events == []
@@ -480,7 +467,7 @@ async def test_a_handshake_timeout_is_explained(caplog: pytest.LogCaptureFixture
 
 
 async def test_a_replayed_handshake_is_refused() -> None:
-    async with Node("b", {"a": NOWHERE}) as b, Stranger.dial(b.address) as honest:
+    async with dialed_by_a_stranger() as (b, honest):
         shake = handshake(Role.DIALER, "a")
         (hello,) = shake.opening()
         honest.send(hello)
@@ -498,8 +485,7 @@ async def test_a_reflected_handshake_is_refused() -> None:
     # The attacker has no secret, so it sends the node's own hello back to the node.
     # It does so on the same connection, and on a new one.
     async with (
-        Node("b", {"a": NOWHERE}) as b,
-        Stranger.dial(b.address) as one,
+        dialed_by_a_stranger() as (b, one),
         Stranger.dial(b.address) as other,
     ):
         pretended = handshake(Role.DIALER, "a", secret=None)
@@ -529,16 +515,13 @@ async def test_a_reflected_handshake_is_refused() -> None:
     ids=["http", "tls", "damaged", "text", "ping", "proof", "oversized", "nested"],
 )
 async def test_garbage_closes_the_connection(said: bytes, reason: str) -> None:
-    async with Node("b", {"a": NOWHERE}) as b, Stranger.dial(b.address) as stranger:
+    async with dialed_by_a_stranger() as (b, stranger):
         stranger.writer.write(said)
         await check_refused(b, stranger, reason)
 
 
 async def test_a_handshake_that_takes_too_long_is_closed() -> None:
-    async with (
-        Node("b", {"a": NOWHERE}, settings=settings_with(handshake_timeout_ms=100)) as b,
-        Stranger.dial(b.address) as stranger,
-    ):
+    async with dialed_by_a_stranger(settings_with(handshake_timeout_ms=100)) as (b, stranger):
 
         async def trickle() -> None:
             with contextlib.suppress(OSError):
@@ -578,8 +561,7 @@ async def test_strangers_do_not_keep_nodes_out(caplog: pytest.LogCaptureFixture)
 
 async def test_a_host_with_many_connections_crowds_out_its_own() -> None:
     async with (
-        Node("b", {"a": NOWHERE}, settings=settings_with(unauthenticated_connections=4)) as b,
-        Stranger.dial(b.address) as honest,
+        dialed_by_a_stranger(settings_with(unauthenticated_connections=4)) as (b, honest),
         contextlib.AsyncExitStack() as stack,
     ):
         shake = handshake(Role.DIALER, "a")
@@ -604,8 +586,7 @@ async def test_the_crowded_out_connection_is_chosen_at_random(
 
     monkeypatch.setattr("ritornello_cluster.network.transport.random.choice", choice)
     async with (
-        Node("b", {"a": NOWHERE}, settings=settings_with(unauthenticated_connections=4)) as b,
-        Stranger.dial(b.address) as honest,
+        dialed_by_a_stranger(settings_with(unauthenticated_connections=4)) as (b, honest),
         contextlib.AsyncExitStack() as stack,
     ):
         for count in range(2, 12):
@@ -633,8 +614,7 @@ async def test_a_peer_that_just_authenticated_is_not_crowded_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with (
-        Node("b", {"a": NOWHERE}, settings=settings_with(unauthenticated_connections=1)) as b,
-        Stranger.dial(b.address) as honest,
+        dialed_by_a_stranger(settings_with(unauthenticated_connections=1)) as (b, honest),
         contextlib.AsyncExitStack() as stack,
     ):
         connected = b.listener.on_connected
@@ -897,14 +877,7 @@ class Authority:
         files = TlsFiles(
             base.with_suffix(".pem"), base.with_suffix(".key"), base.with_suffix(".ca")
         )
-        for path, data in [
-            (files.certificate, b"".join(one.bytes() for one in issued.cert_chain_pems)),
-            (files.key, issued.private_key_pem.bytes()),
-            (files.authority, self.ca.cert_pem.bytes()),
-        ]:
-            new = path.with_suffix(path.suffix + ".new")
-            new.write_bytes(data)
-            new.replace(path)
+        replace_files(files, issued, self.ca)
         return files
 
     def security(
@@ -924,10 +897,8 @@ def authority(tmp_path: Path) -> Authority:
 
 @pytest.mark.parametrize("secret", [None, SECRET], ids=["alone", "with a secret"])
 async def test_nodes_talk_over_tls(authority: Authority, secret: bytes | None) -> None:
-    async with (
-        Node("b", {"a": NOWHERE}, security=authority.security("b", secret=secret)) as b,
-        Node("a", {"b": b.address}, security=authority.security("a", secret=secret)) as a,
-    ):
+    securities = (authority.security(name, secret=secret) for name in "ab")
+    async with a_dials_b(*securities) as (a, b):
         await a.wait_connected("b")
         sent = [b"small", bytes(20_000), bytes(3_000_000), b"last"] * 3
         for payload in sent:
@@ -943,10 +914,8 @@ async def test_nodes_talk_over_tls(authority: Authority, secret: bytes | None) -
 
 
 async def test_a_certificate_for_the_address_is_accepted(authority: Authority) -> None:
-    async with (
-        Node("b", {"a": NOWHERE}, security=authority.security("b", LOOPBACK)) as b,
-        Node("a", {"b": b.address}, security=authority.security("a", LOOPBACK)) as a,
-    ):
+    securities = (authority.security(name, LOOPBACK) for name in "ab")
+    async with a_dials_b(*securities) as (a, _):
         await a.wait_connected("b")
 
 
@@ -961,10 +930,7 @@ async def test_a_certificate_of_another_node_is_refused_by_either_side(
         await b.wait_for_counts(1, "refused_certificate")
         assert a.listener.events == b.listener.events == []
     good, bad = authority.security("a"), authority.security("b", "c", "a")
-    async with (
-        Node("b", {"a": NOWHERE}, security=bad) as b,
-        Node("a", {"b": b.address}, security=good) as a,
-    ):
+    async with a_dials_b(good, bad) as (a, b):
         await a.wait_for_counts(1, "refused_certificate")
         assert a.listener.events == b.listener.events == []
 
@@ -975,10 +941,8 @@ async def test_a_certificate_of_another_authority_is_refused_by_either_side(
     stranger = trustme.CA()
     for other in ("a", "b"):
         issuers = {other: stranger}
-        async with (
-            Node("b", {"a": NOWHERE}, security=authority.security("b", ca=issuers.get("b"))) as b,
-            Node("a", {"b": b.address}, security=authority.security("a", ca=issuers.get("a"))) as a,
-        ):
+        securities = (authority.security(name, ca=issuers.get(name)) for name in "ab")
+        async with a_dials_b(*securities) as (a, b):
             judge = b if other == "a" else a
             await judge.wait_for_counts(1, "tls_failures")
             assert a.listener.events == b.listener.events == []
@@ -987,19 +951,13 @@ async def test_a_certificate_of_another_authority_is_refused_by_either_side(
 async def test_a_node_with_tls_and_one_without_cannot_connect(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with (
-        Node("b", {"a": NOWHERE}, security=authority.security("b", secret=SECRET)) as b,
-        Node("a", {"b": b.address}, security=SECURITY) as a,
-    ):
+    async with a_dials_b(SECURITY, authority.security("b", secret=SECRET)) as (a, b):
         await b.wait_for_counts(1, "tls_failures")
         await a.wait_for_counts(1, "dial_failures")
         assert a.listener.events == b.listener.events == []
     assert "it does not use TLS, but this node does" in caplog.text
     assert f"cannot reach b at {b.address}: it closed the connection without" in caplog.text
-    async with (
-        Node("b", {"a": NOWHERE}, security=SECURITY) as b,
-        Node("a", {"b": b.address}, security=authority.security("a", secret=SECRET)) as a,
-    ):
+    async with a_dials_b(authority.security("a", secret=SECRET), SECURITY) as (a, b):
         await until(lambda: b.counters["malformed"] >= 1 and a.counters["dial_failures"] >= 1)
         assert a.listener.events == b.listener.events == []
     assert "it uses TLS, but this node does not" in caplog.text
@@ -1015,11 +973,7 @@ async def test_a_connection_that_never_starts_tls_is_closed(authority: Authority
 
 
 async def test_changed_tls_files_apply_to_the_next_connection(authority: Authority) -> None:
-    a_security, b_security = authority.security("a"), authority.security("b")
-    async with (
-        Node("b", {"a": NOWHERE}, security=b_security) as b,
-        Node("a", {"b": b.address}, security=a_security) as a,
-    ):
+    async with a_dials_b(authority.security("a"), authority.security("b")) as (a, b):
         await a.wait_connected("b")
         # The cluster moves to another authority, which first issues a wrong certificate for node a.
         authority.ca = trustme.CA()

@@ -2,6 +2,7 @@
 
 import shutil
 from collections.abc import Callable, Iterable
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -81,6 +82,12 @@ def listing_of(file: StateFile) -> list[str]:
     return listing(items)
 
 
+def listing_at(path: Path) -> list[str]:
+    """The `listing` of a checkpoint that is not open."""
+    with closing(opened(path)) as file:
+        return listing_of(file)
+
+
 def torn_copy(path: Path, target: Path) -> None:
     """Copy the file and its journals as a power cut would leave them now."""
     for suffix in ("", *SIBLINGS):
@@ -121,6 +128,14 @@ class Log:
                 return Remove(target, epoch)
             case _:
                 return Store(target, epoch, 500, 0, "busy")
+
+
+def steps(count: int) -> Log:
+    """A log that has applied this many batches."""
+    log = Log()
+    for _ in range(count):
+        log.step()
+    return log
 
 
 def verify(path: str, cluster_id: str) -> Summary:

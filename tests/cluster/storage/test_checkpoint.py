@@ -34,8 +34,10 @@ from tests.cluster.storage.state_files import (
     checkpoint,
     created,
     listing,
+    listing_at,
     listing_of,
     opened,
+    steps,
     verify,
 )
 from tests.state.disk import whole
@@ -78,13 +80,6 @@ async def thread(path: Path) -> AsyncIterator[CheckpointThread]:
     thread = CheckpointThread(created(path), asyncio.get_running_loop())
     yield thread
     await ask(thread.close)
-
-
-def steps(count: int) -> Log:
-    log = Log()
-    for _ in range(count):
-        log.step()
-    return log
 
 
 async def test_checkpoints_are_written_in_the_background(
@@ -269,8 +264,7 @@ async def test_a_follower_installs_a_checkpoint_and_continues(
     Log(machine).step()
     await written(follower, machine)
     assert await ask(follower.close) is None
-    with closing(opened(other)) as file:
-        assert listing_of(file) == listing(whole(log.machine))
+    assert listing_at(other) == listing(whole(log.machine))
     assert {one.name for one in other.parent.iterdir()} <= {"state.db", "state.db-journal"}
     assert isinstance(await ask(copy.read, 0, 1), ClosedError)
 

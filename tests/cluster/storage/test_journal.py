@@ -145,6 +145,12 @@ class JournalRig:
         self.write(-1)
         await until(lambda: self.gate.sync_count > count)
 
+    async def write_into_the_spare_segment(self) -> None:
+        """Fill the first segment and a part of the spare segment, in six writes."""
+        for number in range(6):
+            self.write(number, size_bytes=15_000)
+            await self.journal.flush()
+
     def recovered(self) -> list[int]:
         """Sizes of all commands on disk. The journal must be closed."""
         files, recovered = JournalFiles.open(self.directory, IDENTITY, SETTINGS)
@@ -451,9 +457,7 @@ async def test_counters(rig: JournalRig) -> None:
 async def test_spare_segments_are_created_while_writes_continue(rig: JournalRig) -> None:
     await until(lambda: not rig.files.wants_reclaim)
     rig.gate.creates.clear()
-    for number in range(6):  # fill the first segment and a part of the spare segment
-        rig.write(number, size_bytes=15_000)
-        await rig.journal.flush()
+    await rig.write_into_the_spare_segment()
     assert len(rig.answers.got) == 6
     assert rig.files.wants_reclaim
     rig.gate.open()
@@ -479,10 +483,7 @@ async def test_segments_are_recycled_in_the_background(rig: JournalRig) -> None:
 async def test_a_full_disk_only_prevents_spare_segments(rig: JournalRig) -> None:
     await until(lambda: not rig.files.wants_reclaim)
     rig.gate.creates.clear()
-    for number in range(6):
-        rig.write(number, size_bytes=15_000)
-        await rig.journal.flush()
-
+    await rig.write_into_the_spare_segment()
     rig.gate.create_fault = OSError(errno.ENOSPC, "No space left on device")
     rig.gate.open()
     await until(lambda: rig.journal.upkeep_error is not None)
@@ -532,9 +533,7 @@ async def test_each_reason_for_missing_spare_segments_is_logged_once(
     monkeypatch.setattr(journal, "UPKEEP_RETRY_S", 0.0)
     await until(lambda: not rig.files.wants_reclaim)
     rig.gate.creates.clear()
-    for number in range(6):  # fill the first segment and a part of the spare segment
-        rig.write(number, size_bytes=15_000)
-        await rig.journal.flush()
+    await rig.write_into_the_spare_segment()
     rig.gate.create_fault = OSError(errno.ENOSPC, "No space left on device")
     rig.gate.open()
 

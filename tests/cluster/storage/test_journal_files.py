@@ -63,13 +63,17 @@ def opened(
     return JournalFiles.open(directory, identity, settings)
 
 
+def append_and_sync(files: JournalFiles, frame: list[Record]) -> None:
+    files.append(frame)
+    files.sync()
+
+
 def written(*frames: list[Record], settings: JournalSettings = SETTINGS) -> VirtualDirectory:
     """A disk with these frames, each synced."""
     directory = VirtualDirectory()
     files, _ = opened(directory, settings)
     for frame in frames:
-        files.append(frame)
-        files.sync()
+        append_and_sync(files, frame)
     return directory
 
 
@@ -176,8 +180,7 @@ def many_frames() -> tuple[VirtualDirectory, Recovered]:
         if any(isinstance(record, Base) for record in records):
             continue  # keeps all segments
         model = model.after(records)
-        files.append(records)
-        files.sync()
+        append_and_sync(files, records)
     assert names(directory) == [FIRST, SECOND, THIRD]
     return directory, model.recovered()
 
@@ -285,8 +288,7 @@ def test_a_skipped_frame_number_is_damage() -> None:
     directory = written(entries(2, 2))
     files, _ = opened(directory)
     files._next_frame += 1  # noqa: SLF001 - simulates a bug
-    files.append(entries(3, 3))
-    files.sync()
+    append_and_sync(files, entries(3, 3))
     with pytest.raises(DamagedError, match="frame 3 is invalid, but frame 4 follows"):
         opened(directory)
 
@@ -527,11 +529,9 @@ def test_segments_fill_to_the_last_sector() -> None:
     directory = written()
     files, _ = opened(directory)
     free = files._current.free_bytes  # noqa: SLF001
-    files.append(entries(2, 2, free - FRAME_BYTES - 21))
-    files.sync()
+    append_and_sync(files, entries(2, 2, free - FRAME_BYTES - 21))
     assert names(directory) == [FIRST]
-    files.append(entries(3, 3))
-    files.sync()
+    append_and_sync(files, entries(3, 3))
     assert names(directory) == [FIRST, SECOND]
     assert len(opened(directory)[1].entries) == 2
 
@@ -549,8 +549,7 @@ def test_segments_below_a_durable_base_are_reclaimed() -> None:
     directory = VirtualDirectory()
     files, _ = opened(directory)
     for index in range(2, 10):
-        files.append([*entries(index, index, 3000), Commit(index)])
-        files.sync()
+        append_and_sync(files, [*entries(index, index, 3000), Commit(index)])
     assert names(directory) == [f"segment-{number:016}" for number in (1, 2, 3, 4)]
     files.reclaim()
     assert len(names(directory)) == 4  # no base yet
@@ -573,8 +572,7 @@ def test_segments_grow_with_a_log_that_is_not_compacted(*, is_compacted: bool) -
     files, _ = opened(directory, settings)
     for index in range(2, 50):
         files.append([*entries(index, index, 3000), Commit(index)])
-        files.append([Base(index, 1)] if is_compacted else [])
-        files.sync()
+        append_and_sync(files, [Base(index, 1)] if is_compacted else [])
         files.reclaim()
     sizes = [len(directory.content(name)) for name in names(directory)]
     assert sizes[0] == 8192
@@ -588,8 +586,7 @@ def test_spare_segments_that_are_too_small_are_replaced() -> None:
     files, _ = opened(directory, settings)
     for index in range(2, 8):
         files.reclaim()
-        files.append(entries(index, index, 20_000))
-        files.sync()
+        append_and_sync(files, entries(index, index, 20_000))
     files.reclaim()
     sizes = [len(directory.content(name)) for name in names(directory)]
     assert min(sizes[-2:]) > 20_000
@@ -601,14 +598,12 @@ def test_more_segments_are_recycled_than_created_ahead() -> None:
     settings = replace(SETTINGS, recycled_max=3)
     files, _ = opened(directory, settings)
     for index in range(2, 12):
-        files.append([*entries(index, index, 3000), Commit(index)])
-        files.sync()
+        append_and_sync(files, [*entries(index, index, 3000), Commit(index)])
     assert len(names(directory)) == 5
     assert not names(directory, "spare-")
     files.reclaim()
     assert len(names(directory, "spare-")) == 1  # made ahead
-    files.append([Base(11, 1)])
-    files.sync()
+    append_and_sync(files, [Base(11, 1)])
     files.reclaim()
     assert len(names(directory, "spare-")) == 3
     assert len(names(directory)) == 1  # the other old segments are deleted
@@ -624,12 +619,10 @@ def test_a_segment_stays_while_its_truncation_matters() -> None:
         entries(2, 7, 1000), [Truncate(5)], entries(5, 5, 4000), entries(6, 6, 4000)
     )
     files, _ = opened(directory)
-    files.append([Commit(6), Base(6, 1)])
-    files.sync()
+    append_and_sync(files, [Commit(6), Base(6, 1)])
     files.reclaim()
     assert names(directory)[0] == FIRST
-    files.append([*entries(7, 7), Commit(7), Base(7, 1)])
-    files.sync()
+    append_and_sync(files, [*entries(7, 7), Commit(7), Base(7, 1)])
     files.reclaim()
     assert names(directory)[0] != FIRST
     assert opened(directory)[1] == Recovered(7, 1, [], 0, None, 7, 0)
@@ -644,8 +637,7 @@ def test_old_frames_in_a_recycled_segment_are_ignored() -> None:
     second.content(FIRST)[place:] = first.content(FIRST)[place:]
     files, recovered = opened(second)
     assert len(recovered.entries) == 2
-    files.append(entries(4, 4, 600))
-    files.sync()
+    append_and_sync(files, entries(4, 4, 600))
     assert len(opened(second)[1].entries) == 3
 
 
@@ -660,8 +652,7 @@ def test_the_rest_of_a_torn_frame_never_comes_back() -> None:
     files, recovered = opened(directory)
     assert len(recovered.entries) == 1
     for index in range(3, 9):
-        files.append([Entry(index, 2, b"new")])
-        files.sync()
+        append_and_sync(files, [Entry(index, 2, b"new")])
         directory.kill()
         files, recovered = opened(directory)
         assert [term for _, _, term in recovered.entries] == [1] + [2] * (index - 2)
@@ -697,8 +688,7 @@ def test_a_full_disk_prevents_spare_segments_but_not_writes() -> None:
     directory.fail_next(Operation.CREATE, errno.ENOSPC)
     with pytest.raises(DiskFullError):
         files.reclaim()
-    files.append(entries(2, 2))
-    files.sync()
+    append_and_sync(files, entries(2, 2))
     assert len(opened(directory)[1].entries) == 1
 
 
@@ -757,8 +747,7 @@ def test_the_current_format_is_stable(*, rewrite: bool) -> None:
     directory = VirtualDirectory()
     files, _ = JournalFiles.open(directory, IDENTITY, SETTINGS, make_tag=lambda: b"\x01goldtag")
     for frame in GOLDEN_FRAMES:
-        files.append(frame)
-        files.sync()
+        append_and_sync(files, frame)
     content = bytes(directory.content(FIRST))
     if rewrite:
         GOLDEN[VERSION].write_text(dump(content))

@@ -27,9 +27,7 @@ async def fill(rig: JournalRig) -> None:
     """Write until the spare segment is in use, and no other can be created."""
     await until(lambda: not rig.files.wants_reclaim)
     rig.gate.create_fault = FULL
-    for number in range(6):
-        rig.write(number, size_bytes=15_000)
-        await rig.journal.flush()
+    await rig.write_into_the_spare_segment()
     await until(lambda: rig.journal.upkeep_error is not None)
 
 

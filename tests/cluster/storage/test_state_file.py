@@ -66,10 +66,12 @@ from tests.cluster.storage.state_files import (
     checkpoint,
     created,
     listing,
+    listing_at,
     listing_of,
     opened,
     put,
     scratch,
+    steps,
     torn_copy,
     verify,
 )
@@ -84,14 +86,20 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "state.db"
 
 
+@pytest.fixture
+def file(path: Path) -> Iterator[StateFile]:
+    """A new file, without a checkpoint."""
+    with closing(created(path)) as file:
+        yield file
+
+
 def names(directory: Path) -> set[str]:
     return {one.name for one in directory.iterdir()}
 
 
 def write_first(path: Path) -> Log:
     """Write a checkpoint of one batch, and close its file."""
-    log = Log()
-    log.step()
+    log = steps(1)
     with closing(created(path)) as file:
         checkpoint(file, log.machine)
     return log
@@ -179,9 +187,7 @@ def abandoned(file: StateFile, end: str, path: Path) -> StateFile:
 
 
 def test_a_loaded_state_writes_its_changes_to_the_same_file(path: Path) -> None:
-    log = Log()
-    for _ in range(4):
-        log.step()
+    log = steps(4)
     with closing(created(path)) as file:
         checkpoint(file, log.machine)
     for _ in range(4):
@@ -192,50 +198,48 @@ def test_a_loaded_state_writes_its_changes_to_the_same_file(path: Path) -> None:
             assert listing_of(file) == listing(whole(log.machine))
 
 
-def test_appending_a_chunk_does_not_rewrite_earlier_ones(path: Path) -> None:
+def test_appending_a_chunk_does_not_rewrite_earlier_ones(file: StateFile) -> None:
     driver = Driver()
     (new,) = driver.results(New(1, data=b"a"))
-    with closing(created(path)) as file:
-        checkpoint(file, driver.machine)
-        driver.apply(Append(new.session_id, 1, b"b"), Append(new.session_id, 1, b"c"))
-        capture = driver.machine.capture_changes()
-        file.begin()
-        written: list[Item] = []
-        for piece in capture.pieces():
-            file.put(piece)
-            written += [one for one in piece if one.kind == SESSION]
-        assert [(one.first_chunk, one.chunks) for one in written] == [(1, (b"b", b"c"))]
-        file.commit(driver.machine.applied_index, 1)
-        capture.commit()
-        assert file.load_machine().session(new.session_id).chunks == [b"a", b"b", b"c"]  # type: ignore[union-attr]
-        driver.apply(Replace(new.session_id, 1, b"d"))
-        checkpoint(file, driver.machine)
-        assert file.load_machine().session(new.session_id).chunks == [b"d"]  # type: ignore[union-attr]
+    checkpoint(file, driver.machine)
+    driver.apply(Append(new.session_id, 1, b"b"), Append(new.session_id, 1, b"c"))
+    capture = driver.machine.capture_changes()
+    file.begin()
+    written: list[Item] = []
+    for piece in capture.pieces():
+        file.put(piece)
+        written += [one for one in piece if one.kind == SESSION]
+    assert [(one.first_chunk, one.chunks) for one in written] == [(1, (b"b", b"c"))]
+    file.commit(driver.machine.applied_index, 1)
+    capture.commit()
+    assert file.load_machine().session(new.session_id).chunks == [b"a", b"b", b"c"]  # type: ignore[union-attr]
+    driver.apply(Replace(new.session_id, 1, b"d"))
+    checkpoint(file, driver.machine)
+    assert file.load_machine().session(new.session_id).chunks == [b"d"]  # type: ignore[union-attr]
 
 
-def test_the_last_version_of_an_item_wins(path: Path) -> None:
+def test_the_last_version_of_an_item_wins(file: StateFile) -> None:
     driver = Driver()
     (new,) = driver.results(New(1, data=b"a"))
     driver.apply(Append(new.session_id, 1, b"b"))
     machine = driver.machine
-    with closing(created(path)) as file:
-        first = machine.capture_changes()
-        put(file, first)
-        first.commit()
-        driver.apply(Replace(new.session_id, 1, b"c"))
-        second = machine.capture_changes()
-        file.put([item for piece in second.pieces() for item in piece])
-        second.commit()
-        file.commit(machine.applied_index, 1)
-        assert listing_of(file) == listing(whole(machine))
+    first = machine.capture_changes()
+    put(file, first)
+    first.commit()
+    driver.apply(Replace(new.session_id, 1, b"c"))
+    second = machine.capture_changes()
+    file.put([item for piece in second.pieces() for item in piece])
+    second.commit()
+    file.commit(machine.applied_index, 1)
+    assert listing_of(file) == listing(whole(machine))
 
-        everything = [item for piece in machine.capture_everything().pieces() for item in piece]
-        file.begin()
-        file.put(everything)
-        file.put([Item(SESSION, new.session_id, None)])
-        file.commit(machine.applied_index, 1)
-        left_over = [item for item in everything if item.kind != SESSION]
-        assert listing_of(file) == listing(left_over)
+    everything = [item for piece in machine.capture_everything().pieces() for item in piece]
+    file.begin()
+    file.put(everything)
+    file.put([Item(SESSION, new.session_id, None)])
+    file.commit(machine.applied_index, 1)
+    left_over = [item for item in everything if item.kind != SESSION]
+    assert listing_of(file) == listing(left_over)
 
 
 def test_many_sessions_are_written_in_sorted_runs(
@@ -310,8 +314,7 @@ def test_a_list_of_members_raises_the_format_version(
         capture.abandon()
         assert listing_of(file) == before
         checkpoint(file, log.machine)
-    with closing(opened(torn)) as file:
-        assert listing_of(file) == before
+    assert listing_at(torn) == before
     assert (version(torn), version(path)) == (OLDEST_VERSION, expected)
     with closing(opened(path)) as file:
         found = file.load_machine()
@@ -326,28 +329,22 @@ def test_an_old_sqlite_is_refused(path: Path, monkeypatch: pytest.MonkeyPatch) -
         created(path)
 
 
-def test_large_chunks_round_trip(path: Path) -> None:
+def test_large_chunks_round_trip(file: StateFile) -> None:
     driver = Driver()
     chunks = [os.urandom(1 << 20), os.urandom((64 << 10) + 1), os.urandom(64 << 10)]
     (new,) = driver.results(New(1, data=chunks[0]))
     driver.apply(*(Append(new.session_id, 1, chunk) for chunk in chunks[1:]))
-    with closing(created(path)) as file:
-        checkpoint(file, driver.machine)
-        session = file.load_machine().session(new.session_id)
-        assert session is not None
-        assert session.chunks == chunks
+    checkpoint(file, driver.machine)
+    session = file.load_machine().session(new.session_id)
+    assert session is not None
+    assert session.chunks == chunks
 
 
 # Creating and committing
 
 
-def test_a_new_node_has_no_checkpoint(path: Path) -> None:
-    assert StateFile.open(str(path), CLUSTER) is None
-
-
 def test_there_is_no_checkpoint_before_the_first_commit(path: Path) -> None:
-    log = Log()
-    log.step()
+    log = steps(1)
     with closing(created(path)) as file:
         put(file, log.machine.capture_changes())
         assert not file.is_committed
@@ -365,8 +362,7 @@ def test_leftovers_of_an_uncommitted_first_checkpoint_are_removed(path: Path) ->
     path.with_name("state.db.new-journal").write_bytes(b"half")
     path.with_name("state.db-wal").write_bytes(b"of a file that somebody has removed")
     assert StateFile.open(str(path), CLUSTER) is None
-    log = Log()
-    log.step()
+    log = steps(1)
     with closing(created(path)) as file:
         checkpoint(file, log.machine)
         assert listing_of(file) == listing(whole(log.machine))
@@ -397,8 +393,7 @@ def test_create_never_overwrites_a_checkpoint(path: Path) -> None:
 
 
 def test_calls_in_the_wrong_order_are_refused(path: Path) -> None:
-    log = Log()
-    log.step()
+    log = steps(1)
     items = [one for piece in log.machine.capture_everything().pieces() for one in piece]
     with closing(created(path)) as file:
         with pytest.raises(RuntimeError, match="was not called"):
@@ -434,41 +429,37 @@ def test_calls_in_the_wrong_order_are_refused(path: Path) -> None:
         file.load_machine()
 
 
-def test_a_session_without_all_its_chunks_is_not_written(path: Path) -> None:
+def test_a_session_without_all_its_chunks_is_not_written(file: StateFile) -> None:
     driver = Driver()
     driver.apply(New(1, data=b"a"))
     items = [one for piece in driver.machine.capture_everything().pieces() for one in piece]
-    with closing(created(path)) as file:
-        file.begin()
-        with pytest.raises(ValueError, match="chunks of session 1 are missing"):
-            file.put([one._replace(chunks=()) for one in items if one.kind == SESSION])
+    file.begin()
+    with pytest.raises(ValueError, match="chunks of session 1 are missing"):
+        file.put([one._replace(chunks=()) for one in items if one.kind == SESSION])
 
 
-def test_deleting_missing_items_does_nothing(path: Path) -> None:
-    log = Log()
-    log.step()
-    with closing(created(path)) as file:
-        checkpoint(file, log.machine)
-        before = listing_of(file)
-        items = [one for piece in log.machine.capture_everything().pieces() for one in piece]
-        gone: list[tuple[int, Any]] = [
-            (1, 999),
-            (2, b"none"),
-            (3, "none"),
-            (4, ("none", 1)),
-            (5, b"none"),
-            (6, 2**40),
-        ]
-        file.begin()
-        file.put([items[0], *(Item(kind, name, None) for kind, name in gone), items[-1]])
-        file.commit(1, 1)
-        assert listing_of(file) == before
+def test_deleting_missing_items_does_nothing(file: StateFile) -> None:
+    log = steps(1)
+    checkpoint(file, log.machine)
+    before = listing_of(file)
+    items = [one for piece in log.machine.capture_everything().pieces() for one in piece]
+    gone: list[tuple[int, Any]] = [
+        (1, 999),
+        (2, b"none"),
+        (3, "none"),
+        (4, ("none", 1)),
+        (5, b"none"),
+        (6, 2**40),
+    ]
+    file.begin()
+    file.put([items[0], *(Item(kind, name, None) for kind, name in gone), items[-1]])
+    file.commit(1, 1)
+    assert listing_of(file) == before
 
 
 @pytest.mark.live
 def test_another_process_gets_a_locked_error(path: Path) -> None:
-    log = Log()
-    log.step()
+    log = steps(1)
     with closing(created(path)) as file:
         checkpoint(file, log.machine)
         script = f"""
@@ -552,8 +543,7 @@ def test_a_failure_to_remove_other_users_access_is_logged(
         raise PermissionError(errno.EPERM, "Operation not permitted")
 
     monkeypatch.setattr(Path, "chmod", refuse)
-    with closing(opened(path)) as file:
-        assert listing_of(file) == listing(whole(log.machine))
+    assert listing_at(path) == listing(whole(log.machine))
     assert caplog.messages == [
         f"cannot remove other users' access to {path}: Operation not permitted"
     ]
@@ -640,6 +630,12 @@ def sample() -> tuple[bytes, tuple[object, ...]]:
             said = (file.applied_index, 5, *listing(whole(machine)))
         assert {item.kind for item in whole(machine)} == set(FIELDS)
         return path.read_bytes(), said
+
+
+@pytest.fixture
+def sample_path(path: Path) -> Path:
+    path.write_bytes(sample()[0])
+    return path
 
 
 def contents_of(path: Path) -> tuple[object, ...]:
@@ -845,9 +841,10 @@ def file_limit(size_bytes: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
-def grown(driver: Driver, size_bytes: int) -> None:
+def grown(driver: Driver, size_bytes: int) -> Driver:
     for _ in range(size_bytes >> 18):
         driver.apply(New(1, data=os.urandom(1 << 18)))
+    return driver
 
 
 def put_and_commit(file: StateFile, capture: Capture, driver: Driver) -> None:
@@ -856,8 +853,7 @@ def put_and_commit(file: StateFile, capture: Capture, driver: Driver) -> None:
 
 
 def test_a_write_that_fails_leaves_the_last_checkpoint(path: Path) -> None:
-    driver = Driver()
-    grown(driver, 1 << 20)
+    driver = grown(Driver(), 1 << 20)
     with closing(created(path)) as file:
         checkpoint(file, driver.machine)
         before = listing_of(file)
@@ -873,43 +869,38 @@ def test_a_write_that_fails_leaves_the_last_checkpoint(path: Path) -> None:
         torn_copy(path, path.with_name("torn"))
         checkpoint(file, driver.machine)
         assert listing_of(file) == listing(whole(driver.machine))
-    with closing(opened(path.with_name("torn"))) as file:
-        assert listing_of(file) == before
+    assert listing_at(path.with_name("torn")) == before
 
 
-def test_a_first_checkpoint_that_fails_leaves_none(path: Path) -> None:
-    driver = Driver()
+def test_a_first_checkpoint_that_fails_leaves_none(path: Path, file: StateFile) -> None:
+    driver = grown(Driver(), 4 << 20)
+    capture = driver.machine.capture_changes()
+    with file_limit(1 << 20), pytest.raises(DiskError):
+        put_and_commit(file, capture, driver)
+    capture.abandon()
+    file.rollback()
+    assert not path.exists()
+    checkpoint(file, driver.machine)
+    assert listing_of(file) == listing(whole(driver.machine))
+
+
+def test_a_full_database_is_reported_as_a_full_disk(file: StateFile) -> None:
+    driver = grown(Driver(), 1 << 20)
+    checkpoint(file, driver.machine)
+    before = listing_of(file)
+    connection = file._connection  # noqa: SLF001 - simulates a full disk
+    assert connection is not None
+    (pages,) = connection.execute("PRAGMA page_count").fetchone()
+    connection.execute(f"PRAGMA max_page_count = {pages + 10}")
     grown(driver, 4 << 20)
-    with closing(created(path)) as file:
-        capture = driver.machine.capture_changes()
-        with file_limit(1 << 20), pytest.raises(DiskError):
-            put_and_commit(file, capture, driver)
-        capture.abandon()
-        file.rollback()
-        assert not path.exists()
-        checkpoint(file, driver.machine)
-        assert listing_of(file) == listing(whole(driver.machine))
-
-
-def test_a_full_database_is_reported_as_a_full_disk(path: Path) -> None:
-    driver = Driver()
-    grown(driver, 1 << 20)
-    with closing(created(path)) as file:
-        checkpoint(file, driver.machine)
-        before = listing_of(file)
-        connection = file._connection  # noqa: SLF001 - simulates a full disk
-        assert connection is not None
-        (pages,) = connection.execute("PRAGMA page_count").fetchone()
-        connection.execute(f"PRAGMA max_page_count = {pages + 10}")
-        grown(driver, 4 << 20)
-        capture = driver.machine.capture_changes()
-        with pytest.raises(DiskFullError, match="No space left"):
-            put_and_commit(file, capture, driver)
-        capture.abandon()
-        file.rollback()
-        assert listing_of(file) == before
-        checkpoint(file, driver.machine)  # a new connection does not have the small limit
-        assert listing_of(file) == listing(whole(driver.machine))
+    capture = driver.machine.capture_changes()
+    with pytest.raises(DiskFullError, match="No space left"):
+        put_and_commit(file, capture, driver)
+    capture.abandon()
+    file.rollback()
+    assert listing_of(file) == before
+    checkpoint(file, driver.machine)  # a new connection does not have the small limit
+    assert listing_of(file) == listing(whole(driver.machine))
 
 
 @pytest.mark.needs("root")
@@ -926,11 +917,9 @@ def shell(command: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_a_read_only_file_is_not_reported_as_damaged(
-    path: Path, monkeypatch: pytest.MonkeyPatch
+    sample_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    good, _ = sample()
-    path.write_bytes(good)
-    path.chmod(0o400)
+    sample_path.chmod(0o400)
     # Root may write to every file, so simulate a read-only one.
     connect = sqlite3.connect
 
@@ -941,7 +930,7 @@ def test_a_read_only_file_is_not_reported_as_damaged(
     monkeypatch.setattr(sqlite3, "connect", read_only)
     monkeypatch.setattr(os, "access", lambda *_: False)
     with pytest.raises(DiskError, match="Permission denied"):
-        opened(path)
+        opened(sample_path)
 
 
 # Copies
@@ -969,13 +958,11 @@ def test_a_copy_equals_the_checkpoint(path: Path) -> None:
         assert verify(str(copy), CLUSTER) == Summary(
             5, 2, machine.digest(), count, size_bytes, CLUSTER
         )
-    with closing(opened(copy)) as file:
-        assert listing_of(file) == before
+    assert listing_at(copy) == before
 
 
 def test_a_failed_copy_leaves_no_file(path: Path) -> None:
-    driver = Driver()
-    grown(driver, 4 << 20)
+    driver = grown(Driver(), 4 << 20)
     with closing(created(path)) as file:
         checkpoint(file, driver.machine)
         with file_limit(2 << 20), pytest.raises(DiskError):
@@ -1011,10 +998,8 @@ def two_checkpoints() -> tuple[dict[str, bytes], bytes, list[str], list[str]]:
     """An old checkpoint in the middle of a commit, a new checkpoint, and the contents of both."""
     with scratch() as directory:
         path = Path(directory) / "state.db"
-        log = Log()
+        log = steps(3)
         with closing(created(path)) as file:
-            for _ in range(3):
-                log.step()
             checkpoint(file, log.machine)
             old = listing_of(file)
             for _ in range(20):
@@ -1055,8 +1040,7 @@ def test_the_old_checkpoint_needs_its_journal(tmp_path: Path) -> None:
     with pytest.raises(DamagedError), closing(opened(path)) as file:
         file.load_machine()
     path = lay_out(tmp_path)
-    with closing(opened(path)) as file:
-        assert listing_of(file) == old
+    assert listing_at(path) == old
     path = lay_out(tmp_path)
     shutil.copyfile(tmp_path / "received", path)  # without `install`
     with pytest.raises(DamagedError), closing(opened(path)) as file:
@@ -1068,8 +1052,7 @@ def test_the_old_journal_is_not_applied_to_the_new_checkpoint(tmp_path: Path) ->
     path = lay_out(tmp_path)
     install(str(tmp_path / "received"), str(path))
     assert names(tmp_path) == {"state.db"}
-    with closing(opened(path)) as file:
-        assert listing_of(file) == new
+    assert listing_at(path) == new
 
 
 def test_an_old_write_ahead_log_is_not_applied_to_the_new_checkpoint(tmp_path: Path) -> None:
@@ -1088,8 +1071,7 @@ def test_an_old_write_ahead_log_is_not_applied_to_the_new_checkpoint(tmp_path: P
         file.load_machine()
     install(str(tmp_path / "received"), str(tmp_path / "torn.db"))
     assert not (tmp_path / "torn.db-wal").exists()
-    with closing(opened(tmp_path / "torn.db")) as file:
-        assert listing_of(file) == new
+    assert listing_at(tmp_path / "torn.db") == new
 
 
 class Cut(BaseException):
@@ -1136,29 +1118,23 @@ def test_an_interrupted_install_leaves_the_old_or_the_new_checkpoint(
     assert 0 < turn < len(outcomes)
 
 
-def test_a_checkpoint_is_installed_where_there_was_none(tmp_path: Path) -> None:
+@pytest.mark.parametrize("old", [None, b"ruins" * 1000], ids=["missing", "damaged"])
+def test_a_checkpoint_is_installed_in_place_of_a_lost_one(
+    tmp_path: Path, old: bytes | None
+) -> None:
     *_, new = two_checkpoints()
     path = lay_out(tmp_path)
     path.unlink()  # the journal of the old checkpoint stays
+    if old is not None:
+        path.write_bytes(old)
     install(str(tmp_path / "received"), str(path))
-    with closing(opened(path)) as file:
-        assert listing_of(file) == new
-
-
-def test_a_checkpoint_is_installed_in_place_of_a_damaged_one(tmp_path: Path) -> None:
-    *_, new = two_checkpoints()
-    path = lay_out(tmp_path)
-    path.write_bytes(b"ruins" * 1000)
-    install(str(tmp_path / "received"), str(path))
-    with closing(opened(path)) as file:
-        assert listing_of(file) == new
+    assert listing_at(path) == new
 
 
 def test_an_open_checkpoint_can_be_replaced(tmp_path: Path) -> None:
     _, _, old, new = two_checkpoints()
     path = lay_out(tmp_path)
-    log = Log()
-    log.step()
+    log = steps(1)
     with closing(opened(path)) as file:
         put(file, log.machine.capture_everything())
         with pytest.raises(DiskError):
@@ -1186,41 +1162,34 @@ def test_an_uncommitted_checkpoint_can_be_replaced(tmp_path: Path) -> None:
     assert not list(tmp_path.glob("other.db.new*"))
 
 
-def test_an_aborted_load_releases_the_lock(path: Path) -> None:
-    good, _ = sample()
-    path.write_bytes(good)
-
+def test_an_aborted_load_releases_the_lock(sample_path: Path) -> None:
     def stop() -> None:
-        raise ClosedError(str(path))
+        raise ClosedError(str(sample_path))
 
-    file = opened(path)
+    file = opened(sample_path)
     with pytest.raises(ClosedError) as kept:
         file.load_machine(stop)
     file.close()
     # `kept` still refers to the error and its traceback. They must not keep the file open.
-    opened(path).close()
+    opened(sample_path).close()
     assert isinstance(kept.value, StorageError)
 
 
-def test_the_garbage_collector_is_off_while_a_state_is_loaded(path: Path) -> None:
-    good, _ = sample()
-    path.write_bytes(good)
+def test_the_garbage_collector_is_off_while_a_state_is_loaded(sample_path: Path) -> None:
     seen: list[bool] = []
     assert gc.isenabled()
-    with closing(opened(path)) as file:
+    with closing(opened(sample_path)) as file:
         file.load_machine(lambda: seen.append(gc.isenabled()))
     assert set(seen) == {False}
     assert gc.isenabled()
 
 
-@pytest.mark.live
-def test_a_locked_file_is_reported_as_locked(path: Path) -> None:
-    good, _ = sample()
-    path.write_bytes(good)
-    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+@pytest.mark.slow
+def test_a_locked_file_is_reported_as_locked(sample_path: Path) -> None:
+    with closing(sqlite3.connect(sample_path, isolation_level=None)) as connection:
         connection.execute("BEGIN EXCLUSIVE")
         with pytest.raises(LockedError):
-            opened(path)
+            opened(sample_path)
 
 
 def test_all_connections_have_the_same_durability_settings(tmp_path: Path) -> None:
@@ -1234,8 +1203,7 @@ def test_all_connections_have_the_same_durability_settings(tmp_path: Path) -> No
         return [connection.execute(f"PRAGMA {one}").fetchone()[0] for one in pragmas]
 
     expected = ["truncate", 2, "exclusive", 0, 1]
-    log = Log()
-    log.step()
+    log = steps(1)
     with closing(created(tmp_path / "other.db")) as file:
         assert settings(file) == expected
         checkpoint(file, log.machine)
@@ -1250,7 +1218,7 @@ def test_all_connections_have_the_same_durability_settings(tmp_path: Path) -> No
 
 
 def test_removing_records_takes_no_more_steps_in_a_large_file(tmp_path: Path) -> None:
-    def steps(count: int) -> int:
+    def sqlite_steps(count: int) -> int:
         driver, made = Driver(), []
         driver.apply_bytes(LEVEL_5)
         driver.apply(*[New(7, data=b"x", repeat_after_ms=0, group="a")] * count)
@@ -1262,4 +1230,4 @@ def test_removing_records_takes_no_more_steps_in_a_large_file(tmp_path: Path) ->
             checkpoint(file, driver.machine)
         return len(made)
 
-    assert steps(1000) < 1.1 * steps(10)
+    assert sqlite_steps(1000) < 1.1 * sqlite_steps(10)
