@@ -40,6 +40,7 @@ from ritornello.testing import LocalServer
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import HTTP, Running, cluster_of_three, server
+from tests.sdk.functions.working import in_a_task
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -270,11 +271,9 @@ async def test_a_worker_logs_a_refused_token_once(
     ):
         worker = Worker(client)
         worker.handler(THEME)(_remove)
-        running = asyncio.ensure_future(worker.run())
-        await until(lambda: "token is unknown" in caplog.text)
-        await asyncio.sleep(0.3)  # enough for many retries
-        worker.stop()
-        await running
+        async with in_a_task(worker):
+            await until(lambda: "token is unknown" in caplog.text)
+            await asyncio.sleep(0.3)  # enough for many retries
     assert caplog.text.count("token is unknown") == 1
 
 
@@ -286,14 +285,12 @@ async def test_a_second_connection_to_the_cluster_is_not_logged(
         await client.new(THEME, after=3600)
         worker = Worker(client)  # workers have their own connection
         worker.handler(THEME)(_remove)
-        running = asyncio.ensure_future(worker.run())
-        await let_worker_remove_a_session(client)
-        assert caplog.text.count("connected to ") == 1
-        ritornello_server.faults.cut()
-        await let_worker_remove_a_session(client)
-        assert caplog.text.count("connected to ") == 2
-        worker.stop()
-        await running
+        async with in_a_task(worker):
+            await let_worker_remove_a_session(client)
+            assert caplog.text.count("connected to ") == 1
+            ritornello_server.faults.cut()
+            await let_worker_remove_a_session(client)
+            assert caplog.text.count("connected to ") == 2
 
 
 async def let_worker_remove_a_session(client: Client) -> None:

@@ -7,7 +7,6 @@ profile function is called at the same points, so it can stand in for the handle
 import gc
 import itertools
 import sys
-import time
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -18,6 +17,7 @@ import pytest
 from ritornello import NoVerdictWarning
 from ritornello.sync import Client, front
 from tests.api.servers import Running
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live
 
@@ -82,13 +82,6 @@ def interrupt_everywhere(
     assert point > 10
 
 
-def wait_for_none(count: Callable[[], int]) -> None:
-    deadline_s = time.monotonic() + 60
-    while count() and time.monotonic() < deadline_s:
-        time.sleep(0.01)
-    assert count() == 0
-
-
 @pytest.fixture
 def client(sync_client: Client) -> Client:
     sync_client.new(THEME, key="key", after=60)
@@ -114,7 +107,7 @@ def test_ctrl_c_leaves_no_stream_of_events_open(client: Client, sync_node: Runni
 
     follow()
     interrupt_everywhere(client, follow)
-    wait_for_none(lambda: sync_node.front.history.followers)
+    until_sync(lambda: not sync_node.front.history.followers)
 
 
 def test_ctrl_c_leaves_no_session_held(client: Client) -> None:
@@ -126,7 +119,7 @@ def test_ctrl_c_leaves_no_session_held(client: Client) -> None:
 
     work()
     interrupt_everywhere(client, work)
-    wait_for_none(lambda: client.theme(THEME).active)
+    until_sync(lambda: not client.theme(THEME).active)
 
 
 @pytest.mark.parametrize("way", CALLS)

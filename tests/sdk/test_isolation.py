@@ -5,7 +5,6 @@ import decimal
 import gc
 import logging
 import threading
-import time
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar, copy_context
@@ -17,6 +16,7 @@ import ritornello.sync
 from ritornello import Remove, TooManyFailures, WorkerOptions
 from ritornello.sync import worker as threads
 from ritornello.testing import LocalServer
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live
 
@@ -112,10 +112,7 @@ def test_a_session_that_is_parked_at_its_time_limit_is_an_error_too(ritornello_s
         client.set_policy("pack", max_attempts=1)
         session = client.new("pack")
         session.bound(total=0.01)
-        end_s = time.monotonic() + LONG_S
-        while f"session {session.id} is parked" not in caplog.text:
-            assert time.monotonic() < end_s
-            time.sleep(0.01)
+        until_sync(lambda: f"session {session.id} is parked" in caplog.text)
 
 
 def test_threads_that_hang_are_replaced_until_there_are_too_many(

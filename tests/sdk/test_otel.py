@@ -15,6 +15,7 @@ import ritornello
 import ritornello.sync
 from ritornello import Client, Options, Remove, Session, Store, Trace, Verdict, Worker, otel
 from tests.api.servers import Running
+from tests.sdk.functions.working import in_a_task
 
 pytestmark = pytest.mark.live
 
@@ -98,10 +99,8 @@ async def test_each_attempt_is_a_span_with_a_link_to_its_cause(node: Running, sp
                 done.set()
             return Remove()
 
-        running = asyncio.ensure_future(worker.run())
-        await asyncio.wait_for(done.wait(), 60)
-        worker.stop()
-        await running
+        async with in_a_task(worker):
+            await asyncio.wait_for(done.wait(), 60)
     attempts = spans.named(f"process {THEME}")
     context = cause.get_span_context()
     assert [attribute(one, "ritornello.attempts") for one in attempts] == [1, 2, 3]

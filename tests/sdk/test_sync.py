@@ -119,23 +119,18 @@ def test_all_other_calls(client: Client) -> None:
 def test_an_interrupt_closes_the_stream_of_events(client: Client, sync_node: Running) -> None:
     history = sync_node.front.history
 
-    def wait_until(has_follower: bool) -> None:
-        deadline_s = time.monotonic() + 60
-        while bool(history.followers) is not has_follower and time.monotonic() < deadline_s:
-            time.sleep(0.01)
-
     def interrupt() -> None:
-        wait_until(has_follower=True)
+        until_sync(lambda: history.followers)
         time.sleep(0.2)
         os.kill(os.getpid(), signal.SIGINT)
 
-    wait_until(has_follower=False)  # until the streams of other tests are closed
+    until_sync(lambda: not history.followers)  # until the streams of other tests are closed
     interrupting = threading.Thread(target=interrupt)
     interrupting.start()
     with pytest.raises(KeyboardInterrupt):
         list(client.events(THEME))
     interrupting.join()
-    wait_until(has_follower=False)
+    until_sync(lambda: not history.followers)
     for _ in range(50):  # the client opens no new stream
         assert not history.followers
         time.sleep(0.01)

@@ -27,6 +27,7 @@ from ritornello.worker import Handle
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import Running, server
+from tests.sdk.functions.working import in_a_task
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -35,16 +36,22 @@ pytestmark = pytest.mark.live
 THEME, OTHER = 7, 8
 
 
-async def run_until(worker: Worker, done: asyncio.Event) -> None:
-    running = asyncio.ensure_future(worker.run())
-    await asyncio.wait({running, asyncio.ensure_future(done.wait())}, return_when="FIRST_COMPLETED")
-    worker.stop()
-    await running
+async def handled_by(worker: Worker, count: int = 1) -> list[Handled]:
+    """Run a worker until it has handled this many sessions. Returns what it reported."""
+    handled: list[Handled] = []
+
+    @worker.on_handled
+    def record(one: Handled) -> None:
+        handled.append(one)
+        if len(handled) == count:
+            worker.stop()
+
+    await worker.run()
+    return handled
 
 
 async def test_handlers_return_verdicts(client: Client) -> None:
     worker = Worker(client, concurrency=5)
-    done = asyncio.Event()
     seen: list[bytes] = []
 
     @worker.handler(THEME)
@@ -58,15 +65,13 @@ async def test_handlers_return_verdicts(client: Client) -> None:
         async def handle(self, session: Session) -> Verdict:
             seen.append(session.data)
             if len(seen) == 3:
-                done.set()
-            if len(seen) == 3:
                 raise Park("enough")
             return Store(after=60, reason="later")
 
     worker.add(Second())
     for number in range(3):
         await client.new(THEME, b"%d" % number, after=0)
-    await run_until(worker, done)
+    await handled_by(worker, 6)
     assert sorted(seen) == [b"0!", b"1!", b"2!"]
     found = [one async for one in client.list(OTHER)]
     assert sorted(one.phase for one in found) == ["parked", "stored", "stored"]
@@ -79,22 +84,14 @@ async def test_a_failed_handler_stores_the_session_by_its_policy(
 ) -> None:
     await client.set_policy(THEME, repeat_ms=0, max_attempts=3)
     worker = Worker(client)
-    done = asyncio.Event()
-    handled: list[Handled] = []
 
     @worker.handler(THEME)
     async def fail(session: Session) -> Verdict:
         raise ValueError(f"secret {session.data!r}")
 
-    @worker.on_handled
-    def record(one: Handled) -> None:
-        handled.append(one)
-        if len(handled) == 3:
-            done.set()
-
     created = await client.new(THEME, b"x", after=0)
     with caplog.at_level(logging.CRITICAL):
-        await run_until(worker, done)
+        handled = await handled_by(worker, 3)
     assert [one.attempts for one in handled] == [1, 2, 3]
     assert all(isinstance(one.error, ValueError) and not one.is_lost for one in handled)
     view = await client.get(created.id)
@@ -112,17 +109,15 @@ async def test_the_third_attempt_without_a_verdict_parks_the_session(
     created = await client.new(THEME, after=0)
     for attempt in (1, 2, 3):  # a new worker each time, as after a restart
         worker = Worker(client)
-        done = asyncio.Event()
 
         @worker.handler(THEME)
-        async def charge(_: Session, done: asyncio.Event = done) -> object:
-            done.set()
+        async def charge(_: Session) -> object:
             worker.stop()  # noqa: B023 - called before the next worker exists
             return answer
 
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", NoVerdictWarning)
-            await run_until(worker, done)
+            await worker.run()
         [record] = [one for one in caplog.records if one.levelno == logging.ERROR]
         assert "charge" in record.getMessage()
         assert "return ritornello.Remove()" in record.getMessage()
@@ -162,21 +157,18 @@ async def test_only_three_attempts_in_a_row_without_a_verdict_park_the_session(
 
 async def test_a_verdict_given_by_the_handler_itself_counts(client: Client) -> None:
     worker = Worker(client)
-    done = asyncio.Event()
 
     @worker.handler(THEME)
     async def finish(session: Session) -> None:
         await session.remove()
-        done.set()
 
     await client.new(THEME, after=0)
-    await run_until(worker, done)
+    await handled_by(worker)
     assert [one async for one in client.list(THEME)] == []
 
 
 async def test_the_concurrency_is_limited(client: Client) -> None:
     worker = Worker(client, concurrency=3)
-    done = asyncio.Event()
     active = most = count = 0
 
     @worker.handler(THEME)
@@ -187,13 +179,11 @@ async def test_the_concurrency_is_limited(client: Client) -> None:
         await asyncio.sleep(0.02)
         active -= 1
         count += 1
-        if count == 20:
-            done.set()
         return Remove()
 
     for _ in range(20):
         await client.new(THEME, after=0)
-    await run_until(worker, done)
+    await handled_by(worker, 20)
     assert (most, count) == (3, 20)
 
 
@@ -212,10 +202,8 @@ async def test_a_stop_lets_handlers_finish_and_counts_no_attempt(client: Client)
     quick = await client.new(THEME, b"quick", after=0)
     slow = await client.new(THEME, b"slow", after=0)
     waiting = await client.new(THEME, b"waiting", after=0, priority=200)
-    running = asyncio.ensure_future(worker.run())
-    await until(lambda: len(begun) == 2)
-    worker.stop()
-    await running
+    async with in_a_task(worker):
+        await until(lambda: len(begun) == 2)
     assert finished == [quick.id]
     view = await client.get(slow.id)
     assert (view.phase, view.attempts) == ("ready", 0)
@@ -257,7 +245,6 @@ async def test_too_many_failures_stop_the_worker(client: Client) -> None:
 
 async def test_the_first_middleware_is_the_outermost(client: Client) -> None:
     worker = Worker(client)
-    done = asyncio.Event()
     calls: list[str] = []
 
     @worker.middleware
@@ -265,7 +252,6 @@ async def test_the_first_middleware_is_the_outermost(client: Client) -> None:
         calls.append("outer")
         verdict = await handle(session)
         calls.append(f"outer {type(verdict).__name__}")
-        done.set()
         return Store(after=60)
 
     @worker.middleware
@@ -279,7 +265,7 @@ async def test_the_first_middleware_is_the_outermost(client: Client) -> None:
         return Remove()
 
     created = await client.new(THEME, after=0)
-    await run_until(worker, done)
+    await handled_by(worker)
     assert calls == ["outer", "inner", "work", "outer Remove"]
     assert (await client.get(created.id)).phase == "stored"
 
@@ -288,21 +274,14 @@ async def test_a_handler_that_exceeds_its_timeout_fails(
     client: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     worker = Worker(client, options=WorkerOptions(handler_timeout_s=0.3))
-    done = asyncio.Event()
-    handled: list[Handled] = []
 
     @worker.handler(THEME)
     async def work(_: Session) -> Verdict:
         await asyncio.Event().wait()
         return Remove()
 
-    @worker.on_handled
-    def record(one: Handled) -> None:
-        handled.append(one)
-        done.set()
-
     created = await client.new(THEME, key="order-1", after=0)
-    await run_until(worker, done)
+    handled = await handled_by(worker)
     assert not handled[0].is_lost
     assert f"session {created.id} of theme {THEME}, key 'order-1'" in caplog.text
     async for _ in client.events(THEME, kinds=["stored"], after="0"):
@@ -314,8 +293,6 @@ async def test_a_handler_that_exceeds_its_timeout_fails(
 
 async def test_a_lost_session_does_not_count_as_a_failure(client: Client, node: Running) -> None:
     worker = Worker(client, options=WorkerOptions(failures_max=1))
-    done = asyncio.Event()
-    handled: list[Handled] = []
     thieves: list[asyncio.Task[None]] = []
 
     async def steal(session: Session) -> None:
@@ -328,13 +305,8 @@ async def test_a_lost_session_does_not_count_as_a_failure(client: Client, node: 
         await asyncio.sleep(60)
         return Remove()
 
-    @worker.on_handled
-    def record(one: Handled) -> None:
-        handled.append(one)
-        done.set()
-
     await client.new(THEME, after=0)
-    await run_until(worker, done)
+    handled = await handled_by(worker)
     assert [one.is_lost for one in handled] == [True]
 
 

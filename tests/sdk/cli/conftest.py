@@ -1,6 +1,7 @@
 """A real server, and the command line that uses it."""
 
 import itertools
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 from ritornello.sync import Client
 from tests.api.servers import Running, in_a_thread, server
 from tests.sdk.cli.commands import Shell
+from tests.sdk.cli.test_run import Program
 
 _themes = itertools.count(100)
 
@@ -39,3 +41,21 @@ def shell(node: Running, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> She
 def theme() -> int:
     """A theme that no other test uses."""
     return next(_themes)
+
+
+@pytest.fixture
+def program(shell: Shell, client: Client, theme: int, tmp_path: Path) -> Program:
+    made = Program(shell, client, theme, tmp_path)
+    made.write()
+    return made
+
+
+@pytest.fixture
+def _in_tmp_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Work in an empty folder, and forget the modules that the test imports."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", ["elsewhere", *sys.path])
+    modules = set(sys.modules)
+    yield
+    for one in set(sys.modules) - modules:
+        del sys.modules[one]

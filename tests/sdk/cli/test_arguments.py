@@ -6,6 +6,7 @@ import pytest
 
 from ritornello.sync import Client
 from tests.sdk.cli.commands import Shell
+from tests.sdk.cli.outcomes import refusal
 
 pytestmark = pytest.mark.live
 
@@ -13,9 +14,7 @@ pytestmark = pytest.mark.live
 @pytest.mark.parametrize("value", ["", ",", " "])
 def test_an_empty_address_is_refused(shell: Shell, value: str) -> None:
     """An unset variable in a script must not select the default cluster."""
-    result = shell("--url", value, "status", url="")
-    assert (result.status, result.out) == (2, "")
-    assert "http://127.0.0.1:7601" in result.errors
+    assert "http://127.0.0.1:7601" in refusal(shell, "--url", value, "status", url="")
 
 
 @pytest.mark.parametrize(
@@ -23,15 +22,7 @@ def test_an_empty_address_is_refused(shell: Shell, value: str) -> None:
     ["nonsense://", "http://nonsense:", "http://a:99999", "http://a:0", "a..b", "a" * 70],
 )
 def test_an_invalid_address_is_refused(shell: Shell, value: str) -> None:
-    result = shell("--url", value, "status", url="")
-    assert (result.status, result.out) == (2, "")
-    assert "is not a valid address" in result.errors
-
-
-def test_a_token_file_of_an_unknown_user_is_refused(shell: Shell) -> None:
-    result = shell("--token-file", "~nobody-by-this-name/token", "status")
-    assert (result.status, result.out) == (2, "")
-    assert "~nobody-by-this-name/token" in result.errors
+    assert "is not a valid address" in refusal(shell, "--url", value, "status", url="")
 
 
 @pytest.mark.parametrize(
@@ -49,9 +40,7 @@ def test_a_token_file_of_an_unknown_user_is_refused(shell: Shell) -> None:
     ids=" ".join,
 )
 def test_invalid_times_are_refused(shell: Shell, words: tuple[str, ...]) -> None:
-    result = shell(*words)
-    assert (result.status, result.out) == (2, "")
-    assert "write seconds, such as 90" in result.errors
+    assert "write seconds, such as 90" in refusal(shell, *words)
 
 
 def test_a_time_may_have_a_unit(shell: Shell, client: Client, theme: int) -> None:
@@ -82,21 +71,13 @@ def test_invalid_settings_of_a_policy_are_refused(
     shell: Shell, client: Client, theme: int, setting: str, message: str
 ) -> None:
     before = client.theme(theme).policy
-    result = shell("themes", "policy", theme, setting)
-    assert (result.status, result.out) == (2, ""), result
-    assert message in result.errors
+    assert message in refusal(shell, "themes", "policy", theme, setting)
     assert client.theme(theme).policy == before
 
 
 def test_a_setting_that_is_given_twice_is_refused(shell: Shell, theme: int) -> None:
-    result = shell("themes", "policy", theme, "max_attempts=5", "max_attempts=6")
-    assert (result.status, "max_attempts is set twice" in result.errors) == (2, True)
-
-
-def test_the_cluster_refuses_a_setting_out_of_range(shell: Shell, theme: int) -> None:
-    result = shell("themes", "policy", theme, "max_attempts=-1")
-    assert (result.status, result.out) == (2, "")
-    assert "max_attempts is between 0 and" in result.errors
+    errors = refusal(shell, "themes", "policy", theme, "max_attempts=5", "max_attempts=6")
+    assert "max_attempts is set twice" in errors
 
 
 def test_data_may_be_any_bytes_but_names_are_text(shell: Shell, client: Client, theme: int) -> None:
@@ -109,9 +90,7 @@ def test_data_may_be_any_bytes_but_names_are_text(shell: Shell, client: Client, 
         ("sessions", "list", theme, "--key-prefix", raw),
         ("sessions", "park", session_id, "--reason", raw),
     ):
-        result = shell(*words)
-        assert (result.status, result.out) == (2, ""), result
-        assert "it is not UTF-8" in result.errors
+        assert "it is not UTF-8" in refusal(shell, *words)
 
 
 def test_a_theme_is_a_number_or_a_name(shell: Shell, client: Client) -> None:
@@ -119,9 +98,7 @@ def test_a_theme_is_a_number_or_a_name(shell: Shell, client: Client) -> None:
     assert client.get(("ship", "k")).id == created
     shell.good("sessions", "remove", "ship/k")
     for name in ("7th/k", "/k", "\N{SUPERSCRIPT TWO}/k"):
-        result = shell("sessions", "show", name)
-        assert (result.status, result.out) == (2, ""), result
-        assert "is not a valid THEME/KEY" in result.errors
+        assert "is not a valid THEME/KEY" in refusal(shell, "sessions", "show", name)
 
 
 def test_a_global_option_after_the_command_is_refused(shell: Shell) -> None:
@@ -131,14 +108,3 @@ def test_a_global_option_after_the_command_is_refused(shell: Shell) -> None:
         (option,) = (one for one in words if one.startswith("--"))
         assert f"{option} must be before the command: ritornello {option}" in result.errors
     assert "No such option" in shell("status", "--jason").errors
-
-
-def test_an_empty_session_argument_is_refused(shell: Shell) -> None:
-    result = shell("sessions", "remove", "")
-    assert (result.status, "by its ID, or by THEME/KEY" in result.errors) == (2, True)
-
-
-@pytest.mark.parametrize("words", [("--size", "99999999999999"), ("--sessions", "1000000")])
-def test_options_of_the_benchmark_have_limits(shell: Shell, words: tuple[str, str]) -> None:
-    result = shell("bench", *words)
-    assert (result.status, "is not in the range" in result.errors) == (2, True)

@@ -5,7 +5,7 @@ import signal
 import pytest
 
 from tests.sdk.cli.commands import LONG_S
-from tests.sdk.cli.test_run import WITH_THREADS, Program, press_ctrl_c, wait_for_line
+from tests.sdk.cli.test_run import WITH_THREADS, press_ctrl_c, wait_for_line
 
 pytestmark = pytest.mark.live
 
@@ -24,10 +24,9 @@ async def other(seconds: float) -> None:
 
 
 @pytest.fixture
-def program(shell, client, theme, tmp_path):
-    made = Program(shell, client, theme, tmp_path)
-    made.write(WITH_THREADS, MORE)
-    return made
+def program(program):
+    program.write(WITH_THREADS, MORE)
+    return program
 
 
 def start_on_loop(program, client, seconds):

@@ -2,10 +2,7 @@
 
 import asyncio
 import re
-import sys
 import time
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from textwrap import indent
 
@@ -18,8 +15,11 @@ from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import Result, Shell
+from tests.sdk.cli.outcomes import refusal
+from tests.sdk.functions.working import in_a_task, in_background
+from tests.waiting import until_sync
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("_in_tmp_path")]
 
 
 PROGRAM = """
@@ -85,26 +85,20 @@ class Shop:
         app.join((self._shell.url,), None, None)
         for number in range(1, count + 1):
             self.start(number)
-        worker = app.worker()
         if self._is_sync:
-            with ThreadPoolExecutor() as threads:
-                working = threads.submit(worker.run)
-                self._wait()
-                worker.stop()
-                working.result()
+            with in_background(app.worker()):
+                until_sync(self._is_idle)
             return
 
         async def work() -> None:
-            working = asyncio.ensure_future(worker.run())
-            await asyncio.to_thread(self._wait)
-            worker.stop()
-            await working
+            async with in_a_task(app.worker()):
+                await asyncio.to_thread(until_sync, self._is_idle)
 
         asyncio.run(work())
 
-    def _wait(self) -> None:
-        while (theme := self._client.theme(self.name)).ready or theme.active:
-            time.sleep(0.01)
+    def _is_idle(self) -> bool:
+        theme = self._client.theme(self.name)
+        return not (theme.ready or theme.active)
 
     def start(self, number: object) -> None:
         call = msgspec.json.encode({"function": self.name, "args": [number]})
@@ -116,16 +110,6 @@ class Shop:
     def check(self, *options: object) -> Result:
         """Check only the runs of this function, since the cluster has runs of other tests."""
         return self._shell("check", self.name, "--function", self.name, *options)
-
-
-@pytest.fixture(autouse=True)
-def _in_tmp_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(sys, "path", ["elsewhere", *sys.path])
-    modules = set(sys.modules)
-    yield
-    for one in set(sys.modules) - modules:
-        del sys.modules[one]
 
 
 @pytest.fixture(params=[False, True], ids=["tasks", "threads"])
@@ -324,9 +308,8 @@ def test_a_token_with_read_permission_is_enough(
 
 def test_an_unknown_function_is_refused(shop: Shop, shell: Shell) -> None:
     shop.change_to("...")
-    result = shell("check", shop.name, "--function", "ship")
-    assert result.status == 2
-    assert f"{shop.name}:app has no function ship; it has {shop.name}" in result.errors
+    errors = refusal(shell, "check", shop.name, "--function", "ship")
+    assert f"{shop.name}:app has no function ship; it has {shop.name}" in errors
 
 
 def test_after_three_slow_runs_no_other_slow_run_is_tried(

@@ -11,6 +11,7 @@ from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import Shell
+from tests.sdk.cli.outcomes import refusal
 
 pytestmark = pytest.mark.live
 
@@ -55,8 +56,8 @@ def test_an_unknown_context_is_refused(shell: Shell) -> None:
         assert result.status == 2
         assert "there is no context 'lvie'" in result.errors
         assert "known: live" in result.errors
-    result = shell("context", "set", "bad", "--url", "ftp://there", url="")
-    assert (result.status, "not a valid address" in result.errors) == (2, True)
+    errors = refusal(shell, "context", "set", "bad", "--url", "ftp://there", url="")
+    assert "not a valid address" in errors
 
 
 @pytest.mark.parametrize(
@@ -78,9 +79,7 @@ def test_an_invalid_file_is_refused(shell: Shell, text: str, message: str) -> No
     path = contexts.default_path()
     path.parent.mkdir()
     path.write_text(text)
-    result = shell("status", url="")
-    assert (result.status, result.out) == (2, "")
-    assert message in result.errors
+    assert message in refusal(shell, "status", url="")
 
 
 @pytest.mark.parametrize(
@@ -135,8 +134,8 @@ def test_names_and_paths_that_are_not_utf8_are_refused(shell: Shell) -> None:
     raw = b"\xff".decode(errors="surrogateescape")  # invalid UTF-8, as in `sys.argv`
     assert shell("context", "set", "good", "--url", NOWHERE, url="").status == 0
     for words in ((raw,), ("bad", "--token-file", raw), ("bad", "--ca-file", raw)):
-        result = shell("context", "set", *words, "--url", NOWHERE, url="")
-        assert (result.status, "it is not UTF-8" in result.errors) == (2, True), result
+        errors = refusal(shell, "context", "set", *words, "--url", NOWHERE, url="")
+        assert "it is not UTF-8" in errors
     assert list(contexts.load(contexts.default_path()).known) == ["good"]
 
 
@@ -187,8 +186,7 @@ def test_tokens(shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         # A context's token is not sent to a cluster that `--url` names.
         assert shell("status", url=node.url).status == 6
         assert token not in contexts.default_path().read_text()
-        for word in ("RITORNELLO_TOKEN",):
-            monkeypatch.setenv(word, token)
+        monkeypatch.setenv("RITORNELLO_TOKEN", token)
         assert shell("status", url=node.url).status == 0
         file.write_text("nonsense")
         result = shell("--token-file", file, "status", url=node.url)
@@ -214,9 +212,7 @@ def test_a_private_certificate_authority(shell: Shell, tmp_path: Path) -> None:
         path = tmp_path / name
         if text is not None:
             path.write_text(text)
-        result = shell("--ca-file", path, "status")
-        assert (result.status, result.out) == (2, "")
-        assert str(path) in result.errors
+        assert str(path) in refusal(shell, "--ca-file", path, "status")
 
 
 @pytest.mark.parametrize("content", [b"", b"\n", b"a b", b"a\nb", b"\xff\xfe", "\u00e9".encode()])
@@ -225,9 +221,7 @@ def test_an_invalid_token_is_not_sent(
 ) -> None:
     file = tmp_path / "token"
     file.write_bytes(content)
-    result = shell("--token-file", file, "status")
-    assert (result.status, result.out) == (2, "")
-    assert f"{file} contains no token" in result.errors
+    assert f"{file} contains no token" in refusal(shell, "--token-file", file, "status")
     if content.strip() and content.isascii():
         monkeypatch.setenv("RITORNELLO_TOKEN", content.decode())
         result = shell("status")
@@ -250,9 +244,7 @@ def test_relative_paths_are_stored_as_absolute_ones(
 def test_an_empty_name_does_not_mean_the_current_context(shell: Shell) -> None:
     assert shell("context", "set", "here", "--url", shell.url, url="").status == 0
     assert shell("context", "set", "", "--url", shell.url, url="").status == 2
-    result = shell("-c", "", "status", url="")
-    assert (result.status, result.out) == (2, "")
-    assert "there is no context ''" in result.errors
+    assert "there is no context ''" in refusal(shell, "-c", "", "status", url="")
 
 
 def test_a_home_directory_is_not_required(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -264,6 +256,5 @@ def test_a_home_directory_is_not_required(shell: Shell, monkeypatch: pytest.Monk
         monkeypatch.delenv(name, raising=False)
     assert shell.good("status").rows
     assert shell.good("context", "list").rows == []
-    result = shell("context", "set", "live", "--url", NOWHERE)
-    assert result.status == 2
-    assert "name a file in RITORNELLO_CONTEXTS" in result.errors
+    errors = refusal(shell, "context", "set", "live", "--url", NOWHERE)
+    assert "name a file in RITORNELLO_CONTEXTS" in errors

@@ -3,8 +3,6 @@
 import logging
 import os
 import signal
-import time
-from pathlib import Path
 
 import pytest
 
@@ -15,6 +13,7 @@ from ritornello_api.http import listing
 from tests.api.servers import Running
 from tests.sdk.cli.commands import Shell
 from tests.sdk.cli.test_run import WITH_A_LOOP, WITH_THREADS, Program, wait_for_line
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live
 
@@ -36,11 +35,6 @@ def work(seconds: float) -> None:
 """
 
 
-@pytest.fixture
-def program(shell: Shell, client: Client, theme: int, tmp_path: Path) -> Program:
-    return Program(shell, client, theme, tmp_path)
-
-
 @pytest.mark.parametrize("text", [WITH_A_LOOP, WITH_THREADS], ids=["loop", "threads"])
 def test_another_worker_continues_at_once(program: Program, client: Client, text: str) -> None:
     program.write(text)
@@ -55,8 +49,7 @@ def test_another_worker_continues_at_once(program: Program, client: Client, text
 
         # The run itself may be the reason why its workers die, so the next attempt is delayed.
         os.kill(second, signal.SIGKILL)
-        while client.get(run).phase == "active":
-            time.sleep(0.05)
+        until_sync(lambda: client.get(run).phase != "active")
         view = client.get(run)
     assert [(one.reason, one.times) for one in view.history] == [(KILLED, 2)]
     assert view.phase == "stored"

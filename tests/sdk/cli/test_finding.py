@@ -1,11 +1,12 @@
 """Finding an app by its name, and the errors if no app is found."""
 
-import sys
 from pathlib import Path
 
 import pytest
 
 from ritornello.cli.finding import BrokenModuleError, NoAppError, find
+
+pytestmark = pytest.mark.usefixtures("_in_tmp_path")
 
 SHOP = """
 import ritornello
@@ -17,16 +18,6 @@ client = ritornello.Client()
 @app.function
 async def ship(order: str) -> None: ...
 """
-
-
-@pytest.fixture(autouse=True)
-def _in_tmp_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(sys, "path", ["elsewhere", *sys.path])
-    modules = set(sys.modules)
-    yield
-    for one in set(sys.modules) - modules:
-        del sys.modules[one]
 
 
 def test_an_app_is_found_by_module_and_attribute() -> None:

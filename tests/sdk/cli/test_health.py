@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from ritornello.sync import Client
 from ritornello.testing.ports import free_ports
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import LONG_S, Shell
+from tests.sdk.cli.outcomes import refusal
 from tests.sdk.cli.test_run import WITH_A_LOOP, WITH_THREADS, Program, wait_for_line
 
 pytestmark = pytest.mark.live
@@ -36,13 +36,6 @@ if os.fork() == 0:
     os._exit(0)
 """
 BLOCKING = WITH_A_LOOP.replace("asyncio.sleep", "__import__('time').sleep")
-
-
-@pytest.fixture
-def program(shell: Shell, client: Client, theme: int, tmp_path: Path) -> Program:
-    made = Program(shell, client, theme, tmp_path)
-    made.write()
-    return made
 
 
 @pytest.fixture
@@ -145,9 +138,8 @@ def test_work_answers_probes_too(shell: Shell, theme: int, port: int) -> None:
 
 @pytest.mark.parametrize("address", ["", "0", "70000", "host", "::1:7602", "http://a:1"])
 def test_an_invalid_address_is_refused(shell: Shell, address: str) -> None:
-    result = shell("run", "shop", "--health-bind", address)
-    assert result.status == 2
-    assert "is not an address; write a port" in result.errors
+    errors = refusal(shell, "run", "shop", "--health-bind", address)
+    assert "is not an address; write a port" in errors
 
 
 def test_a_busy_address_is_refused(shell: Shell, port: int) -> None:

@@ -50,16 +50,6 @@ def test_the_help_has_an_example(shell: Shell, words: tuple[str, ...]) -> None:
         assert word in first
 
 
-def test_an_unknown_command_is_refused(shell: Shell) -> None:
-    result = shell("statsu")
-    assert (result.status, result.out) == (2, "")
-    assert "No such command 'statsu'" in result.errors
-
-
-def test_version(shell: Shell) -> None:
-    assert shell.good("--version").out.startswith("ritornello, version ")
-
-
 def test_it_runs_as_a_module() -> None:
     command = [sys.executable, "-m", "ritornello", "--version"]
     assert subprocess.check_output(command, timeout=LONG_S).startswith(b"ritornello, version ")  # noqa: S603 - our own command

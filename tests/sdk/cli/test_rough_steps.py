@@ -19,6 +19,7 @@ from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import LONG_S
 from tests.sdk.cli.test_run import Program, wait_for_line
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live
 
@@ -57,22 +58,14 @@ def work(number: float) -> None:
 both = pytest.mark.parametrize("kind", KINDS)
 
 
-@pytest.fixture
-def program(shell, client, theme, tmp_path):
-    return Program(shell, client, theme, tmp_path)
-
-
 def write(program, kind, *deeds):
     program.write(HEAD + KINDS[kind], f"DEEDS = [{', '.join(f'lambda: {one}' for one in deeds)}]\n")
 
 
 def ended(client, run):
     """Wait until a run is done or parked."""
-    end_s = time.monotonic() + LONG_S / 2
-    while (view := client.get(run)).phase not in {"done", "parked"}:
-        assert time.monotonic() < end_s, view
-        time.sleep(0.02)
-    return view
+    until_sync(lambda: client.get(run).phase in {"done", "parked"})
+    return client.get(run)
 
 
 def test_a_worker_is_replaced_however_its_process_ends(program, client):
@@ -163,10 +156,7 @@ def test_the_memory_of_failed_steps_is_freed(program, client, kind):
         before_mb = used_mb()
         for run in [program.start(f"order-{number}", 1) for number in range(200 // size_mb)]:
             ended(client, run)
-        end_s = time.monotonic() + LONG_S / 2
-        while used_mb() > before_mb + 35:
-            assert time.monotonic() < end_s
-            time.sleep(0.1)
+        until_sync(lambda: used_mb() <= before_mb + 35)
 
 
 @both

@@ -13,6 +13,7 @@ import pytest
 
 from ritornello.sync import Client
 from tests.sdk.cli.commands import LONG_S, Shell
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live
 
@@ -85,13 +86,6 @@ def wait_for_line(process: subprocess.Popen[str], pattern: str) -> re.Match[str]
     raise AssertionError(f"no line matches {pattern}: {lines}")
 
 
-@pytest.fixture
-def program(shell: Shell, client: Client, theme: int, tmp_path: Path) -> Program:
-    made = Program(shell, client, theme, tmp_path)
-    made.write()
-    return made
-
-
 @pytest.mark.parametrize("text", [WITH_A_LOOP, WITH_THREADS], ids=["loop", "threads"])
 def test_a_signal_lets_runs_finish(program: Program, client: Client, text: str) -> None:
     program.write(text)
@@ -161,8 +155,7 @@ def test_a_blocked_worker_that_stops_leaves_new_runs_to_others(
     with program.run("--grace", 10 * LONG_S) as process:
         wait_for_line(process, "begun")
         waiting = program.start("order-2", 0)
-        while client.get(waiting).phase != "active":
-            time.sleep(0.01)
+        until_sync(lambda: client.get(waiting).phase == "active")
         process.send_signal(signal.SIGTERM)
         with client.acquire(program.name, wait=LONG_S / 2) as session:
             assert session is not None

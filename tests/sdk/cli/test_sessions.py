@@ -119,6 +119,12 @@ def test_control_characters_in_data_are_not_printed(shell: Shell, theme: int) ->
         (("tail", "--after", "nonsense"), 2, "nonsense"),
         (("--timeout", "0", "status"), 2, "--timeout"),
         (("work", "7", "--", "no-such-command-anywhere"), 2, "there is no command"),
+        (("statsu",), 2, "No such command 'statsu'"),
+        (("--token-file", "~nobody-by-this-name/token", "status"), 2, "~nobody-by-this-name/token"),
+        (("themes", "policy", "7", "max_attempts=-1"), 2, "max_attempts is between 0 and"),
+        (("sessions", "remove", ""), 2, "by its ID, or by THEME/KEY"),
+        (("bench", "--size", "99999999999999"), 2, "is not in the range"),
+        (("bench", "--sessions", "1000000"), 2, "is not in the range"),
     ],
 )
 def test_errors_are_explained_without_a_traceback(

@@ -6,7 +6,6 @@ import socket
 import pytest
 
 from tests.sdk.cli.commands import LONG_S
-from tests.sdk.cli.test_run import Program
 from tests.sdk.functions.s3_server import use
 
 pytestmark = pytest.mark.live
@@ -32,9 +31,8 @@ def export(_: float) -> None:
 
 @pytest.mark.parametrize("text", [WITH_A_LOOP, WITH_THREADS], ids=["loop", "threads"])
 def test_a_silent_store_does_not_hold_a_worker_that_stops(
-    shell, client, theme, tmp_path, monkeypatch, text
+    program, client, monkeypatch, text
 ) -> None:
-    program = Program(shell, client, theme, tmp_path)
     program.write(text)
     run = program.start("order-1", 0)
     with socket.create_server(("127.0.0.1", 0)) as silent:

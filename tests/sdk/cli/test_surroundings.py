@@ -3,16 +3,10 @@
 import pytest
 
 from tests.sdk.cli.test_rough_steps import both, ended, write
-from tests.sdk.cli.test_run import Program
 
 pytestmark = pytest.mark.live
 
 CHECK = "[os.stat('shop.py'), sys.stdin.read(), os.write(1, b'.'), sys.stderr.write('.')][1]"
-
-
-@pytest.fixture
-def program(shell, client, theme, tmp_path):
-    return Program(shell, client, theme, tmp_path)
 
 
 @both

@@ -3,7 +3,6 @@
 import contextlib
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from string import ascii_uppercase
@@ -13,6 +12,8 @@ import pytest
 from ritornello.sync import Client
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import LONG_S, Shell
+from tests.sdk.cli.outcomes import finished
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live
 
@@ -145,9 +146,8 @@ def test_the_benchmark(shell: Shell, theme: int) -> None:
     seen = shell.at_terminal(*words, "--sessions", 3)
     assert (seen.status, "ops/s" in seen.out) == (0, True)
     # Without a terminal, the command prints only the results.
-    with shell.begin("--json", *words, "--sessions", 3) as process:
-        out, errors = process.communicate(timeout=LONG_S)
-        assert (process.returncode, errors, out.count("\n")) == (0, "", 1)
+    piped = finished(shell, "--json", *words, "--sessions", 3)
+    assert (piped.status, piped.errors, piped.out.count("\n")) == (0, "", 1)
     assert shell.good("sessions", "list", theme).out == ""
 
 
@@ -175,9 +175,7 @@ def test_an_interrupted_benchmark_leaves_no_sessions(
 ) -> None:
     words = ("bench", "--theme", theme, "--sessions", "5", "--seconds", "60")
     with ignoring(ignored), shell.begin(*words) as process:
-        end_s = time.monotonic() + LONG_S
-        while not client.theme(theme).active:
-            assert time.monotonic() < end_s
+        until_sync(lambda: client.theme(theme).active)
         process.send_signal(number)
         _, errors = process.communicate(timeout=LONG_S)
         assert (process.returncode, errors.strip()) == (130, "")

@@ -12,12 +12,12 @@ import pytest
 
 from ritornello.cli import UNREAD
 from ritornello.cli.commands import work
-from ritornello.models import SessionView
 from ritornello.sync import Client
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import LONG_S, Result, Shell
+from tests.sdk.cli.outcomes import finished
 from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live
@@ -28,10 +28,9 @@ SH = ("--", "sh", "-c")
 
 def run(shell: Shell, theme: int, script: str, *options: object) -> Result:
     """Run `work` for one session in a new process, as only a main thread can handle signals."""
-    with shell.begin("work", theme, "--count", 1, *options, *SH, script) as process:
-        out, errors = process.communicate(timeout=LONG_S)
-        assert process.returncode == 0, errors
-        return Result(process.returncode, out, errors)
+    result = finished(shell, "work", theme, "--count", 1, *options, *SH, script)
+    assert result.status == 0, result.errors
+    return result
 
 
 def test_the_exit_status_is_the_verdict(shell: Shell, client: Client, theme: int) -> None:
@@ -99,17 +98,14 @@ def test_a_command_that_cannot_be_run_is_reported(
     script = tmp_path / "script"
     script.write_text("#!/does/not/exist\n")
     script.chmod(0o700)
-    with shell.begin("work", theme, "--count", 1, "--", script) as process:
-        out, _ = process.communicate(timeout=LONG_S)
+    out = finished(shell, "work", theme, "--count", 1, "--", script).out
     assert f"cannot run {script}: No such file or directory" in out
 
 
 def test_outcomes_are_printed_as_json(shell: Shell, client: Client) -> None:
     created = client.new("deliver", key="order-1", after=0)
     script = '[ "$RITORNELLO_THEME_NAME" = deliver ]'
-    with shell.begin("--json", "work", "deliver", "--count", 1, *SH, script) as process:
-        out, _ = process.communicate(timeout=LONG_S)
-    found = Result(0, out, "").json
+    found = finished(shell, "--json", "work", "deliver", "--count", 1, *SH, script).json
     assert (found["id"], found["became"]) == (created.id, "removed")
     assert found["epoch"] > 0
     assert found["seconds"] > 0
@@ -124,9 +120,8 @@ def test_several_commands_run_at_a_time(
     # Each command waits until all three have started.
     script = f"cd {tmp_path}; touch $$; until [ $(ls | wc -l) = 3 ]; do sleep 0.02; done"
     options = ("--concurrency", 3, "--count", 3)
-    with shell.begin("work", theme, *options, *SH, script) as process:
-        out, _ = process.communicate(timeout=LONG_S)
-    assert [row[2] for row in Result(0, out, "").rows] == ["removed"] * 3
+    result = finished(shell, "work", theme, *options, *SH, script)
+    assert [row[2] for row in result.rows] == ["removed"] * 3
 
 
 def test_no_more_sessions_are_taken_than_the_count(
@@ -188,10 +183,9 @@ def test_a_full_disk_ends_it(shell: Shell, client: Client, theme: int) -> None:
 
 def test_it_ends_if_no_node_answers_at_first(shell: Shell) -> None:
     shell.url = "http://127.0.0.1:1"
-    with shell.begin("--timeout", "0.3", "work", "7", "--", "true") as process:
-        out, errors = process.communicate(timeout=LONG_S)
-    assert (process.returncode, out) == (5, "")
-    assert "no answer in time; http://127.0.0.1:1" in errors
+    result = finished(shell, "--timeout", "0.3", "work", "7", "--", "true")
+    assert (result.status, result.out) == (5, "")
+    assert "no answer in time; http://127.0.0.1:1" in result.errors
 
 
 def test_a_token_without_permission_ends_it(
@@ -202,11 +196,10 @@ def test_a_token_without_permission_ends_it(
         shell.url = node.url
         for wrong in ("nonsense", token):  # an invalid token, and one without permission to work
             monkeypatch.setenv("RITORNELLO_TOKEN", wrong)
-            with shell.begin("work", "7", "--", "true") as process:
-                out, errors = process.communicate(timeout=LONG_S)
-            assert (process.returncode, out) == (6, ""), errors
-            assert errors.count("\n") == 1
-            assert wrong not in errors
+            result = finished(shell, "work", "7", "--", "true")
+            assert (result.status, result.out) == (6, ""), result.errors
+            assert result.errors.count("\n") == 1
+            assert wrong not in result.errors
 
 
 def test_a_token_for_one_theme_is_enough(
@@ -219,8 +212,7 @@ def test_a_token_for_one_theme_is_enough(
         shell.url = node.url
         shell.good("new", 7)
         assert run(shell, 7, "exit 0").rows[0][2] == "removed"
-        with shell.begin("work", 8, "--", "true") as process:
-            assert process.wait(LONG_S) == 6
+        assert finished(shell, "work", 8, "--", "true").status == 6
 
 
 class SlowCommand:
@@ -371,15 +363,8 @@ def test_the_session_of_a_killed_worker_is_retried(
         until_sync(slow.pids.exists)
         process.kill()
         process.wait(LONG_S)
-    view: SessionView | None = None
-
-    def is_back() -> bool:
-        nonlocal view
-        view = client.get(created.id)
-        return view.phase == "ready"
-
-    until_sync(is_back)
-    assert view is not None
+    until_sync(lambda: client.get(created.id).phase == "ready")
+    view = client.get(created.id)
     assert (view.attempts, view.history[0].cause) == (1, "stale")
     slow.go_on.touch()  # the old command is still running, but its output is lost
     assert run(shell, theme, "cat; exit 0").rows[0][2] == "removed"

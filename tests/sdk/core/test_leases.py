@@ -103,9 +103,13 @@ class Talk:
         return held
 
 
+@pytest.fixture
+def talk() -> Talk:
+    return Talk()
+
+
 @pytest.mark.parametrize("idle_s", [0.0, 0.5, 1.5, 25.0, 3600.0])
-def test_a_new_session_is_not_lost_after_an_idle_time(idle_s: float) -> None:
-    talk = Talk()
+def test_a_new_session_is_not_lost_after_an_idle_time(talk: Talk, idle_s: float) -> None:
     talk.pass_by(idle_s)
     held = talk.take()
     assert 0.7 <= held.expires_s - talk.now_s <= 1.0 or idle_s < 0.5
@@ -114,8 +118,7 @@ def test_a_new_session_is_not_lost_after_an_idle_time(idle_s: float) -> None:
     assert held.expires_s > talk.now_s
 
 
-def test_a_session_is_not_lost_after_the_cluster_had_no_leader() -> None:
-    talk = Talk()
+def test_a_session_is_not_lost_after_the_cluster_had_no_leader(talk: Talk) -> None:
     talk.pass_by(30)
     talk.skew_s -= 600  # the cluster had no leader, which stops its clock
     talk.pass_by(HEARTBEAT_IDLE_S)
@@ -124,8 +127,7 @@ def test_a_session_is_not_lost_after_the_cluster_had_no_leader() -> None:
     assert not talk.losses
 
 
-def test_a_lease_expires_if_nothing_is_answered_for_its_duration() -> None:
-    talk = Talk()
+def test_a_lease_expires_if_nothing_is_answered_for_its_duration(talk: Talk) -> None:
     talk.pass_by(2)
     held = talk.take()
     talk.pass_by(0.7, answers=False)
@@ -136,15 +138,13 @@ def test_a_lease_expires_if_nothing_is_answered_for_its_duration() -> None:
     assert held.expires_s <= talk.now_s
 
 
-def test_heartbeats_are_rare_while_no_session_is_held() -> None:
-    talk = Talk()
+def test_heartbeats_are_rare_while_no_session_is_held(talk: Talk) -> None:
     assert talk.pass_by(60) == ["heartbeat"] * 6
     talk.take()
     assert 20 <= len(talk.pass_by(5)) <= 30
 
 
-def test_a_client_stops_heartbeats_that_are_forbidden() -> None:
-    talk = Talk()
+def test_a_client_stops_heartbeats_that_are_forbidden(talk: Talk) -> None:
     (beat,) = talk.sent()
     forbidden = {"code": "forbidden", "outcome": "not_applied", "retryable": False, "detail": ""}
     talk.answer({"seq": beat["seq"], "error": forbidden})
@@ -177,8 +177,7 @@ def lost_to_another(talk: Talk) -> None:
     talk.answer({"push": "lease_lost", "id": "1a", "epoch": 1, "cause": "resumed"})
 
 
-def test_after_a_loss_the_connection_ends_when_the_other_sessions_are_resumed() -> None:
-    talk = Talk()
+def test_after_a_loss_the_connection_ends_when_the_other_sessions_are_resumed(talk: Talk) -> None:
     talk.take()
     talk.take("2b", lease_ms=60_000)
     asked = resume_in(reconnect(talk))
@@ -189,8 +188,7 @@ def test_after_a_loss_the_connection_ends_when_the_other_sessions_are_resumed() 
     assert talk.has_to_end()
 
 
-def test_after_a_loss_the_connection_ends_if_the_other_sessions_take_too_long() -> None:
-    talk = Talk()
+def test_after_a_loss_the_connection_ends_if_the_other_sessions_take_too_long(talk: Talk) -> None:
     talk.take()
     talk.take("2b", lease_ms=60_000)
     reconnect(talk)
@@ -200,8 +198,7 @@ def test_after_a_loss_the_connection_ends_if_the_other_sessions_take_too_long() 
     assert talk.has_to_end()
 
 
-def test_a_connection_ends_if_it_has_resumed_a_lost_session() -> None:
-    talk = Talk()
+def test_a_connection_ends_if_it_has_resumed_a_lost_session(talk: Talk) -> None:
     talk.take(lease_ms=60_000)
     asked = resume_in(reconnect(talk))
     talk.answer({"push": "lease_lost", "id": "1a", "epoch": 1, "cause": "stale"})
@@ -211,8 +208,9 @@ def test_a_connection_ends_if_it_has_resumed_a_lost_session() -> None:
 
 
 @pytest.mark.parametrize("is_txn", [False, True])
-def test_a_connection_ends_if_a_touch_has_renewed_a_lost_session(*, is_txn: bool) -> None:
-    talk = Talk()
+def test_a_connection_ends_if_a_touch_has_renewed_a_lost_session(
+    talk: Talk, *, is_txn: bool
+) -> None:
     held = talk.take(lease_ms=60_000)
     touch: dict[str, Any] = {"op": "touch", "id": "1a", "epoch": 1}
     fields = {"op": "txn", "operations": [touch]} if is_txn else touch
@@ -227,9 +225,8 @@ def test_a_connection_ends_if_a_touch_has_renewed_a_lost_session(*, is_txn: bool
 
 @pytest.mark.parametrize("is_late", [False, True])
 def test_a_session_is_resumed_again_only_if_this_client_may_have_caused_its_loss(
-    *, is_late: bool
+    talk: Talk, *, is_late: bool
 ) -> None:
-    talk = Talk()
     held = talk.take(lease_ms=60_000)
     touch = {"op": "touch", "id": "1a", "epoch": 1}
     talk.conversation.ask(Request(touch, talk.now_s + 10, lambda _: None, held=(held,)))
@@ -243,8 +240,7 @@ def test_a_session_is_resumed_again_only_if_this_client_may_have_caused_its_loss
     assert any(one["op"] == "resume" for one in talk.sent()) is not is_late
 
 
-def test_an_uncertain_claim_counts_only_for_its_session() -> None:
-    talk = Talk()
+def test_an_uncertain_claim_counts_only_for_its_session(talk: Talk) -> None:
     one, other = talk.take(lease_ms=60_000), talk.take("2b", lease_ms=60_000)
     asked = resume_in(reconnect(talk))
     mine, doubtful = asked["sessions"]
@@ -254,8 +250,7 @@ def test_an_uncertain_claim_counts_only_for_its_session() -> None:
     assert (one.claims, other.claims) == (0, 1)
 
 
-def test_a_new_session_that_has_no_lease_left_is_lost() -> None:
-    talk = Talk()
+def test_a_new_session_that_has_no_lease_left_is_lost(talk: Talk) -> None:
     fields = {"op": "new", "theme": 7, "data": b"", "idempotency_key": "a"}
     asked = Request(fields, talk.now_s + 10, lambda _: None, gives=True)
     talk.conversation.ask(asked)
@@ -297,8 +292,7 @@ def test_a_transaction_is_not_repeated_when_its_key_may_be_forgotten() -> None:
 # What the client does before it moves to another connection
 
 
-def test_pushes_stop_before_the_client_leaves_a_connection() -> None:
-    talk = Talk()
+def test_pushes_stop_before_the_client_leaves_a_connection(talk: Talk) -> None:
     talk.conversation.credit.subscribe([7], 5)
     (given,) = (one for one in talk.sent() if one["op"] == "credit")
     talk.conversation.credit.pause()

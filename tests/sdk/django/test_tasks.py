@@ -29,14 +29,23 @@ def backend(**more):
     return {"default": {"BACKEND": BACKEND, "QUEUES": ["default", "bulk mail"], **more}}
 
 
+def overridden(**settings):
+    from django.test import override_settings
+
+    return override_settings(**settings)
+
+
+def with_options(**options):
+    """Give the default backend these `OPTIONS` during a `with` block."""
+    return overridden(TASKS=backend(OPTIONS=options))
+
+
 @pytest.fixture
 def tasks(shop):
     """The module with the tasks, and our backend in `TASKS`."""
-    from django.test import override_settings
-
     definitions = shop.app.parts.by_theme  # other tests share the app
     before = dict(definitions)
-    with override_settings(TASKS=backend()):
+    with overridden(TASKS=backend()):
         from tests.sdk.django.project.shop import tasks
 
         tasks.done.clear()
@@ -135,11 +144,9 @@ def test_a_task_runs_only_if_its_transaction_commits(tasks, worker, ritornello_s
 
 def test_tasks_can_be_sealed(shop, tasks, ritornello_server, monkeypatch):
     from django.db import transaction
-    from django.test import override_settings
 
     monkeypatch.setattr(shop.app.parts, "secrets", App(secrets="ab" * 32).parts.secrets)
-    sealed = override_settings(TASKS=backend(OPTIONS={"sealed": True}))
-    with sealed, ritornello_server.run(shop.app) as worker:
+    with with_options(sealed=True), ritornello_server.run(shop.app) as worker:
         with transaction.atomic():
             result = tasks.echo.using(run_after=soon(ritornello_server, hours=1)).enqueue("card-41")
             assert tasks.echo.get_result(result.id).args == ["card-41"]
@@ -374,18 +381,14 @@ def test_results_that_do_not_exist(tasks, worker):
 
 def test_options_and_backends_without_a_list_of_queues(shop, tasks, ritornello_server):
     from django.core.exceptions import ImproperlyConfigured
-    from django.test import override_settings
 
     other = {"BACKEND": BACKEND, "QUEUES": [], "OPTIONS": {"keep": "7d"}}
-    with override_settings(TASKS={**backend(), "other": other}):
+    with overridden(TASKS={**backend(), "other": other}):
         with ritornello_server.run(shop.app) as worker:
             result = tasks.record.using(backend="other", queue_name="any").enqueue("tea")
             assert after(worker, result, "6d").return_value == "tea"
         for options, told in [({"KEEP": 1}, "no key 'KEEP'"), ({"keep": "x"}, "not a time")]:
-            with (
-                pytest.raises(ImproperlyConfigured, match=told),
-                override_settings(TASKS=backend(OPTIONS=options)),
-            ):
+            with pytest.raises(ImproperlyConfigured, match=told), with_options(**options):
                 pass
 
 
@@ -416,7 +419,6 @@ def test_a_task_can_have_more_attempts_than_its_queue(tasks, worker, signals):
 
 def test_the_settings_have_options_for_all_tasks_and_for_one(shop, tasks, ritornello_server):
     from django.tasks.exceptions import TaskResultDoesNotExist
-    from django.test import override_settings
 
     own = {
         tasks.restock.module_path: {"attempts": 2},
@@ -424,10 +426,7 @@ def test_the_settings_have_options_for_all_tasks_and_for_one(shop, tasks, ritorn
     }
     options = {"attempts": 5, "keep_parked": "1d", "tasks": own}
     tasks.broken.add("tea")
-    with (
-        override_settings(TASKS=backend(OPTIONS=options)),
-        ritornello_server.run(shop.app) as worker,
-    ):
+    with with_options(**options), ritornello_server.run(shop.app) as worker:
         results = [one.enqueue("tea") for one in (tasks.record, tasks.restock, tasks.write)]
         assert [after(worker, one, "1h").attempts for one in results] == [5, 2, 1]
         assert {one.status for one in results} == {"FAILED"}
@@ -437,12 +436,7 @@ def test_the_settings_have_options_for_all_tasks_and_for_one(shop, tasks, ritorn
 
 @pytest.mark.parametrize("attempts", [None, 2])
 def test_a_task_fails_at_its_time_limit(attempts, shop, tasks, signals, ritornello_server):
-    from django.test import override_settings
-
-    with (
-        override_settings(TASKS=backend(OPTIONS={"attempts": attempts})),
-        ritornello_server.run(shop.app) as worker,
-    ):
+    with with_options(attempts=attempts), ritornello_server.run(shop.app) as worker:
         result = after(worker, tasks.dawdle.enqueue(), "1h")
     assert (result.status, tasks.done) == ("FAILED", ["begun"] * (attempts or 1))
     assert result.errors[-1].exception_class is TimeoutError
@@ -459,7 +453,6 @@ def mails(tasks, tmp_path, monkeypatch):  # noqa: ARG001
 
 def test_a_task_runs_on_its_schedule(shop, tasks, mails, ritornello_server):
     from django.core.exceptions import ImproperlyConfigured
-    from django.test import override_settings
 
     mails(
         f"from django.tasks import task\nfrom {tasks.__name__} import note\n"
@@ -469,9 +462,7 @@ def test_a_task_runs_on_its_schedule(shop, tasks, mails, ritornello_server):
         import_module("mails")
     own = {tasks.later.module_path: {"cron": "0 6 * * *", "zone": "Europe/Rome"}}
     tasks.done.append("so that it does not continue later")
-    with override_settings(
-        RITORNELLO={"IMPORTS": ["mails"]}, TASKS=backend(OPTIONS={"tasks": own})
-    ):
+    with overridden(RITORNELLO={"IMPORTS": ["mails"]}, TASKS=backend(OPTIONS={"tasks": own})):
         import_module("mails")
         with ritornello_server.run(shop.app) as worker:
             worker.advance("1d")
@@ -482,7 +473,6 @@ def test_a_task_runs_on_its_schedule(shop, tasks, mails, ritornello_server):
 def test_wrong_options_are_refused(tasks):
     from django.core.exceptions import ImproperlyConfigured
     from django.tasks import task, task_backends
-    from django.test import override_settings
 
     for options, told in [
         ({"max_retries": 3}, "no key 'max_retries'; its keys are attempts"),
@@ -495,19 +485,17 @@ def test_wrong_options_are_refused(tasks):
         with pytest.raises(ImproperlyConfigured, match=told):
             task(**options)(tasks.note)
         own = backend(OPTIONS={"tasks": {tasks.record.module_path: options}})
-        with pytest.raises(ImproperlyConfigured, match=told), override_settings(TASKS=own):
+        with pytest.raises(ImproperlyConfigured, match=told), overridden(TASKS=own):
             pass
     own = backend(OPTIONS={"tasks": {tasks.record.module_path: {"every": "1h"}}})
-    with pytest.raises(ImproperlyConfigured, match="need defaults"), override_settings(TASKS=own):
+    with pytest.raises(ImproperlyConfigured, match="need defaults"), overridden(TASKS=own):
         pass
-    with override_settings(TASKS=backend(OPTIONS={"tasks": {"shop.typo": {"attempts": 2}}})):
+    with with_options(tasks={"shop.typo": {"attempts": 2}}):
         assert [one.id for one in task_backends["default"].check()] == ["ritornello.W100"]
 
 
 def test_an_unused_backend_is_not_loaded(tasks):
-    from django.test import override_settings
-
-    with override_settings(TASKS={**backend(), "old": {"BACKEND": "gone.Backend"}}):
+    with overridden(TASKS={**backend(), "old": {"BACKEND": "gone.Backend"}}):
         assert tasks.record.get_backend().alias == "default"
 
 
@@ -537,11 +525,10 @@ def test_failures_go_by_task_and_cause(shop, tasks, mails, worker, caplog):
 
 def test_what_users_of_celery_are_told_to_write(shop, tasks, ritornello_server):
     from django.tasks.exceptions import TaskResultDoesNotExist
-    from django.test import override_settings
 
     slow = {"BACKEND": BACKEND, "OPTIONS": {"max_starts_per_minute": 1}}
     with (
-        override_settings(TASKS={**backend(), "slow": slow}),
+        overridden(TASKS={**backend(), "slow": slow}),
         ritornello_server.run(shop.app) as worker,
         ritornello_server.sync_client() as client,
     ):

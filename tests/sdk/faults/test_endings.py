@@ -38,7 +38,8 @@ from ritornello.errors import (
 from ritornello.testing import LocalServer
 from tests.sdk.faults.sessions import THEME, TOO_LARGE
 from tests.sdk.faults.test_order import resumed
-from tests.waiting import until
+from tests.sdk.functions.working import in_a_task
+from tests.waiting import until, until_sync
 
 pytestmark = pytest.mark.live
 
@@ -48,14 +49,6 @@ async def wait_until_released(client: Client, key: str, theme: int = THEME) -> s
     async with asyncio.timeout(60):
         while (view := await client.get((theme, key))).phase == "active":  # noqa: ASYNC110 - it can only poll
             await asyncio.sleep(0.02)
-    return view.history[-1].cause
-
-
-def wait_until_released_sync(client: ritornello.sync.Client, key: str) -> str:
-    end_s = time.monotonic() + 60
-    while (view := client.get((THEME, key))).phase == "active":
-        assert time.monotonic() < end_s
-        time.sleep(0.02)
     return view.history[-1].cause
 
 
@@ -400,7 +393,8 @@ def test_a_cancellation_in_sync_code_is_a_failure_and_not_a_shutdown(
     key = f"still {error.__name__}"
     with pytest.raises(error), sync_client.new(THEME, key=key):
         raise error
-    assert wait_until_released_sync(sync_client, key) == "failed"
+    until_sync(lambda: sync_client.get((THEME, key)).phase != "active")
+    assert sync_client.get((THEME, key)).history[-1].cause == "failed"
 
 
 async def test_a_verdict_is_retried_after_its_caller_was_cancelled(
@@ -433,10 +427,8 @@ async def test_a_worker_that_stops_during_a_pending_request_counts_no_attempt(
             return Remove()
 
         with local.faults.withhold(of="append") as withheld:
-            running = asyncio.ensure_future(worker.run())
-            await until(lambda: withheld.happened)
-            worker.stop()
-            await running
+            async with in_a_task(worker):
+                await until(lambda: withheld.happened)
             await wait_until_released(client, "unanswered", 15)
             view = await client.get((15, "unanswered"))
     assert (view.attempts, view.history[-1].cause) == (0, "shutdown")
@@ -596,10 +588,7 @@ def test_closing_the_client_fails_requests_of_a_stopping_worker(
         time.sleep(0.6)  # the worker is closing its connection by now
         client.close()
         running.join(60)
-        end_s = time.monotonic() + 60
-        while not found and time.monotonic() < end_s:
-            time.sleep(0.02)
-    assert found
+        until_sync(lambda: found)
     local.faults.clear()
 
 

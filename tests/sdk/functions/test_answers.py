@@ -16,7 +16,7 @@ import ritornello
 from ritornello import SessionView
 from ritornello.testing import LocalServer
 from tests import waiting
-from tests.sdk.functions.working import parked, stored, until, working
+from tests.sdk.functions.working import parked, stored, stored_run, until, working
 
 pytestmark = pytest.mark.live
 
@@ -53,17 +53,14 @@ async def test_a_loop_in_another_order_charges_no_customer_twice(
     charged: list[str] = []
 
     @app.function(attempts=10)
-    async def bill(*, is_named: bool) -> None:
+    async def bill() -> None:
         for customer in next(orders):
-            step = app.step.options(name=f"charge {customer}") if is_named else app.step
-            await step(charged.append, customer)
+            await app.step(charged.append, customer)
             if len(charged) == 2:
                 charged.append("-")
                 await app.sleep("1h")
 
-    async with working(app):
-        run = await bill.start(is_named=False)
-        await stored(app, run)
+    async with stored_run(app, bill) as run:
         ritornello_server.clock.advance("1h")
         view = await until(app, run, lambda found: found is not None and len(found.history) > 1)
     assert view is not None
@@ -88,9 +85,7 @@ async def test_tasks_may_start_in_another_order_once_their_steps_have_names(
         await asyncio.gather(*map(charge, order))
         await app.sleep("1h")
 
-    async with working(app):
-        run = await bill.start()
-        await stored(app, run)
+    async with stored_run(app, bill) as run:
         has_names = True
         ritornello_server.clock.advance("1h")
         await run.result(timeout=60)
@@ -108,9 +103,7 @@ async def test_swapped_steps_do_not_get_each_others_results(
         await app.sleep("1h")
         return rates
 
-    async with working(app):
-        run = await quote.start()
-        await stored(app, run)
+    async with stored_run(app, quote) as run:
         currencies.reverse()
         ritornello_server.clock.advance("1h")
         view = await parked(app, run)
@@ -137,9 +130,7 @@ async def test_a_step_that_moves_to_another_task_is_not_done_again(
     async def charge() -> None:
         await app.step(charged.append, "anna")
 
-    async with working(app):
-        run = await pay.start()
-        await stored(app, run)
+    async with stored_run(app, pay) as run:
         is_new = True
         ritornello_server.clock.advance("1h")
         view = await parked(app, run)
@@ -287,9 +278,7 @@ async def test_tasks_may_also_wait_outside_of_steps(
     async def ship() -> None:
         await asyncio.gather(slow(), quick())
 
-    async with working(app):
-        run = await ship.start()
-        await stored(app, run)
+    async with stored_run(app, ship) as run:
         ritornello_server.clock.advance(2)
         await run.result(timeout=60)
     assert sorted(done) == ["quick 1", "quick 2", "slow 1", "slow 2"]
@@ -360,9 +349,7 @@ async def test_code_that_does_not_fit_a_run_leaves_it_unchanged(
         await app.sleep("1h")
         return answer
 
-    async with working(app):
-        run = await ship.start()
-        await stored(app, run)
+    async with stored_run(app, ship) as run:
         is_new = True
         ritornello_server.clock.advance("1h")
         await parked(app, run)
@@ -389,9 +376,7 @@ async def test_start_many_with_other_arguments_does_not_fit_the_run(
         await app.sleep("1h")
         return [await one.result() for one in runs]
 
-    async with working(app):
-        run = await bill.start()
-        await stored(app, run)
+    async with stored_run(app, bill) as run:
         customers = others
         ritornello_server.clock.advance("1h")
         view = await parked(app, run)
@@ -418,9 +403,7 @@ async def test_a_named_step_of_code_that_does_not_fit_does_no_harm(
         await app.sleep("1h")
         return await app.step(str, "shipped")
 
-    async with working(app):
-        run = await ship.start()
-        await stored(app, run)
+    async with stored_run(app, ship) as run:
         is_new = True
         ritornello_server.clock.advance("1h")
         await parked(app, run)
@@ -632,9 +615,7 @@ async def test_patched_is_false_for_runs_that_had_passed_it(
             await app.step(done.append, f"pack {name}")
             await app.sleep(f"{number + 1}h")
 
-    async with working(app):
-        old = await order.start("old")
-        await stored(app, old)
+    async with stored_run(app, order, "old") as old:
         is_new = True
         new = await order.start("new")
         await stored(app, new)
@@ -660,9 +641,7 @@ async def test_the_new_name_of_a_step_is_recorded_once(
         for _ in range(4):
             await app.sleep("1h")
 
-    async with working(app):
-        run = await bill.start()
-        await stored(app, run)
+    async with stored_run(app, bill) as run:
         steps.append(app.step.options(name="charge anna"))
         for attempts in range(2, 5):
             ritornello_server.clock.advance("1h")
@@ -696,9 +675,7 @@ async def test_a_new_named_step_may_come_before_recorded_steps(
 
         await asyncio.gather(pack(), remind())
 
-    async with working(app):
-        run = await order.start()
-        await stored(app, run)
+    async with stored_run(app, order) as run:
         is_new = True
         ritornello_server.clock.advance("1h")
         await run.result(timeout=60)
@@ -735,9 +712,9 @@ async def test_a_step_is_not_done_if_the_run_has_no_room_for_its_result(
 
     client = await app.opened()
     run = await count.start(after="1d")
-    for page in batched(range(1, 9_996), 100):
+    for first in range(1, 9_996, 100):
         async with client.txn() as txn:
-            for number in page:
+            for number in range(first, min(first + 100, 9_996)):
                 record = {"n": number, "step": "append", "value": None}
                 txn.append(run.id, json.dumps(record))
     await client.store(run.id, 0)
@@ -745,7 +722,3 @@ async def test_a_step_is_not_done_if_the_run_has_no_room_for_its_result(
         view = await parked(app, run)
     assert "the step append was not done" in view.history[-1].reason
     assert done == [9_995, 9_996, 9_997, 9_998]
-
-
-def batched(numbers: range, size: int) -> list[range]:
-    return [numbers[start : start + size] for start in range(0, len(numbers), size)]

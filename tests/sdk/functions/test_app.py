@@ -19,7 +19,15 @@ from ritornello.functions.execution.activation import current, within
 from ritornello.testing import LocalServer
 from ritornello_state.operations import Finish
 from tests import waiting
-from tests.sdk.functions.working import ended, parked, stored, until, working
+from tests.sdk.functions.working import (
+    ended,
+    parked,
+    stored,
+    stored_run,
+    until,
+    why_parked,
+    working,
+)
 
 pytestmark = pytest.mark.live
 
@@ -38,11 +46,6 @@ class Label:
 @dataclass
 class Closed(Exception):
     until: str
-
-
-@pytest.fixture
-def app(ritornello_server: LocalServer) -> ritornello.App:
-    return ritornello.App(ritornello_server.url)
 
 
 async def test_a_function_continues_after_hours(
@@ -117,6 +120,8 @@ async def test_a_failed_run_is_retried_and_repeats_no_step(
     assert caplog.text.count("Traceback") == 3
     assert "run order-1 of pay failed, and will be retried; this was attempt 2 of 3" in caplog.text
     assert "run order-1 of pay failed, and is parked; this was attempt 3 of 3" in caplog.text
+    levels = [one.levelno for one in caplog.records if "of pay failed" in one.getMessage()]
+    assert levels == [logging.WARNING, logging.WARNING, logging.ERROR]
     assert "in pay" in caplog.text
     assert "sdk/ritornello" not in caplog.text
 
@@ -154,9 +159,7 @@ async def test_a_function_that_returns_a_verdict_is_parked(
     async def ship() -> ritornello.Park:
         return ritornello.Park("no such address")
 
-    async with working(app):
-        view = await parked(app, await ship.start())
-    assert "raise Park() to park the run" in view.history[-1].reason
+    assert "raise Park() to park the run" in await why_parked(app, ship)
 
 
 async def test_a_run_with_a_missing_await_is_parked_and_can_continue(app: ritornello.App) -> None:
@@ -209,9 +212,7 @@ async def test_a_call_in_place_of_a_function_is_not_repeated(app: ritornello.App
     async def pay(cents: int) -> None:
         await app.step(done.append(cents))  # type: ignore[func-returns-value, arg-type]
 
-    async with working(app):
-        view = await parked(app, await pay.start(999))
-    assert "not app.step(charge(order))" in view.history[-1].reason
+    assert "not app.step(charge(order))" in await why_parked(app, pay, 999)
     assert done == [999]
 
 
@@ -346,9 +347,7 @@ async def test_tasks_may_overtake_each_other(
             for item in (1, 2, 3):
                 group.create_task(pack(item))
 
-    async with working(app):
-        run = await ship.start()
-        await stored(app, run)
+    async with stored_run(app, ship) as run:
         assert done == [(3, "3 kg"), (2, "2 kg"), (1, "1 kg")]
         ritornello_server.clock.advance(3_600)
         await ended(app, run)
@@ -370,9 +369,7 @@ async def test_a_function_cannot_continue_after_a_failed_step(app: ritornello.Ap
                 await app.step(charge)
         await app.step(done.append, "paid")
 
-    async with working(app):
-        view = await parked(app, await pay.start())
-    assert "ConnectionError" in view.history[-1].reason
+    assert "ConnectionError" in await why_parked(app, pay)
     assert done == []
 
 
@@ -385,9 +382,7 @@ async def test_an_error_in_a_task_group_is_recorded(app: ritornello.App) -> None
         async with asyncio.TaskGroup() as group:
             group.create_task(app.step(charge))
 
-    async with working(app):
-        view = await parked(app, await pay.start())
-    assert view.history[-1].reason.endswith("with ConnectionError: the bank is closed")
+    assert (await why_parked(app, pay)).endswith("with ConnectionError: the bank is closed")
 
 
 async def test_a_run_with_a_failed_step_does_not_wait_for_messages(app: ritornello.App) -> None:
@@ -399,8 +394,7 @@ async def test_a_run_with_a_failed_step_does_not_wait_for_messages(app: ritornel
     async def ship() -> None:
         await asyncio.gather(app.step(weigh), app.receive("packed"), return_exceptions=True)
 
-    async with working(app):
-        assert "ConnectionError" in (await parked(app, await ship.start())).history[-1].reason
+    assert "ConnectionError" in await why_parked(app, ship)
 
 
 async def test_a_cancelled_step_is_not_a_failure(app: ritornello.App) -> None:
@@ -438,8 +432,7 @@ async def test_a_run_waits_for_all_its_steps(app: ritornello.App) -> None:
         tasks.append(asyncio.create_task(app.step(tell)))
         await asyncio.sleep(0)
 
-    async with working(app):
-        assert "ConnectionError" in (await parked(app, await ship.start())).history[-1].reason
+    assert "ConnectionError" in await why_parked(app, ship)
     with suppress(ConnectionError):
         await tasks[0]
 
@@ -508,9 +501,7 @@ async def test_a_step_is_not_repeated_if_its_result_cannot_be_recorded(app: rito
     async def pay() -> None:
         await app.step(charge)
 
-    async with working(app):
-        view = await parked(app, await pay.start())
-    assert "annotate it as Label" in view.history[-1].reason
+    assert "annotate it as Label" in await why_parked(app, pay)
     assert charged == [1]
 
 
@@ -870,9 +861,7 @@ async def test_a_function_can_continue_after_a_final_error(
         await app.step(done.append, "told")
         return found
 
-    async with working(app):
-        run = await pay.start("old")
-        await stored(app, run)
+    async with stored_run(app, pay, "old") as run:
         ritornello_server.clock.advance(3600)
         assert await run.result(timeout=60) == [7, "old has expired"]
         assert done == ["old", "told"]
@@ -902,9 +891,7 @@ async def test_a_final_error_has_the_same_text_on_another_worker(
             said.append((str(error), vars(error)))
         await app.sleep("1h")
 
-    async with working(app):
-        run = await load.start()
-        await stored(app, run)
+    async with stored_run(app, load) as run:
         HTTPError.__qualname__ = "not imported there"
         ritornello_server.clock.advance(3600)
         await run.result(timeout=60)
@@ -923,9 +910,7 @@ async def test_a_run_that_ends_with_a_final_error_is_parked(app: ritornello.App)
     async def pay() -> None:
         raise Expired(7, "no funds")
 
-    async with working(app):
-        view = await parked(app, await pay.start())
-    assert view.history[-1].reason == "Expired: no funds"
+    assert await why_parked(app, pay) == "Expired: no funds"
 
 
 async def test_a_blocking_step_does_not_keep_back_the_records_of_other_runs(

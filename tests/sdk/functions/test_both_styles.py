@@ -13,6 +13,7 @@ import ritornello
 import ritornello.sync
 from ritornello.errors import ClientClosed, RunParked
 from ritornello.testing import LocalServer
+from tests.sdk.functions.working import RunToEnd
 
 pytestmark = pytest.mark.live
 
@@ -227,9 +228,7 @@ def test_a_call_in_the_wrong_style_parks_the_run_before_any_effect(
     assert not one.done
 
 
-def test_a_def_function_can_await_calls_in_its_own_event_loop(
-    ritornello_server: LocalServer,
-) -> None:
+def test_a_def_function_can_await_calls_in_its_own_event_loop(run_to_end_sync: RunToEnd) -> None:
     app = ritornello.sync.App()
     one = shop(app)
 
@@ -237,12 +236,11 @@ def test_a_def_function_can_await_calls_in_its_own_event_loop(
     def order() -> str:
         return asyncio.run(asyncio.run(one.pack.start("!")).result())
 
-    with ritornello_server.run(app):
-        assert order.start().result() == "label!"
+    assert run_to_end_sync(app, order) == "label!"
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # in the replay
-def test_a_step_can_await_calls_of_its_def_function(ritornello_server: LocalServer) -> None:
+def test_a_step_can_await_calls_of_its_def_function(run_to_end_sync: RunToEnd) -> None:
     app = ritornello.sync.App()
     own, other = app.aio.function(_double), ritornello.App().function(_double)
 
@@ -255,8 +253,7 @@ def test_a_step_can_await_calls_of_its_def_function(ritornello_server: LocalServ
         app.sleep("1d")
         return found
 
-    with ritornello_server.run(app):
-        assert order.start().result() == [2, 4, 6]
+    assert run_to_end_sync(app, order) == [2, 4, 6]
 
 
 async def _double(number: int) -> int:
@@ -322,10 +319,8 @@ def test_open_runs_go_on_when_a_function_changes_its_style(ritornello_server: Lo
 
 
 async def test_failures_of_def_functions_stop_a_worker_with_an_event_loop(
-    ritornello_server: LocalServer,
+    app: ritornello.App,
 ) -> None:
-    app = ritornello.App(ritornello_server.url)
-
     @app.sync.function
     def ship() -> None:
         raise ConnectionError
@@ -356,8 +351,7 @@ async def test_a_worker_with_an_event_loop_replaces_a_thread_that_hangs(
     assert working.cancelled()
 
 
-def test_both_styles_share_one_client(ritornello_server: LocalServer) -> None:
-    app = ritornello.App(ritornello_server.url)
+def test_both_styles_share_one_client(app: ritornello.App) -> None:
     ship = shop(app).ship
     asyncio.run(ship.aio.start("!"))
     app.sync.client().close()

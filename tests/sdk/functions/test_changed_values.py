@@ -2,10 +2,7 @@
 
 import asyncio
 import copy
-import os
 import random
-import subprocess
-import sys
 import time
 import warnings
 from collections import deque
@@ -24,7 +21,7 @@ import ritornello
 import ritornello.sync
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
-from tests.sdk.functions.working import working
+from tests.sdk.functions.working import RunToEnd, working
 
 pytestmark = pytest.mark.live
 
@@ -167,23 +164,6 @@ async def test_swapped_values_start_other_children_and_send_other_messages(
     assert moved == [*"aabb"]
 
 
-SETS = """
-from ritornello.functions.values.arguments import Known
-from ritornello.functions.values.exact import exact_checksums
-to = {f"customer-{one}" for one in range(200)}
-print(exact_checksums((to, dict.fromkeys(to), {frozenset(to), None}), [], Known()))
-"""
-
-
-def test_sets_are_the_same_value_in_each_process() -> None:
-    command = [sys.executable, "-c", SETS]
-    one, other = (
-        subprocess.check_output(command, env={**os.environ, "PYTHONHASHSEED": seed})  # noqa: S603
-        for seed in "12"
-    )
-    assert one == other
-
-
 # Steps that change their arguments
 
 
@@ -249,7 +229,7 @@ async def test_a_replay_that_loses_a_change_warns_once(
 
 
 def test_a_changed_attribute_of_any_object_is_logged(
-    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
+    run_to_end_sync: RunToEnd, caplog: pytest.LogCaptureFixture
 ) -> None:
     app = ritornello.sync.App()
 
@@ -266,8 +246,7 @@ def test_a_changed_attribute_of_any_object_is_logged(
         app.step(add_tax, invoice)
         return invoice.total
 
-    with ritornello_server.run(app):
-        bill.start().result()
+    run_to_end_sync(app, bill)
     assert caplog.text.count(" of bill changes ") == 1
     assert "the step add_tax of bill changes the variable invoice" in caplog.text
 

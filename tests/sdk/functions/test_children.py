@@ -13,14 +13,9 @@ from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
 from ritornello.functions.checking import Checker
 from ritornello.functions.execution.tasks import TaskActivation
 from ritornello.testing import LocalServer
-from tests.sdk.functions.working import stored, working
+from tests.sdk.functions.working import RunToEnd, stored, working
 
 pytestmark = pytest.mark.live
-
-
-@pytest.fixture
-def app(ritornello_server: LocalServer) -> ritornello.App:
-    return ritornello.App(ritornello_server.url)
 
 
 @pytest.mark.quick
@@ -99,7 +94,7 @@ async def test_a_parent_goes_on_beside_its_wait_for_a_child(
 
 
 async def test_a_late_parent_sees_its_children_end_in_their_order(
-    app: ritornello.App, ritornello_server: LocalServer
+    app: ritornello.App, run_to_end: RunToEnd
 ) -> None:
     @app.function
     async def work(minutes: int) -> int:
@@ -114,9 +109,7 @@ async def test_a_late_parent_sees_its_children_end_in_their_order(
         raced = [await one for one in tasks]
         return [raced, [await one.result() async for one in app.as_completed(runs)]]
 
-    async with ritornello_server.run(app) as running:
-        running.kill()
-        assert await (await spread.start()).result() == [[1, 2, 3], [1, 2, 3]]
+    assert await run_to_end(app, spread, kills=True) == [[1, 2, 3], [1, 2, 3]]
 
 
 @pytest.mark.parametrize("kills", [False, True])
@@ -179,9 +172,7 @@ async def test_a_parent_goes_on_when_its_child_is_repaired(
         assert await run.result() == 1
 
 
-async def test_one_timeout_covers_all_children(
-    app: ritornello.App, ritornello_server: LocalServer
-) -> None:
+async def test_one_timeout_covers_all_children(app: ritornello.App, run_to_end: RunToEnd) -> None:
     @app.function
     async def work(hours: int) -> None:
         await app.sleep(3600 * hours)
@@ -195,8 +186,7 @@ async def test_one_timeout_covers_all_children(
                 count += 1
         return count
 
-    async with ritornello_server.run(app):
-        assert await (await spread.start()).result() == 2
+    assert await run_to_end(app, spread) == 2
 
 
 @pytest.mark.parametrize("passes_on", [False, True])
@@ -335,9 +325,7 @@ async def test_after_a_rewind_only_other_amounts_lead_to_other_children(
     assert billed == [16.8, 28.7]
 
 
-async def test_results_of_any_size_are_collected(
-    ritornello_server: LocalServer, tmp_path: object
-) -> None:
+async def test_results_of_any_size_are_collected(run_to_end: RunToEnd, tmp_path: object) -> None:
     app = ritornello.App(large_values=tmp_path)
 
     @app.function
@@ -351,8 +339,7 @@ async def test_results_of_any_size_are_collected(
         return [*map(len, found)]
 
     sizes = [1, 600_000, 600_000, 1_100_000, 2]
-    async with ritornello_server.run(app):
-        assert await (await spread.start(sizes)).result() == sizes
+    assert await run_to_end(app, spread, sizes) == sizes
 
 
 @pytest.mark.parametrize(

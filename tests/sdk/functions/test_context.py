@@ -86,7 +86,7 @@ def test_hooks_hide_neither_a_repeated_message_nor_a_reused_key(ritornello_serve
         assert chat.get("ann").result() == [{}, "hello", None]
 
 
-def test_a_time_in_the_context_does_not_change_how_steps_are_recognised(ritornello_server):
+def test_a_time_in_the_context_does_not_change_how_steps_are_recognised(run_to_end_sync):
     app = ritornello.sync.App(hooks=[Carrying(lambda: {"day": "2030-01-01"})])
     today = iter(["2030-01-01", "2030-01-02"])
 
@@ -96,8 +96,7 @@ def test_a_time_in_the_context_does_not_change_how_steps_are_recognised(ritornel
         app.sleep("1d")
         return found
 
-    with ritornello_server.run(app):
-        assert job.start().result() == "2030-01-01"
+    assert run_to_end_sync(app, job) == "2030-01-01"
 
 
 def test_a_context_that_cannot_be_carried_is_refused_before_the_start(ritornello_server):

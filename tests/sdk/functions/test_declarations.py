@@ -46,10 +46,8 @@ class Address(pydantic.BaseModel):
 
 
 async def test_a_worker_declares_its_functions_while_it_runs(
-    ritornello_server: LocalServer,
+    app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    app = ritornello.App()
-
     @app.function(attempts=3, keep="2h", undo=True, history="full", cron="@daily")
     async def ship(id: int = 1, /, note="", *more: int, fast: bool = False, **rest: int) -> None:
         """

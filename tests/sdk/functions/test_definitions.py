@@ -6,7 +6,6 @@ import queue
 import re
 import sys
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -17,17 +16,12 @@ import ritornello
 import ritornello.sync
 from ritornello.testing import LocalServer
 from tests.sdk.functions.test_declarations import get
-from tests.sdk.functions.working import parked, stored, working
+from tests.sdk.functions.working import in_a_task, in_background, parked, stored, working
 
 pytestmark = pytest.mark.live
 
 
 Cell = Callable[[str], None]
-
-
-@pytest.fixture
-def app(ritornello_server: LocalServer) -> ritornello.App:
-    return ritornello.App(ritornello_server.url)
 
 
 @pytest.fixture
@@ -186,11 +180,8 @@ async def test_a_cell_with_a_worker_may_run_again(
                 f"def tell(handled): told.append('told {number}'); done.set()"
             )
         await client.new("pack", after=0)
-        running = asyncio.ensure_future(worker.run())
-        async with asyncio.timeout(60):
+        async with in_a_task(worker), asyncio.timeout(60):
             await done.wait()
-        worker.stop()
-        await running
     assert told == ["around 2", "pack 2", "told 2"]
 
 
@@ -250,11 +241,7 @@ def test_a_schedule_can_change_without_an_event_loop(
     names["runs"] = runs = queue.SimpleQueue()
     report = "def report(): app.step(runs.put, 1)"
     cell(f"@app.function\n{report}")
-    worker = app.worker()
-    with ThreadPoolExecutor() as threads:
-        working = threads.submit(worker.run)
+    with in_background(app.worker()):
         names["report"].start().result(timeout=60)
         cell(f"@app.function(every='10m')\n{report}")
         assert [runs.get(timeout=60) for _ in range(2)] == [1, 1]
-        worker.stop()
-        working.result()

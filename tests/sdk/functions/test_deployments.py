@@ -1,7 +1,6 @@
 """Schedules while workers have different code."""
 
 import asyncio
-import time
 from contextlib import ExitStack, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -16,8 +15,9 @@ from ritornello.testing import LocalServer
 from ritornello_api.functions.hand_backs import HandBacks
 from ritornello_api.http import workers
 from tests.sdk.functions.generator.deployments import play
-from tests.sdk.functions.test_rounds import HOUR_MS, call_of
+from tests.sdk.functions.test_rounds import HOUR_MS, call_of, work_for
 from tests.sdk.functions.working import working
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live
 
@@ -52,22 +52,17 @@ def test_a_worker_without_the_schedule_hands_a_run_back_but_finishes_one_that_ha
 ) -> None:
     done: list[str] = []
     old, new = release("old", done, "1m"), release("new", done, "1m", every="1h", attempts=1)
-    with ritornello_server.run(new) as running:
-        running.advance(0)
-    with ritornello_server.run(old) as running:
-        running.advance(65)
+    work_for(ritornello_server, new, 0)
+    work_for(ritornello_server, old, 65)
     assert done == ["begun by new", "ended by old"]
-    with ritornello_server.run(new) as running:
-        running.advance(1)
+    work_for(ritornello_server, new, 1)
     assert call_of(ritornello_server, "report")["last"]["outcome"] == "returned"
 
     ritornello_server.clock.advance("1h")
-    with ritornello_server.run(old) as running:
-        running.advance(4)
+    work_for(ritornello_server, old, 4)
     last = view_of(ritornello_server).history[-1]
     assert (last.cause, last.reason, last.times) == ("requested", HANDED_BACK, 5)
-    with ritornello_server.run(new) as running:
-        running.advance(1)
+    work_for(ritornello_server, new, 1)
     assert done[2:] == ["begun by new"]
 
 
@@ -77,8 +72,7 @@ def test_code_without_the_schedule_is_checked_against_a_run_that_has_begun(
     app = ritornello.sync.App()
     app.function(name="report")(lambda: app.receive("other"))
     for time_s, is_obstacle in ((0, True), (61, False)):
-        with ritornello_server.run(release("old", [], "1m", every="1h")) as running:
-            running.advance(time_s)
+        work_for(ritornello_server, release("old", [], "1m", every="1h"), time_s)
         (obstacle,) = Checker(app.definitions[0]).check([view_of(ritornello_server)])
         assert (obstacle is not None) == is_obstacle
 
@@ -86,15 +80,12 @@ def test_code_without_the_schedule_is_checked_against_a_run_that_has_begun(
 def test_a_schedule_ends_after_ten_minutes_of_handing_back(
     ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with ritornello_server.run(release("old", [], every="1h")) as running:
-        running.advance(0)
+    work_for(ritornello_server, release("old", [], every="1h"), 0)
     for duration in ("61m", 530):
-        with ritornello_server.run(release("new", [])) as running:
-            running.advance(duration)
+        work_for(ritornello_server, release("new", []), duration)
         assert view_of(ritornello_server).history[-1].reason == HANDED_BACK
         ritornello_server.clock.advance("1d")  # does not count
-    with ritornello_server.run(release("new", [])) as running:
-        running.advance(10)
+    work_for(ritornello_server, release("new", []), 10)
     with pytest.raises(SessionNotFound):
         view_of(ritornello_server)
     assert "ended the schedule of report, because no worker has had it for 10m" in caplog.text
@@ -247,8 +238,7 @@ def test_a_worker_fetches_a_run_that_always_goes_to_workers_without_the_schedule
                 assert view_of(ritornello_server).epoch == session.epoch  # it is paused
         client.resume_theme("report")
         running.renew().result()
-        while len(runs) < 2:  # the clock stands still, so the run does not become due
-            time.sleep(0.005)
+        until_sync(lambda: len(runs) >= 2)  # the clock stands still, so the run does not become due
     assert runs == [runs[0], runs[0] + timedelta(minutes=1)]
 
 

@@ -9,16 +9,15 @@ import pytest
 import ritornello
 from ritornello import Cancelled
 from ritornello.testing import LocalServer
+from tests.sdk.functions.working import RunToEnd
 
 pytestmark = pytest.mark.live
 
 
 @pytest.mark.parametrize("first", ["timeout", "task"])
 async def test_a_helper_undoes_steps_after_it_has_caught_an_error(
-    ritornello_server: LocalServer, first: str
+    app: ritornello.App, ritornello_server: LocalServer, first: str
 ) -> None:
-    app = ritornello.App()
-
     async def release(other: asyncio.Task[bool]) -> list[str]:
         if first == "task":
             other.cancel()
@@ -45,9 +44,7 @@ async def test_a_helper_undoes_steps_after_it_has_caught_an_error(
         assert await run.result() == ["CAR"]
 
 
-async def test_a_caught_timeout_does_not_begin_anew_when_a_step_fails(
-    ritornello_server: LocalServer,
-) -> None:
+async def test_a_caught_timeout_does_not_begin_anew_when_a_step_fails(run_to_end: RunToEnd) -> None:
     app = ritornello.App()
     tries, timeouts_s = iter((0, 1)), []
 
@@ -61,16 +58,14 @@ async def test_a_caught_timeout_does_not_begin_anew_when_a_step_fails(
         timeouts_s.append(time.monotonic() - begun_s)
         return await app.step(lambda: 1 / next(tries))
 
-    async with ritornello_server.run(app):
-        assert await (await remind.start()).result() == 1
+    assert await run_to_end(app, remind) == 1
     assert timeouts_s[1] < 0.4
 
 
 @pytest.mark.parametrize("kills", [False, True])
 async def test_an_old_message_does_not_overtake_a_cancellation_in_a_replay(
-    ritornello_server: LocalServer, *, kills: bool
+    app: ritornello.App, ritornello_server: LocalServer, *, kills: bool
 ) -> None:
-    app = ritornello.App()
     begun = asyncio.Event()
 
     async def reserve() -> None:
@@ -100,9 +95,8 @@ async def test_an_old_message_does_not_overtake_a_cancellation_in_a_replay(
 
 @pytest.mark.parametrize("kills", [False, True])
 async def test_a_timeout_that_has_passed_cancels_the_first_step(
-    ritornello_server: LocalServer, *, kills: bool
+    app: ritornello.App, run_to_end: RunToEnd, *, kills: bool
 ) -> None:
-    app = ritornello.App()
     done: list[str] = []
 
     @app.function(attempts=1)
@@ -113,8 +107,5 @@ async def test_a_timeout_that_has_passed_cancels_the_first_step(
                 await app.step(done.append, "shipped")
         await app.step(done.append, "late")
 
-    async with ritornello_server.run(app) as running:
-        if kills:
-            running.kill()
-        await (await ship.start()).result()
+    await run_to_end(app, ship, kills=kills)
     assert done == ["late"]

@@ -127,9 +127,7 @@ async def test_steps_and_programs_get_fresh_values(ritornello_server: LocalServe
         assert [one.name for one in await run.steps()] == ["in_thread", "on_loop"]
 
 
-async def test_wrong_calls_are_refused(ritornello_server: LocalServer) -> None:
-    app = ritornello.App()
-
+async def test_wrong_calls_are_refused(app: ritornello.App, ritornello_server: LocalServer) -> None:
     @app.function
     async def no_await() -> str:
         return str(app.uuid())

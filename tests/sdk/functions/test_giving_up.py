@@ -120,9 +120,8 @@ async def test_a_run_that_cannot_be_read_gives_up(ritornello_server: LocalServer
 
 
 async def test_each_failed_round_counts_and_receives_no_message_again(
-    ritornello_server: LocalServer,
+    app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    app = ritornello.App()
     notify, heard = listening(app)
 
     @app.function(every="1h", give_way=True, pause="25m", on_give_up=notify)

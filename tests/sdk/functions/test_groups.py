@@ -15,11 +15,6 @@ from tests.sdk.functions.working import until, working
 pytestmark = pytest.mark.live
 
 
-@pytest.fixture
-def app(ritornello_server: LocalServer) -> ritornello.App:
-    return ritornello.App(ritornello_server.url)
-
-
 async def test_start_many_starts_each_run_once(app: ritornello.App) -> None:
     @app.function
     async def double(number: int) -> int:

@@ -167,7 +167,7 @@ def test_an_attempt_does_not_see_the_variables_of_another(run_steps):
     assert before == ["nobody", "nobody"]
 
 
-async def test_a_hook_sees_the_timeout_of_a_step(ritornello_server):
+async def test_a_hook_sees_the_timeout_of_a_step(run_to_end):
     notes = []
     app = ritornello.App(hooks=[Noting(notes)])
 
@@ -176,13 +176,12 @@ async def test_a_hook_sees_the_timeout_of_a_step(ritornello_server):
         with pytest.raises(StepFailed):
             await app.step.options(attempts=1, timeout=0.01)(asyncio.sleep, 60)
 
-    async with ritornello_server.run(app):
-        await (await job.start()).result()
+    await run_to_end(app, job)
     assert "sleep: TimeoutError" in notes
 
 
 @pytest.mark.parametrize("step_s", [0.01, 60], ids=["between steps", "in a step"])
-async def test_a_hook_sees_the_timeout_of_a_function(ritornello_server, step_s):
+async def test_a_hook_sees_the_timeout_of_a_function(run_to_end, step_s):
     notes = []
     app = ritornello.App(hooks=[Noting(notes)])
 
@@ -191,9 +190,8 @@ async def test_a_hook_sees_the_timeout_of_a_function(ritornello_server, step_s):
         while True:
             await app.step(asyncio.sleep, step_s)
 
-    async with ritornello_server.run(app):
-        with pytest.raises(RunParked):
-            await (await job.start()).result()
+    with pytest.raises(RunParked):
+        await run_to_end(app, job)
     assert "job 1: TimeoutError" in notes
 
 

@@ -13,10 +13,8 @@ KILLED = "the worker was killed by SIGKILL"
 
 
 async def test_the_status_has_the_last_failure_not_an_earlier_error(
-    ritornello_server: LocalServer,
+    app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    app = ritornello.App(ritornello_server.url)
-
     @app.function
     async def ship() -> None:
         raise ValueError("no such street")

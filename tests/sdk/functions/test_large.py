@@ -13,6 +13,7 @@ import ritornello.sync
 from ritornello import Cleaned
 from ritornello.errors import LargeValueMissing, RunParked
 from ritornello.testing import LocalServer
+from tests.sdk.functions.working import RunToEnd
 
 pytestmark = pytest.mark.live
 
@@ -161,7 +162,7 @@ def test_a_wrong_place_is_refused(place: str) -> None:
 
 
 async def test_ids_in_large_arguments_tell_steps_apart(
-    ritornello_server: LocalServer, tmp_path: Path
+    run_to_end: RunToEnd, tmp_path: Path
 ) -> None:
     app = ritornello.App(large_values=tmp_path)
     keys: list[tuple[UUID, str]] = []
@@ -176,8 +177,7 @@ async def test_ids_in_large_arguments_tell_steps_apart(
         for one in customers[::-1] if keys else customers:  # like a set in another process
             await app.step(charge, one)
 
-    async with ritornello_server.run(app):
-        await (await bill.start([uuid4(), uuid4()], LARGE)).result()
+    await run_to_end(app, bill, [uuid4(), uuid4()], LARGE)
     first, other, again = keys
     assert first == again
     assert other[1] != first[1]

@@ -15,6 +15,7 @@ import ritornello.sync
 from ritornello import Later
 from ritornello.errors import BadRequest, RunParked
 from ritornello.testing import LocalServer
+from tests.sdk.functions.working import in_background
 
 pytestmark = pytest.mark.live
 
@@ -116,9 +117,7 @@ async def test_a_test_advances_its_clock_for_a_pace(ritornello_server: LocalServ
     assert times_ms[-1] - times_ms[0] == pytest.approx(60_000, abs=1000)
 
 
-async def test_a_worker_does_not_start_without_its_limits(ritornello_server: LocalServer) -> None:
-    app = ritornello.App(ritornello_server.url)
-
+async def test_a_worker_does_not_start_without_its_limits(app: ritornello.App) -> None:
     @app.function(max_starts_per_minute=2_000_000)
     async def ship() -> None: ...
 
@@ -143,9 +142,8 @@ def test_wrong_options_are_refused(options: dict[str, Any], text: str) -> None:
 
 
 async def test_an_attempt_that_takes_too_long_fails(
-    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
+    app: ritornello.App, ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
 ) -> None:
-    app = ritornello.App()
     calls: list[None] = []
 
     async def hang() -> None:
@@ -180,22 +178,17 @@ def test_a_blocked_thread_does_not_keep_its_run(ritornello_server: LocalServer) 
     def ship() -> str:
         return app.step(ask)
 
-    worker = app.worker(2)
-    thread = threading.Thread(target=worker.run)
-    thread.start()
-    try:
-        assert ship.start().result(timeout=50) == "in time"
-    finally:
-        release.set()
-        worker.stop()
-        thread.join()
+    with in_background(app.worker(2)):
+        try:
+            assert ship.start().result(timeout=50) == "in time"
+        finally:
+            release.set()
 
 
 @pytest.mark.parametrize("is_for_group", [False, True])
 async def test_a_provider_can_pause_a_run_or_its_group(
-    ritornello_server: LocalServer, *, is_for_group: bool
+    app: ritornello.App, ritornello_server: LocalServer, *, is_for_group: bool
 ) -> None:
-    app = ritornello.App()
     calls: list[str] = []
 
     def call(order: str) -> None:
@@ -223,9 +216,8 @@ async def test_a_provider_can_pause_a_run_or_its_group(
 
 @pytest.mark.parametrize("form", ["120", " 120 ", "2m", "date"])
 async def test_later_takes_the_header_retry_after(
-    ritornello_server: LocalServer, form: str
+    app: ritornello.App, ritornello_server: LocalServer, form: str
 ) -> None:
-    app = ritornello.App()
     then = datetime.now(UTC) + timedelta(seconds=120)
 
     @app.function
@@ -239,9 +231,8 @@ async def test_later_takes_the_header_retry_after(
 
 
 async def test_a_scheduled_run_that_continues_later_is_not_missed(
-    ritornello_server: LocalServer,
+    app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    app = ritornello.App()
     keys: list[str] = []
 
     def fetch() -> None:

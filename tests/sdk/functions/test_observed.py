@@ -306,14 +306,13 @@ def test_sentry_gets_no_event_for_an_error_that_the_function_catches(run_job, ev
     assert events == []
 
 
-async def test_sentry_gets_an_event_for_a_timeout(ritornello_server, events):
+async def test_sentry_gets_an_event_for_a_timeout(run_to_end, events):
     app = ritornello.App(hooks=[sentry.Reporting()])
 
     @app.function(timeout=0.05, attempts=1)
     async def job() -> None:
         await app.step(asyncio.sleep, 60)
 
-    async with ritornello_server.run(app):
-        with pytest.raises(RunParked):
-            await (await job.start()).result()
+    with pytest.raises(RunParked):
+        await run_to_end(app, job)
     assert [one["exception"]["values"][0]["type"] for one in events] == ["TimeoutError", "Park"]

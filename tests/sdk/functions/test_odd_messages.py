@@ -72,10 +72,8 @@ def test_a_run_with_a_deeper_message_can_be_shown_and_repaired(
 
 
 async def test_a_function_gets_other_bytes_or_can_catch_the_error(
-    ritornello_server: LocalServer,
+    app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    app = ritornello.App()
-
     @app.function(keep_steps=True)
     async def listen() -> list[str]:
         found = []

@@ -13,14 +13,9 @@ from ritornello import Cancelled, Later, Message, Park
 from ritornello.errors import InvalidMessage, RunParked, SessionNotFound
 from ritornello.functions.world.cluster import ClusterWorld
 from ritornello.testing import LocalServer
-from tests.sdk.functions.working import stored, until, working
+from tests.sdk.functions.working import RunToEnd, stored, until, working
 
 pytestmark = pytest.mark.live
-
-
-@pytest.fixture
-def app(ritornello_server: LocalServer) -> ritornello.App:
-    return ritornello.App(ritornello_server.url)
 
 
 async def first_of(**calls):
@@ -182,7 +177,7 @@ async def test_a_ticking_task_neither_keeps_the_worker_nor_fills_the_journal(
 
 
 async def test_a_set_of_tasks_has_the_same_order_in_a_replay(
-    app: ritornello.App, ritornello_server: LocalServer
+    app: ritornello.App, run_to_end: RunToEnd
 ) -> None:
     kept: list[object] = []  # so that new tasks get other addresses
 
@@ -194,12 +189,11 @@ async def test_a_set_of_tasks_has_the_same_order_in_a_replay(
             await app.step(str, one.result())
         await app.sleep("1h")
 
-    async with ritornello_server.run(app):
-        await (await ship.start()).result()
+    await run_to_end(app, ship)
 
 
 async def test_a_thread_keeps_its_place_in_a_replay(
-    app: ritornello.App, ritornello_server: LocalServer
+    app: ritornello.App, run_to_end: RunToEnd
 ) -> None:
     @app.function(attempts=1)
     async def parse() -> list[str]:
@@ -219,8 +213,7 @@ async def test_a_thread_keeps_its_place_in_a_replay(
         await app.sleep("1h")
         return order
 
-    async with ritornello_server.run(app):
-        assert await (await parse.start()).result() == ["a", "b"]
+    assert await run_to_end(app, parse) == ["a", "b"]
 
 
 @pytest.mark.parametrize("error", [Later(1), Park("no address")], ids=["later", "park"])
@@ -261,7 +254,7 @@ async def test_a_function_cannot_catch_what_its_step_tells_the_worker(
 
 @pytest.mark.parametrize("way", ["gather", "group"])
 async def test_the_other_steps_end_before_a_failure_counts(
-    app: ritornello.App, ritornello_server: LocalServer, way: str
+    app: ritornello.App, run_to_end: RunToEnd, way: str
 ) -> None:
     begun: list[str] = []
 
@@ -280,13 +273,12 @@ async def test_the_other_steps_end_before_a_failure_counts(
             for one in "abc":
                 group.create_task(app.step(work, one))
 
-    async with ritornello_server.run(app):
-        await (await ship.start()).result()
+    await run_to_end(app, ship)
     assert begun == [*"abcb"]
 
 
 async def test_tasks_go_on_after_another_has_caught_a_failure(
-    app: ritornello.App, ritornello_server: LocalServer
+    app: ritornello.App, run_to_end: RunToEnd
 ) -> None:
     """The failed step blocks the others, so the next attempt must repeat it first."""
     begun: list[int] = []
@@ -308,13 +300,12 @@ async def test_tasks_go_on_after_another_has_caught_a_failure(
             if one is not None:
                 raise one
 
-    async with ritornello_server.run(app):
-        await (await ship.start()).result()
+    await run_to_end(app, ship)
     assert begun == [0, 1, 2, 0]
 
 
 async def test_a_result_that_is_too_large_repeats_no_step_beside_it(
-    app: ritornello.App, ritornello_server: LocalServer
+    app: ritornello.App, run_to_end: RunToEnd
 ) -> None:
     begun: list[int] = []
 
@@ -326,9 +317,8 @@ async def test_a_result_that_is_too_large_repeats_no_step_beside_it(
     async def spread() -> None:
         await asyncio.gather(*(app.step(render, one) for one in (2_000_000, 1, 2)))
 
-    async with ritornello_server.run(app):
-        with pytest.raises(RunParked, match="render was done, but its result could not be stored"):
-            await (await spread.start()).result()
+    with pytest.raises(RunParked, match="render was done, but its result could not be stored"):
+        await run_to_end(app, spread)
     assert begun == [2_000_000, 1, 2]
 
 

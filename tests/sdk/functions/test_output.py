@@ -110,10 +110,8 @@ async def test_a_flood_is_cut_and_counted(ritornello_server: LocalServer) -> Non
 
 
 async def test_output_that_ends_without_a_word_may_be_incomplete(
-    ritornello_server: LocalServer,
+    app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    app = ritornello.App()
-
     @app.function
     async def chat() -> None:
         app.emit("Hel")

@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-import time
 from datetime import UTC, datetime
 
 import pytest
@@ -12,7 +11,8 @@ import ritornello.sync
 from ritornello import Cancelled, current_run
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
-from tests.sdk.functions.working import working
+from tests.sdk.functions.working import RunToEnd, working
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live
 
@@ -50,8 +50,7 @@ def test_a_step_in_a_thread_sees_its_cancellation(
 
     def render() -> None:
         begun.set()
-        while not current_run().is_cancelled:
-            time.sleep(0.005)
+        until_sync(lambda: current_run().is_cancelled)
         ended.set()
 
     @app.function(undo=undo)
@@ -157,21 +156,18 @@ async def test_others_read_and_wait_for_published_values(ritornello_server: Loca
         assert (await run.value("url"), await run.value("other")) == ("/pay/2", None)
 
 
-async def test_a_value_that_is_too_large_parks_its_run(ritornello_server: LocalServer) -> None:
+async def test_a_value_that_is_too_large_parks_its_run(run_to_end: RunToEnd) -> None:
     app = ritornello.App()
 
     @app.function
     async def render() -> None:
         await app.publish("page", "x" * 2_000_000)
 
-    async with ritornello_server.run(app):
-        with pytest.raises(RunParked, match="is parked: the value page cannot be published: "):
-            await (await render.start()).result()
+    with pytest.raises(RunParked, match="is parked: the value page cannot be published: "):
+        await run_to_end(app, render)
 
 
-async def test_a_program_waits_for_a_value(ritornello_server: LocalServer) -> None:
-    app = ritornello.App(ritornello_server.url)
-
+async def test_a_program_waits_for_a_value(app: ritornello.App) -> None:
     @app.function
     async def checkout() -> None:
         await app.publish("url", await app.receive("cart"))

@@ -6,15 +6,10 @@ import time
 import pytest
 
 import ritornello
-from ritornello.testing import LocalServer
 from tests.sdk.functions.working import working
+from tests.waiting import until
 
 pytestmark = pytest.mark.live
-
-
-@pytest.fixture
-def app(ritornello_server: LocalServer) -> ritornello.App:
-    return ritornello.App(ritornello_server.url)
 
 
 @pytest.mark.parametrize("timeout", [0, 0.03])
@@ -31,9 +26,7 @@ async def test_short_receives_start_no_activations(app: ritornello.App, timeout:
 
     async with working(app):
         run = await look.start(key="1")
-        async with asyncio.timeout(20):
-            while len(activations) < 2:  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+        await until(lambda: len(activations) >= 2)
         await look.send("1", "order", 5)
         assert await run.result(timeout=20) == [*[None] * 7, 5]
     begun_s, ended_s, *later = activations

@@ -11,14 +11,9 @@ import pytest
 
 import ritornello
 from ritornello.testing import LocalServer
-from tests.sdk.functions.working import working
+from tests.sdk.functions.working import RunToEnd, working
 
 pytestmark = pytest.mark.live
-
-
-@pytest.fixture
-def app(ritornello_server: LocalServer) -> ritornello.App:
-    return ritornello.App(ritornello_server.url)
 
 
 async def continued(
@@ -108,7 +103,7 @@ async def test_a_thread_can_wait_for_the_result_of_a_later_one(app: ritornello.A
 
 @pytest.mark.parametrize("blocked_s", [0, 0.06])
 async def test_a_short_timeout_ends_the_wait_for_a_thread(
-    ritornello_server: LocalServer, app: ritornello.App, blocked_s: float
+    run_to_end: RunToEnd, app: ritornello.App, blocked_s: float
 ) -> None:
     is_done = threading.Event()
 
@@ -123,12 +118,11 @@ async def test_a_short_timeout_ends_the_wait_for_a_thread(
             return "late"
         return "in time"
 
-    async with ritornello_server.run(app):
-        assert await (await look_up.start()).result() == "late"
+    assert await run_to_end(app, look_up) == "late"
 
 
 async def test_a_cancelled_step_cleans_up_before_the_function_goes_on(
-    ritornello_server: LocalServer, app: ritornello.App
+    run_to_end: RunToEnd, app: ritornello.App
 ) -> None:
     done = []
 
@@ -146,8 +140,7 @@ async def test_a_cancelled_step_cleans_up_before_the_function_goes_on(
                 await app.step(transfer)
         done.append("close the connection")
 
-    async with ritornello_server.run(app):
-        await (await pay.start()).result()
+    await run_to_end(app, pay)
     assert done == ["roll back", "close the connection"]
 
 

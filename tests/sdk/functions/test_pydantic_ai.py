@@ -110,7 +110,7 @@ async def test_each_request_and_tool_call_is_done_once(ritornello_server, app):
 
 
 @pytest.mark.parametrize("kills", [False, True])
-async def test_concurrent_calls_and_agents_get_their_own_results(ritornello_server, app, kills):
+async def test_concurrent_calls_and_agents_get_their_own_results(run_to_end, app, kills):
     async def model(messages, _):
         if len(messages) == 1:  # each agent makes the same calls, with the same ids
             return ModelResponse([ToolCallPart("wait", {"ms": ms}, f"{ms}") for ms in (20, 0, 10)])
@@ -130,10 +130,7 @@ async def test_concurrent_calls_and_agents_get_their_own_results(ritornello_serv
         await app.sleep("1d")
         return [one.output for one in (*found, await agent.run("Go", deps="c"))]
 
-    async with ritornello_server.run(app) as running:
-        if kills:
-            running.kill()
-        assert await result_of(support) == ["a20 a0 a10", "b20 b0 b10", "c20 c0 c10"]
+    assert await run_to_end(app, support, kills=kills) == ["a20 a0 a10", "b20 b0 b10", "c20 c0 c10"]
     assert len(keys) == len(set(keys)) == 9
 
 
@@ -152,7 +149,7 @@ class Deps:
     ],
     ids=["prompt", "instructions", "deps"],
 )
-async def test_calls_in_another_order_fail_the_run(ritornello_server, app, options):
+async def test_calls_in_another_order_fail_the_run(run_to_end, app, options):
     agent, names = agent_of(app), ["ann", "bob"]
 
     @app.function(attempts=1)
@@ -162,21 +159,18 @@ async def test_calls_in_another_order_fail_the_run(ritornello_server, app, optio
         names.reverse()
         await app.sleep("1d")
 
-    async with ritornello_server.run(app):
-        with pytest.raises(RunParked, match=r"was the step support\.model"):
-            await result_of(support)
+    with pytest.raises(RunParked, match=r"was the step support\.model"):
+        await run_to_end(app, support)
 
 
-async def test_instructions_may_change(ritornello_server, app):
+async def test_instructions_may_change(run_to_end, app):
     versions = count()
     agent = agent_of(app, instructions=lambda: f"Version {next(versions)}")
     support = function_of(app, agent)
-    async with ritornello_server.run(app) as running:
-        running.kill()
-        assert await result_of(support, "Go") == "success (no tool calls)"
+    assert await run_to_end(app, support, "Go", kills=True) == "success (no tool calls)"
 
 
-async def test_a_tool_can_continue_later_or_park_its_run(ritornello_server, app):
+async def test_a_tool_can_continue_later_or_park_its_run(run_to_end, app):
     agent, keys = agent_of(app), []
     errors = [ritornello.Later("1h"), ritornello.Park("no such account")]
     support = function_of(app, agent)
@@ -186,9 +180,8 @@ async def test_a_tool_can_continue_later_or_park_its_run(ritornello_server, app)
         keys.append(ritornello.step_key())
         raise errors.pop(0)
 
-    async with ritornello_server.run(app):
-        with pytest.raises(RunParked, match="no such account"):
-            await result_of(support, "Go")
+    with pytest.raises(RunParked, match="no such account"):
+        await run_to_end(app, support, "Go")
     assert keys == [keys[0]] * 2
 
 
@@ -434,7 +427,7 @@ def http_error(status, category, **headers):
     )
 
 
-async def test_a_function_can_catch_the_errors_that_it_calls_final(ritornello_server, app):
+async def test_a_function_can_catch_the_errors_that_it_calls_final(run_to_end, app):
     model = failing(http_error(429, ModelRateLimitError, retry_after="60"))
     agent = agent_of(app, model)
 
@@ -446,8 +439,7 @@ async def test_a_function_can_catch_the_errors_that_it_calls_final(ritornello_se
             await app.sleep("1d")
             return error.status_code
 
-    async with ritornello_server.run(app):
-        assert await result_of(support) == 429
+    assert await run_to_end(app, support) == 429
     assert model.requests == 1
 
 
@@ -476,7 +468,7 @@ async def test_a_hopeless_request_parks_its_run_and_is_not_recorded(ritornello_s
         assert await run.result() == "model"
 
 
-async def test_a_usage_limit_can_be_caught_and_is_final(ritornello_server, app):
+async def test_a_usage_limit_can_be_caught_and_is_final(run_to_end, app):
     agent, caught = agent_of(app), []
 
     @app.function
@@ -488,9 +480,8 @@ async def test_a_usage_limit_can_be_caught_and_is_final(ritornello_server, app):
             caught.append(await app.step(str, "caught"))
         await agent.run("Go", usage_limits=limits)
 
-    async with ritornello_server.run(app):
-        with pytest.raises(RunParked, match="UsageLimitExceeded"):
-            await result_of(support)
+    with pytest.raises(RunParked, match="UsageLimitExceeded"):
+        await run_to_end(app, support)
     assert caught == ["caught"]
 
 
@@ -503,10 +494,9 @@ async def test_a_usage_limit_can_be_caught_and_is_final(ritornello_server, app):
     ],
     ids=["outage", "key", "one of two"],
 )
-async def test_other_errors_of_a_model_are_retried(ritornello_server, app, model):
+async def test_other_errors_of_a_model_are_retried(run_to_end, app, model):
     support = function_of(app, agent_of(app, model()), attempts=2)
-    async with ritornello_server.run(app):
-        assert await result_of(support, "Go") == "model"
+    assert await run_to_end(app, support, "Go") == "model"
 
 
 @pytest.mark.parametrize(
@@ -541,7 +531,7 @@ def with_fallback(app, first, second, **options):
     ],
 )
 async def test_each_attempt_asks_all_models_of_a_fallback(
-    ritornello_server, app, errors, answer, requests, emit_text
+    run_to_end, app, errors, answer, requests, emit_text
 ):
     first = failing(*(down() for _ in range(errors[0])), name="first")
     second = failing(*(down() for _ in range(errors[1])), name="second")
@@ -553,25 +543,21 @@ async def test_each_attempt_asks_all_models_of_a_fallback(
         await app.sleep("1d")
         return output
 
-    async with ritornello_server.run(app):
-        assert await result_of(support) == answer
+    assert await run_to_end(app, support) == answer
     assert (first.requests, second.requests) == requests
 
 
-async def test_a_request_that_all_models_reject_is_final(ritornello_server, app):
+async def test_a_request_that_all_models_reject_is_final(run_to_end, app):
     first, second = failing(rejected(), name="first"), failing(rejected(), name="second")
     support = function_of(app, with_fallback(app, first, second), attempts=20)
-    async with ritornello_server.run(app):
-        with pytest.raises(RunParked, match="ModelRequestRejectedError"):
-            await result_of(support, "Go")
+    with pytest.raises(RunParked, match="ModelRequestRejectedError"):
+        await run_to_end(app, support, "Go")
 
 
-async def test_an_agent_can_retry_requests_by_itself(ritornello_server, app):
+async def test_an_agent_can_retry_requests_by_itself(run_to_end, app):
     model = failing(down(), down(retry_after="20"))
     support = function_of(app, agent_of(app, model, RetryOnModelErrors()))
-    async with ritornello_server.run(app) as running:
-        running.kill()
-        assert await result_of(support, "Go") == "model"
+    assert await run_to_end(app, support, "Go", kills=True) == "model"
     assert model.requests == 3
 
 
@@ -584,20 +570,17 @@ class Custom(AbstractToolset):
     async def call_tool(self, *_): ...
 
 
-async def test_tools_that_would_not_be_steps_are_refused(ritornello_server, app):
+async def test_tools_that_would_not_be_steps_are_refused(run_to_end, app):
     support = function_of(app, agent_of(app, toolsets=[Custom()]))
-    async with ritornello_server.run(app):
-        with pytest.raises(RunParked, match="cannot be steps"):
-            await result_of(support, "Go")
+    with pytest.raises(RunParked, match="cannot be steps"):
+        await run_to_end(app, support, "Go")
 
 
-async def test_tools_of_a_dynamic_toolset_are_steps(ritornello_server, app):
+async def test_tools_of_a_dynamic_toolset_are_steps(run_to_end, app):
     tools, calls = FunctionToolset(), count(1)
     tools.add_function(lambda: next(calls), name="count")
     support = function_of(app, agent_of(app, toolsets=[DynamicToolset(lambda _: tools, id="all")]))
-    async with ritornello_server.run(app) as running:
-        running.kill()
-        assert await result_of(support, "Go") == '{"count":1}'
+    assert await run_to_end(app, support, "Go", kills=True) == '{"count":1}'
 
 
 def test_an_app_of_def_functions_can_have_an_agent(ritornello_server):

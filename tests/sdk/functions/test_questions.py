@@ -17,7 +17,7 @@ from ritornello.testing import LocalServer
 from ritornello_api.security import new_token
 from tests.api.security.files import entry
 from tests.api.servers import cluster_of_three, server
-from tests.sdk.functions.working import working
+from tests.sdk.functions.working import RunToEnd, working
 
 pytestmark = pytest.mark.live
 
@@ -161,10 +161,8 @@ async def test_a_forgotten_answer_is_asked_for_again(ritornello_server: LocalSer
 
 @pytest.mark.parametrize("way", ["race", "cancel", "restart"])
 async def test_a_question_is_closed_when_its_run_no_longer_waits(
-    ritornello_server: LocalServer, way: str
+    app: ritornello.App, ritornello_server: LocalServer, way: str
 ) -> None:
-    app = ritornello.App()
-
     @app.function(undo=True)
     async def refund(*, is_first: bool = True) -> None:
         try:
@@ -194,9 +192,7 @@ async def test_a_question_is_closed_when_its_run_no_longer_waits(
             assert len((await client.get(run.id)).messages) == 1  # the newest one always stays
 
 
-async def test_a_long_list_has_pages(ritornello_server: LocalServer) -> None:
-    app = ritornello.App()
-
+async def test_a_long_list_has_pages(app: ritornello.App, ritornello_server: LocalServer) -> None:
     @app.function
     async def refund() -> None:
         await asyncio.gather(*[app.ask(f"Refund {one}?") for one in range(51)])
@@ -221,17 +217,14 @@ async def test_a_long_list_has_pages(ritornello_server: LocalServer) -> None:
     ],
 )
 async def test_a_wrong_question_is_refused(
-    ritornello_server: LocalServer, text: str, choices: Any, error: str
+    app: ritornello.App, run_to_end: RunToEnd, text: str, choices: Any, error: str
 ) -> None:
-    app = ritornello.App()
-
     @app.function(attempts=1)
     async def refund() -> None:
         await app.ask(text, choices)
 
-    async with ritornello_server.run(app):
-        with pytest.raises(RunParked, match=error):
-            await (await refund.start()).result()
+    with pytest.raises(RunParked, match=error):
+        await run_to_end(app, refund)
 
 
 @pytest.mark.parametrize("is_answered", [False, True])

@@ -7,14 +7,9 @@ import pytest
 import ritornello
 from ritornello.errors import LimitExceeded, RunParked, SessionNotFound, WrongPhase
 from ritornello.testing import LocalServer
-from tests.sdk.functions.working import parked, stored, until, working
+from tests.sdk.functions.working import parked, stored, stored_run, until, working
 
 pytestmark = pytest.mark.live
-
-
-@pytest.fixture
-def app(ritornello_server: LocalServer) -> ritornello.App:
-    return ritornello.App(ritornello_server.url)
 
 
 async def test_the_status_says_what_a_run_waits_for(
@@ -72,9 +67,7 @@ async def test_the_status_says_why_a_run_has_failed(app: ritornello.App) -> None
         await app.step(len, "ok")
         await app.step(charge, cents)
 
-    async with working(app):
-        run = await pay.start(999)
-        await stored(app, run)
+    async with stored_run(app, pay, 999) as run:
         status = await run.status()
     assert (status.phase, status.failures, status.failed_step) == ("failing", 1, "charge")
     assert status.error == "ConnectionError: no bank for 999"
@@ -150,9 +143,7 @@ async def test_a_sleep_starts_again_after_a_rewind(
         await app.sleep("2h")
         await app.receive("end")
 
-    async with working(app):
-        run = await wait.start()
-        await stored(app, run)
+    async with stored_run(app, wait) as run:
         ritornello_server.clock.advance(7_200)
         await until(app, run, lambda found: found is not None and len(found.chunks) == 3)
         await stored(app, run)
@@ -243,9 +234,7 @@ async def test_steps_are_listed_in_the_order_in_which_they_ended(app: ritornello
         await app.step.options(name="last")(len, "abc")
         return found
 
-    async with working(app):
-        run = await gather.start(key="all")
-        await stored(app, run)
+    async with stored_run(app, gather, key="all") as run:
         step, wait = await run.steps()
         assert (step.name, step.task, wait.name, wait.is_over) == ("upper", "", "late", False)
         await run.rewind(to=1)

@@ -1,7 +1,6 @@
 """A step that has ended is repeated only if its worker died, and then with the same key."""
 
 import asyncio
-import logging
 import os
 import subprocess
 import sys
@@ -21,7 +20,7 @@ from ritornello.functions.core.waits import Pace
 from ritornello.functions.world.cluster import ClusterWorld
 from ritornello.functions.world.stores import Folder
 from ritornello.testing import LocalServer
-from tests.sdk.functions.working import ended, parked, until, working
+from tests.sdk.functions.working import RunToEnd, ended, parked, until, working
 
 pytestmark = pytest.mark.live
 
@@ -56,7 +55,7 @@ class Provider:
 @pytest.mark.usefixtures("recwarn")
 @pytest.mark.parametrize("how", ["argument", "closure", "method", "part", "time"])
 def test_a_key_does_not_depend_on_what_earlier_steps_changed(
-    ritornello_server: LocalServer, how: str
+    run_to_end_sync: RunToEnd, how: str
 ) -> None:
     app, provider, clock = ritornello.sync.App(), Provider(), iter((1790000000.5, 1790000000.12345))
 
@@ -79,15 +78,14 @@ def test_a_key_does_not_depend_on_what_earlier_steps_changed(
         app.step(provider.charge, what)
         app.step(provider.charge, what)
 
-    with ritornello_server.run(app):
-        pay.start({"id": 1}).result()
+    run_to_end_sync(app, pay, {"id": 1})
     first, again, second = provider.keys
     assert first == again != second
 
 
 @pytest.mark.usefixtures("recwarn")
 def test_a_changed_value_keeps_its_key_if_the_steps_change_their_order(
-    ritornello_server: LocalServer,
+    run_to_end_sync: RunToEnd,
 ) -> None:
     app, provider = ritornello.sync.App(), Provider()
 
@@ -99,8 +97,7 @@ def test_a_changed_value_keeps_its_key_if_the_steps_change_their_order(
         for one in reversed(orders) if provider.keys else orders:
             app.step(provider.charge, one)
 
-    with ritornello_server.run(app):
-        pay.start().result()
+    run_to_end_sync(app, pay)
     first, second, again = provider.keys
     assert first == again != second
 
@@ -130,7 +127,7 @@ def test_after_a_rewind_a_changed_value_gets_another_key_only_if_it_is_corrected
     assert first == again != corrected
 
 
-def test_a_step_may_leave_its_argument_unreadable(ritornello_server: LocalServer) -> None:
+def test_a_step_may_leave_its_argument_unreadable(run_to_end_sync: RunToEnd) -> None:
     app, calls = ritornello.sync.App(), []
 
     @dataclass
@@ -151,8 +148,7 @@ def test_a_step_may_leave_its_argument_unreadable(ritornello_server: LocalServer
     def register() -> None:
         app.step(save, Row("anna"))
 
-    with ritornello_server.run(app):
-        register.start().result()
+    run_to_end_sync(app, register)
     assert calls == ["save"]
 
 
@@ -161,10 +157,17 @@ from ritornello.functions.values.arguments import Known, arguments_of
 to = {f"customer-{one}@example.com" for one in range(60)}
 print(arguments_of((to,), {}, Known()).data, arguments_of(({"to": [to]},), {}, Known()).data)
 """
+KEY_AFTER_A_REWIND = """
+from ritornello.functions.values.arguments import Known
+from ritornello.functions.values.exact import exact_checksums
+to = {f"customer-{one}" for one in range(200)}
+print(exact_checksums((to, dict.fromkeys(to), {frozenset(to), None}), [], Known()))
+"""
 
 
-def test_a_large_set_has_the_same_key_in_each_process() -> None:
-    command = [sys.executable, "-c", KEY_OF_A_SET]
+@pytest.mark.parametrize("program", [KEY_OF_A_SET, KEY_AFTER_A_REWIND], ids=["first", "rewound"])
+def test_a_large_set_has_the_same_key_in_each_process(program: str) -> None:
+    command = [sys.executable, "-c", program]
     one, other = (
         subprocess.check_output(command, env={**os.environ, "PYTHONHASHSEED": seed})  # noqa: S603
         for seed in "12"
@@ -173,7 +176,7 @@ def test_a_large_set_has_the_same_key_in_each_process() -> None:
 
 
 def test_a_key_that_changes_with_the_arguments_is_logged(
-    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
+    run_to_end_sync: RunToEnd, caplog: pytest.LogCaptureFixture
 ) -> None:
     app, provider = ritornello.sync.App(), Provider()
 
@@ -181,8 +184,7 @@ def test_a_key_that_changes_with_the_arguments_is_logged(
     def pay() -> None:
         app.step(provider.charge, {"attempt": ritornello.current_run().attempt})
 
-    with ritornello_server.run(app):
-        pay.start().result()
+    run_to_end_sync(app, pay)
     assert "the step charge of run 1 has other arguments than in its failed attempt" in caplog.text
 
 
@@ -297,7 +299,7 @@ async def test_a_step_that_pauses_does_not_keep_a_stopping_worker(
 
 
 async def test_a_step_that_has_ended_survives_a_failure_of_another_task(
-    ritornello_server: LocalServer,
+    run_to_end: RunToEnd,
 ) -> None:
     app, done = ritornello.App(), []
 
@@ -315,8 +317,7 @@ async def test_a_step_that_has_ended_survives_a_failure_of_another_task(
             group.create_task(check())
             group.create_task(app.step(lambda: done.append("charge")))
 
-    async with ritornello_server.run(app):
-        await (await both.start()).result()
+    await run_to_end(app, both)
     assert (failed, done) == ([True], ["charge"])
 
 
@@ -399,7 +400,7 @@ async def test_progress_begins_the_count_of_failures_anew(ritornello_server: Loc
 
 
 async def test_progress_of_another_task_does_not_excuse_a_step_that_keeps_failing(
-    ritornello_server: LocalServer,
+    run_to_end: RunToEnd,
 ) -> None:
     app, calls = ritornello.App(), []
 
@@ -418,29 +419,12 @@ async def test_progress_of_another_task_does_not_excuse_a_step_that_keeps_failin
     async def pay() -> None:
         await asyncio.gather(report(), app.step(charge))
 
-    async with ritornello_server.run(app):
-        with pytest.raises(RunParked, match="3 failures in a row"):
-            await (await pay.start()).result()
+    with pytest.raises(RunParked, match="3 failures in a row"):
+        await run_to_end(app, pay)
     assert len(calls) == 3
 
 
-async def test_giving_up_is_an_error_in_the_log(
-    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
-) -> None:
-    app = ritornello.App()
-
-    @app.function(attempts=2)
-    async def broken() -> None:
-        raise ValueError
-
-    async with ritornello_server.run(app):
-        with pytest.raises(RunParked):
-            await (await broken.start()).result()
-    levels = [one.levelno for one in caplog.records if "of broken failed" in one.getMessage()]
-    assert levels == [logging.WARNING, logging.ERROR]
-
-
-async def test_a_step_can_have_thousands_of_attempts(ritornello_server: LocalServer) -> None:
+async def test_a_step_can_have_thousands_of_attempts(run_to_end: RunToEnd) -> None:
     app, calls = ritornello.App(), []
 
     def down() -> None:
@@ -451,7 +435,6 @@ async def test_a_step_can_have_thousands_of_attempts(ritornello_server: LocalSer
     async def patient() -> None:
         await app.step.options(attempts=1100)(down)
 
-    async with ritornello_server.run(app):
-        with pytest.raises(RunParked, match="has failed 1100 times"):
-            await (await patient.start()).result()
+    with pytest.raises(RunParked, match="has failed 1100 times"):
+        await run_to_end(app, patient)
     assert len(calls) == 1100

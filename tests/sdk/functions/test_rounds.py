@@ -18,6 +18,12 @@ def call_of(server: LocalServer, name: str, key: str = "schedule") -> dict[str, 
         return client.get((name, key)).json()[0]
 
 
+def work_for(server: LocalServer, app: ritornello.sync.App, time: float | str) -> None:
+    """Start a worker, let this time pass on the test's clock, and stop the worker."""
+    with server.run(app) as running:
+        running.advance(time)
+
+
 def test_a_schedule_is_failing_from_a_failure_until_a_success(
     ritornello_server: LocalServer,
 ) -> None:
@@ -56,16 +62,13 @@ def test_a_round_has_no_result_if_details_are_not_kept(
 ) -> None:
     app = ritornello.sync.App()
     app.function(name="report", every="1h", **how)(lambda: "Anna")
-    with ritornello_server.run(app) as running:
-        running.advance(0)
+    work_for(ritornello_server, app, 0)
     assert call_of(ritornello_server, "report")["last"] == {"outcome": "returned"}
 
 
 async def test_a_child_knows_its_parent_after_a_restart_and_a_rewind(
-    ritornello_server: LocalServer,
+    app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    app = ritornello.App()
-
     @app.function
     async def count(number: int) -> None:
         if number:
@@ -107,8 +110,7 @@ def test_a_failing_run_can_give_way_to_its_next_time(
     assert call_of(ritornello_server, "report")["last"]["failures"] > 1
 
     clock.advance(3_570)  # without a worker, until just after the next time
-    with ritornello_server.run(app) as running:
-        running.advance(0)
+    work_for(ritornello_server, app, 0)
     assert [*firsts][3:] == pytest.approx([begun_ms + 3 * HOUR_MS], abs=1)
 
 

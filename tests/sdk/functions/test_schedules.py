@@ -11,7 +11,8 @@ import pytest
 import ritornello
 from ritornello.functions.schedules.times import Schedule
 from ritornello.testing import LocalServer
-from tests.sdk.functions.working import stored, working
+from tests.sdk.functions.working import in_a_task, stored, working
+from tests.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -21,11 +22,6 @@ MINUTE_MS = 60_000
 
 def ms(text: str) -> int:
     return round(datetime.fromisoformat(text).timestamp() * 1000)
-
-
-@pytest.fixture
-def app(ritornello_server: LocalServer) -> ritornello.App:
-    return ritornello.App(ritornello_server.url)
 
 
 def test_cron_uses_the_time_zone() -> None:
@@ -151,12 +147,9 @@ async def test_an_interrupted_run_is_not_skipped(
     async def report() -> None:
         await app.step(write)
 
-    worker = app.worker(options=ritornello.WorkerOptions(grace_s=0))
-    running = asyncio.ensure_future(worker.run())
-    await begun.wait()
-    ritornello_server.clock.advance(300)
-    worker.stop()
-    await running
+    async with in_a_task(app.worker(options=ritornello.WorkerOptions(grace_s=0))):
+        await begun.wait()
+        ritornello_server.clock.advance(300)
     async with working(app), asyncio.timeout(60):
         await done.wait()
 
@@ -171,9 +164,8 @@ async def test_a_parked_schedule_is_logged(
     await client.new("report", '{"function": "report"}', key="schedule", after=0)
     async with client.acquire("report", wait=5) as session:
         await session.park("no\nprinter")
-    async with working(app), asyncio.timeout(60):
-        while "ritornello runs unpark report/schedule" not in caplog.text:  # noqa: ASYNC110 - there is no event
-            await asyncio.sleep(0.005)
+    async with working(app):
+        await until(lambda: "ritornello runs unpark report/schedule" in caplog.text)
     assert "the schedule of report is parked: no\N{REPLACEMENT CHARACTER}printer; " in caplog.text
 
 
@@ -184,9 +176,8 @@ async def test_a_run_that_has_the_key_of_the_schedule_is_logged(
     async def report() -> None: ...
 
     await (await app.opened()).new("report", '{"function": "report"}', key="schedule", after="1d")
-    async with working(app), asyncio.timeout(60):
-        while "another run has the key schedule" not in caplog.text:  # noqa: ASYNC110 - there is no event
-            await asyncio.sleep(0.005)
+    async with working(app):
+        await until(lambda: "another run has the key schedule" in caplog.text)
 
 
 async def test_a_schedule_stays_consistent_when_a_worker_dies(
@@ -199,13 +190,13 @@ async def test_a_schedule_stays_consistent_when_a_worker_dies(
         async def report() -> None: ...
 
         with ritornello_server.faults.withhold(of=("replace", "txn")) as fault:
-            running = asyncio.ensure_future(app.worker().run())
+            task = asyncio.ensure_future(app.worker().run())
             if month == 6:
                 await (await report.start()).result(timeout=60)
-            while month == 5 and not fault.happened:  # noqa: ASYNC110 - there is no event
-                await asyncio.sleep(0.005)
-            running.cancel()
-            await asyncio.wait([running])
+            else:
+                await until(lambda fault=fault: fault.happened)
+            task.cancel()
+            await asyncio.wait([task])
         async with await app.opened() as client:
             view = await client.get(("report", "schedule"))
     assert view.json()[0]["at"] == pytest.approx(view.due_ms, abs=5_000)

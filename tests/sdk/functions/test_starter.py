@@ -6,6 +6,7 @@ import ritornello
 import ritornello.sync
 from ritornello import current_run
 from ritornello.testing import LocalServer
+from tests.sdk.functions.working import RunToEnd
 
 pytestmark = pytest.mark.live
 
@@ -26,7 +27,7 @@ def test_options_and_arguments_can_have_the_same_names(ritornello_server: LocalS
         unlock.start("cellar", key="brass")
 
 
-async def test_an_open_run_can_change_to_options(ritornello_server: LocalServer) -> None:
+async def test_an_open_run_can_change_to_options(run_to_end: RunToEnd) -> None:
     app, started = ritornello.App(), []
 
     @app.function
@@ -43,8 +44,7 @@ async def test_an_open_run_can_change_to_options(ritornello_server: LocalServer)
         await app.sleep("1h")
         return await run.result()
 
-    async with ritornello_server.run(app):
-        assert await (await parent.start()).result() == 8
+    assert await run_to_end(app, parent) == 8
     assert len(started) > 1
     assert len(set(started)) == 1
 

@@ -4,8 +4,7 @@ import asyncio
 import runpy
 import threading
 from collections import Counter
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from random import Random
 from typing import Any
 
@@ -18,7 +17,7 @@ from ritornello.functions.world import cluster
 from ritornello.testing import LocalServer
 from ritornello_api.holding import stays
 from tests.sdk.functions.test_sealed import OLD
-from tests.sdk.functions.working import ended, stored, working
+from tests.sdk.functions.working import ended, in_a_task, stored, stored_run, working
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -30,11 +29,6 @@ def _long_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "_STAY_S", 3_600)
     monkeypatch.setattr(stays, "_STAY_S", 3_600)
     monkeypatch.setattr(cluster, "_LONG_CHUNKS", 2)
-
-
-@pytest.fixture
-def app(ritornello_server: LocalServer) -> ritornello.App:
-    return ritornello.App(ritornello_server.url)
 
 
 class Chat(ritornello.Hooks):
@@ -103,15 +97,8 @@ def chat(app: ritornello.App, request: pytest.FixtureRequest) -> Chat:
     return Chat(app, request.param)
 
 
-@asynccontextmanager
-async def _working(app: ritornello.App, places: int) -> AsyncIterator[None]:
-    worker = app.worker(places, ritornello.WorkerOptions(grace_s=3_600))
-    running = asyncio.ensure_future(worker.run())
-    try:
-        yield
-    finally:
-        worker.stop()
-        await asyncio.wait_for(running, 60)
+def _working(app: ritornello.App, places: int) -> AbstractAsyncContextManager[None]:
+    return in_a_task(app.worker(places, ritornello.WorkerOptions(grace_s=3_600)))
 
 
 async def test_a_conversation_needs_no_replay(chat: Chat) -> None:
@@ -173,9 +160,7 @@ async def test_max_active_neither_counts_it_nor_lets_it_pass(app: ritornello.App
         await (app.receive("go") if name == "a" else app.step(gate.wait))
         events.append(f"{name} ends")
 
-    async with working(app):
-        run = await one.start("a", key="a")
-        await stored(app, run)
+    async with stored_run(app, one, "a", key="a") as run:
         await one.start("b")
         await until(lambda: "b begins" in events)
         await one.send("a", "go")
@@ -244,9 +229,7 @@ async def test_a_cancellation_interrupts_a_step_after_a_stay(app: ritornello.App
             await asyncio.gather(app.receive("go"))
         await app.step(hang)
 
-    async with working(app):
-        run = await one.start(key="a")
-        await stored(app, run)
+    async with stored_run(app, one, key="a") as run:
         await one.send("a", "go")
         await until(lambda: "step" in events)
         await run.cancel()

@@ -2,7 +2,6 @@
 
 import os
 import threading
-import time
 import warnings
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +14,7 @@ from ritornello.errors import SessionNotFound
 from ritornello.sync import App, Run
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import in_background
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live
 
@@ -29,13 +29,8 @@ def working(app: App) -> AbstractContextManager[None]:
 
 
 def wait_for_phase(app: App, run: Run[None], phase: str) -> ritornello.SessionView:
-    end_s = time.monotonic() + 60
-    while time.monotonic() < end_s:
-        found = app.client().get(run.id)
-        if found.phase == phase:
-            return found
-        time.sleep(0.005)
-    raise TimeoutError(phase)
+    until_sync(lambda: app.client().get(run.id).phase == phase)
+    return app.client().get(run.id)
 
 
 def test_a_function_continues_after_hours(app: App, ritornello_server: LocalServer) -> None:

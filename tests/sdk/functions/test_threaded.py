@@ -78,7 +78,7 @@ async def test_the_app_and_the_step_choose_the_thread(ritornello_server, make, d
         app.step.options(thread="false")
 
 
-async def test_hooks_surround_each_try_in_its_thread(ritornello_server):
+async def test_hooks_surround_each_try_in_its_thread(run_to_end):
     notes = []
 
     class Noting(ritornello.Hooks):
@@ -103,8 +103,7 @@ async def test_hooks_surround_each_try_in_its_thread(ritornello_server):
             await app.step.options(attempts=2)(lambda: next(iter(())))
         return await app.step(threading.get_ident)
 
-    async with ritornello_server.run(app):
-        assert await (await job.start()).result() == notes[3]
+    assert await run_to_end(app, job) == notes[3]
     assert len(notes) == 4
     assert threading.get_ident() not in notes
 

@@ -10,6 +10,7 @@ import ritornello
 import ritornello.sync
 from ritornello.errors import RunParked, StepFailed
 from ritornello.testing import LocalServer
+from tests.sdk.functions.working import RunToEnd
 
 pytestmark = pytest.mark.live
 
@@ -34,7 +35,7 @@ class Bank:
 @pytest.mark.parametrize("kills", [False, True])
 @pytest.mark.parametrize(("failures", "expected"), [(2, "paid 999"), (3, "refunded")])
 async def test_a_step_is_tried_several_times(
-    ritornello_server: LocalServer, failures: int, expected: str, *, kills: bool
+    run_to_end: RunToEnd, failures: int, expected: str, *, kills: bool
 ) -> None:
     app, bank = ritornello.App(), Bank(*[ConnectionError("closed")] * failures)
     said: list[str] = []
@@ -49,11 +50,7 @@ async def test_a_step_is_tried_several_times(
         await app.step(str, "send the invoice")
         return f"paid {found}"
 
-    async with ritornello_server.run(app) as running:
-        if kills:
-            running.kill()
-        run = await pay.start(999)
-        assert await run.result() == expected
+    assert await run_to_end(app, pay, 999, kills=kills) == expected
     assert bank.charges == 3
     for one in said:
         assert one == (
@@ -86,7 +83,7 @@ def test_a_step_is_tried_several_times_without_an_event_loop(
 
 
 async def test_a_run_that_does_not_catch_the_error_is_parked(
-    ritornello_server: LocalServer,
+    run_to_end: RunToEnd,
 ) -> None:
     app, bank = ritornello.App(), Bank(ConnectionError("closed"))
 
@@ -94,14 +91,12 @@ async def test_a_run_that_does_not_catch_the_error_is_parked(
     async def pay() -> None:
         await app.step.options(attempts=1)(bank.charge, 999)
 
-    async with ritornello_server.run(app):
-        run = await pay.start()
-        with pytest.raises(RunParked, match="step charge has failed once with ConnectionError"):
-            await run.result()
+    with pytest.raises(RunParked, match="step charge has failed once with ConnectionError"):
+        await run_to_end(app, pay)
     assert bank.charges == 1
 
 
-async def test_a_final_error_ends_the_attempts(ritornello_server: LocalServer) -> None:
+async def test_a_final_error_ends_the_attempts(run_to_end: RunToEnd) -> None:
     app, bank = ritornello.App(), Bank(ConnectionError("closed"), Declined("no funds"))
 
     @app.function(final=Declined)
@@ -112,12 +107,11 @@ async def test_a_final_error_ends_the_attempts(ritornello_server: LocalServer) -
             return str(error)
         return "paid"
 
-    async with ritornello_server.run(app):
-        assert await (await pay.start()).result() == "no funds"
+    assert await run_to_end(app, pay) == "no funds"
     assert bank.charges == 2
 
 
-async def test_each_attempt_has_a_timeout(ritornello_server: LocalServer) -> None:
+async def test_each_attempt_has_a_timeout(run_to_end: RunToEnd) -> None:
     app, begun = ritornello.App(), []
 
     async def answer() -> str:
@@ -130,25 +124,22 @@ async def test_each_attempt_has_a_timeout(ritornello_server: LocalServer) -> Non
     async def ask() -> str:
         return await app.step.options(attempts=3, timeout="10ms")(answer)
 
-    async with ritornello_server.run(app):
-        assert await (await ask.start()).result() == "hello"
+    assert await run_to_end(app, ask) == "hello"
     assert len(begun) == 3
     begun.clear()
     with pytest.raises(TimeoutError):
         await ask()
 
 
-async def test_only_async_steps_have_a_timeout(ritornello_server: LocalServer) -> None:
+async def test_only_async_steps_have_a_timeout(run_to_end: RunToEnd) -> None:
     app, bank = ritornello.App(), Bank()
 
     @app.function
     async def pay() -> None:
         await app.step.options(timeout=1)(bank.charge, 999)
 
-    async with ritornello_server.run(app):
-        run = await pay.start()
-        with pytest.raises(RunParked, match="not an `async def`"):
-            await run.result()
+    with pytest.raises(RunParked, match="not an `async def`"):
+        await run_to_end(app, pay)
     assert bank.charges == 0
 
 

@@ -13,6 +13,7 @@ import ritornello.sync
 from ritornello import Cancelled, Later
 from ritornello.errors import RunParked, SessionNotFound, WrongPhase
 from ritornello.testing import LocalServer
+from tests.sdk.functions.working import in_a_task
 
 pytestmark = pytest.mark.live
 
@@ -20,9 +21,8 @@ pytestmark = pytest.mark.live
 @pytest.mark.parametrize("kills", [False, True])
 @pytest.mark.parametrize("waits_in", ["sleep", "receive"])
 async def test_a_waiting_run_undoes_its_steps(
-    ritornello_server: LocalServer, waits_in: str, *, kills: bool
+    app: ritornello.App, ritornello_server: LocalServer, waits_in: str, *, kills: bool
 ) -> None:
-    app = ritornello.App()
     done: list[str] = []
 
     @app.function(undo=True)
@@ -53,9 +53,8 @@ async def test_a_waiting_run_undoes_its_steps(
 
 
 async def test_steps_in_progress_end_first_and_no_other_begins(
-    ritornello_server: LocalServer,
+    app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    app = ritornello.App()
     begun, goes_on = asyncio.Barrier(3), asyncio.Event()
 
     async def reserve(what: str, seconds: float) -> None:
@@ -149,8 +148,7 @@ async def test_a_parked_run_undoes_its_steps(ritornello_server: LocalServer) -> 
         assert await run.result() == "undone"
 
 
-async def test_a_run_that_waits_for_another_can_cancel_it(ritornello_server: LocalServer) -> None:
-    app = ritornello.App(ritornello_server.url)
+async def test_a_run_that_waits_for_another_can_cancel_it(app: ritornello.App) -> None:
     waits = asyncio.Event()
 
     @app.function
@@ -167,16 +165,13 @@ async def test_a_run_that_waits_for_another_can_cancel_it(ritornello_server: Loc
             await child.cancel()
         return "stopped"
 
-    worker = app.worker()
-    working = asyncio.create_task(worker.run())
-    run = await ship.start()
-    await waits.wait()
-    await run.cancel()
-    assert await run.result(timeout=50) == "stopped"
-    with pytest.raises(SessionNotFound):
-        await pack.get("child")
-    worker.stop()
-    await working
+    async with in_a_task(app.worker()):
+        run = await ship.start()
+        await waits.wait()
+        await run.cancel()
+        assert await run.result(timeout=50) == "stopped"
+        with pytest.raises(SessionNotFound):
+            await pack.get("child")
 
 
 def _plan(chance: random.Random, names: list[str], depth: int = 0) -> list[Any]:
@@ -198,9 +193,8 @@ def _plan(chance: random.Random, names: list[str], depth: int = 0) -> list[Any]:
     "seeds", [range(15), pytest.param(range(15, 1000), marks=pytest.mark.long)]
 )
 async def test_each_step_that_was_done_is_undone_once(
-    ritornello_server: LocalServer, seeds: range
+    app: ritornello.App, ritornello_server: LocalServer, seeds: range
 ) -> None:
-    app = ritornello.App()
     done: Counter[str] = Counter()
     undone: Counter[str] = Counter()
 
@@ -254,9 +248,8 @@ class Declined(Exception): ...
 
 @pytest.mark.parametrize("error", [Declined(), ConnectionError(), Later("1d")], ids=repr)
 async def test_a_step_that_fails_during_the_cancellation_does_not_delay_the_undoing(
-    ritornello_server: LocalServer, error: Exception
+    app: ritornello.App, ritornello_server: LocalServer, error: Exception
 ) -> None:
-    app = ritornello.App()
     done: list[str] = []
 
     async def deliver() -> None:
@@ -377,10 +370,8 @@ def test_a_parked_run_is_cancelled_whatever_has_parked_it(
 
 @pytest.mark.parametrize("cause", ["error", "missing await", "arguments"])
 async def test_a_parked_run_with_an_event_loop_is_cancelled(
-    ritornello_server: LocalServer, cause: str
+    app: ritornello.App, ritornello_server: LocalServer, cause: str
 ) -> None:
-    app = ritornello.App()
-
     @app.function
     async def child() -> None:
         await app.sleep("30d")
@@ -405,9 +396,8 @@ async def test_a_parked_run_with_an_event_loop_is_cancelled(
 
 @pytest.mark.parametrize("cause", ["handler", "step", "park in step", "changed code", "early"])
 async def test_a_cancelled_run_is_parked_if_a_repair_lets_it_undo(
-    ritornello_server: LocalServer, cause: str
+    app: ritornello.App, ritornello_server: LocalServer, cause: str
 ) -> None:
-    app = ritornello.App()
     broken = {cause} - {"changed code", "early"}
 
     def refund() -> str:

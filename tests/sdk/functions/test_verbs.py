@@ -8,18 +8,12 @@ import pytest
 
 import ritornello
 from ritornello.errors import RunNotFound, WrongPhase
-from ritornello.testing import LocalServer
 from ritornello_cluster.history.keeper import HistoryUnavailableError, Keeper
 from tests.api.security.files import entry
 from tests.api.servers import server
 from tests.sdk.functions.working import parked, stored, until, working
 
 pytestmark = pytest.mark.live
-
-
-@pytest.fixture
-def app(ritornello_server: LocalServer) -> ritornello.App:
-    return ritornello.App(ritornello_server.url)
 
 
 async def test_runs_are_listed_and_found_again(app: ritornello.App) -> None:

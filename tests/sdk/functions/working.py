@@ -4,10 +4,14 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from typing import Any
 
+import ritornello
 from ritornello import App, Run, SessionView, WorkerOptions
 from ritornello.errors import SessionNotFound
 from ritornello.sync import Worker
+
+RunToEnd = Callable[..., Any]  # the type of the fixtures `run_to_end` and `run_to_end_sync`
 
 
 @asynccontextmanager
@@ -31,6 +35,17 @@ def in_background(worker: Worker) -> Iterator[None]:
     finally:
         worker.stop()
         thread.join()
+
+
+@asynccontextmanager
+async def in_a_task(worker: ritornello.Worker) -> AsyncIterator[None]:
+    """Run a worker beside the block. At its end, the worker must stop within a minute."""
+    task = asyncio.ensure_future(worker.run())
+    try:
+        yield
+    finally:
+        worker.stop()
+        await asyncio.wait_for(task, 60)
 
 
 async def until(
@@ -65,3 +80,19 @@ async def parked(app: App, run: Run, timeout_s: float = 60) -> SessionView:
     )
     assert found is not None
     return found
+
+
+@asynccontextmanager
+async def stored_run(app: App, function: Any, *args: Any, **kwargs: Any) -> AsyncIterator[Run]:
+    """Start a worker and a run, and enter the block when the run is stored for the first time."""
+    async with working(app):
+        run = await function.start(*args, **kwargs)
+        await stored(app, run)
+        yield run
+
+
+async def why_parked(app: App, function: Any, *args: Any) -> str:
+    """Let a worker do one run until it is parked, and return the reason."""
+    async with working(app):
+        view = await parked(app, await function.start(*args))
+    return view.history[-1].reason

@@ -8,6 +8,7 @@ import pytest
 
 import ritornello
 from ritornello.errors import RunParked
+from tests.sdk.functions.working import in_a_task
 from tests.sdk.outbox.shops import RolledBack, with_sqlalchemy
 from tests.waiting import until_sync
 
@@ -150,22 +151,19 @@ def test_asyncio(driver, request, ritornello_server, tmp_path):
     async def main():
         async with engine.begin() as connection:
             await connection.run_sync(metadata.create_all)
-        worker = app.worker()
-        working = asyncio.create_task(worker.run())
-        with suppress(RolledBack):
+        async with in_a_task(app.worker()):
+            with suppress(RolledBack):
+                async with engine.begin() as connection:
+                    await outbox.astart_on_commit(connection, pay, 0)
+                    raise RolledBack
+            await commit(1)
+            await asyncio.to_thread(until_sync, lambda: paid)
+            await engine.dispose()
+            if server is not None:
+                await asyncio.to_thread(server.restart)
             async with engine.begin() as connection:
-                await outbox.astart_on_commit(connection, pay, 0)
-                raise RolledBack
-        await commit(1)
-        await asyncio.to_thread(until_sync, lambda: paid)
-        await engine.dispose()
-        if server is not None:
-            await asyncio.to_thread(server.restart)
-        async with engine.begin() as connection:
-            await outbox.astart_on_commit(connection, pay, 2)
-        await asyncio.to_thread(until_sync, lambda: 2 in paid)
-        worker.stop()
-        await working
+                await outbox.astart_on_commit(connection, pay, 2)
+            await asyncio.to_thread(until_sync, lambda: 2 in paid)
         async with ritornello_server.run(app):
             await commit(3)
             await (await pay.get("3")).result()

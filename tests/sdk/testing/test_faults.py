@@ -95,6 +95,7 @@ def test_connections_with_a_withheld_answer_break_when_the_fault_ends() -> None:
         (lambda faults: faults.drop(0), "answers is 0; it must be 1 or more"),
         (lambda faults: faults.delay(-1), "seconds is -1; it must be 0 or more"),
         (lambda faults: faults.delay(float("nan")), "seconds is nan"),
+        (lambda faults: faults.drop(of=("append", "appendd")), "appendd"),
     ],
 )
 def test_invalid_faults_are_refused(
@@ -314,11 +315,6 @@ def test_events_arrive_at_once(local_client: ritornello.sync.Client) -> None:
         local_client.new(THEME, after=0)
         assert seen.wait(60)
         following.result(60)
-
-
-def test_a_fault_of_an_unknown_operation_is_refused() -> None:
-    with pytest.raises(ValueError, match="appendd"):
-        Faults(lambda: None).drop(of=("append", "appendd"))
 
 
 # Functions

@@ -1,7 +1,6 @@
 """The server in memory and its clock, as a client sees them."""
 
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -11,6 +10,8 @@ from ritornello import Store
 from ritornello.errors import LeaseLost
 from ritornello.sync.session import Session
 from ritornello.testing import LocalServer
+from tests.sdk.functions.working import in_background
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live
 
@@ -64,8 +65,7 @@ def test_a_long_poll_is_served_at_once(
 
     with ThreadPoolExecutor() as pool:
         polling = pool.submit(poll)
-        while not local_client.cluster().waiting_consumers:  # until the request has arrived
-            time.sleep(0.001)
+        until_sync(lambda: local_client.cluster().waiting_consumers)  # the request has arrived
         local.clock.advance(3600)
         assert polling.result(60) == b"later"
 
@@ -113,9 +113,7 @@ def test_the_clock_can_be_frozen_and_continued(local: LocalServer) -> None:
     clock.advance(100 * 365 * 86_400)
     assert clock.now_ms == begin_ms + 1 + 100 * 365 * 86_400_000
     clock.go_on()
-    end_s = time.monotonic() + 60
-    while clock.now_ms == begin_ms + 1 + 100 * 365 * 86_400_000:
-        assert time.monotonic() < end_s
+    until_sync(lambda: clock.now_ms != begin_ms + 1 + 100 * 365 * 86_400_000)
 
 
 @pytest.mark.parametrize("seconds", [-1, float("nan"), float("inf"), 1e12])
@@ -173,12 +171,8 @@ def test_a_verdict_of_a_worker_without_sleeping(
         return Store(after=600)
 
     created = local_client.new(THEME, after=0)
-    with ThreadPoolExecutor() as pool:
-        running = pool.submit(worker.run)
+    with in_background(worker):
         for _ in range(5):
             assert done.acquire(timeout=60)
-            while local_client.get(created.id).phase == "active":
-                time.sleep(0.001)
+            until_sync(lambda: local_client.get(created.id).phase != "active")
             local.clock.advance(600)
-        worker.stop()
-        running.result(60)

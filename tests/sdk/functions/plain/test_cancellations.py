@@ -135,14 +135,13 @@ async def test_a_cancellation_reaches_a_run_that_stays_on_its_worker(
     assert done == ["release"]
 
 
-async def test_a_deadline_reaches_a_function_without_any_operation(app, ritornello_server):
+async def test_a_deadline_reaches_a_function_without_any_operation(app, run_to_end):
     @app.function(deadline=0.05)
     async def wait() -> None:
         await asyncio.Event().wait()
 
-    async with ritornello_server.run(app):
-        with pytest.raises(RunParked, match="parked"):
-            await (await wait.start()).result()
+    with pytest.raises(RunParked, match="parked"):
+        await run_to_end(app, wait)
 
 
 async def test_a_cancelled_run_leaves_a_shared_lock_to_the_others(app, ritornello_server):
@@ -214,7 +213,7 @@ async def test_a_try_that_follows_a_race_is_still_entered(app, ritornello_server
         assert await run.result() == "released"
 
 
-async def test_a_refund_in_an_except_block_is_not_interrupted(app, ritornello_server):
+async def test_a_refund_in_an_except_block_is_not_interrupted(app, run_to_end):
     done = []
 
     @app.function(undo=True, deadline="1h")
@@ -225,8 +224,7 @@ async def test_a_refund_in_an_except_block_is_not_interrupted(app, ritornello_se
             await asyncio.sleep(2 * 3600)
             await app.step(done.append, "refund")
 
-    async with ritornello_server.run(app):
-        await (await book.start()).result()
+    await run_to_end(app, book)
     assert done == ["refund"]
 
 

@@ -149,19 +149,18 @@ async def read_later(send):
 
 @pytest.mark.parametrize("way", [fallback, report, looked_at, read_after_cancel, read_later])
 @pytest.mark.parametrize("error", [ConnectionError, Declined])
-async def test_an_error_that_is_read_belongs_to_the_function(app, ritornello_server, way, error):
+async def test_an_error_that_is_read_belongs_to_the_function(app, run_to_end, way, error):
     mailer = Mailer(error)
 
     @app.function(attempts=1, final=Declined)
     async def count_failures() -> int:
         return await way(lambda item: app.step(mailer.send, item))
 
-    async with ritornello_server.run(app):
-        assert await (await count_failures.start()).result() == 1
+    assert await run_to_end(app, count_failures) == 1
 
 
 @pytest.mark.parametrize("kind", [list, iter])
-async def test_a_final_error_of_a_race_that_is_over_does_not_count(app, ritornello_server, kind):
+async def test_a_final_error_of_a_race_that_is_over_does_not_count(app, run_to_end, kind):
     async def send(item: int) -> None:
         if item:
             await asyncio.sleep(0.02)
@@ -173,8 +172,7 @@ async def test_a_final_error_of_a_race_that_is_over_does_not_count(app, ritornel
         await app.sleep("1h")
         return "sent"
 
-    async with ritornello_server.run(app):
-        assert await (await send_one.start()).result() == "sent"
+    assert await run_to_end(app, send_one) == "sent"
 
 
 @pytest.mark.parametrize("kind", ["receive", "ask", "result", "own timeout", "nap", "race"])
@@ -233,7 +231,7 @@ def test_progress_ends_a_series_of_timeouts(ritornello_server):
         assert run.result() == "collected"
 
 
-async def test_a_slow_step_in_wait_for_gets_another_try(app, ritornello_server):
+async def test_a_slow_step_in_wait_for_gets_another_try(app, run_to_end):
     times_s = [0, 60]
 
     async def fetch() -> str:
@@ -243,5 +241,4 @@ async def test_a_slow_step_in_wait_for_gets_another_try(app, ritornello_server):
     async def load() -> str:
         return await asyncio.wait_for(app.step(fetch), 0.3)
 
-    async with ritornello_server.run(app):
-        assert await (await load.start()).result() == "fetched"
+    assert await run_to_end(app, load) == "fetched"

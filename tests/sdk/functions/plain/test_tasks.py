@@ -22,7 +22,7 @@ class Customer:
 
 
 @pytest.mark.parametrize("kind", [list, tuple, dict.fromkeys])
-async def test_as_completed_gives_each_task_its_own_results(app, ritornello_server, kind):
+async def test_as_completed_gives_each_task_its_own_results(app, run_to_end, kind):
     kept, names = [], "abcdefghijkl"
 
     @app.function(attempts=1)
@@ -38,8 +38,7 @@ async def test_as_completed_gives_each_task_its_own_results(app, ritornello_serv
         await app.sleep("1h")
         return found
 
-    async with ritornello_server.run(app):
-        found = await (await onboard_all.start()).result()
+    found = await run_to_end(app, onboard_all)
     assert found == [[one, f"account of {one}"] for one in names]
 
 
@@ -114,7 +113,7 @@ async def test_wait_for_goes_on_with_another_version_of_python(
 
 
 @pytest.mark.parametrize("before", ["nothing", "gather", "timeout", "between"])
-async def test_a_step_shares_the_context_of_its_task(app, ritornello_server, before):
+async def test_a_step_shares_the_context_of_its_task(app, run_to_end, before):
     tenant, tokens = contextvars.ContextVar("tenant", default="none"), []
 
     async def enter() -> None:
@@ -134,12 +133,11 @@ async def test_a_step_shares_the_context_of_its_task(app, ritornello_server, bef
             await app.step(lambda: tenant.reset(tokens[-1]))
         return [*found, tenant.get()]
 
-    async with ritornello_server.run(app):
-        assert await (await report.start()).result() == ["none", "acme", "acme", "none"]
+    assert await run_to_end(app, report) == ["none", "acme", "acme", "none"]
 
 
 @pytest.mark.parametrize("way", ["wait_for", "timeout", "cancel"])
-async def test_a_step_that_catches_its_cancellation_has_a_result(app, ritornello_server, way):
+async def test_a_step_that_catches_its_cancellation_has_a_result(app, run_to_end, way):
     begun = []
 
     async def collect() -> list[str]:
@@ -169,8 +167,7 @@ async def test_a_step_that_catches_its_cancellation_has_a_result(app, ritornello
         await app.sleep("1h")
         return found
 
-    async with ritornello_server.run(app):
-        assert await (await search.start()).result() == ["so far"]
+    assert await run_to_end(app, search) == ["so far"]
     assert begun == [True]
 
 

@@ -174,7 +174,7 @@ async def test_an_absolute_deadline_that_fails_the_attempt_begins_anew(app, rito
 
 
 @pytest.mark.parametrize("library", ["asyncio", "anyio"])
-async def test_a_stall_in_a_replay_fires_no_later_timeout(app, ritornello_server, library):
+async def test_a_stall_in_a_replay_fires_no_later_timeout(app, run_to_end, library):
     stalls_s = [0.02, 0]
 
     @asynccontextmanager
@@ -200,11 +200,10 @@ async def test_a_stall_in_a_replay_fires_no_later_timeout(app, ritornello_server
             await asyncio.sleep(0.001)
         await app.sleep("1h")
 
-    async with ritornello_server.run(app):
-        await (await load.start()).result()
+    await run_to_end(app, load)
 
 
-async def test_anyio_ends_a_slow_step(app, ritornello_server):
+async def test_anyio_ends_a_slow_step(app, run_to_end):
     @app.function(attempts=1)
     async def load() -> bool:
         with anyio.move_on_after(0.02) as scope:
@@ -212,12 +211,11 @@ async def test_anyio_ends_a_slow_step(app, ritornello_server):
         await app.sleep("1h")
         return scope.cancelled_caught
 
-    async with ritornello_server.run(app):
-        assert await (await load.start()).result()
+    assert await run_to_end(app, load)
 
 
 @pytest.mark.parametrize("beside", [asyncio.Event, asyncio.Queue])
-async def test_a_run_leaves_for_a_long_sleep_beside_a_queue(app, ritornello_server, beside):
+async def test_a_run_leaves_for_a_long_sleep_beside_a_queue(app, run_to_end, beside):
     @app.function
     async def remind() -> str:
         thing = beside()
@@ -226,8 +224,7 @@ async def test_a_run_leaves_for_a_long_sleep_beside_a_queue(app, ritornello_serv
         waiting.cancel()
         return "reminded"
 
-    async with ritornello_server.run(app):
-        assert await (await remind.start()).result() == "reminded"
+    assert await run_to_end(app, remind) == "reminded"
 
 
 async def test_the_clock_stays_real_for_a_limiter_that_runs_share(app, ritornello_server):
