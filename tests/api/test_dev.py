@@ -33,6 +33,7 @@ from ritornello_api.dev.local_cluster import (
 )
 from ritornello_api.process.statuses import ExitStatus
 from tests.api.commands.disks import run
+from tests.api.process_table import children, is_alive
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -61,15 +62,6 @@ async def ready(cluster: LocalCluster) -> AsyncIterator[LocalCluster]:
     async with cluster:
         await cluster.wait_until_ready()
         yield cluster
-
-
-def is_running(pid: int) -> bool:
-    """Whether the process exists and is not a zombie."""
-    try:
-        status = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8")
-    except FileNotFoundError:
-        return False
-    return status.rpartition(")")[2].split()[0] != "Z"
 
 
 # The class
@@ -337,7 +329,7 @@ async def test_a_second_ctrl_c_hurries(tmp_path: Path) -> None:
     words = ("--nodes", "1", "--http-port", "0", "--", *SMALL)
     async with command(tmp_path / "dev", *words, FORCE_COLOR="1") as process:
         coloured = await read_until(process, r"ready after")
-        (child,) = children_of(process.pid)
+        (child,) = children(process.pid)
         os.kill(child, signal.SIGSTOP)  # a suspended node cannot stop
         process.send_signal(signal.SIGINT)
         await read_until(process, r"stopping all nodes")
@@ -348,12 +340,7 @@ async def test_a_second_ctrl_c_hurries(tmp_path: Path) -> None:
     assert not [line for line in coloured if line.startswith("node-1 |")]
     assert any("stopping at once" in line for line in lines)
     assert any("node-1 did NOT STOP fast enough, so it is KILLED" in line for line in lines)
-    assert not is_running(child)
-
-
-def children_of(pid: int) -> list[int]:
-    text = Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="utf-8")
-    return list(map(int, text.split()))
+    assert not is_alive(child)
 
 
 def test_chaos_fails_if_the_cluster_does_not_recover(

@@ -9,11 +9,10 @@ from unittest.mock import ANY
 
 import pytest
 
-from ritornello_api.frontend import FrontEnd
-from ritornello_api.memory.server import MemoryServer
 from ritornello_state import encode
 from ritornello_state.operations import NameTheme
 from tests.api.http.client import Client, client
+from tests.api.in_memory import in_memory
 from tests.api.servers import Running
 from tests.api.websocket.clients import connect
 from tests.waiting import until
@@ -24,22 +23,10 @@ pytestmark = pytest.mark.live
 SHIP = 3855989105
 
 
-class Node(MemoryServer):
-    """A server in memory, with the attributes that the test clients need."""
-
-    client_ssl = None
-
-    @property
-    def front(self) -> FrontEnd:
-        return self._server.front
-
-
 @pytest.fixture
-async def node() -> AsyncIterator[Running]:
-    found: Any = Node()
-    await found.start()
-    yield found
-    await found.stop()
+async def node() -> AsyncIterator[Any]:
+    async with in_memory(is_frozen=False) as found:
+        yield found
 
 
 @pytest.fixture

@@ -15,9 +15,9 @@ from ritornello_state.limits import MIB
 from ritornello_state.members import DEFAULTS_LEVEL
 from tests.api.http.client import Client as Caller
 from tests.api.http.client import client
+from tests.api.in_memory import in_memory
 from tests.api.security.files import entry
-from tests.api.servers import HTTP, REPLICA, cluster_of_three, server
-from tests.api.test_functions import Node
+from tests.api.servers import HTTP, REPLICA, Running, server
 from tests.api.websocket.clients import Client, connect
 from tests.waiting import until
 
@@ -29,22 +29,13 @@ Held = dict[str, Any]
 
 @pytest.fixture
 async def node() -> AsyncIterator[Any]:
-    found = Node()
-    await found.start()
-    found.freeze()
-    yield found
-    await found.stop()
+    async with in_memory() as found:
+        yield found
 
 
 @pytest.fixture
 async def ws(node: Any) -> AsyncIterator[Client]:
     async with connect(node, MSGPACK) as found:
-        yield found
-
-
-@pytest.fixture
-async def caller(node: Any) -> AsyncIterator[Caller]:
-    async with client(node) as found:
         yield found
 
 
@@ -279,14 +270,15 @@ async def test_a_cluster_below_level_6_refuses_what_is_new(tmp_path: Path) -> No
             assert "does not know this field or setting yet" in refused.json["detail"]
 
 
-async def test_an_idle_cluster_gives_a_message_the_time_of_its_arrival(tmp_path: Path) -> None:
-    async with cluster_of_three(tmp_path) as nodes:
-        (leader,) = (one.front.gateway for one in nodes if one.front.gateway.status().is_leader)
-        for node in nodes:
-            async with connect(node) as ws:
-                run = await new(ws, repeat_after=3600)
-                await asyncio.sleep(0.5)
-                before_ms = leader.time_ms
-                await ws.ask("send", id=run["id"], name="m")
-                (message,) = (await ws.ask("get", id=run["id"]))["session"]["messages"]
-                assert before_ms - REPLICA.pulse_ms <= message["at_ms"] <= leader.time_ms
+async def test_an_idle_cluster_gives_a_message_the_time_of_its_arrival(
+    nodes: list[Running],
+) -> None:
+    (leader,) = (one.front.gateway for one in nodes if one.front.gateway.status().is_leader)
+    for node in nodes:
+        async with connect(node) as ws:
+            run = await new(ws, repeat_after=3600)
+            await asyncio.sleep(0.5)
+            before_ms = leader.time_ms
+            await ws.ask("send", id=run["id"], name="m")
+            (message,) = (await ws.ask("get", id=run["id"]))["session"]["messages"]
+            assert before_ms - REPLICA.pulse_ms <= message["at_ms"] <= leader.time_ms

@@ -44,6 +44,20 @@ def run(*words: str, **environment: str) -> Result:
     return CliRunner(env={**dict.fromkeys(_ours()), **environment}).invoke(main, words)
 
 
+def run_python(code: str, directory: Path, **more: str) -> subprocess.CompletedProcess[str]:
+    environment = {name: one for name, one in os.environ.items() if name not in _ours()} | more
+    words = [sys.executable, "-c", code]
+    return subprocess.run(  # noqa: S603 - our own code
+        words,
+        cwd=directory,
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=60,
+    )
+
+
 def _ours() -> list[str]:
     return [name for name in os.environ if name.startswith("RITORNELLO_")]
 
@@ -122,16 +136,7 @@ def test_check_config_does_not_load_the_server() -> None:
         "main(['check-config'], standalone_mode=False); "
         "sys.exit('aiohttp' in sys.modules)"
     )
-    environment = {name: one for name, one in os.environ.items() if name not in _ours()}
-    done = subprocess.run(  # noqa: S603 - our own code
-        [sys.executable, "-c", code],
-        cwd=ROOT,
-        env=environment,
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=60,
-    )
+    done = run_python(code, ROOT)
     assert done.returncode == 0, done.stderr
     assert tomllib.loads(done.stdout)["http"]["bind"] == "127.0.0.1:7601"
 
@@ -264,16 +269,7 @@ sys.modules["ritornello_api.server"] = stand_in
 from ritornello_api.main import main
 main(["serve", "--http-bind", "0.0.0.0:0", "--http-insecure", "--node-id", "n"])
 """
-    environment = {name: one for name, one in os.environ.items() if name not in _ours()}
-    done = subprocess.run(  # noqa: S603 - our own code
-        [sys.executable, "-c", code],
-        cwd=tmp_path,
-        env={**environment, "PYTHONPATH": str(ROOT)},
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=60,
-    )
+    done = run_python(code, tmp_path, PYTHONPATH=str(ROOT))
     assert done.returncode == ExitStatus.UNEXPECTED
     assert done.stdout == ""
     *insecure, defect = map(json.loads, done.stderr.splitlines())

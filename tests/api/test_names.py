@@ -1,29 +1,13 @@
 """Requests and tokens can refer to a theme by its name, wherever they can use its number."""
 
-from collections.abc import AsyncIterator
-from pathlib import Path
-
 import pytest
 
 from ritornello_api.security.tokens_file import parse_file
 from ritornello_api.words.identifiers import theme_number
-from tests.api.http.client import Client, client
-from tests.api.servers import Running, server
-from tests.api.websocket.clients import connect
+from tests.api.http.client import Client
+from tests.api.websocket.clients import Client as WebSocket
 
 SHIP = 3855989105  # must never change, as other programs also compute this number from the name
-
-
-@pytest.fixture
-async def node(tmp_path: Path) -> AsyncIterator[Running]:
-    async with server(tmp_path) as running:
-        yield running
-
-
-@pytest.fixture
-async def caller(node: Running) -> AsyncIterator[Client]:
-    async with client(node) as found:
-        yield found
 
 
 def test_a_theme_number_is_derived_from_the_name() -> None:
@@ -54,19 +38,18 @@ async def test_over_http(caller: Client) -> None:
 
 
 @pytest.mark.live
-async def test_over_a_websocket(node: Running) -> None:
-    async with connect(node) as ws:
-        created = await ws.ask("new", theme="ship", key="a")
-        assert (await ws.ask("append", theme="ship", key="a", epoch=1, text="x"))["revision"] == 2
-        operations = [{"op": "store", "theme": "ship", "key": "a", "epoch": 1, "repeat_after": 0}]
-        await ws.ask("txn", operations=operations)
-        await ws.ask("credit", themes=["ship"])
-        pushed = await ws.push("session")
-        assert (pushed["session"]["id"], pushed["session"]["theme"]) == (created["id"], SHIP)
-        for fields in ({"op": "new", "theme": "a b"}, {"op": "acquire", "themes": [7, "a b"]}):
-            error = await ws.error(**fields)
-            assert error["code"] == "bad_request"
-            assert "or a name" in error["detail"]
+async def test_over_a_websocket(ws: WebSocket) -> None:
+    created = await ws.ask("new", theme="ship", key="a")
+    assert (await ws.ask("append", theme="ship", key="a", epoch=1, text="x"))["revision"] == 2
+    operations = [{"op": "store", "theme": "ship", "key": "a", "epoch": 1, "repeat_after": 0}]
+    await ws.ask("txn", operations=operations)
+    await ws.ask("credit", themes=["ship"])
+    pushed = await ws.push("session")
+    assert (pushed["session"]["id"], pushed["session"]["theme"]) == (created["id"], SHIP)
+    for fields in ({"op": "new", "theme": "a b"}, {"op": "acquire", "themes": [7, "a b"]}):
+        error = await ws.error(**fields)
+        assert error["code"] == "bad_request"
+        assert "or a name" in error["detail"]
 
 
 def test_in_tokens() -> None:

@@ -10,10 +10,9 @@ from aiohttp import ClientSession
 
 from ritornello_api.output import recent
 from ritornello_api.output.recent import START, Place, Recent
-from ritornello_api.security import new_token
-from tests.api.security.files import entry
-from tests.api.servers import cluster_of_three, server
-from tests.api.websocket.clients import connect
+from tests.api.http.client import token_holders
+from tests.api.servers import Running, cluster_of_three
+from tests.api.websocket.clients import Client, connect
 
 pytestmark = pytest.mark.live
 
@@ -55,12 +54,8 @@ async def test_output_reaches_readers_at_every_node_without_the_log(tmp_path: Pa
     assert not [one for one in files if b"secret\\n" in one.read_bytes()]
 
 
-async def test_an_event_source_is_stopped_once_it_knows_the_end(tmp_path: Path) -> None:
-    async with (
-        server(tmp_path) as running,
-        connect(running) as ws,
-        ClientSession(running.url) as http,
-    ):
+async def test_an_event_source_is_stopped_once_it_knows_the_end(node: Running, ws: Client) -> None:
+    async with ClientSession(node.url) as http:
         made = await ws.ask("new", theme="chat")
         held, path = {"id": made["id"], "epoch": 1}, f"/v1/sessions/{made['id']}/output"
 
@@ -79,27 +74,21 @@ async def test_an_event_source_is_stopped_once_it_knows_the_end(tmp_path: Path) 
         assert (await after("1.1.soon"))[0] == (await after(".done"))[0] == 400
 
 
-async def test_a_reader_that_does_not_read_is_told_what_it_missed(tmp_path: Path) -> None:
-    async with server(tmp_path) as running, connect(running) as ws:
-        made = await ws.ask("new", theme="chat")
-        held = {"id": made["id"], "epoch": made["epoch"]}
-        for number in range(50):
-            await ws.ask("emit", **held, number=number, output=["x" * 60_000], more=True)
-        answer = await ws.ask("follow", id=made["id"], after="0.0")
-        assert (answer["missed"], len(answer["output"])) == (50 - 17, 1)  # 17 fit into 1 MiB
-        await ws.ask("remove", **held)
-        last = await ws.ask("follow", id=made["id"], after="1.50", wait=30)
-        assert (last["missed"], last["ended"]) == (None, "removed")  # it had announced more
+async def test_a_reader_that_does_not_read_is_told_what_it_missed(ws: Client) -> None:
+    made = await ws.ask("new", theme="chat")
+    held = {"id": made["id"], "epoch": made["epoch"]}
+    for number in range(50):
+        await ws.ask("emit", **held, number=number, output=["x" * 60_000], more=True)
+    answer = await ws.ask("follow", id=made["id"], after="0.0")
+    assert (answer["missed"], len(answer["output"])) == (50 - 17, 1)  # 17 fit into 1 MiB
+    await ws.ask("remove", **held)
+    last = await ws.ask("follow", id=made["id"], after="1.50", wait=30)
+    assert (last["missed"], last["ended"]) == (None, "removed")  # it had announced more
 
 
 async def test_wrong_requests_are_refused(tmp_path: Path) -> None:
-    chat, other = new_token(), new_token()
-    tokens = entry(chat) + entry(other, "other", '["read"]', 'themes = ["other"]')
-    async with (
-        server(tmp_path, tokens=tokens) as running,
-        connect(running, token=chat) as ws,
-        connect(running, token=other) as stranger,
-    ):
+    rights = {"worker": "operate", "other": 'read ["other"]'}
+    async with token_holders(tmp_path, connect, **rights) as (_, ws, stranger):
         made = await ws.ask("new", theme="chat")
         held = {"id": made["id"], "epoch": made["epoch"], "number": 0}
         deep: list[object] = []

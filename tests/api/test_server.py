@@ -211,18 +211,14 @@ async def test_a_loading_node_reports_its_progress_and_can_be_stopped(
         await until(lambda: (loading.gateway.loaded_percent or 0) >= 50 and loading.addresses)
         percent = loading.gateway.loaded_percent
         found = Running(loading, starting, "http")
-        async with ClientSession() as client:
-            async with client.get(f"{found.url}/readyz") as answer:
-                assert answer.status == 503
-                assert (await answer.json())["checks"] == {"state": f"loading, {percent} %"}
-            async with client.get(f"{found.url}/livez") as answer:
-                assert answer.status == 200
-            async with client.get(f"{found.url}/metrics") as answer:
-                assert "ritornello_ready 0.0" in await answer.text()
-            async with client.get(f"{found.url}/v1/cluster") as answer:
-                problem = await answer.json()
-                assert (answer.status, problem["code"]) == (503, "loading")
-                assert (problem["outcome"], problem["retryable"]) == ("not_applied", True)
+        status, ready = await get(found, "/readyz")
+        assert (status, ready["checks"]) == (503, {"state": f"loading, {percent} %"})
+        assert (await get(found, "/livez"))[0] == 200
+        async with ClientSession() as client, client.get(f"{found.url}/metrics") as answer:
+            assert "ritornello_ready 0.0" in await answer.text()
+        status, problem = await get(found, "/v1/cluster")
+        assert (status, problem["code"]) == (503, "loading")
+        assert (problem["outcome"], problem["retryable"]) == ("not_applied", True)
         loading.leave(ExitStatus.STOPPED, "stopped by a test")
     finally:
         gate.set()
@@ -230,12 +226,11 @@ async def test_a_loading_node_reports_its_progress_and_can_be_stopped(
     assert await loading.run() == ExitStatus.STOPPED
 
 
-async def test_the_leader_transfers_leadership_before_it_stops(tmp_path: Path) -> None:
-    async with cluster_of_three(tmp_path) as nodes:
-        leading = next(one for one in nodes if one.front.gateway.leader == one.node_id)
-        assert await leading.leave() == ExitStatus.STOPPED
-        others = {one.node_id for one in nodes if one is not leading}
-        assert leading.front.gateway.leader in others
+async def test_the_leader_transfers_leadership_before_it_stops(nodes: list[Running]) -> None:
+    leading = next(one for one in nodes if one.front.gateway.leader == one.node_id)
+    assert await leading.leave() == ExitStatus.STOPPED
+    others = {one.node_id for one in nodes if one is not leading}
+    assert leading.front.gateway.leader in others
 
 
 async def test_a_second_signal_stops_it_at_once(tmp_path: Path) -> None:

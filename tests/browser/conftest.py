@@ -1,4 +1,4 @@
-"""A browser, and a cluster of real processes."""
+"""A browser, and the servers that it visits."""
 
 import shutil
 from collections.abc import AsyncIterator
@@ -7,8 +7,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+import ritornello
 from ritornello.testing.cluster import QUICK
 from ritornello_api.dev import LocalCluster
+from tests.api.http.client import Client, client
+from tests.api.servers import Running, server
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
@@ -36,6 +39,25 @@ async def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterat
     async with LocalCluster(tmp_path, nodes=nodes, http_port=0, arguments=QUICK) as found:
         await found.wait_until_ready()
         yield found
+
+
+@pytest.fixture
+async def running(tmp_path: Path) -> AsyncIterator[Running]:
+    """A single node in the test's own process."""
+    async with server(tmp_path) as found:
+        yield found
+
+
+@pytest.fixture
+async def caller(running: Running) -> AsyncIterator[Client]:
+    """A client that checks each answer."""
+    async with client(running) as found:
+        yield found
+
+
+@pytest.fixture
+def app(running: Running) -> ritornello.App:
+    return ritornello.App(running.url)
 
 
 @pytest.fixture

@@ -1,11 +1,11 @@
 """The console's addresses, and its start in a browser that forbids pages to store data."""
 
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.api.servers import server
+from tests.api.servers import Running
+from tests.browser.expecting import expect
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
@@ -17,15 +17,12 @@ BLOCKED = """Object.defineProperty(window, "localStorage", {
 })"""
 
 
-async def test_unknown_addresses_and_blocked_storage(tmp_path: Path, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
-    async with server(tmp_path) as running:
-        await page.add_init_script(BLOCKED)
-        for place in ("nonsense", "constructor", "themes/ship/nonsense", "events/1"):
-            await page.goto(f"{running.url}/#/{place}")
-            await expect(page.get_by_text("There is no such page")).to_be_visible()
-        await page.get_by_role("link", name="Show the first page").click()
-        await expect(page.get_by_role("heading", name="All is well")).to_be_visible()
-        await page.get_by_label("Exact times").check()
-        await expect(page.get_by_label("Exact times")).to_be_checked()
+async def test_unknown_addresses_and_blocked_storage(page: "Page", running: Running) -> None:
+    await page.add_init_script(BLOCKED)
+    for place in ("nonsense", "constructor", "themes/ship/nonsense", "events/1"):
+        await page.goto(f"{running.url}/#/{place}")
+        await expect(page.get_by_text("There is no such page")).to_be_visible()
+    await page.get_by_role("link", name="Show the first page").click()
+    await expect(page.get_by_role("heading", name="All is well")).to_be_visible()
+    await page.get_by_label("Exact times").check()
+    await expect(page.get_by_label("Exact times")).to_be_checked()

@@ -1,12 +1,12 @@
 """The console changes many sessions at once, even if some were removed meanwhile."""
 
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.api.http.client import client
-from tests.api.servers import server
+from tests.api.http.client import Client
+from tests.api.servers import Running
+from tests.browser.expecting import expect
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
@@ -15,21 +15,18 @@ pytestmark = pytest.mark.needs("chromium")
 
 
 async def test_remove_all_removes_the_matching_sessions_and_skips_missing_ones(
-    tmp_path: Path, page: "Page"
+    page: "Page", running: Running, caller: Client
 ) -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
-    async with server(tmp_path) as running, client(running) as caller:
-        for number in range(120):
-            await caller.stored(7, key=f"order-{number}")
-        other = await caller.stored(7, key="invoice-1")
-        await page.goto(f"{running.url}/#/sessions?theme=7&phase=ready&key_prefix=order-")
-        await page.get_by_role("button", name="Remove all").click()
-        await expect(page.get_by_role("button", name="Remove 120")).to_be_visible()
-        for number in (1, 60, 119):
-            await caller.delete(f"/v1/themes/7/keys/order-{number}")
-        await page.get_by_role("button", name="Remove 120").click()
-        await expect(page.get_by_text("117 of 120 removed")).to_be_visible()
-        await expect(page.get_by_text("3 skipped")).to_be_visible()
-        left = (await caller.get("/v1/themes/7/sessions")).json["sessions"]
-        assert [one["id"] for one in left] == [other]
+    for number in range(120):
+        await caller.stored(7, key=f"order-{number}")
+    other = await caller.stored(7, key="invoice-1")
+    await page.goto(f"{running.url}/#/sessions?theme=7&phase=ready&key_prefix=order-")
+    await page.get_by_role("button", name="Remove all").click()
+    await expect(page.get_by_role("button", name="Remove 120")).to_be_visible()
+    for number in (1, 60, 119):
+        await caller.delete(f"/v1/themes/7/keys/order-{number}")
+    await page.get_by_role("button", name="Remove 120").click()
+    await expect(page.get_by_text("117 of 120 removed")).to_be_visible()
+    await expect(page.get_by_text("3 skipped")).to_be_visible()
+    left = (await caller.get("/v1/themes/7/sessions")).json["sessions"]
+    assert [one["id"] for one in left] == [other]

@@ -7,6 +7,7 @@ import pytest
 
 import ritornello
 from ritornello_api.dev import LocalCluster
+from tests.browser.expecting import expect
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
@@ -18,8 +19,6 @@ pytestmark = pytest.mark.needs("chromium")
 async def test_a_parked_order_can_be_unparked_while_a_node_restarts(
     cluster: LocalCluster, page: "Page"
 ) -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
     is_open = False
     app = ritornello.App(cluster.urls)
 

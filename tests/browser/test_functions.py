@@ -11,12 +11,13 @@ import ritornello
 from ritornello_api.words.identifiers import theme_number
 from tests.api.http.client import client
 from tests.api.security.files import entry
-from tests.api.servers import REPLICA, server
+from tests.api.servers import REPLICA, Running, server
+from tests.browser.expecting import expect
 from tests.sdk.functions.working import parked, stored, working
 from tests.waiting import until
 
 if TYPE_CHECKING:
-    from playwright.async_api import Page
+    from playwright.async_api import Page, Route
 
 pytestmark = pytest.mark.needs("chromium")
 
@@ -29,10 +30,8 @@ async def declared(running, name: str) -> None:
 
 
 async def test_three_clicks_lead_to_the_traceback_of_last_night(
-    tmp_path: Path, page: "Page"
+    page: "Page", running: Running, app: ritornello.App
 ) -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
     def count_rows() -> int:
         return 0
 
@@ -41,108 +40,97 @@ async def test_three_clicks_lead_to_the_traceback_of_last_night(
             raise ValueError("<b>no</b> rows")
         return 100 / rows
 
-    async with server(tmp_path) as running:
-        app = ritornello.App(running.url)
+    @app.function(every="1d", attempts=1)
+    async def report() -> float:
+        return await app.step(average, await app.step(count_rows))
 
-        @app.function(every="1d", attempts=1)
-        async def report() -> float:
-            return await app.step(average, await app.step(count_rows))
+    async with working(app):
+        await declared(running, "report")
+        await page.goto(f"{running.url}/#/functions/report")
+        schedule = page.get_by_role("region", name="Schedule")
+        await schedule.get_by_role("button", name="Run now").click()
+        await expect(schedule.get_by_role("link", name="failed")).to_be_visible()
+        await expect(page.get_by_text("schedule fails")).to_be_visible()
+        await expect(schedule.locator(".mono")).to_have_text("ValueError: <b>no</b> rows")
 
-        async with working(app):
-            await declared(running, "report")
-            await page.goto(f"{running.url}/#/functions/report")
-            schedule = page.get_by_role("region", name="Schedule")
-            await schedule.get_by_role("button", name="Run now").click()
-            await expect(schedule.get_by_role("link", name="failed")).to_be_visible()
-            await expect(page.get_by_text("schedule fails")).to_be_visible()
-            await expect(schedule.locator(".mono")).to_have_text("ValueError: <b>no</b> rows")
+    await page.goto(running.url)
+    await expect(page.get_by_label("Recent failures")).to_contain_text("<b>no</b> rows")
+    await page.get_by_role("link", name="Runs", exact=True).click()
+    await page.get_by_role("button", name="Had a failure").click()
+    await page.get_by_label("Ended runs").get_by_role("link", name="schedule").first.click()
 
-        await page.goto(running.url)
-        await expect(page.get_by_label("Recent failures")).to_contain_text("<b>no</b> rows")
-        await page.get_by_role("link", name="Runs", exact=True).click()
-        await page.get_by_role("button", name="Had a failure").click()
-        await page.get_by_label("Ended runs").get_by_role("link", name="schedule").first.click()
-
-        failure = page.get_by_label("Last failure")
-        await expect(failure).to_contain_text("Failed in the step average")
-        await expect(failure.locator("p")).to_have_text("ValueError: <b>no</b> rows")
-        await expect(failure.get_by_label("Traceback")).to_be_in_viewport()
-        await expect(failure.get_by_label("Traceback")).to_contain_text('"<b>no</b> rows")')
-        await expect(page.locator(".waterfall .what")).to_contain_text(["count_rows", "average"])
-        await page.set_viewport_size({"width": 360, "height": 700})
-        assert not await page.evaluate(TOO_WIDE)
+    failure = page.get_by_label("Last failure")
+    await expect(failure).to_contain_text("Failed in the step average")
+    await expect(failure.locator("p")).to_have_text("ValueError: <b>no</b> rows")
+    await expect(failure.get_by_label("Traceback")).to_be_in_viewport()
+    await expect(failure.get_by_label("Traceback")).to_contain_text('"<b>no</b> rows")')
+    await expect(page.locator(".waterfall .what")).to_contain_text(["count_rows", "average"])
+    await page.set_viewport_size({"width": 360, "height": 700})
+    assert not await page.evaluate(TOO_WIDE)
 
 
-async def test_a_form_starts_a_run_that_the_history_keeps(tmp_path: Path, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+async def test_a_form_starts_a_run_that_the_history_keeps(
+    page: "Page", running: Running, app: ritornello.App
+) -> None:
+    @app.function(attempts=3, keep="1h")
+    async def ship(code: str, /, order: int, speed: Literal["slow", "fast"] = "slow") -> list:
+        """Ship an <i>order</i>."""
+        return [code, order, speed]
 
-    async with server(tmp_path) as running:
-        app = ritornello.App(running.url)
+    async with working(app):
+        await declared(running, "ship")
+        await page.goto(f"{running.url}/#/themes/ship")
+        await expect(page.get_by_text("parked after 3 failures")).to_be_visible()
+        await page.get_by_role("link", name="Functions").click()
+        await expect(page.get_by_text("Ship an <i>order</i>.")).to_be_visible()
+        await page.get_by_role("link", name="ship").click()
+        await page.get_by_role("button", name="Start a run…").click()
+        dialog = page.get_by_role("dialog")
+        await dialog.get_by_label("code").fill("1234")
+        await dialog.get_by_label("order").fill("12345678901234567890")
+        await dialog.get_by_label("speed").select_option("fast")
+        await dialog.get_by_label("Key of the run").fill("a/b?c")
+        await dialog.get_by_label("Group of the run").fill("acme")
+        await dialog.get_by_role("button", name="Start").click()
+        result = '[ "1234", 12345678901234567890, "fast" ]'
+        await expect(page.get_by_label("Result")).to_have_text(result)
 
-        @app.function(attempts=3, keep="1h")
-        async def ship(code: str, /, order: int, speed: Literal["slow", "fast"] = "slow") -> list:
-            """Ship an <i>order</i>."""
-            return [code, order, speed]
-
-        async with working(app):
-            await declared(running, "ship")
-            await page.goto(f"{running.url}/#/themes/ship")
-            await expect(page.get_by_text("parked after 3 failures")).to_be_visible()
-            await page.get_by_role("link", name="Functions").click()
-            await expect(page.get_by_text("Ship an <i>order</i>.")).to_be_visible()
-            await page.get_by_role("link", name="ship").click()
-            await page.get_by_role("button", name="Start a run…").click()
-            dialog = page.get_by_role("dialog")
-            await dialog.get_by_label("code").fill("1234")
-            await dialog.get_by_label("order").fill("12345678901234567890")
-            await dialog.get_by_label("speed").select_option("fast")
-            await dialog.get_by_label("Key of the run").fill("a/b?c")
-            await dialog.get_by_label("Group of the run").fill("acme")
-            await dialog.get_by_role("button", name="Start").click()
-            result = '[ "1234", 12345678901234567890, "fast" ]'
-            await expect(page.get_by_label("Result")).to_have_text(result)
-
-        await page.goto(f"{running.url}/#/")
-        await page.get_by_role("searchbox").fill("acme")
-        await page.get_by_role("searchbox").press("Enter")
-        await page.get_by_role("link", name="a/b?c").click()
-        await expect(page.get_by_label("Call")).to_contain_text("order=12345678901234567890")
+    await page.goto(f"{running.url}/#/")
+    await page.get_by_role("searchbox").fill("acme")
+    await page.get_by_role("searchbox").press("Enter")
+    await page.get_by_role("link", name="a/b?c").click()
+    await expect(page.get_by_label("Call")).to_contain_text("order=12345678901234567890")
 
 
-async def test_a_link_to_a_session_outlives_its_cancelled_run(tmp_path: Path, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+async def test_a_link_to_a_session_outlives_its_cancelled_run(
+    page: "Page", running: Running, app: ritornello.App
+) -> None:
+    @app.function(attempts=1)
+    async def ship() -> None:
+        raise ConnectionError("the carrier is closed")
 
-    async with server(tmp_path) as running:
-        app = ritornello.App(running.url)
+    async with working(app):
+        await declared(running, "ship")
+        run = await ship.start(key="order-1")
+        await parked(app, run)
+    await page.goto(f"{running.url}/#/sessions/{run.id}")
+    await page.get_by_role("link", name="raw data").click()
+    await expect(page.get_by_label("The data")).to_contain_text('"function": "ship"')
+    await page.go_back()
+    await page.get_by_role("button", name="Cancel the run…").click()
+    await page.get_by_role("dialog").get_by_role("button", name="Cancel the run").click()
+    await expect(page.locator(".why")).to_contain_text("Cancelled")
 
-        @app.function(attempts=1)
-        async def ship() -> None:
-            raise ConnectionError("the carrier is closed")
-
-        async with working(app):
-            await declared(running, "ship")
-            run = await ship.start(key="order-1")
-            await parked(app, run)
-        await page.goto(f"{running.url}/#/sessions/{run.id}")
-        await page.get_by_role("link", name="raw data").click()
-        await expect(page.get_by_label("The data")).to_contain_text('"function": "ship"')
-        await page.go_back()
-        await page.get_by_role("button", name="Cancel the run…").click()
-        await page.get_by_role("dialog").get_by_role("button", name="Cancel the run").click()
-        await expect(page.locator(".why")).to_contain_text("Cancelled")
-
-        await page.goto(f"{running.url}/#/themes/ship/keys/order-1")
-        await expect(page.get_by_label("Traceback")).to_contain_text("the carrier is closed")
-        await page.get_by_role("button", name="Delete the run…").click()
-        await page.get_by_role("dialog").get_by_role("button", name="Delete").click()
-        await expect(page.get_by_text("There is no such session")).to_be_visible()
+    await page.goto(f"{running.url}/#/themes/ship/keys/order-1")
+    await expect(page.get_by_label("Traceback")).to_contain_text("the carrier is closed")
+    await page.get_by_role("button", name="Delete the run…").click()
+    await page.get_by_role("dialog").get_by_role("button", name="Delete").click()
+    await expect(page.get_by_text("There is no such session")).to_be_visible()
 
 
 async def test_a_narrow_token_can_start_an_undeclared_function(
     tmp_path: Path, page: "Page"
 ) -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
     tokens = entry(CALLER, "shop", '["call"]', 'themes = ["ship"]')
     async with server(tmp_path, tokens=tokens + entry(ADMIN, "admin", '["admin"]')) as running:
         async with client(running, token=ADMIN) as admin:
@@ -165,8 +153,6 @@ async def test_a_narrow_token_can_start_an_undeclared_function(
 
 
 async def test_below_level_7_runs_and_results_are_shown(tmp_path: Path, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
     pauses = ["1h"]
 
     def mail() -> str:
@@ -200,18 +186,15 @@ async def test_below_level_7_runs_and_results_are_shown(tmp_path: Path, page: "P
             await expect(page.get_by_label("Result")).to_have_text('"reminded"')
 
 
-async def test_a_gap_in_the_history_is_named(tmp_path: Path, page: "Page") -> None:
-    from playwright.async_api import Route, expect  # noqa: PLC0415 - only for these tests
-
-    async def with_gap(route: Route) -> None:
+async def test_a_gap_in_the_history_is_named(page: "Page", running: Running) -> None:
+    async def with_gap(route: "Route") -> None:
         answer = await route.fetch()
         gaps = [{"from_ms": 1000, "to_ms": 2000}]
         await route.fulfill(response=answer, json={**await answer.json(), "gaps": gaps})
 
-    async with server(tmp_path) as running:
-        await page.route(re.compile(r"/v1/runs(/4|\?.*ended=true)"), with_gap)
-        for place, text in (("runs", "The history has no runs"), ("runs/4", "no such run")):
-            await page.goto(f"{running.url}/#/{place}")
-            await expect(page.get_by_text(text)).to_be_visible()
-            await expect(page.get_by_text("This node may lack runs that ended")).to_be_visible()
-        await page.unroute_all(behavior="ignoreErrors")
+    await page.route(re.compile(r"/v1/runs(/4|\?.*ended=true)"), with_gap)
+    for place, text in (("runs", "The history has no runs"), ("runs/4", "no such run")):
+        await page.goto(f"{running.url}/#/{place}")
+        await expect(page.get_by_text(text)).to_be_visible()
+        await expect(page.get_by_text("This node may lack runs that ended")).to_be_visible()
+    await page.unroute_all(behavior="ignoreErrors")

@@ -1,12 +1,12 @@
 """The events page while its tab is in the background."""
 
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.api.http.client import client
-from tests.api.servers import server
+from tests.api.http.client import Client
+from tests.api.servers import Running
+from tests.browser.expecting import expect
 from tests.waiting import until
 
 if TYPE_CHECKING:
@@ -21,18 +21,15 @@ SHOW = """(shown) => {
 
 
 async def test_a_hidden_tab_has_no_event_stream_and_misses_no_event(
-    tmp_path: Path, page: "Page"
+    page: "Page", running: Running, caller: Client
 ) -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
-    async with server(tmp_path) as running, client(running) as caller:
-        history = running.front.history
-        await page.goto(f"{running.url}/#/events?kind=created")
-        await expect(page.get_by_text("Live", exact=True)).to_be_visible()
-        for key in ("order-1", "order-2"):
-            await page.evaluate(SHOW, 0)
-            await until(lambda: not history.followers)
-            await caller.stored(7, key=key)
-            await page.evaluate(SHOW, 1)
-            await expect(page.get_by_role("link", name=key)).to_be_visible()
-        await expect(page.get_by_role("link", name="order-")).to_have_count(2)
+    history = running.front.history
+    await page.goto(f"{running.url}/#/events?kind=created")
+    await expect(page.get_by_text("Live", exact=True)).to_be_visible()
+    for key in ("order-1", "order-2"):
+        await page.evaluate(SHOW, 0)
+        await until(lambda: not history.followers)
+        await caller.stored(7, key=key)
+        await page.evaluate(SHOW, 1)
+        await expect(page.get_by_role("link", name=key)).to_be_visible()
+    await expect(page.get_by_role("link", name="order-")).to_have_count(2)

@@ -4,13 +4,13 @@ import asyncio
 import re
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
 import ritornello
-from tests.api.servers import server
+from tests.api.servers import Running
+from tests.browser.expecting import expect
 from tests.browser.test_functions import TOO_WIDE, declared
 from tests.sdk.functions.working import parked, working
 from tests.waiting import until
@@ -49,31 +49,28 @@ class Shop:
 
 
 @pytest.fixture
-async def shop(tmp_path: Path) -> AsyncIterator[Shop]:
+async def shop(running: Running, app: ritornello.App) -> AsyncIterator[Shop]:
     """A function whose 20 runs are parked, with three causes."""
-    async with server(tmp_path) as running:
-        await until(lambda: running.front.activity.is_counting)
-        app, found = ritornello.App(running.url), Shop(running.url)
+    await until(lambda: running.front.activity.is_counting)
+    found = Shop(running.url)
 
-        @app.function(attempts=1, undo=True, keep_steps=True)
-        async def pay(order: int) -> None:
-            await app.step(found.reserve, order)
-            try:
-                await app.step(found.charge, order)
-            except ritornello.Cancelled:
-                await app.step(found.release, order)
-                raise
+    @app.function(attempts=1, undo=True, keep_steps=True)
+    async def pay(order: int) -> None:
+        await app.step(found.reserve, order)
+        try:
+            await app.step(found.charge, order)
+        except ritornello.Cancelled:
+            await app.step(found.release, order)
+            raise
 
-        async with working(app):
-            await declared(running, "pay")
-            for run in [await pay.start(one, key=f"order-{one}") for one in range(20)]:
-                await parked(app, run)
-            yield found
+    async with working(app):
+        await declared(running, "pay")
+        for run in [await pay.start(one, key=f"order-{one}") for one in range(20)]:
+            await parked(app, run)
+        yield found
 
 
 async def test_three_clicks_unpark_the_runs_of_the_largest_cause(shop: Shop, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
     await page.goto(shop.url)
     causes = page.get_by_label("Causes").get_by_role("link")
     await expect(causes.locator("b")).to_have_text(["12", "5", "3"])
@@ -106,8 +103,6 @@ async def test_three_clicks_unpark_the_runs_of_the_largest_cause(shop: Shop, pag
 
 
 async def test_a_paced_rewind_can_be_stopped_and_continued(shop: Shop, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
     await page.goto(f"{shop.url}/#/runs?function=pay&phase=parked")
     dialog = page.get_by_role("dialog")
     for step, text in (("typo", "20 skipped: the run has no step typo"), ("reserve", "(20)")):
@@ -129,8 +124,6 @@ async def test_a_paced_rewind_can_be_stopped_and_continued(shop: Shop, page: "Pa
 
 
 async def test_removing_runs_leads_to_cancelling_them_with_undo(shop: Shop, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
     dialog = page.get_by_role("dialog")
     await page.goto(f"{shop.url}/#/sessions?theme=pay&phase=parked&reason=blocked")
     await page.get_by_role("button", name="Remove all").click()
@@ -149,8 +142,6 @@ async def test_removing_runs_leads_to_cancelling_them_with_undo(shop: Shop, page
 
 
 async def test_erasing_the_open_runs_leaves_the_ended_ones(shop: Shop, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
     app, dialog = ritornello.App(shop.url), page.get_by_role("dialog")
     await app.change_runs("cancel", "pay", reason="blocked", force=True)
     await page.goto(f"{shop.url}/#/runs?function=pay")
@@ -161,10 +152,8 @@ async def test_erasing_the_open_runs_leaves_the_ended_ones(shop: Shop, page: "Pa
 
 
 async def test_a_run_that_waits_for_a_full_worker_leads_to_the_step_that_hangs(
-    tmp_path: Path, page: "Page", monkeypatch: pytest.MonkeyPatch
+    page: "Page", monkeypatch: pytest.MonkeyPatch, running: Running, app: ritornello.App
 ) -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
     monkeypatch.setattr("ritornello.functions.world.slow.SLOW_S", 0)
     hangs, is_back = asyncio.Event(), asyncio.Event()
 
@@ -172,68 +161,58 @@ async def test_a_run_that_waits_for_a_full_worker_leads_to_the_step_that_hangs(
         hangs.set()
         await is_back.wait()
 
-    async with server(tmp_path) as running:
-        app = ritornello.App(running.url)
+    @app.function
+    async def pay() -> None:
+        await app.step(charge)
 
-        @app.function
-        async def pay() -> None:
-            await app.step(charge)
+    @app.function
+    async def mail() -> None: ...
 
-        @app.function
-        async def mail() -> None: ...
-
-        worker = app.worker(1)
-        task = asyncio.ensure_future(worker.run())
-        await pay.start(key="order-1")
-        await hangs.wait()
-        await page.goto(f"{running.url}/#/runs/{(await mail.start()).id}")
-        await page.get_by_role("link", name="Show what keeps the workers busy").click()
-        await page.get_by_role("link", name="order-1").click()
-        await expect(page.locator(".why")).to_have_text(re.compile(r"step charge for [\d.]+ s"))
-        is_back.set()
-        worker.stop()
-        await task
+    worker = app.worker(1)
+    task = asyncio.ensure_future(worker.run())
+    await pay.start(key="order-1")
+    await hangs.wait()
+    await page.goto(f"{running.url}/#/runs/{(await mail.start()).id}")
+    await page.get_by_role("link", name="Show what keeps the workers busy").click()
+    await page.get_by_role("link", name="order-1").click()
+    await expect(page.locator(".why")).to_have_text(re.compile(r"step charge for [\d.]+ s"))
+    is_back.set()
+    worker.stop()
+    await task
 
 
-async def test_tasks_go_by_their_names(tmp_path: Path, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+async def test_tasks_go_by_their_names(page: "Page", running: Running, app: ritornello.App) -> None:
+    @app.function(name="tasks.default", attempts=1)
+    async def queue(enqueued: dict[str, object]) -> dict[str, object]:
+        """Has the records of Django's tasks, which this Python may lack."""
+        if enqueued["args"]:
+            raise KeyError(enqueued["task"])
+        return {"value": "sent", "enqueued": enqueued, "progress": {}}
 
-    async with server(tmp_path) as running:
-        app = ritornello.App(running.url)
+    async def enqueue(task: str, *args: int) -> ritornello.Run[dict[str, object]]:
+        call = {"task": task, "args": args, "kwargs": {"to": "Ada"}, "backend": "default"}
+        key = f"{task.rpartition('.')[2]}-{args and args[0]}{'0' * 31}"
+        return await queue.start(call, key=key, group=task)
 
-        @app.function(name="tasks.default", attempts=1)
-        async def queue(enqueued: dict[str, object]) -> dict[str, object]:
-            """Has the records of Django's tasks, which this Python may lack."""
-            if enqueued["args"]:
-                raise KeyError(enqueued["task"])
-            return {"value": "sent", "enqueued": enqueued, "progress": {}}
+    async with working(app):
+        await declared(running, "tasks.default")
+        for number, task in enumerate(["shop.sync_stock_levels"] * 3 + ["shop.mail"]):
+            await parked(app, await enqueue(task, number))
+        sent = await enqueue("shop.mail")
+        await sent.result()
+        await running.front.activity.end_step(10_000)
 
-        async def enqueue(task: str, *args: int) -> ritornello.Run[dict[str, object]]:
-            call = {"task": task, "args": args, "kwargs": {"to": "Ada"}, "backend": "default"}
-            key = f"{task.rpartition('.')[2]}-{args and args[0]}{'0' * 31}"
-            return await queue.start(call, key=key, group=task)
+        await page.goto(f"{running.url}/#/functions/tasks.default")
+        causes = page.get_by_role("list", name="Causes").get_by_role("link")
+        await expect(causes).to_contain_text(
+            ["shop.sync_stock_levels: KeyError", "shop.mail: KeyError"]
+        )
+        async with page.expect_request(re.compile("activity.*task=shop.sync_stock_levels")):
+            await page.get_by_role("list", name="Tasks").get_by_role("link").first.click()
+        await expect(page.get_by_role("heading", level=1)).to_have_text("shop.sync_stock_levels")
+        await expect(page.get_by_role("button", name="Unpark these 3")).to_be_visible()
+        await expect(page.get_by_text("Attempts in the last hour")).to_be_visible()
 
-        async with working(app):
-            await declared(running, "tasks.default")
-            for number, task in enumerate(["shop.sync_stock_levels"] * 3 + ["shop.mail"]):
-                await parked(app, await enqueue(task, number))
-            sent = await enqueue("shop.mail")
-            await sent.result()
-            await running.front.activity.end_step(10_000)
-
-            await page.goto(f"{running.url}/#/functions/tasks.default")
-            causes = page.get_by_role("list", name="Causes").get_by_role("link")
-            await expect(causes).to_contain_text(
-                ["shop.sync_stock_levels: KeyError", "shop.mail: KeyError"]
-            )
-            async with page.expect_request(re.compile("activity.*task=shop.sync_stock_levels")):
-                await page.get_by_role("list", name="Tasks").get_by_role("link").first.click()
-            await expect(page.get_by_role("heading", level=1)).to_have_text(
-                "shop.sync_stock_levels"
-            )
-            await expect(page.get_by_role("button", name="Unpark these 3")).to_be_visible()
-            await expect(page.get_by_text("Attempts in the last hour")).to_be_visible()
-
-            await page.goto(f"{running.url}/#/runs/{sent.id}")
-            await expect(page.get_by_label("Call")).to_have_text('shop.mail(to="Ada")')
-            await expect(page.get_by_label("Result")).to_have_text('"sent"')
+        await page.goto(f"{running.url}/#/runs/{sent.id}")
+        await expect(page.get_by_label("Call")).to_have_text('shop.mail(to="Ada")')
+        await expect(page.get_by_label("Result")).to_have_text('"sent"')

@@ -14,6 +14,7 @@ import ritornello
 from ritornello.testing.ports import free_ports
 from ritornello_api.settings.table import LoginSettings
 from tests.api.servers import HTTP, one_node, running, with_tokens
+from tests.browser.expecting import expect
 from tests.browser.glewlwyd import SCOPES, SECRET, glewlwyd, listening
 from tests.helm.rendering import only, render
 from tests.kubernetes import readme
@@ -51,8 +52,6 @@ async def sign_in(page, provider, url, name):
 
 
 async def test_a_person_answers_a_question(page, tmp_path, caplog, monkeypatch):
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
     monkeypatch.setenv("no_proxy", "*")
     caplog.set_level(logging.INFO, "ritornello_api.audit")
     secret = only(render(VALUES), "Secret")["data"]

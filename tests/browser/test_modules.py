@@ -1,11 +1,10 @@
 """Tests functions of the console's modules."""
 
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.api.servers import server
+from tests.api.servers import Running
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
@@ -29,40 +28,37 @@ MISTAKES = {
 }
 
 
-async def test_durations_and_json_survive_formatting(tmp_path: Path, page: "Page") -> None:
-    async with server(tmp_path) as running:
-        await page.goto(running.url)
-        durations = """async (all) => {
-            const { editable, parseDuration } = await import("/console/app/time.js")
-            return all.map((one) => parseDuration(editable(one)))
-        }"""
-        assert await page.evaluate(durations, DURATIONS_MS) == DURATIONS_MS
-        numbers = """async (text) => {
-            const { parse, written } = await import("/console/app/data.js")
-            return written(parse(text))
-        }"""
-        shown = '{"order":12345678901234567890,"cents":1000,"note":"a \\"b\\", {1}","none":[]}'
-        assert await page.evaluate(numbers, DATA) == shown
+async def test_durations_and_json_survive_formatting(page: "Page", running: Running) -> None:
+    await page.goto(running.url)
+    durations = """async (all) => {
+        const { editable, parseDuration } = await import("/console/app/time.js")
+        return all.map((one) => parseDuration(editable(one)))
+    }"""
+    assert await page.evaluate(durations, DURATIONS_MS) == DURATIONS_MS
+    numbers = """async (text) => {
+        const { parse, written } = await import("/console/app/data.js")
+        return written(parse(text))
+    }"""
+    shown = '{"order":12345678901234567890,"cents":1000,"note":"a \\"b\\", {1}","none":[]}'
+    assert await page.evaluate(numbers, DATA) == shown
 
 
-async def test_an_error_in_json_has_a_line_and_a_character(tmp_path: Path, page: "Page") -> None:
+async def test_an_error_in_json_has_a_line_and_a_character(page: "Page", running: Running) -> None:
     code = """async (texts) => {
         const { mistakeIn } = await import("/console/app/json.js")
         return texts.map((one) => mistakeIn(one)?.split(":")[0])
     }"""
-    async with server(tmp_path) as running:
-        await page.goto(running.url)
-        assert await page.evaluate(code, [*MISTAKES]) == [*MISTAKES.values()]
+    await page.goto(running.url)
+    assert await page.evaluate(code, [*MISTAKES]) == [*MISTAKES.values()]
 
 
 async def test_a_rewind_warns_that_old_messages_are_sent_again(
-    tmp_path: Path, page: "Page"
+    page: "Page", running: Running
 ) -> None:
     code = """async (minutes) => {
         const { consequences } = await import("/console/app/repairs.js")
         const sent = (ago) => ({ kind: "step", name: "pay.send", begun_ms: Date.now() - ago * 6e4 })
         return minutes.map((ago) => consequences([sent(ago)]).length)
     }"""
-    async with server(tmp_path) as running:
-        await page.goto(running.url)
-        assert await page.evaluate(code, [59, 61]) == [0, 1]
+    await page.goto(running.url)
+    assert await page.evaluate(code, [59, 61]) == [0, 1]

@@ -1,12 +1,12 @@
 """A person watches the output of a run, and answers its question."""
 
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
 import ritornello
-from tests.api.servers import server
+from tests.api.servers import Running
+from tests.browser.expecting import expect
 from tests.sdk.functions.working import working
 
 if TYPE_CHECKING:
@@ -15,55 +15,48 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.needs("chromium")
 
 
-async def test_a_question_has_buttons_and_output_is_live(tmp_path: Path, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+async def test_a_question_has_buttons_and_output_is_live(
+    page: "Page", running: Running, app: ritornello.App
+) -> None:
+    @app.function(max_active=25)
+    async def refund() -> str | None:
+        for chunk in ("<b>Checking", " the order", {"cents": 300}):
+            app.emit(chunk)
+        choice = await app.ask("Refund <i>300</i> EUR?", ["Pay", "Refuse"], timeout="3d")
+        app.emit(f"chosen: {choice}")
+        await app.receive("done")
+        return choice
 
-    async with server(tmp_path) as running:
-        app = ritornello.App(running.url)
+    async with working(app):
+        run = await refund.start(key="order-1")
+        await page.goto(f"{running.url}/#/questions")
+        await expect(page.get_by_text("Refund <i>300</i> EUR?")).to_be_visible()
+        await page.get_by_role("button", name="Refuse").click()
+        await expect(page.get_by_text("No open questions")).to_be_visible()
 
-        @app.function(max_active=25)
-        async def refund() -> str | None:
-            for chunk in ("<b>Checking", " the order", {"cents": 300}):
-                app.emit(chunk)
-            choice = await app.ask("Refund <i>300</i> EUR?", ["Pay", "Refuse"], timeout="3d")
-            app.emit(f"chosen: {choice}")
-            await app.receive("done")
-            return choice
+        await page.goto(f"{running.url}/#/themes/refund/keys/order-1")
+        output = page.get_by_label("Live output")
+        await expect(output).to_have_text('<b>Checking the order\n{"cents":300}\nchosen: Refuse')
+        answered = page.get_by_role("listitem").filter(has_text="anybody has answered Refuse")
+        await answered.locator("summary").click()
+        await answered.get_by_role("button", name="Forget").click()
+        await page.get_by_role("dialog").get_by_role("button", name="Forget").click()
+        await page.get_by_role("button", name="Pay", exact=True).click()
+        await expect(output).to_contain_text("chosen: Pay")
+        await refund.send("order-1", "done")
+        assert await run.result() == "Pay"
 
-        async with working(app):
-            run = await refund.start(key="order-1")
-            await page.goto(f"{running.url}/#/questions")
-            await expect(page.get_by_text("Refund <i>300</i> EUR?")).to_be_visible()
-            await page.get_by_role("button", name="Refuse").click()
-            await expect(page.get_by_text("No open questions")).to_be_visible()
-
-            await page.goto(f"{running.url}/#/themes/refund/keys/order-1")
-            output = page.get_by_label("Live output")
-            await expect(output).to_have_text(
-                '<b>Checking the order\n{"cents":300}\nchosen: Refuse'
-            )
-            answered = page.get_by_role("listitem").filter(has_text="anybody has answered Refuse")
-            await answered.locator("summary").click()
-            await answered.get_by_role("button", name="Forget").click()
-            await page.get_by_role("dialog").get_by_role("button", name="Forget").click()
-            await page.get_by_role("button", name="Pay", exact=True).click()
-            await expect(output).to_contain_text("chosen: Pay")
-            await refund.send("order-1", "done")
-            assert await run.result() == "Pay"
-
-            await (await app.opened()).set_policy("refund", max_active=5)
-            await page.goto(f"{running.url}/#/themes/refund")
-            await expect(page.get_by_text("set by hand; the code has 25")).to_be_visible()
-            await page.get_by_role("button", name="Undo").click()
-            await expect(page.get_by_text("25 from the code")).to_be_visible()
+        await (await app.opened()).set_policy("refund", max_active=5)
+        await page.goto(f"{running.url}/#/themes/refund")
+        await expect(page.get_by_text("set by hand; the code has 25")).to_be_visible()
+        await page.get_by_role("button", name="Undo").click()
+        await expect(page.get_by_text("25 from the code")).to_be_visible()
 
 
 async def test_a_journal_cannot_put_words_into_a_persons_mouth(
-    tmp_path: Path, page: "Page"
+    page: "Page", running: Running
 ) -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
-    async with server(tmp_path) as running, ritornello.Client(running.url) as client:
+    async with ritornello.Client(running.url) as client:
         run = await client.new("refund", '{"function": "refund"}', after="1d")
         question = '{"key": "k", "text": "Refund 3 EUR?", "choices": ["yes"]}'
         await client.send(run.id, "ritornello.question", question)

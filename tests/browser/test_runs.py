@@ -2,14 +2,14 @@
 
 import asyncio
 import json
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
 import ritornello
 from tests.api.http.client import client as http_client
-from tests.api.servers import server
+from tests.api.servers import Running
+from tests.browser.expecting import expect
 from tests.sdk.functions.working import parked, working
 
 if TYPE_CHECKING:
@@ -18,55 +18,50 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.needs("chromium")
 
 
-async def test_a_wrong_message_can_be_replaced(tmp_path: Path, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
+async def test_a_wrong_message_can_be_replaced(
+    page: "Page", running: Running, app: ritornello.App
+) -> None:
     def book(payment: dict[str, int]) -> str:
         return f"booked {payment['cents']} cents"
 
-    async with server(tmp_path) as running:
-        app = ritornello.App(running.url)
+    @app.function(attempts=1)
+    async def collect() -> str:
+        payment = await app.receive("paid")
+        return await app.step(book, payment)
 
-        @app.function(attempts=1)
-        async def collect() -> str:
-            payment = await app.receive("paid")
-            return await app.step(book, payment)
+    async with working(app):
+        run = await collect.start(key="order-1")
+        await collect.send("order-1", "paid", {"euros": 5})
+        await parked(app, run)
 
-        async with working(app):
-            run = await collect.start(key="order-1")
-            await collect.send("order-1", "paid", {"euros": 5})
-            await parked(app, run)
+        await page.goto(f"{running.url}/#/themes/collect/keys/order-1")
+        failure = page.get_by_label("Last failure")
+        await expect(failure).to_contain_text("Failed in the step book")
+        await expect(failure.get_by_label("Traceback")).to_contain_text("payment['cents']")
 
-            await page.goto(f"{running.url}/#/themes/collect/keys/order-1")
-            failure = page.get_by_label("Last failure")
-            await expect(failure).to_contain_text("Failed in the step book")
-            await expect(failure.get_by_label("Traceback")).to_contain_text("payment['cents']")
+        received = page.get_by_role("listitem").filter(has_text="Received the message paid")
+        await received.locator("summary").click()
+        await expect(received).to_contain_text('"euros": 5')
+        await received.get_by_role("button", name="Forget").click()
+        await page.get_by_role("dialog").get_by_role("button", name="Forget").click()
+        await expect(received).to_be_hidden()
+        await expect(page.locator(".why")).to_have_text("Waits for the message paid.")
 
-            received = page.get_by_role("listitem").filter(has_text="Received the message paid")
-            await received.locator("summary").click()
-            await expect(received).to_contain_text('"euros": 5')
-            await received.get_by_role("button", name="Forget").click()
-            await page.get_by_role("dialog").get_by_role("button", name="Forget").click()
-            await expect(received).to_be_hidden()
-            await expect(page.locator(".why")).to_have_text("Waits for the message paid.")
-
-            await page.get_by_role("button", name="Send paid…").click()
-            dialog = page.get_by_role("dialog")
-            content = dialog.get_by_label("Content")
-            await expect(content).to_be_focused()  # the name is filled in
-            await content.fill('{"cents": 500')
-            await dialog.get_by_role("button", name="Send").click()
-            await expect(dialog.get_by_text("Line 1, character 14")).to_be_visible()
-            await content.fill('{"cents": 500}')
-            await dialog.get_by_role("button", name="Send").click()
-            await expect(page.get_by_label("Result")).to_have_text('"booked 500 cents"')
+        await page.get_by_role("button", name="Send paid…").click()
+        dialog = page.get_by_role("dialog")
+        content = dialog.get_by_label("Content")
+        await expect(content).to_be_focused()  # the name is filled in
+        await content.fill('{"cents": 500')
+        await dialog.get_by_role("button", name="Send").click()
+        await expect(dialog.get_by_text("Line 1, character 14")).to_be_visible()
+        await content.fill('{"cents": 500}')
+        await dialog.get_by_role("button", name="Send").click()
+        await expect(page.get_by_label("Result")).to_have_text('"booked 500 cents"')
 
 
 async def test_rewinding_a_hanging_run_starts_no_other_run_twice(
-    tmp_path: Path, page: "Page", monkeypatch: pytest.MonkeyPatch
+    page: "Page", monkeypatch: pytest.MonkeyPatch, running: Running, app: ritornello.App
 ) -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
     monkeypatch.setattr("ritornello.functions.world.slow.SLOW_S", 0)
     done: list[str] = []
     children: list[str] = []
@@ -76,99 +71,91 @@ async def test_rewinding_a_hanging_run_starts_no_other_run_twice(
         if done == ["reserve", "charge", "print"]:
             await asyncio.Event().wait()
 
-    async with server(tmp_path) as running:
-        app = ritornello.App(running.url)
+    @app.function
+    async def pack() -> None:
+        await app.receive("packed")
 
-        @app.function
-        async def pack() -> None:
-            await app.receive("packed")
+    @app.function
+    async def ship() -> str:
+        await app.step(do, "reserve")
+        await app.step(do, "charge")
+        children.append((await pack.start()).id)
+        await app.step(do, "print")
+        return "shipped"
 
-        @app.function
-        async def ship() -> str:
-            await app.step(do, "reserve")
-            await app.step(do, "charge")
-            children.append((await pack.start()).id)
-            await app.step(do, "print")
-            return "shipped"
-
-        async with working(app):
-            await ship.start(key="order-1")
-            await page.goto(f"{running.url}/#/themes/ship/keys/order-1")
-            await expect(page.get_by_text("pack.start")).to_be_visible()
-            await expect(page.get_by_text("Busy with the step do")).to_be_visible()
-            await page.locator(".waterfall summary").first.click()
-            await page.get_by_role("button", name="Rewind to step 1").click()
-            dialog = page.get_by_role("dialog")
-            await expect(dialog.get_by_text("Its worker is told to stop")).to_be_visible()
-            await expect(dialog.get_by_text("Done again: do.")).to_be_visible()
-            await expect(dialog.get_by_text("None is started twice")).to_be_visible()
-            await dialog.get_by_role("button", name="Rewind").click()
-            await expect(page.get_by_text("shipped")).to_be_visible()
+    async with working(app):
+        await ship.start(key="order-1")
+        await page.goto(f"{running.url}/#/themes/ship/keys/order-1")
+        await expect(page.get_by_text("pack.start")).to_be_visible()
+        await expect(page.get_by_text("Busy with the step do")).to_be_visible()
+        await page.locator(".waterfall summary").first.click()
+        await page.get_by_role("button", name="Rewind to step 1").click()
+        dialog = page.get_by_role("dialog")
+        await expect(dialog.get_by_text("Its worker is told to stop")).to_be_visible()
+        await expect(dialog.get_by_text("Done again: do.")).to_be_visible()
+        await expect(dialog.get_by_text("None is started twice")).to_be_visible()
+        await dialog.get_by_role("button", name="Rewind").click()
+        await expect(page.get_by_text("shipped")).to_be_visible()
     assert done == ["reserve", "charge", "print", "charge", "print"]
     assert len(children) == 2
     assert len(set(children)) == 1
 
 
-async def test_a_parent_shows_what_it_waits_for(tmp_path: Path, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
+async def test_a_parent_shows_what_it_waits_for(
+    page: "Page", running: Running, app: ritornello.App
+) -> None:
+    @app.function
+    async def pack(item: str, code: int) -> str:
+        await app.receive("packed")
+        return f"{item} {code}"
 
-    async with server(tmp_path) as running:
-        app = ritornello.App(running.url)
+    @app.function
+    async def order() -> None:
+        child = await pack.start("<i>tea</i>", 12345678901234567890, key="box-1")
+        async with asyncio.timeout(3600):  # so the journal gets the marker of format 6
+            await child.result()
+        await app.receive(["paid", "withdrawn"])
+        await app.receive("called")
 
-        @app.function
-        async def pack(item: str, code: int) -> str:
-            await app.receive("packed")
-            return f"{item} {code}"
+    async with working(app):
+        parent = await order.start(key="order-1")
+        await page.goto(f"{running.url}/#/themes/order/keys/order-1")
+        why = page.locator(".why")
+        await expect(why).to_contain_text("Waits for <run box-1 of pack>, and continues in 1 h")
+        call = 'pack("<i>tea</i>", 12345678901234567890) box-1'
+        await expect(page.locator(".child .what")).to_have_text(f"{call}waiting")
 
-        @app.function
-        async def order() -> None:
-            child = await pack.start("<i>tea</i>", 12345678901234567890, key="box-1")
-            async with asyncio.timeout(3600):  # so the journal gets the marker of format 6
-                await child.result()
-            await app.receive(["paid", "withdrawn"])
-            await app.receive("called")
+        await pack.send("box-1", "packed")
+        await expect(why).to_have_text("Waits for the message paid or withdrawn.")
+        await expect(page.get_by_text("ritornello.ended")).to_be_hidden()
+        await page.get_by_role("button", name="Send paid or withdrawn…").click()
+        dialog = page.get_by_role("dialog")
+        await expect(dialog.get_by_label("Name")).to_have_value("paid")
+        await dialog.get_by_label("Name").fill("withdrawn")
+        await dialog.get_by_role("button", name="Send").click()
 
-        async with working(app):
-            parent = await order.start(key="order-1")
-            await page.goto(f"{running.url}/#/themes/order/keys/order-1")
-            why = page.locator(".why")
-            await expect(why).to_contain_text("Waits for <run box-1 of pack>, and continues in 1 h")
-            call = 'pack("<i>tea</i>", 12345678901234567890) box-1'
-            await expect(page.locator(".child .what")).to_have_text(f"{call}waiting")
-
-            await pack.send("box-1", "packed")
-            await expect(why).to_have_text("Waits for the message paid or withdrawn.")
-            await expect(page.get_by_text("ritornello.ended")).to_be_hidden()
-            await page.get_by_role("button", name="Send paid or withdrawn…").click()
-            dialog = page.get_by_role("dialog")
-            await expect(dialog.get_by_label("Name")).to_have_value("paid")
-            await dialog.get_by_label("Name").fill("withdrawn")
-            await dialog.get_by_role("button", name="Send").click()
-
-            await expect(page.locator(".waterfall .what")).to_contain_text(
-                [
-                    "pack.start",
-                    f"{call}returned",
-                    "pack.result",
-                    "Received the message withdrawn",
-                    "Waits for the message called",
-                ]
-            )
-            await page.get_by_role("link", name="box-1").click()
-            await expect(why).to_contain_text("Returned")
-            await page.get_by_role("link", name=f"run {parent.id}").click()
-            await expect(page.get_by_role("heading", name="order-1")).to_be_visible()
+        await expect(page.locator(".waterfall .what")).to_contain_text(
+            [
+                "pack.start",
+                f"{call}returned",
+                "pack.result",
+                "Received the message withdrawn",
+                "Waits for the message called",
+            ]
+        )
+        await page.get_by_role("link", name="box-1").click()
+        await expect(why).to_contain_text("Returned")
+        await page.get_by_role("link", name=f"run {parent.id}").click()
+        await expect(page.get_by_role("heading", name="order-1")).to_be_visible()
 
 
-async def test_a_run_with_10_000_steps_is_shown_in_pages(tmp_path: Path, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
+async def test_a_run_with_10_000_steps_is_shown_in_pages(page: "Page", running: Running) -> None:
     def record(number: int) -> dict[str, str]:
         took_ms = 900 if number == 4321 else 5
         fields = {"n": number, "step": "copy", "value": f"row-{number}", "took": took_ms}
         return {"op": "append", "id": run.id, "text": json.dumps({**fields, "at": number * 1000})}
 
-    async with server(tmp_path) as running, ritornello.Client(running.url) as client:
+    async with ritornello.Client(running.url) as client:
         async with http_client(running) as admin:
             await admin.patch("/v1/cluster/limits", json={"session_chunks": 20_000})
         run = await client.new("sync", '{"function": "sync"}', after="1d")

@@ -8,6 +8,7 @@ import pytest
 from tests.api.http.client import client
 from tests.api.security.files import entry
 from tests.api.servers import server
+from tests.browser.expecting import expect
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
@@ -18,8 +19,6 @@ READER, ADMIN = "rit_" + "r" * 43, "rit_" + "a" * 43
 
 
 async def test_a_reader_sees_no_button_to_remove_a_session(tmp_path: Path, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
     tokens = entry(READER, "reader", '["read"]') + entry(ADMIN, "admin", '["admin"]')
     async with server(tmp_path, tokens=tokens) as running:
         async with client(running, token=ADMIN) as admin:

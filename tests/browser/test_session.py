@@ -2,14 +2,14 @@
 
 from base64 import b64decode
 from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
 import ritornello
-from tests.api.http.client import client
-from tests.api.servers import server
+from tests.api.http.client import Client
+from tests.api.servers import Running
+from tests.browser.expecting import expect
 from tests.sdk.functions.working import stored, working
 
 if TYPE_CHECKING:
@@ -22,61 +22,52 @@ class Declined(Exception): ...
 
 
 async def test_the_page_says_that_a_session_waits_for_its_group(
-    tmp_path: Path, page: "Page"
+    page: "Page", running: Running, caller: Client
 ) -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
-    async with server(tmp_path) as running, client(running) as caller:
-        await caller.patch("/v1/themes/7/policy", json={"max_active_per_group": 1})
-        for number in range(2):
-            await caller.new(7, query=f"?key=order-{number}&group=acme&repeat_after=0")
-        await caller.post("/v1/acquire?themes=7")
-        await page.goto(f"{running.url}/#/themes/7/keys/order-1")
-        await expect(page.get_by_text("It waits for others of its group acme")).to_be_visible()
+    await caller.patch("/v1/themes/7/policy", json={"max_active_per_group": 1})
+    for number in range(2):
+        await caller.new(7, query=f"?key=order-{number}&group=acme&repeat_after=0")
+    await caller.post("/v1/acquire?themes=7")
+    await page.goto(f"{running.url}/#/themes/7/keys/order-1")
+    await expect(page.get_by_text("It waits for others of its group acme")).to_be_visible()
 
 
 async def test_the_page_shows_an_error_that_the_function_caught(
-    tmp_path: Path, page: "Page"
+    page: "Page", running: Running, app: ritornello.App
 ) -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
     def charge() -> None:
         raise Declined("no funds")
 
-    async with server(tmp_path) as running:
-        app = ritornello.App(running.url)
+    @app.function(final=Declined)
+    async def sell() -> None:
+        with suppress(Declined):
+            await app.step(charge)
+        await app.sleep("1h")
 
-        @app.function(final=Declined)
-        async def sell() -> None:
-            with suppress(Declined):
-                await app.step(charge)
-            await app.sleep("1h")
-
-        async with working(app):
-            await stored(app, await sell.start(key="order-1"))
-        await page.goto(f"{running.url}/#/themes/sell/keys/order-1")
-        await expect(page.get_by_text("Declined: no funds")).to_be_visible()
+    async with working(app):
+        await stored(app, await sell.start(key="order-1"))
+    await page.goto(f"{running.url}/#/themes/sell/keys/order-1")
+    await expect(page.get_by_text("Declined: no funds")).to_be_visible()
 
 
-async def test_a_refusal_is_shown_in_the_dialog(tmp_path: Path, page: "Page") -> None:
-    from playwright.async_api import expect  # noqa: PLC0415 - only for these tests
-
-    async with server(tmp_path) as running, client(running) as caller:
-        await caller.stored(7, key="order-1")
-        await page.goto(f"{running.url}/#/themes/7/keys/order-1")
-        await page.get_by_role("button", name="Send a message…").click()
-        dialog = page.get_by_role("dialog")
-        send = dialog.get_by_role("button", name="Send")
-        await dialog.get_by_label("Name").fill("paid")
-        await dialog.get_by_label("Content").fill("yes")
-        refusal = {"code": "limit", "detail": "it has too many messages"}
-        await page.route("**/send", lambda route: route.fulfill(status=409, json=refusal))
-        await send.click()
-        # While the dialog is open, screen readers read only its content.
-        await expect(dialog.get_by_text("It has too many messages.")).to_be_visible()
-        await expect(send).to_be_focused()
-        await page.unroute("**/send")
-        await send.click()
-        await expect(dialog).to_be_hidden()
-        (message,) = (await caller.get("/v1/themes/7/keys/order-1")).json["messages"]
-        assert b64decode(message["data"]) == b"yes"
+async def test_a_refusal_is_shown_in_the_dialog(
+    page: "Page", running: Running, caller: Client
+) -> None:
+    await caller.stored(7, key="order-1")
+    await page.goto(f"{running.url}/#/themes/7/keys/order-1")
+    await page.get_by_role("button", name="Send a message…").click()
+    dialog = page.get_by_role("dialog")
+    send = dialog.get_by_role("button", name="Send")
+    await dialog.get_by_label("Name").fill("paid")
+    await dialog.get_by_label("Content").fill("yes")
+    refusal = {"code": "limit", "detail": "it has too many messages"}
+    await page.route("**/send", lambda route: route.fulfill(status=409, json=refusal))
+    await send.click()
+    # While the dialog is open, screen readers read only its content.
+    await expect(dialog.get_by_text("It has too many messages.")).to_be_visible()
+    await expect(send).to_be_focused()
+    await page.unroute("**/send")
+    await send.click()
+    await expect(dialog).to_be_hidden()
+    (message,) = (await caller.get("/v1/themes/7/keys/order-1")).json["messages"]
+    assert b64decode(message["data"]) == b"yes"

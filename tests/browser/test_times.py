@@ -1,12 +1,11 @@
 """The console reads durations as the server does."""
 
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
 from ritornello_api.words.times import duration_ms
-from tests.api.servers import server
+from tests.api.servers import Running
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
@@ -30,18 +29,17 @@ TEXTS = [
 
 
 async def test_the_console_and_the_server_read_the_same_durations(
-    tmp_path: Path, page: "Page"
+    page: "Page", running: Running
 ) -> None:
-    async with server(tmp_path) as running:
-        await page.goto(running.url)
-        parse = """async (all) => {
-            const { parseDuration } = await import("/console/app/time.js")
-            return all.map(parseDuration)
-        }"""
-        assert await page.evaluate(parse, TEXTS) == [duration_ms(one) for one in TEXTS]
-        assert await page.evaluate(parse, ["6M", "1M 2d", "999999999w"]) == [None] * 3
-        ahead = """async (hours) => {
-            const { now, relative } = await import("/console/app/time.js")
-            return hours.map((one) => relative(now() + one * 3_600_000 - 2000))
-        }"""
-        assert await page.evaluate(ahead, [1, 24, 72]) == ["in 1 h", "in 24 h", "in 3 days"]
+    await page.goto(running.url)
+    parse = """async (all) => {
+        const { parseDuration } = await import("/console/app/time.js")
+        return all.map(parseDuration)
+    }"""
+    assert await page.evaluate(parse, TEXTS) == [duration_ms(one) for one in TEXTS]
+    assert await page.evaluate(parse, ["6M", "1M 2d", "999999999w"]) == [None] * 3
+    ahead = """async (hours) => {
+        const { now, relative } = await import("/console/app/time.js")
+        return hours.map((one) => relative(now() + one * 3_600_000 - 2000))
+    }"""
+    assert await page.evaluate(ahead, [1, 24, 72]) == ["in 1 h", "in 24 h", "in 3 days"]

@@ -18,7 +18,9 @@ import pytest
 from examples.webhooks.events import Event, NoHistoryError, read_history
 from examples.webhooks.producer import idempotency_key, session_key
 from examples.webhooks.receiver import is_poisoned
+from tests.api.process_table import children, command, is_alive
 from tests.api.processes import processes
+from tests.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -174,8 +176,7 @@ async def test_ctrl_c_stops_the_example_while_the_cluster_starts(
     directory = tmp_path / "cluster"
     place = ("--directory", str(directory), "--repository", str(repository), "--nodes", "1")
     async with example(tmp_path, *place) as process:
-        while not (directory / "node-1").exists():  # noqa: ASYNC110 - there is no event
-            await asyncio.sleep(0.01)
+        await until((directory / "node-1").exists)
         os.killpg(process.pid, signal.SIGINT)
         status, output = await wait_for_end(process)
         assert status == 0, output
@@ -208,9 +209,7 @@ async def test_no_process_outlives_the_example(repository: Path, tmp_path: Path)
         assert "webhooks.receiver" in modules
         assert "webhooks.worker" in modules
         process.kill()
-        async with asyncio.timeout(60):
-            while any(map(is_alive, left)):  # noqa: ASYNC110 - there is no event for grandchildren
-                await asyncio.sleep(0.05)
+        await until(lambda: not any(map(is_alive, left)))
 
 
 async def test_a_port_in_use_is_an_error(repository: Path, tmp_path: Path) -> None:
@@ -244,28 +243,3 @@ def test_make_run_passes_chaos_on(given: str, wanted: bool) -> None:
     words = ["make", "--dry-run", "run", f"CHAOS={given}", "VENV=/", f"STAMP={ROOT}/README.md"]
     found = subprocess.run(words, cwd=ROOT, check=True, capture_output=True, text=True)  # noqa: S603 - our own words
     assert ("--chaos" in found.stdout) is wanted
-
-
-def children(parent: int) -> list[int]:
-    """The ids of a process's children."""
-    found = []
-    for path in Path("/proc").glob("[0-9]*/stat"):
-        with contextlib.suppress(OSError):
-            fields = path.read_text(encoding="utf-8", errors="replace").rpartition(")")[2].split()
-            if int(fields[1]) == parent:
-                found.append(int(path.parent.name))
-    return found
-
-
-def command(pid: int) -> str:
-    with contextlib.suppress(OSError):
-        return Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode()
-    return ""
-
-
-def is_alive(pid: int) -> bool:
-    """Whether the process runs. A zombie counts as ended."""
-    with contextlib.suppress(OSError):
-        stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
-        return stat.rpartition(")")[2].split()[0] not in {"Z", "X"}
-    return False

@@ -6,6 +6,9 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import yaml
+from helm_python import Config
+
+from tests.helm.rendering import NAMESPACE
 
 KINDS = {
     "api/v1": {
@@ -132,3 +135,13 @@ def api_server():
         finally:
             server.shutdown()
             thread.join()
+
+
+def helm_for(server):
+    """A Helm client of this server. Use it as a context manager."""
+    return Config(
+        kube_apiserver=f"http://127.0.0.1:{server.server_port}",
+        kubeconfig_content="{apiVersion: v1, kind: Config}",
+        namespace=NAMESPACE,
+        storage_driver="memory",
+    )

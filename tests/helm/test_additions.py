@@ -6,11 +6,11 @@ import shutil
 import kubernetes_validate
 import pytest
 import yaml
-from helm_python import Chart, Config
+from helm_python import Chart
 from helm_python.errors import HelmError
 
 from ritornello_api.security.tokens_file import parse_file
-from tests.helm.kubernetes import api_server
+from tests.helm.kubernetes import api_server, helm_for
 from tests.helm.rendering import CHART, NAMESPACE, RELEASE, of_kind, only, render, render_texts
 from tests.helm.test_chart import KUBERNETES, TOKEN
 from tests.kubernetes import readme
@@ -99,15 +99,7 @@ def test_the_claims_of_earlier_releases_stay_as_they_are():
 
 @pytest.mark.live
 def test_an_upgrade_cannot_change_the_claims():
-    with (
-        api_server() as server,
-        Config(
-            kube_apiserver=f"http://127.0.0.1:{server.server_port}",
-            kubeconfig_content="{apiVersion: v1, kind: Config}",
-            namespace=NAMESPACE,
-            storage_driver="memory",
-        ) as helm,
-    ):
+    with api_server() as server, helm_for(server) as helm:
         claims = {"size": "1.5Gi", "labels": {"team": "orders"}}
         helm.install(CHART, RELEASE, {"persistence": claims}, namespace=NAMESPACE)
 
@@ -209,22 +201,3 @@ def test_volumes_that_cannot_take_a_full_state_are_reported(memory, size, is_sma
     values = {"resources": {"limits": {"memory": memory}}, "persistence": {"size": size}}
     notes = render_texts(values)["NOTES.txt"]
     assert (f"WARNING: persistence.size is {size}, which is less than" in notes) is is_small
-
-
-@pytest.mark.parametrize(
-    ("values", "message"),
-    [
-        ({"backup": {"upload": {"image": "a"}}}, "no effect without backup.schedule"),
-        ({"backup": {"schedule": "@daily", "upload": {"args": []}}}, "'image'"),
-        (
-            {"serviceAccount": {"annotations": {"a": "b"}}},
-            "no effect without serviceAccount.create",
-        ),
-        ({"persistence": {"whenDeleted": "delete"}}, "one of 'Retain', 'Delete'"),
-        ({"extraVolumeMounts": [{"name": "a"}]}, "mountPath"),
-        ({"auth": {"tokens": [{**TOKEN, "expires": "90d"}]}}, "write a date such as 2030-01-31 or"),
-    ],
-)
-def test_mistakes_are_refused(values, message):
-    with pytest.raises(HelmError, match=message):
-        render(values)

@@ -225,6 +225,15 @@ def test_other_programs_can_have_their_own_tokens():
         ({"auth": {"tokens": [{**TOKEN, "expires": "tomorrow"}]}}, "is not a date; write"),
         ({"auth": {"tokens": [{"name": "a", "hash": "rit_a", "scopes": []}]}}, "tokens/0/hash"),
         ({"settings": {"node": {"id": "n1"}}}, "settings.node.id is set by the chart"),
+        ({"backup": {"upload": {"image": "a"}}}, "no effect without backup.schedule"),
+        ({"backup": {"schedule": "@daily", "upload": {"args": []}}}, "'image'"),
+        (
+            {"serviceAccount": {"annotations": {"a": "b"}}},
+            "no effect without serviceAccount.create",
+        ),
+        ({"persistence": {"whenDeleted": "delete"}}, "one of 'Retain', 'Delete'"),
+        ({"extraVolumeMounts": [{"name": "a"}]}, "mountPath"),
+        ({"auth": {"tokens": [{**TOKEN, "expires": "90d"}]}}, "write a date such as 2030-01-31 or"),
     ],
 )
 def test_invalid_values_are_refused(values, message):

@@ -17,7 +17,7 @@ from ritornello_api.commands.disk import read_checkpoint
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_cluster import Node
 from ritornello_state.operations import New
-from tests.api.commands.disks import LONG, OLD, alone, contents, die, grow, names, run
+from tests.api.commands.disks import LONG, OLD, alone, contents, die, names, run
 from tests.api.servers import in_a_thread
 from tests.web_servers import web_server
 
@@ -28,12 +28,6 @@ Serve = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 TOKEN = "rit_abc"  # noqa: S105 - not a real one
 NOWHERE = ("--url", "https://127.0.0.1:1")
-
-
-@pytest.fixture
-async def old(tmp_path: Path) -> Path:
-    await grow(tmp_path / "old")
-    return tmp_path / "old"
 
 
 @asynccontextmanager

@@ -44,6 +44,7 @@ from tests.api.commands.disks import (
 )
 from tests.archives import unpack
 from tests.cluster.test_node import running
+from tests.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -63,11 +64,8 @@ def truncated(tmp_path_factory: pytest.TempPathFactory) -> Path:
             await fill(node)
             for number in range(40):
                 await node.submit(New(9, b"%d" % number, b"x" * 3000, repeat_after_ms=0))
-            async with asyncio.timeout(60):
-                while node.status().checkpoint_index < node.status().applied_index:  # noqa: ASYNC110
-                    await asyncio.sleep(0.01)
-                while len(list((directory / "journal").glob("segment-*"))) > 2:  # noqa: ASYNC110
-                    await asyncio.sleep(0.01)
+            await until(lambda: node.status().checkpoint_index >= node.status().applied_index)
+            await until(lambda: len(segments(directory)) <= 2)
             for number in range(3):
                 await node.submit(New(9, b"late-%d" % number, b"y", repeat_after_ms=0))
             while not has_room(segments(directory)[-1]):

@@ -36,38 +36,32 @@ COMMANDS: dict[str, Words] = {
         *("--output", one.with_name("backup.db")),
     ),
     "recover": lambda one, _: ("recover", "--data-directory", one),
-    "recover to": lambda one, whole: ("recover", "--data-directory", whole, "--salvage", one),
-    "restore": lambda one, whole: (
+    "recover to": lambda one, old: ("recover", "--data-directory", old, "--salvage", one),
+    "restore": lambda one, old: (
         *("restore", "--data-directory", one),
-        *("--from", whole / "state.db"),
+        *("--from", old / "state.db"),
     ),
 }
 each_command = pytest.mark.parametrize("command", COMMANDS)
 
 
-@pytest.fixture
-async def whole(tmp_path: Path) -> Path:
-    await grow(tmp_path / "whole")
-    return tmp_path / "whole"
-
-
 @each_command
-async def test_a_running_node_is_refused(tmp_path: Path, whole: Path, command: str) -> None:
+async def test_a_running_node_is_refused(tmp_path: Path, old: Path, command: str) -> None:
     running = tmp_path / "running"
     async with Node(alone(running)) as node:
         await node.wait_until_ready()
-        result = await asyncio.to_thread(run, *COMMANDS[command](running, whole))
+        result = await asyncio.to_thread(run, *COMMANDS[command](running, old))
     assert result.exit_code == ExitStatus.IN_USE
     assert f"the data directory {running} is in use by another process" in result.stderr
     assert "stop its node first" in result.stderr
     assert result.stdout == ""
-    assert names(tmp_path) == ["running", "whole"]
+    assert names(tmp_path) == ["old", "running"]
 
 
 @each_command
-def test_a_file_is_refused(tmp_path: Path, whole: Path, command: str) -> None:
+def test_a_file_is_refused(tmp_path: Path, old: Path, command: str) -> None:
     (tmp_path / "file").write_text("precious", encoding="utf-8")
-    result = run(*COMMANDS[command](tmp_path / "file", whole))
+    result = run(*COMMANDS[command](tmp_path / "file", old))
     assert result.exit_code == ExitStatus.SETTINGS
     assert "the data directory cannot be used: " in result.stderr
     assert f"{tmp_path}/file" in result.stderr
@@ -77,7 +71,7 @@ def test_a_file_is_refused(tmp_path: Path, whole: Path, command: str) -> None:
 
 @each_command
 async def test_the_directory_of_another_user_is_refused(
-    tmp_path: Path, whole: Path, command: str, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, old: Path, command: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The tests may run as root, so the errors of the operating system are simulated."""
     theirs = tmp_path / "theirs"
@@ -85,13 +79,13 @@ async def test_the_directory_of_another_user_is_refused(
     before = contents(theirs)
     for name in ("open", "listdir", "scandir", "stat"):
         monkeypatch.setattr(os, name, deny_access(theirs, getattr(os, name)))
-    result = await asyncio.to_thread(run, *COMMANDS[command](theirs, whole))
+    result = await asyncio.to_thread(run, *COMMANDS[command](theirs, old))
     monkeypatch.undo()
     assert result.exit_code == ExitStatus.SETTINGS, result.output
     assert "the data directory cannot be used: " in result.stderr
     assert "Permission denied" in result.stderr
     assert contents(theirs) == before
-    assert names(tmp_path) == ["theirs", "whole"]
+    assert names(tmp_path) == ["old", "theirs"]
 
 
 def deny_access(directory: Path, function: Callable[..., object]) -> Callable[..., object]:
@@ -118,11 +112,11 @@ def test_a_directory_without_a_node_is_refused(tmp_path: Path, command: str, nam
 
 @pytest.mark.parametrize("command", ["restore", "recover to"])
 def test_the_files_of_a_stopped_node_are_not_overwritten(
-    tmp_path: Path, whole: Path, command: str
+    tmp_path: Path, old: Path, command: str
 ) -> None:
     other = tmp_path / "other"
     asyncio.run(grow(other))
-    result = run(*COMMANDS[command](other, whole))
+    result = run(*COMMANDS[command](other, old))
     assert result.exit_code == ExitStatus.SETTINGS
     assert "is not empty (it has history.db, journal, state.db" in result.stderr
     assert read_checkpoint(other / "state.db").machine.session_count == 12
@@ -154,7 +148,7 @@ def test_the_status_of_an_error(error: StorageError | MisalignedError, status: E
 
 
 def test_a_full_disk_is_not_reported_as_damage(
-    tmp_path: Path, whole: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, old: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -164,6 +158,6 @@ def test_a_full_disk_is_not_reported_as_damage(
     assert serve(settings) == ExitStatus.NODE_FAILED
     assert "No space left on device" in caplog.text
     for command in ("restore", "recover to"):
-        result = run(*COMMANDS[command](tmp_path / command, whole))
+        result = run(*COMMANDS[command](tmp_path / command, old))
         assert result.exit_code == ExitStatus.NODE_FAILED
         assert "No space left on device" in result.stderr

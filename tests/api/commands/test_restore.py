@@ -48,7 +48,6 @@ from tests.api.commands.disks import (
     HOUR_MS,
     OLD,
     alone,
-    grow,
     open_to_others,
     run,
     trio,
@@ -63,10 +62,9 @@ NEW_CLUSTER = re.compile(r"new cluster (\S+)")
 
 
 @pytest.fixture
-async def backup(tmp_path: Path) -> Path:
+def backup(old: Path) -> Path:
     """The checkpoint of a single node that was stopped cleanly, as a backup."""
-    await grow(tmp_path / "old")
-    return (tmp_path / "old" / "state.db").rename(tmp_path / "backup.db")
+    return (old / "state.db").rename(old.with_name("backup.db"))
 
 
 def restored(result: Result) -> str:

@@ -1,9 +1,11 @@
 """An HTTP client for tests. It checks every answer against the OpenAPI document."""
 
+import asyncio
 import io
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -11,8 +13,11 @@ from aiohttp import ClientSession, TCPConnector
 from multidict import CIMultiDict
 from yarl import URL
 
+from ritornello_api.security.tokens import new_token
 from tests.api.http import contract
-from tests.api.servers import Running
+from tests.api.security.files import entry
+from tests.api.servers import Running, server
+from tests.waiting import PATIENCE_S
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +94,13 @@ class Client:
     async def patch(self, path: str, **given: Any) -> Answer:
         return await self.ask("PATCH", path, **given)
 
+    async def get_until(self, path: str, holds: Callable[[Answer], object]) -> Answer:
+        """Poll until `holds` is true for an answer, and return that answer."""
+        async with asyncio.timeout(PATIENCE_S):
+            while not holds(answer := await self.get(path)):  # noqa: ASYNC110 - over HTTP
+                await asyncio.sleep(0.01)
+        return answer
+
     # Common first steps
 
     async def new(self, theme: int = 7, data: bytes = b"", query: str = "") -> Any:
@@ -115,3 +127,19 @@ async def client(
     ssl = running.client_ssl or False
     async with ClientSession(connector=TCPConnector(ssl=ssl, limit=0)) as session:
         yield Client(session, running.url, given)
+
+
+@asynccontextmanager
+async def token_holders(
+    directory: Path, connect: Callable[..., Any] = client, /, **rights: str
+) -> AsyncIterator[tuple[Any, ...]]:
+    """Yield a node that requires tokens, followed by a client for each name.
+
+    Rights are a scope and optional themes, such as `anna="admin"` or `bob='read ["ship", 7]'`.
+    """
+    tokens, entries = [new_token() for _ in rights], ""
+    for token, (name, right) in zip(tokens, rights.items(), strict=True):
+        scope, *themes = right.split(maxsplit=1)
+        entries += entry(token, name, f'["{scope}"]', *(f"themes = {one}" for one in themes))
+    async with server(directory, tokens=entries) as node, AsyncExitStack() as stack:
+        yield node, *[await stack.enter_async_context(connect(node, token=one)) for one in tokens]

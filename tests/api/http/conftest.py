@@ -1,25 +1,14 @@
 from collections.abc import AsyncIterator
-from pathlib import Path
 
 import pytest
 from aiohttp import ClientSession
 
-from tests.api.http.client import Client, client
-from tests.api.servers import Running, server
+from tests.api.servers import Running
 
 
 @pytest.fixture
-async def running(tmp_path: Path) -> AsyncIterator[Running]:
-    """A single node."""
-    async with server(tmp_path) as found:
-        yield found
-
-
-@pytest.fixture
-async def caller(running: Running) -> AsyncIterator[Client]:
-    """A client that checks each answer."""
-    async with client(running) as found:
-        yield found
+def running(node: Running) -> Running:
+    return node
 
 
 @pytest.fixture(name="client")

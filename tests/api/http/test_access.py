@@ -94,10 +94,8 @@ async def test_a_ticket_is_valid_at_every_node_and_expires_with_its_token(tmp_pa
             async with client(node) as caller:
                 assert (await caller.get(f"/v1/cluster?ticket={ticket}")).status == 200
         swap(tmp_path / "tokens.toml", entry(WORKER))
-        node = nodes[1]
-        async with client(node) as caller, asyncio.timeout(60):
-            while (await caller.get(f"/v1/cluster?ticket={ticket}")).status != 401:
-                pass
+        async with client(nodes[1]) as caller:
+            await caller.get_until(f"/v1/cluster?ticket={ticket}", lambda one: one.status == 401)
 
 
 async def test_tickets_also_work_without_tokens(caller: Client) -> None:

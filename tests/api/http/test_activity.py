@@ -5,12 +5,10 @@ from typing import Any
 
 import pytest
 
-from ritornello_api.security import new_token
 from ritornello_api.telemetry import activity
 from ritornello_api.telemetry.activity import STEP_MS
-from tests.api.http.client import Client, client
-from tests.api.security.files import entry
-from tests.api.servers import Running, server
+from tests.api.http.client import Client, token_holders
+from tests.api.servers import Running
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -105,13 +103,8 @@ async def test_only_the_busiest_themes_are_counted_separately(
 
 
 async def test_a_token_sees_only_its_own_themes(tmp_path: Path) -> None:
-    of_all, of_some = new_token(), new_token()
-    tokens = entry(of_all) + entry(of_some, "reader", '["read"]', "themes = [8]")
-    async with (
-        server(tmp_path, tokens=tokens) as running,
-        client(running, token=of_all) as worker,
-        client(running, token=of_some) as reader,
-    ):
+    rights = {"worker": "operate", "reader": "read [8]"}
+    async with token_holders(tmp_path, **rights) as (running, worker, reader):
         await until(lambda: running.front.activity.is_counting)
         await work(worker)
         await running.front.activity.end_step(STEP_MS)

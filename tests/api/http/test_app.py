@@ -18,7 +18,7 @@ from ritornello_api.http.calls import Call
 from ritornello_api.http.route import Route
 from ritornello_cluster import Address
 from tests.api.http import contract, raw
-from tests.api.http.client import client
+from tests.api.http.client import Client, client
 from tests.api.servers import HTTP, READY_S, Running, server
 from tests.waiting import until
 
@@ -128,11 +128,10 @@ async def test_an_answer_does_not_depend_on_the_version_of_http(
             assert await raw.is_closed(reader)
 
 
-async def test_a_large_answer_has_the_same_headers_as_a_small_one(running: Running) -> None:
-    async with client(running) as caller:
-        small = await caller.post("/v1/themes/7/sessions", bytes(10))
-        large = await caller.post("/v1/themes/7/sessions", bytes(100_000))
-        answers = [await caller.get(one.headers["Location"]) for one in (small, large)]
+async def test_a_large_answer_has_the_same_headers_as_a_small_one(caller: Client) -> None:
+    small = await caller.post("/v1/themes/7/sessions", bytes(10))
+    large = await caller.post("/v1/themes/7/sessions", bytes(100_000))
+    answers = [await caller.get(one.headers["Location"]) for one in (small, large)]
     assert answers[0].headers.keys() == answers[1].headers.keys()
     assert len(answers[1].body) > 100_000
 
@@ -159,7 +158,7 @@ async def test_a_client_that_sends_requests_and_reads_nothing_is_disconnected(
             del reader
 
 
-async def test_an_incomplete_request_has_no_effect(running: Running) -> None:
+async def test_an_incomplete_request_has_no_effect(running: Running, caller: Client) -> None:
     for part in (b"GET /v1/th", b"POST /v1/themes/7/sessions HTTP/1.1\r\n" + HOST):
         async with raw.connection(running) as (_, writer):
             writer.write(part)
@@ -167,8 +166,7 @@ async def test_an_incomplete_request_has_no_effect(running: Running) -> None:
         async with raw.connection(running) as (_, writer):
             writer.write(b"POST /v1/themes/7/sessions HTTP/1.1\r\n" + HOST)
             writer.write(b"Content-Length: 10\r\n\r\n12345")
-    async with client(running) as caller:
-        assert (await caller.get("/v1/themes")).json["themes"] == []
+    assert (await caller.get("/v1/themes")).json["themes"] == []
 
 
 async def test_a_result_is_not_lost_if_its_caller_leaves_at_the_same_time() -> None:

@@ -2,15 +2,15 @@
 
 import asyncio
 import time
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from ritornello_state import Created
+from tests.api.held_back import HeldBack
 from tests.api.http import raw
-from tests.api.http.client import Client, client
-from tests.api.servers import Running, cluster_of_three
+from tests.api.http.client import Client
+from tests.api.servers import Running
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -38,23 +38,19 @@ async def test_a_heartbeat_counts_all_sessions_of_a_consumer(caller: Client) -> 
     assert (await caller.post(HEARTBEAT)).json["held"] == 3
 
 
-async def test_a_heartbeat_renews_sessions_at_any_node(tmp_path: Path) -> None:
-    async with (
-        cluster_of_three(tmp_path) as nodes,
-        client(nodes[0]) as first,
-        client(nodes[1]) as second,
-    ):
-        policy = {"lease_ms": 600, "repeat_ms": 0}
-        assert (await first.patch("/v1/themes/7/policy", json=policy)).status == 200
-        kept = (await first.post(NEW, b"", headers=MINE)).headers["Location"]
-        lost = (await first.post(NEW, b"")).headers["Location"]
-        for _ in range(100):
-            assert (await second.post(HEARTBEAT)).json["held"] == 1
-            if (await first.get(lost)).json["phase"] != "active":
-                break
-            await asyncio.sleep(0.05)
-        assert (await first.get(lost)).json["history"][0]["cause"] == "stale"
-        assert (await second.get(kept)).json["phase"] == "active"
+async def test_a_heartbeat_renews_sessions_at_any_node(callers: list[Client]) -> None:
+    first, second, _ = callers
+    policy = {"lease_ms": 600, "repeat_ms": 0}
+    assert (await first.patch("/v1/themes/7/policy", json=policy)).status == 200
+    kept = (await first.post(NEW, b"", headers=MINE)).headers["Location"]
+    lost = (await first.post(NEW, b"")).headers["Location"]
+    for _ in range(100):
+        assert (await second.post(HEARTBEAT)).json["held"] == 1
+        if (await first.get(lost)).json["phase"] != "active":
+            break
+        await asyncio.sleep(0.05)
+    assert (await first.get(lost)).json["history"][0]["cause"] == "stale"
+    assert (await second.get(kept)).json["phase"] == "active"
 
 
 async def test_a_consumer_holds_the_session_that_it_touches(caller: Client) -> None:
@@ -109,40 +105,24 @@ REQUESTS = {
 
 @pytest.mark.parametrize("name", REQUESTS)
 async def test_a_session_for_a_disconnected_client_is_returned(
-    running: Running, caller: Client, name: str, monkeypatch: pytest.MonkeyPatch
+    running: Running, caller: Client, name: str
 ) -> None:
     if name in {"acquire", "take", "wait"}:
         await caller.stored()
-    gateway = running.front.gateway
-    submit = gateway.submit
-    held: list[tuple[object, ...]] = []
-
-    def slow(encoded: bytes, callback: object, **given: object) -> None:
-        """Hold the operation until the client has disconnected."""
-        held.append((encoded, callback, given))
-
-    monkeypatch.setattr(gateway, "submit", slow)
+    held = HeldBack(running.front.gateway, "submit")  # until the client has disconnected
     body = b'{"operations":[{"op":"new","theme":7}]}' if name == "txn" else b""
     head = f"{REQUESTS[name]}\r\nHost: localhost\r\nContent-Type: application/json\r\n"
     async with raw.connection(running) as (_, writer):
         writer.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
-        await until(lambda: held)
+        await held.caught()
         # The result may arrive before or after the disconnection is noticed. Both must work.
-    monkeypatch.setattr(gateway, "submit", submit)
     await asyncio.sleep(0.05)
-    for encoded, callback, given in held:
-        submit(encoded, callback, **given)  # type: ignore[arg-type]
-
-    async def view() -> dict[str, object]:
-        found: dict[str, object] = (await caller.get("/v1/sessions/1")).json
-        return found
-
-    async with asyncio.timeout(60):
-        while (await view()).get("phase") != "ready":  # noqa: ASYNC110 - it is asked over HTTP
-            await asyncio.sleep(0.01)
-    found = await view()
+    held.release()
+    found = (
+        await caller.get_until("/v1/sessions/1", lambda one: one.json.get("phase") == "ready")
+    ).json
     assert (found["epoch"], found["attempts"]) == (1, 0)  # this does not count as an attempt
-    assert found["history"][0]["cause"] == "shutdown"  # type: ignore[index]
+    assert found["history"][0]["cause"] == "shutdown"
 
 
 @pytest.mark.parametrize("name", ["acquire", "take", "new", "txn"])
@@ -160,9 +140,7 @@ async def test_a_session_that_is_given_after_the_timeout_is_returned(
         headers = {**MINE, "Ritornello-Timeout": "0.2"}
         answer = await caller.post(path, headers=headers, **given)
         assert (answer.problem[0], answer.json["outcome"]) == (504, "unknown")
-    async with asyncio.timeout(60):
-        while (await caller.get("/v1/sessions/1")).json.get("phase") != "ready":  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+    await caller.get_until("/v1/sessions/1", lambda one: one.json.get("phase") == "ready")
     assert (await caller.post(HEARTBEAT)).json["held"] == 0
 
 
@@ -226,24 +204,16 @@ async def test_a_repeated_new_says_whether_its_consumer_still_holds_the_session(
 
 
 async def test_a_client_with_an_idempotency_key_can_ask_again_for_the_answer(
-    running: Running, caller: Client, monkeypatch: pytest.MonkeyPatch
+    running: Running, caller: Client
 ) -> None:
-    gateway = running.front.gateway
-    submit = gateway.submit
-    held: list[tuple[object, ...]] = []
-    monkeypatch.setattr(
-        gateway,
-        "submit",
-        lambda encoded, callback, **given: held.append((encoded, callback, given)),
-    )
+    held = HeldBack(running.front.gateway, "submit")
     head = b"POST /v1/themes/7/sessions HTTP/1.1\r\nHost: localhost\r\nIdempotency-Key: k\r\n\r\n"
     async with raw.connection(running) as (_, writer):
         writer.write(head)
-        await until(lambda: held)
-    monkeypatch.setattr(gateway, "submit", submit)
+        await held.caught()
     await asyncio.sleep(0.05)
-    ((encoded, callback, given),) = held
-    submit(encoded, callback, **given)  # type: ignore[arg-type]
+    (request,) = held.calls
+    request()
     again = await caller.post(NEW, headers={"Idempotency-Key": "k"})
     assert (again.json["id"], again.json["epoch"], again.json["created"]) == ("1", 1, True)
     assert (await caller.post("/v1/sessions/1/append", b"x", epoch=1)).status == 200

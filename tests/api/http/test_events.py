@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlencode
 
 import pytest
 from aiohttp import ClientResponse, ClientSession
@@ -18,10 +19,11 @@ from ritornello_api.security import new_token
 from ritornello_api.settings.build import OperationSettings
 from ritornello_state import encode
 from ritornello_state.operations import New
+from tests.api.http.client import Client
 from tests.api.http.raw import Slow
 from tests.api.http.test_listing import new
 from tests.api.security.files import entry, swap
-from tests.api.servers import HTTP, Running, cluster_of_three, server
+from tests.api.servers import HTTP, Running, server
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -106,31 +108,26 @@ async def following(
         yield stream
 
 
-async def post(client: ClientSession, path: str, epoch: int | None = None, **query: Any) -> Any:
-    headers = {} if epoch is None else {"Ritornello-Epoch": str(epoch)}
-    async with client.post(path, params=query, headers=headers) as answer:
-        assert answer.status == 200, await answer.text()
-        return await answer.json()
-
-
 def shown(frames: list[Frame]) -> list[tuple[str | None, str, int]]:
     return [(frame.event, frame.data["id"], frame.data["revision"]) for frame in frames]
 
 
-async def test_each_change_of_a_session_is_an_event(client: ClientSession) -> None:
+async def test_each_change_of_a_session_is_an_event(client: ClientSession, caller: Client) -> None:
     async with following(client) as stream:
         session_id = await new(client, key="order-1", repeat_after=0)
         path = f"/v1/sessions/{session_id}"
-        epoch = (await post(client, f"{path}/acquire"))["epoch"]
-        await post(client, f"{path}/append", epoch)
-        await post(client, f"{path}/replace", epoch)
-        await post(client, f"{path}/store", epoch, repeat_after=3600)
-        await post(client, f"{path}/store", repeat_after=0)
-        epoch = (await post(client, f"{path}/acquire"))["epoch"]
-        await post(client, f"{path}/park", epoch)
-        await post(client, f"{path}/unpark")
-        async with client.delete(path) as answer:
-            assert answer.status == 200
+        for verb, epoch in (
+            ("acquire", None),
+            ("append", 1),
+            ("replace", 1),
+            ("store?repeat_after=3600", 1),
+            ("store?repeat_after=0", None),
+            ("acquire", None),
+            ("park", 2),
+            ("unpark", None),
+        ):
+            assert (await caller.post(f"{path}/{verb}", epoch=epoch)).status == 200, verb
+        assert (await caller.delete(path)).status == 200
         frames = await stream.take(13)
     assert [frame.event for frame in frames] == [
         *("created", "ready", "acquired", "appended", "replaced", "stored"),
@@ -150,10 +147,9 @@ async def test_each_change_of_a_session_is_an_event(client: ClientSession) -> No
     assert revisions == sorted(revisions)
 
 
-async def test_a_changed_policy_is_an_event(client: ClientSession) -> None:
+async def test_a_changed_policy_is_an_event(client: ClientSession, caller: Client) -> None:
     async with following(client) as stream:
-        async with client.patch("/v1/themes/7/policy", json={"lease_ms": 40_000}) as answer:
-            assert answer.status == 200
+        assert (await caller.patch("/v1/themes/7/policy", json={"lease_ms": 40_000})).status == 200
         frame = await stream.next()
     assert frame.event == "policy_changed"
     del frame.data["log_index"]
@@ -255,11 +251,11 @@ async def test_events_can_be_filtered_by_theme_and_kind(client: ClientSession) -
     ],
 )
 async def test_invalid_options_are_refused(
-    client: ClientSession, query: dict[str, str], detail: str
+    query: dict[str, str], detail: str, caller: Client
 ) -> None:
-    async with client.get(EVENTS, params=query) as answer:
-        assert answer.status == 400
-        assert detail in (await answer.json())["detail"]
+    answer = await caller.get(f"{EVENTS}?{urlencode(query)}")
+    assert answer.status == 400
+    assert detail in answer.json["detail"]
 
 
 async def test_an_invalid_last_event_id_is_refused(client: ClientSession) -> None:
@@ -511,11 +507,9 @@ async def test_a_node_that_stops_says_so_at_once(tmp_path: Path) -> None:
             assert await leaving is ExitStatus.STOPPED
 
 
-async def test_a_draining_node_opens_no_stream(running: Running, client: ClientSession) -> None:
+async def test_a_draining_node_opens_no_stream(running: Running, caller: Client) -> None:
     running.front.health.is_draining = True
-    async with client.get(EVENTS) as answer:
-        assert answer.status == 503
-        assert (await answer.json())["code"] == "draining"
+    assert (await caller.get(EVENTS)).problem == (503, "draining")
 
 
 @pytest.mark.parametrize("code", ["draining", "rate_limited", "timed_out"])
@@ -554,10 +548,9 @@ def _late(*_: Any) -> None:
 
 
 async def test_all_nodes_send_the_same_events_and_a_client_can_switch_between_them(
-    tmp_path: Path,
+    nodes: list[Running],
 ) -> None:
     async with (
-        cluster_of_three(tmp_path) as nodes,
         ClientSession(nodes[0].url) as first,
         ClientSession(nodes[1].url) as second,
         ClientSession(nodes[2].url) as third,

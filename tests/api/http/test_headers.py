@@ -14,7 +14,7 @@ from ritornello_api.words.identifiers import session_text
 from tests.api.http import raw
 from tests.api.http.client import Client, client
 from tests.api.security.files import entry
-from tests.api.servers import HTTP, READY_S, Running, server
+from tests.api.servers import HTTP, Running, server
 
 pytestmark = pytest.mark.live
 
@@ -79,9 +79,7 @@ async def test_each_format_and_phase_has_its_own_etag(caller: Client) -> None:
     tags = set()
     for is_due in (False, True):
         if is_due:
-            async with asyncio.timeout(READY_S):
-                while (await caller.get(path)).json["phase"] != "ready":
-                    pass
+            await caller.get_until(path, lambda one: one.json["phase"] == "ready")
         for media in formats:
             shown = await caller.get(path, headers={"Accept": media})
             assert (shown.headers["Vary"], shown.headers["Cache-Control"]) == ("Accept", "no-store")
@@ -343,7 +341,9 @@ async def test_a_client_that_does_not_read_a_large_answer_is_disconnected(tmp_pa
             assert received < expected
 
 
-async def test_a_client_that_closes_its_sending_side_is_answered(running: Running) -> None:
+async def test_a_client_that_closes_its_sending_side_is_answered(
+    running: Running, caller: Client
+) -> None:
     new = b"POST /v1/themes/7/sessions?repeat_after=0 HTTP/1.1\r\nHost: localhost\r\n"
     new += b"Content-Length: 1\r\n\r\na"
     for count in (1, 3):
@@ -365,9 +365,8 @@ async def test_a_client_that_closes_its_sending_side_is_answered(running: Runnin
             writer.write(request)
             writer.write_eof()
             assert await raw.is_closed(reader)
-    async with client(running) as caller, asyncio.timeout(READY_S):
-        while (await caller.get("/v1/themes/7")).json["ready"] != 4:
-            pass  # the acquired session is returned
+    # The acquired session is returned.
+    await caller.get_until("/v1/themes/7", lambda one: one.json["ready"] == 4)
 
 
 async def test_a_request_is_done_if_its_client_disconnects_right_after_it(
@@ -379,9 +378,7 @@ async def test_a_request_is_done_if_its_client_disconnects_right_after_it(
         writer.write(head.encode())
         writer.write_eof()
         assert await raw.is_closed(reader)
-    async with asyncio.timeout(READY_S):
-        while (await caller.get(session)).status != 404:
-            pass
+    await caller.get_until(session, lambda one: one.status == 404)
 
 
 # Proxies

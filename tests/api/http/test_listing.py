@@ -4,16 +4,15 @@ import asyncio
 from pathlib import Path
 from random import Random
 from typing import Any
+from urllib.parse import quote
 
-import msgspec
 import pytest
 from aiohttp import ClientSession
 
 from ritornello_api import listing
 from ritornello_api.http.cursors import cursor_in, cursor_text
-from ritornello_api.security import new_token
-from tests.api.security.files import entry
-from tests.api.servers import Running, cluster_of_three, server
+from tests.api.http.client import Client, token_holders
+from tests.api.servers import Running
 
 pytestmark = pytest.mark.live
 
@@ -21,11 +20,11 @@ pytestmark = pytest.mark.live
 LIST = "/v1/themes/7/sessions"
 
 
-async def new(client: ClientSession, theme: int = 7, **query: str | float) -> str:
+async def new(
+    client: ClientSession, theme: int = 7, data: bytes = b"some data", **query: str | float
+) -> str:
     query = {"repeat_after": 3600, **query}
-    async with client.post(
-        f"/v1/themes/{theme}/sessions", data=b"some data", params=query
-    ) as answer:
+    async with client.post(f"/v1/themes/{theme}/sessions", data=data, params=query) as answer:
         assert answer.status == 201, await answer.text()
         found: str = (await answer.json())["id"]
         return found
@@ -86,32 +85,26 @@ async def test_sessions_are_shown_without_their_data(client: ClientSession) -> N
     assert "chunks" not in shown
     assert (shown["id"], shown["theme"], shown["key"]) == (made, 7, "order/1")
     assert (shown["phase"], shown["priority"], shown["size_bytes"]) == ("stored", 5, 9)
-    async with client.get(f"/v1/sessions/{made}") as answer:
-        whole = await answer.json()
+    whole = await get(client, f"/v1/sessions/{made}")
     del whole["chunks"]
     assert shown == whole
 
 
-async def test_a_list_can_be_had_as_msgpack(client: ClientSession) -> None:
-    made = await new(client)
-    async with client.get(LIST, headers={"Accept": "application/msgpack"}) as answer:
-        assert answer.content_type == "application/msgpack"
-        found = msgspec.msgpack.decode(await answer.read())
-    assert [one["id"] for one in found["sessions"]] == [made]
+async def test_a_list_can_be_had_as_msgpack(caller: Client) -> None:
+    made = await caller.stored()
+    answer = await caller.get(LIST, headers={"Accept": "application/msgpack"})
+    assert answer.headers["Content-Type"] == "application/msgpack"
+    assert [one["id"] for one in answer.msgpack["sessions"]] == [made]
 
 
-async def test_sessions_are_found_by_phase(client: ClientSession) -> None:
+async def test_sessions_are_found_by_phase(client: ClientSession, caller: Client) -> None:
     stored = await new(client)
     ready = await new(client, repeat_after=0)
     parked = await new(client, repeat_after=0, key="parked")
     active = await new(client, repeat_after=0, key="active")
-    for key in ("parked", "active"):
-        async with client.post(f"/v1/themes/7/keys/{key}/acquire") as answer:
-            epoch = (await answer.json())["epoch"]
-        if key == "parked":
-            headers = {"Ritornello-Epoch": str(epoch)}
-            async with client.post("/v1/themes/7/keys/parked/park", headers=headers) as answer:
-                assert answer.status == 200, await answer.text()
+    epoch = (await caller.post("/v1/themes/7/keys/parked/acquire")).json["epoch"]
+    assert (await caller.post("/v1/themes/7/keys/parked/park", epoch=epoch)).status == 200
+    await caller.post("/v1/themes/7/keys/active/acquire")
     expected = {"stored": stored, "ready": ready, "active": active, "parked": parked}
     for phase, session_id in expected.items():
         assert await ids(client, phase=phase) == [session_id]
@@ -129,14 +122,14 @@ async def test_sessions_are_found_by_the_prefix_of_their_key(client: ClientSessi
     assert len(await ids(client, key_prefix="")) == 5
 
 
-async def test_sessions_are_found_by_reason_and_age(client: ClientSession) -> None:
+async def test_sessions_are_found_by_reason_and_age(client: ClientSession, caller: Client) -> None:
     for key, reason in (("a", "No answer"), ("b", "no route"), ("c", "")):
         await new(client, key=key)
-        async with client.post(f"/v1/themes/7/keys/{key}/acquire") as answer:
-            headers = {"Ritornello-Epoch": str((await answer.json())["epoch"])}
-        path = f"/v1/themes/7/keys/{key}/store"
-        async with client.post(path, params={"reason": reason}, headers=headers) as answer:
-            assert answer.status == 200
+        path = f"/v1/themes/7/keys/{key}"
+        epoch = (await caller.post(f"{path}/acquire")).json["epoch"]
+        assert (
+            await caller.post(f"{path}/store?reason={quote(reason)}", epoch=epoch)
+        ).status == 200
     never = await new(client, key="never tried")
     by_key = {one["key"]: one["id"] for one in (await get(client))["sessions"]}
     assert await ids(client, reason="NO ") == [by_key["a"], by_key["b"]]
@@ -284,27 +277,19 @@ def test_a_cursor_is_read_back_unchanged(after: int) -> None:
 
 
 async def test_a_token_lists_its_own_themes_only(tmp_path: Path) -> None:
-    token, of_all = new_token(), new_token()
-    tokens = entry(token, "reader", '["read"]', 'themes = ["8-9"]') + entry(of_all)
-    async with server(tmp_path, tokens=tokens) as running:
-        headers = {"Authorization": f"Bearer {of_all}"}
-        async with ClientSession(running.url, headers=headers) as client:
-            _, seen, _ = [await new(client, theme) for theme in (7, 8, 10)]
-        headers = {"Authorization": f"Bearer {token}"}
-        async with ClientSession(running.url, headers=headers) as client:
-            async with client.get("/v1/themes/8/sessions") as answer:
-                assert answer.status == 200
-            async with client.get(LIST) as answer:
-                assert answer.status == 403
-                assert (await answer.json())["code"] == "forbidden"
-            assert await ids(client, path="/v1/sessions") == [seen]
-        async with ClientSession(running.url) as client, client.get(LIST) as answer:
+    rights = {"reader": 'read ["8-9"]', "worker": "operate"}
+    async with token_holders(tmp_path, **rights) as (running, reader, worker):
+        _, seen, _ = [await worker.stored(theme) for theme in (7, 8, 10)]
+        assert (await reader.get("/v1/themes/8/sessions")).status == 200
+        assert (await reader.get(LIST)).problem == (403, "forbidden")
+        page = (await reader.get("/v1/sessions")).json
+        assert ([one["id"] for one in page["sessions"]], page["cursor"]) == ([seen], None)
+        async with ClientSession(running.url) as nobody, nobody.get(LIST) as answer:
             assert answer.status == 401
 
 
-async def test_any_node_returns_the_next_page(tmp_path: Path) -> None:
+async def test_any_node_returns_the_next_page(nodes: list[Running]) -> None:
     async with (
-        cluster_of_three(tmp_path) as nodes,
         ClientSession(nodes[0].url) as first,
         ClientSession(nodes[1].url) as second,
         ClientSession(nodes[2].url) as third,

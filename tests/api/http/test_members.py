@@ -89,9 +89,9 @@ async def test_every_node_knows_the_condition_of_the_others(tmp_path: Path) -> N
             found: list[dict[str, Any]] = (await caller.get(MEMBERS)).json["members"]
             return found
 
-        async with asyncio.timeout(READY_S):
-            while not all(one["is_ready"] for one in await members()):  # noqa: ASYNC110 - over HTTP
-                await asyncio.sleep(0.1)
+        await caller.get_until(
+            MEMBERS, lambda at: all(one["is_ready"] for one in at.json["members"])
+        )
         for one in await members():
             assert (one["version"], one["problem"], one["lag"]) == (release.version(), "", 0)
             assert 0 < one["disk_free_bytes"] < one["disk_bytes"]

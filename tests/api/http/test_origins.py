@@ -121,12 +121,7 @@ async def test_with_tokens_a_site_needs_one(tmp_path: Path) -> None:
 # CORS
 
 
-@pytest.fixture(params=[(SITE,), ("*",)], ids=["named", "all"])
-def origins(request: pytest.FixtureRequest) -> tuple[str, ...]:
-    found: tuple[str, ...] = request.param
-    return found
-
-
+@pytest.mark.parametrize("origins", [(SITE,), ("*",)], ids=["named", "all"])
 async def test_an_allowed_site_may_read_the_answers(
     tmp_path: Path, origins: tuple[str, ...]
 ) -> None:

@@ -3,18 +3,16 @@
 import pytest
 
 from ritornello_api.gateway import Gateway
-from tests.api.http.client import client
-from tests.api.servers import Running
+from tests.api.http.client import Client
 
 pytestmark = pytest.mark.live
 
 
 async def test_a_node_that_waits_for_a_connection_serves_requests_but_is_not_ready(
-    running: Running, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch, caller: Client
 ) -> None:
     monkeypatch.setattr(Gateway, "awaited_members", ["node-3"])
-    async with client(running) as caller:
-        ready = await caller.get("/readyz")
-        assert ready.status == 503
-        assert ready.json["checks"] == {"peers": "the node has not connected to node-3 yet"}
-        assert (await caller.get("/v1/themes")).status == 200
+    ready = await caller.get("/readyz")
+    assert ready.status == 503
+    assert ready.json["checks"] == {"peers": "the node has not connected to node-3 yet"}
+    assert (await caller.get("/v1/themes")).status == 200

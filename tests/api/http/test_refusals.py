@@ -15,9 +15,9 @@ from ritornello_api.http.protocol import EXTRA_CONNECTIONS
 from ritornello_api.server import Server
 from ritornello_api.settings.build import HttpSettings
 from tests.api.http import contract, raw
-from tests.api.http.client import client
+from tests.api.http.client import Client, client, token_holders
 from tests.api.security.files import entry
-from tests.api.servers import HTTP, READY_S, Running, cluster_of_three, server, three_nodes
+from tests.api.servers import HTTP, READY_S, Running, server, three_nodes
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -93,9 +93,10 @@ async def test_a_defect_is_reported_without_details(
     assert "defect" in caplog.text
 
 
-async def test_a_plain_request_for_a_websocket_is_told_to_upgrade(running: Running) -> None:
-    async with client(running) as caller:
-        plain = await caller.get("/v1/operate")
+async def test_a_plain_request_for_a_websocket_is_told_to_upgrade(
+    running: Running, caller: Client
+) -> None:
+    plain = await caller.get("/v1/operate")
     head = b"GET /v1/operate HTTP/1.1\r\n" + HOST + b"Connection: Upgrade\r\nUpgrade: websocket\r\n"
     later = await raw.ask(running, head + b"Sec-WebSocket-Version: 99\r\n\r\n")
     for answer in (plain, later):
@@ -108,15 +109,7 @@ async def test_a_plain_request_for_a_websocket_is_told_to_upgrade(running: Runni
 
 
 READER = "rit_" + "r" * 43
-WORKER = "rit_" + "w" * 43
-ADMIN = "rit_" + "a" * 43
-TOKENS = "".join(
-    (
-        entry(READER, "reader", '["read"]'),
-        entry(WORKER, "worker", '["operate"]', 'themes = ["7"]'),
-        entry(ADMIN, "admin", '["admin"]'),
-    )
-)
+TOKENS = entry(READER, "reader", '["read"]')
 
 
 async def test_a_request_without_a_token_is_refused(tmp_path: Path) -> None:
@@ -133,24 +126,18 @@ async def test_a_request_without_a_token_is_refused(tmp_path: Path) -> None:
 
 
 async def test_a_scope_limits_what_a_client_may_do(tmp_path: Path) -> None:
-    async with server(tmp_path, tokens=TOKENS) as running:
-        async with client(running, token=READER) as reader:
-            assert (await reader.get("/v1/themes")).status == 200
-            for path in ("/v1/themes/7/sessions", "/v1/acquire?themes=7", "/v1/sessions/1/append"):
-                assert (await reader.post(path, b"")).problem == (403, "forbidden"), path
-            assert (await reader.delete("/v1/sessions/1")).problem == (403, "forbidden")
-            assert (await reader.post("/v1/consumers/a/heartbeat")).problem == (403, "forbidden")
-        async with client(running, token=ADMIN) as admin:
-            assert (await admin.post("/v1/themes/8/sessions", b"")).status == 201
-            assert (await admin.post("/v1/themes/8/pause")).status == 200
+    async with token_holders(tmp_path, reader="read", admin="admin") as (_, reader, admin):
+        assert (await reader.get("/v1/themes")).status == 200
+        for path in ("/v1/themes/7/sessions", "/v1/acquire?themes=7", "/v1/sessions/1/append"):
+            assert (await reader.post(path, b"")).problem == (403, "forbidden"), path
+        assert (await reader.delete("/v1/sessions/1")).problem == (403, "forbidden")
+        assert (await reader.post("/v1/consumers/a/heartbeat")).problem == (403, "forbidden")
+        assert (await admin.post("/v1/themes/8/sessions", b"")).status == 201
+        assert (await admin.post("/v1/themes/8/pause")).status == 200
 
 
 async def test_a_token_for_some_themes_sees_no_others(tmp_path: Path) -> None:
-    async with (
-        server(tmp_path, tokens=TOKENS) as running,
-        client(running, token=WORKER) as worker,
-        client(running, token=ADMIN) as admin,
-    ):
+    async with token_holders(tmp_path, worker='operate ["7"]', admin="admin") as (_, worker, admin):
         mine, other = (await worker.new(7))["id"], (await admin.new(8))["id"]
         operations = [{"op": "remove", "id": other, "epoch": 1}]
         for answer in (
@@ -174,11 +161,7 @@ async def test_a_token_for_some_themes_sees_no_others(tmp_path: Path) -> None:
 
 
 async def test_a_guessed_id_of_a_future_session_reveals_nothing(tmp_path: Path) -> None:
-    async with (
-        server(tmp_path, tokens=TOKENS) as running,
-        client(running, token=WORKER) as worker,
-        client(running, token=ADMIN) as admin,
-    ):
+    async with token_holders(tmp_path, worker='operate ["7"]', admin="admin") as (_, worker, admin):
         last = int(await admin.stored(theme=8), 16)
         statuses: Counter[int] = Counter()
 
@@ -237,11 +220,9 @@ async def test_a_connection_beyond_the_limit_is_refused(tmp_path: Path, http: Ht
                 writer.write(b"GET /v1/themes HTTP/1.1\r\n" + HOST + b"\r\n")
                 return (await raw.answer(reader)).status == 200
 
-        async def eventually() -> None:
+        async with asyncio.timeout(READY_S):
             while not await is_served():
                 pass
-
-        await asyncio.wait_for(eventually(), READY_S)
 
 
 @pytest.mark.parametrize("authority", [None, trustme.CA()], ids=["plain", "TLS"])
@@ -296,47 +277,45 @@ async def test_a_message_to_a_cluster_that_has_not_begun_can_be_retried(tmp_path
 
 
 async def test_without_a_majority_requests_wait_no_longer_than_an_election(
-    tmp_path: Path,
+    nodes: list[Running],
 ) -> None:
-    async with cluster_of_three(tmp_path) as nodes:
-        await asyncio.gather(*(one.leave() for one in nodes[1:]))
-        alone = nodes[0]
-        await until(lambda: alone.front.gateway.leader is None)
-        async with client(alone) as caller:
-            assert (await caller.get("/readyz")).status == 200, "not ready during an election"
-            hurried = await caller.get("/v1/themes", headers={"Ritornello-Timeout": "0.1"})
-            assert hurried.problem == (504, "timed_out")
-            assert (await caller.get("/v1/themes")).problem == (503, "no_leader")
-            operations = [{"op": "new", "theme": 7}]
-            for answer in (
-                await caller.post("/v1/themes/7/sessions"),
-                await caller.get("/v1/sessions/1"),
-                await caller.post("/v1/sessions/1/acquire"),
-                await caller.post("/v1/acquire?themes=7"),
-                await caller.post("/v1/txn", json={"operations": operations}),
-            ):
-                assert answer.problem == (503, "no_leader")
-                assert (answer.json["outcome"], answer.json["retryable"]) == ("not_applied", True)
-            # A long poll does not fail, because there may be a leader before the poll ends.
-            assert (await caller.post("/v1/acquire?themes=7&wait=0.2")).status == 204
-            assert (await caller.get("/v1/themes?consistency=stale")).status == 200
-            assert (await caller.get("/v1/sessions/1?consistency=stale")).status == 404
-            assert (await caller.get("/livez")).status == 200
-            ready = await caller.get("/readyz")
-            assert (ready.status, ready.json["status"]) == (503, "failing")
-            assert "leader" in ready.json["checks"]
+    await asyncio.gather(*(one.leave() for one in nodes[1:]))
+    alone = nodes[0]
+    await until(lambda: alone.front.gateway.leader is None)
+    async with client(alone) as caller:
+        assert (await caller.get("/readyz")).status == 200, "not ready during an election"
+        hurried = await caller.get("/v1/themes", headers={"Ritornello-Timeout": "0.1"})
+        assert hurried.problem == (504, "timed_out")
+        assert (await caller.get("/v1/themes")).problem == (503, "no_leader")
+        operations = [{"op": "new", "theme": 7}]
+        for answer in (
+            await caller.post("/v1/themes/7/sessions"),
+            await caller.get("/v1/sessions/1"),
+            await caller.post("/v1/sessions/1/acquire"),
+            await caller.post("/v1/acquire?themes=7"),
+            await caller.post("/v1/txn", json={"operations": operations}),
+        ):
+            assert answer.problem == (503, "no_leader")
+            assert (answer.json["outcome"], answer.json["retryable"]) == ("not_applied", True)
+        # A long poll does not fail, because there may be a leader before the poll ends.
+        assert (await caller.post("/v1/acquire?themes=7&wait=0.2")).status == 204
+        assert (await caller.get("/v1/themes?consistency=stale")).status == 200
+        assert (await caller.get("/v1/sessions/1?consistency=stale")).status == 404
+        assert (await caller.get("/livez")).status == 200
+        ready = await caller.get("/readyz")
+        assert (ready.status, ready.json["status"]) == (503, "failing")
+        assert "leader" in ready.json["checks"]
 
 
-async def test_a_draining_node_hands_out_no_sessions(running: Running) -> None:
-    async with client(running) as caller:
-        session_id = await caller.stored()
-        running.front.health.is_draining = True
-        for path in ("/v1/acquire?themes=7&wait=9", f"/v1/sessions/{session_id}/acquire"):
-            answer = await caller.post(path)
-            assert answer.problem == (503, "draining")
-            assert answer.headers["Connection"] == "close"
-        assert "draining" in (await caller.get("/readyz")).json["checks"]
-        assert (await caller.post(f"/v1/sessions/{session_id}/append", b"x")).status == 200
+async def test_a_draining_node_hands_out_no_sessions(running: Running, caller: Client) -> None:
+    session_id = await caller.stored()
+    running.front.health.is_draining = True
+    for path in ("/v1/acquire?themes=7&wait=9", f"/v1/sessions/{session_id}/acquire"):
+        answer = await caller.post(path)
+        assert answer.problem == (503, "draining")
+        assert answer.headers["Connection"] == "close"
+    assert "draining" in (await caller.get("/readyz")).json["checks"]
+    assert (await caller.post(f"/v1/sessions/{session_id}/append", b"x")).status == 200
 
 
 async def test_a_server_with_tls_does_not_answer_plain_requests(

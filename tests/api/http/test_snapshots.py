@@ -11,13 +11,14 @@ import pytest
 from aiohttp import ClientPayloadError, ClientSession
 
 from ritornello_api.http import snapshots
-from ritornello_api.security import new_token
 from ritornello_cluster.checkpoints import Checkpoints, CheckpointSettings
 from ritornello_cluster.storage.errors import DiskError, DiskFullError
 from ritornello_cluster.storage.state_file import StateFile
+from tests.api.http.client import client as http_client
+from tests.api.http.client import token_holders
 from tests.api.http.raw import Slow
-from tests.api.security.files import entry
-from tests.api.servers import HTTP, REPLICA, Running, cluster_of_three, server
+from tests.api.http.test_listing import new
+from tests.api.servers import HTTP, REPLICA, Running, server
 from tests.cluster.storage.state_files import verify
 from tests.cluster.test_copies import copies as copies_in
 from tests.waiting import until
@@ -27,14 +28,6 @@ pytestmark = pytest.mark.live
 
 SNAPSHOT = "/v1/cluster/snapshot"
 MIB = 1 << 20
-
-
-async def new(client: ClientSession, data: bytes = b"x", **query: str | int) -> str:
-    query = {"repeat_after": 3600, **query}
-    async with client.post("/v1/themes/7/sessions", data=data, params=query) as answer:
-        assert answer.status == 201, await answer.text()
-        found: str = (await answer.json())["id"]
-        return found
 
 
 async def download(client: ClientSession, path: Path) -> int:
@@ -75,7 +68,7 @@ async def test_a_snapshot_is_an_sqlite_file(
 async def test_a_node_can_load_a_snapshot(
     running: Running, client: ClientSession, tmp_path: Path
 ) -> None:
-    made = [await new(client, b"data %d" % number) for number in range(20)]
+    made = [await new(client, data=b"data %d" % number) for number in range(20)]
     path = str(tmp_path / "copy.db")
     index = await download(client, tmp_path / "copy.db")
     assert verify(path, cluster_id(running)).session_count == 20
@@ -93,18 +86,11 @@ async def test_a_snapshot_has_all_acknowledged_changes(
     running: Running, client: ClientSession, tmp_path: Path
 ) -> None:
     """This holds even if the last checkpoint is older than the changes."""
-    for number in range(1, 6):
-        await new(client)
+    for number in range(6):  # the snapshot of a new node is empty
         index = await download(client, tmp_path / "copy.db")
         assert verify(str(tmp_path / "copy.db"), cluster_id(running)).session_count == number
         assert index <= running.front.gateway.applied_index
-
-
-async def test_a_new_node_has_an_empty_snapshot(
-    running: Running, client: ClientSession, tmp_path: Path
-) -> None:
-    await download(client, tmp_path / "copy.db")
-    assert verify(str(tmp_path / "copy.db"), cluster_id(running)).session_count == 0
+        await new(client)
 
 
 async def test_a_head_request_leaves_no_copy(running: Running, client: ClientSession) -> None:
@@ -140,7 +126,7 @@ async def test_a_snapshot_is_consistent_under_load(
 async def add_large_sessions(client: ClientSession) -> None:
     """Create more data than the buffers of a connection hold."""
     for _ in range(16):
-        await new(client, os.urandom(MIB))
+        await new(client, data=os.urandom(MIB))
 
 
 async def test_only_one_snapshot_is_sent_at_a_time(running: Running, client: ClientSession) -> None:
@@ -231,24 +217,25 @@ async def test_an_error_of_the_disk_is_reported_and_the_next_snapshot_works(
 
 
 async def test_a_snapshot_needs_an_admin_token_for_all_themes(tmp_path: Path) -> None:
-    tokens = {name: new_token() for name in ("all", "some", "worker")}
-    text = entry(tokens["all"], "all", '["admin"]')
-    text += entry(tokens["some"], "some", '["admin"]', 'themes = ["7"]')
-    text += entry(tokens["worker"], "worker", '["operate"]')
-    async with server(tmp_path, tokens=text) as running, ClientSession(running.url) as client:
-        for name, status in (("all", 200), ("some", 403), ("worker", 403), (None, 401)):
-            headers = {} if name is None else {"Authorization": f"Bearer {tokens[name]}"}
-            async with client.get(SNAPSHOT, headers=headers) as answer:
-                assert answer.status == status
+    rights = {"all": "admin", "some": 'admin ["7"]', "worker": "operate"}
+    async with (
+        token_holders(tmp_path, **rights) as (running, *holders),
+        http_client(running) as nobody,
+    ):
+        assert [(await one.get(SNAPSHOT)).status for one in (*holders, nobody)] == [
+            200,
+            403,
+            403,
+            401,
+        ]
 
 
-async def test_any_node_can_send_a_snapshot(tmp_path: Path) -> None:
-    async with cluster_of_three(tmp_path) as nodes:
-        async with ClientSession(nodes[0].url) as client:
-            for _ in range(5):
-                await new(client)
-        for running in nodes:
-            path = tmp_path / f"{running.node_id}.db"
-            async with ClientSession(running.url) as client:
-                await download(client, path)
-            assert verify(str(path), cluster_id(running)).session_count == 5
+async def test_any_node_can_send_a_snapshot(tmp_path: Path, nodes: list[Running]) -> None:
+    async with ClientSession(nodes[0].url) as client:
+        for _ in range(5):
+            await new(client)
+    for running in nodes:
+        path = tmp_path / f"{running.node_id}.db"
+        async with ClientSession(running.url) as client:
+            await download(client, path)
+        assert verify(str(path), cluster_id(running)).session_count == 5

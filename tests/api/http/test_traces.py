@@ -1,12 +1,8 @@
 """A session keeps the trace context of the request that created it."""
 
-from collections.abc import AsyncIterator
-from pathlib import Path
-
 import pytest
 
-from tests.api.http.client import Client, client
-from tests.api.servers import server
+from tests.api.http.client import Client
 
 pytestmark = pytest.mark.live
 
@@ -15,12 +11,6 @@ PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 OTHER = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-00"
 KEEP = {"traceparent": PARENT, "tracestate": "rojo=00f067aa0ba902b7,congo=t61rcWkgMzE"}
 VIEW = ("traceparent", "tracestate")
-
-
-@pytest.fixture
-async def caller(tmp_path: Path) -> AsyncIterator[Client]:
-    async with server(tmp_path) as running, client(running) as found:
-        yield found
 
 
 async def kept(caller: Client, session: str) -> dict[str, str]:

@@ -8,12 +8,10 @@ from typing import Any
 
 import pytest
 
-from ritornello_api.security.tokens import new_token
 from ritornello_state.members import DEFAULTS_LEVEL, LINKS_LEVEL
-from tests.api.http.client import Answer, Client, client
-from tests.api.security.files import entry
+from tests.api.http.client import Answer, Client, client, token_holders
+from tests.api.in_memory import in_memory
 from tests.api.servers import REPLICA, server
-from tests.api.test_functions import Node
 from tests.api.websocket.clients import connect
 from tests.waiting import until
 
@@ -26,11 +24,8 @@ SCHEDULE = "/v1/themes/report/keys/schedule"
 
 @pytest.fixture
 async def node() -> AsyncIterator[Any]:
-    found = Node()
-    await found.start()
-    found.freeze()
-    yield found
-    await found.stop()
+    async with in_memory() as found:
+        yield found
 
 
 @pytest.fixture
@@ -222,18 +217,8 @@ async def test_a_wrong_declaration_changes_nothing(caller: Client) -> None:
 
 
 async def test_a_token_declares_and_sees_only_its_functions(tmp_path: Path) -> None:
-    limited, free, reader = new_token(), new_token(), new_token()
-    tokens = (
-        entry(limited, "limited", '["operate"]', 'themes = ["ship"]')
-        + entry(free, "free", '["operate"]')
-        + entry(reader, "reader", '["read"]')
-    )
-    async with (
-        server(tmp_path, tokens=tokens) as node,
-        client(node, token=limited) as some,
-        client(node, token=free) as anybody,
-        client(node, token=reader) as reading,
-    ):
+    rights = {"limited": 'operate ["ship"]', "free": "operate", "reader": "read"}
+    async with token_holders(tmp_path, **rights) as (_, some, anybody, reading):
         await declare(anybody, "both", ship=PLAIN, pay=PLAIN)
         await declare(anybody, "secret", pay=PLAIN)
         assert (await declare(some, "a", ship=PLAIN, pay=PLAIN)).status == 403

@@ -11,9 +11,7 @@ from aiohttp import ClientSession
 
 import ritornello
 from ritornello.testing import LocalServer
-from ritornello_api.security.tokens import new_token
-from tests.api.http.client import Client
-from tests.api.security.files import entry
+from tests.api.http.client import Client, token_holders
 from tests.api.servers import REPLICA, server
 
 pytestmark = pytest.mark.live
@@ -49,10 +47,8 @@ async def park(http: Client, id: str, reason: str = "broken") -> None:
 
 
 async def test_the_same_error_at_the_same_place_is_one_cause(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
-
     def charge(name: str) -> int:
         return dict[str, int]()[name]
 
@@ -141,9 +137,8 @@ async def test_an_action_goes_page_by_page_acts_once_and_is_one_line_of_the_audi
 
 
 async def test_cancelled_runs_undo_their_steps_and_are_started_again_once(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
     seats: list[str] = []
     is_broken = True
 
@@ -183,10 +178,8 @@ async def test_cancelled_runs_undo_their_steps_and_are_started_again_once(
 
 
 async def test_a_retry_ends_no_sleep_and_a_rewind_says_what_is_done_again(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
-
     @app.function(attempts=5)
     async def ship(name: str) -> None:
         await app.step(len, name)
@@ -226,13 +219,8 @@ async def test_unclear_actions_are_refused(http: Client, query: str, body: Any, 
 
 
 async def test_a_token_counts_and_changes_only_its_own_functions(tmp_path: Path) -> None:
-    tokens = {name: new_token() for name in ("all", "bill", "call")}
-    text = entry(tokens["all"], "all", '["operate"]') + entry(tokens["call"], "call", '["call"]')
-    text += entry(tokens["bill"], "bill", '["operate"]', 'themes = ["bill"]')
-    async with server(tmp_path, tokens=text) as node, ClientSession() as session:
-        every, bill, caller = (
-            Client(session, node.url, {"Authorization": f"Bearer {one}"}) for one in tokens.values()
-        )
+    rights = {"all": "operate", "bill": 'operate ["bill"]', "call": "call"}
+    async with token_holders(tmp_path, **rights) as (_, every, bill, caller):
         await parked(every, "ship", "no ship")
         await parked(every, "bill", "no bill")
         assert await counts(bill) == {"no bill": 1}
@@ -273,10 +261,8 @@ async def test_a_forgotten_cancellation_does_not_count(http: Client) -> None:
 
 
 async def test_a_child_is_not_started_again_beside_its_parent(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
-
     @app.function
     async def pack() -> None:
         await app.sleep("1d")

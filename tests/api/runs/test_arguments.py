@@ -218,10 +218,8 @@ WRONG = [
 
 
 async def test_a_refusal_names_field_and_type_as_python_does(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
-
     @app.function
     async def bill(
         cents: int,
@@ -255,10 +253,8 @@ async def start(http: Client, key: str, *args: Any) -> None:
 
 @pytest.mark.parametrize("is_sync", [False, True])
 async def test_arguments_that_no_worker_takes_park_their_run_at_once(
-    ritornello_server: LocalServer, http: Client, is_sync: bool
+    ritornello_server: LocalServer, http: Client, is_sync: bool, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
-
     def blocking(order: Model) -> None: ...
 
     async def ship(order: Model) -> None: ...

@@ -23,10 +23,8 @@ async def chunks_of(http: Client, run_id: str) -> list[bytes]:
 
 
 async def test_a_start_writes_what_python_writes_and_a_worker_finishes_it(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
-
     @app.function
     async def ship(address: str, *, cents: int) -> Any:
         return [address, cents, await app.receive("paid")]
@@ -54,10 +52,8 @@ async def test_a_start_writes_what_python_writes_and_a_worker_finishes_it(
 
 
 async def test_a_start_can_wait_for_a_result_of_null(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
-
     @app.function
     async def ship() -> None:
         pass
@@ -135,9 +131,8 @@ MESSAGES = [
 
 
 async def test_a_message_is_what_its_content_type_says(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
     expected = [value for *_, value in MESSAGES if value is not REFUSED]
 
     @app.function
@@ -220,10 +215,8 @@ async def test_a_message_is_shown_as_it_was_sent(http: Client, data: bytes, show
 
 
 async def test_steps_come_in_pages_with_children_and_questions(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
-
     @app.function
     async def pack() -> None:
         await app.sleep("1d")

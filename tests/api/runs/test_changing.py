@@ -16,9 +16,8 @@ START = "/v1/functions/ship/runs"
 
 
 async def test_a_cancelled_run_undoes_its_steps_even_if_it_is_parked(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
     done: list[str] = []
 
     @app.function(undo=True, attempts=1)
@@ -51,9 +50,8 @@ async def test_without_a_declaration_the_caller_says_how_to_cancel(http: Client)
 
 
 async def test_a_parked_run_shows_its_failure_and_is_repaired(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
     labels = iter("ab")
 
     def label() -> str:
@@ -88,9 +86,8 @@ async def test_a_parked_run_shows_its_failure_and_is_repaired(
 
 
 async def test_bringing_forward_ends_one_sleep_and_no_wait_for_a_message(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
     done: list[str] = []
 
     async def nap(time: str) -> None:
@@ -114,9 +111,8 @@ async def test_bringing_forward_ends_one_sleep_and_no_wait_for_a_message(
 
 
 async def test_bringing_forward_ends_a_pause_but_no_timer_of_asyncio(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
     pauses = ["1d"]
 
     def call() -> None:
@@ -138,9 +134,8 @@ async def test_bringing_forward_ends_a_pause_but_no_timer_of_asyncio(
 
 
 async def test_a_schedule_runs_now_unless_its_run_has_begun(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
     done: list[int] = []
 
     @app.function(cron="0 0 1 1 *")
@@ -164,10 +159,8 @@ async def test_a_schedule_runs_now_unless_its_run_has_begun(
 
 
 async def test_a_schedule_that_is_due_early_shows_its_planned_time(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
-
     @app.function
     async def ship() -> None: ...
 

@@ -2,17 +2,15 @@
 
 import json
 from itertools import count
-from pathlib import Path
 from random import Random
 from typing import Any
 from urllib.parse import urlencode
 
 import pytest
-from aiohttp import ClientSession
 
 from ritornello_api import listing
 from tests.api.http.client import Client
-from tests.api.servers import Running, server
+from tests.api.servers import Running
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -103,24 +101,25 @@ class Operator:
         front.gateway.on_installed()
 
 
-async def test_notes_never_change_a_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_notes_never_change_a_count(
+    monkeypatch: pytest.MonkeyPatch, node: Running, caller: Client
+) -> None:
     monkeypatch.setattr(listing, "TURN_IDS", 3)
-    async with server(tmp_path) as node, ClientSession() as session:
-        http, activity = Client(session, node.url, {}), node.front.activity
-        await until(lambda: activity.is_counting)
-        operator = Operator(node, http, seed=1)
-        for _ in range(16):
-            await operator.start()
-        changes = ["unpark", "park again", "rewind", "forget", "remove", "snapshot"]
-        changes += ["park again", "expire", "start", "start"]
-        operator.random.shuffle(changes)
-        for how in changes:
-            await operator.change(how)
-            if how != "snapshot":  # the notes are there before the first count, and no others
-                assert activity.notes.size == len(await operator.listed(phase="parked")), how
-            for query in QUERIES:
-                path = f"/v1/run_counts?{urlencode(query)}"
-                found = (await http.get(path)).json
-                assert found == (await http.get(f"{path}&older_than=0")).json, (how, query)
-                filters = {name: one for name, one in query.items() if name != "by"}
-                assert found["total"] == len(await operator.listed(**filters)), (how, query)
+    activity = node.front.activity
+    await until(lambda: activity.is_counting)
+    operator = Operator(node, caller, seed=1)
+    for _ in range(16):
+        await operator.start()
+    changes = ["unpark", "park again", "rewind", "forget", "remove", "snapshot"]
+    changes += ["park again", "expire", "start", "start"]
+    operator.random.shuffle(changes)
+    for how in changes:
+        await operator.change(how)
+        if how != "snapshot":  # the notes are there before the first count, and no others
+            assert activity.notes.size == len(await operator.listed(phase="parked")), how
+        for query in QUERIES:
+            path = f"/v1/run_counts?{urlencode(query)}"
+            found = (await caller.get(path)).json
+            assert found == (await caller.get(f"{path}&older_than=0")).json, (how, query)
+            filters = {name: one for name, one in query.items() if name != "by"}
+            assert found["total"] == len(await operator.listed(**filters)), (how, query)

@@ -10,9 +10,7 @@ import pytest
 
 from ritornello_api.functions.declarations import Declaration
 from ritornello_api.runs.arguments import mismatch
-from tests.api.http.client import Client, client
-from tests.api.security.files import entry
-from tests.api.servers import server
+from tests.api.http.client import Client, token_holders
 
 pytestmark = pytest.mark.live
 
@@ -95,13 +93,7 @@ async def test_an_unknown_function_is_named_with_the_nearest_one(http: Client) -
 
 
 async def test_a_token_is_not_told_the_names_of_other_functions(tmp_path: Path) -> None:
-    own, other = "rit_" + "a" * 43, "rit_" + "b" * 43
-    tokens = entry(own, "own", '["admin"]') + entry(other, "b", '["call"]', 'themes = ["shop"]')
-    async with (
-        server(tmp_path, tokens=tokens) as node,
-        client(node, token=own) as owner,
-        client(node, token=other) as stranger,
-    ):
+    async with token_holders(tmp_path, own="admin", b='call ["shop"]') as (_, owner, stranger):
         await declare(owner, "w", declaration())
         notes = [
             (await one.post("/v1/functions/shop/runs")).json["note"] for one in (owner, stranger)

@@ -16,7 +16,7 @@ from tests.api.http.client import Client, client
 from tests.api.runs.test_declared import START, declaration, declare
 from tests.api.runs.test_lists import listed
 from tests.api.security.files import entry
-from tests.api.servers import cluster_of_three, server
+from tests.api.servers import Running, server
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -30,9 +30,8 @@ async def finished(http: Client, result: bytes = b"7", keep: str = "1h", **field
 
 
 async def test_what_failed_yesterday_is_found_with_its_step_until_keep_ends(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
     sums = iter(["x", "7", "8"])
 
     def charge() -> int:
@@ -87,10 +86,8 @@ async def test_what_failed_yesterday_is_found_with_its_step_until_keep_ends(
 
 
 async def test_an_end_selects_a_round_and_deleting_takes_all_rounds(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
-
     @app.function
     async def ship(number: int) -> None:
         await app.receive("next")
@@ -237,26 +234,23 @@ async def test_a_token_sees_and_deletes_only_its_own_history(tmp_path: Path, the
         assert await listed(owner, "ended=true") == "2 1"
 
 
-async def test_each_node_knows_at_once_what_another_has_done(tmp_path: Path) -> None:
-    async with (
-        cluster_of_three(tmp_path) as nodes,
-        client(nodes[0]) as first,
-        client(nodes[1]) as second,
-        client(nodes[2]) as third,
-    ):
-        await until(lambda: all(one.front.gateway.knows_declarations for one in nodes))
-        await declare(first, "w", declaration("address", history="full"))
-        assert (await second.post(START)).problem == (422, "arguments_mismatch")
-        await second.post(START, json={"key": "k", "args": ["1 Main"]})
-        for one in (third, first):
-            sent = await one.post("/v1/runs/1/messages/paid", headers={"Idempotency-Key": "a"})
-            assert sent.json["number"] == 0
-        waiting = asyncio.ensure_future(third.get("/v1/functions/ship/keys/k?wait=60"))
-        await first.post("/v1/runs/1/cancel")
-        ends = [(await waiting).json["end"], (await second.get("/v1/runs/1")).json["end"]]
-        assert ends[0] == ends[1]
-        await first.delete("/v1/runs/1/history")
-        assert [(await one.get("/v1/runs/1")).status for one in (second, third)] == [404, 404]
+async def test_each_node_knows_at_once_what_another_has_done(
+    nodes: list[Running], callers: list[Client]
+) -> None:
+    first, second, third = callers
+    await until(lambda: all(one.front.gateway.knows_declarations for one in nodes))
+    await declare(first, "w", declaration("address", history="full"))
+    assert (await second.post(START)).problem == (422, "arguments_mismatch")
+    await second.post(START, json={"key": "k", "args": ["1 Main"]})
+    for one in (third, first):
+        sent = await one.post("/v1/runs/1/messages/paid", headers={"Idempotency-Key": "a"})
+        assert sent.json["number"] == 0
+    waiting = asyncio.ensure_future(third.get("/v1/functions/ship/keys/k?wait=60"))
+    await first.post("/v1/runs/1/cancel")
+    ends = [(await waiting).json["end"], (await second.get("/v1/runs/1")).json["end"]]
+    assert ends[0] == ends[1]
+    await first.delete("/v1/runs/1/history")
+    assert [(await one.get("/v1/runs/1")).status for one in (second, third)] == [404, 404]
 
 
 async def test_below_its_level_only_the_history_is_refused(

@@ -13,13 +13,11 @@ import ritornello
 from ritornello.testing import LocalServer
 from ritornello_api.gateway import Gateway
 from ritornello_api.runs import erasing
-from ritornello_api.security.tokens import new_token
 from ritornello_cluster.history.rows import END_MAX
-from tests.api.http.client import Client, client
+from tests.api.http.client import Client, token_holders
 from tests.api.runs.test_actions import act
 from tests.api.runs.test_ended import declaration, declare
-from tests.api.security.files import entry
-from tests.api.servers import cluster_of_three, server
+from tests.api.servers import Running
 from tests.sdk.cli.commands import Shell
 from tests.waiting import until
 
@@ -142,15 +140,8 @@ async def test_an_erasure_is_refused_before_any_effect(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "ritornello_api.audit")
-    tokens = [new_token() for _ in range(3)]
-    text = entry(tokens[0], "anna", '["admin"]') + entry(tokens[1], "operator", '["operate"]')
-    text += entry(tokens[2], "shipper", '["admin"]', 'themes = ["ship"]')
-    async with (
-        server(tmp_path, tokens=text) as node,
-        client(node, token=tokens[0]) as anna,
-        client(node, token=tokens[1]) as operator,
-        client(node, token=tokens[2]) as shipper,
-    ):
+    rights = {"anna": "admin", "operator": "operate", "shipper": 'admin ["ship"]'}
+    async with token_holders(tmp_path, **rights) as (node, anna, operator, shipper):
         await until(lambda: node.front.gateway.knows_declarations)
         parent = await made(anna, query="key=k")
         child = await made(anna, parent=parent, of="bill")
@@ -175,32 +166,28 @@ async def test_an_erasure_is_refused_before_any_effect(
         ]
 
 
-async def test_a_node_whose_history_lacks_the_runs_asks_the_others(tmp_path: Path) -> None:
-    async with (
-        cluster_of_three(tmp_path) as nodes,
-        client(nodes[0]) as small,
-        client(nodes[1]) as other,
-    ):
-        await until(lambda: all(one.front.gateway.knows_declarations for one in nodes))
-        await declare(small, "w", declaration())
-        by_id, by_key, kept = [await made(small, ENDS[2], query=f"key={one}") for one in "abc"]
-        for parent in (by_id, by_key):
-            await made(small, ENDS[2], await made(small, ENDS[2], parent))
-        while await left(small):  # as if it had no room
-            await nodes[0].front.gateway.history.read(lambda file: file.tidy(0, END_MAX, 0))
-        answer = (await small.post(f"/v1/runs/{by_id}/erase")).json
-        assert (answer["count"], answer["gaps"], await erase(small, "key=b")) == (1, [], 1)
-        assert await left(other) == {kept}
-        for one in nodes * 3:
-            await one.front.gateway.history.read(lambda file: file.tidy(0, END_MAX, 0))
-        assert (await small.post(f"/v1/runs/{kept}/erase")).json["gaps"]
+async def test_a_node_whose_history_lacks_the_runs_asks_the_others(
+    nodes: list[Running], callers: list[Client]
+) -> None:
+    small, other, _ = callers
+    await until(lambda: all(one.front.gateway.knows_declarations for one in nodes))
+    await declare(small, "w", declaration())
+    by_id, by_key, kept = [await made(small, ENDS[2], query=f"key={one}") for one in "abc"]
+    for parent in (by_id, by_key):
+        await made(small, ENDS[2], await made(small, ENDS[2], parent))
+    while await left(small):  # as if it had no room
+        await nodes[0].front.gateway.history.read(lambda file: file.tidy(0, END_MAX, 0))
+    answer = (await small.post(f"/v1/runs/{by_id}/erase")).json
+    assert (answer["count"], answer["gaps"], await erase(small, "key=b")) == (1, [], 1)
+    assert await left(other) == {kept}
+    for one in nodes * 3:
+        await one.front.gateway.history.read(lambda file: file.tidy(0, END_MAX, 0))
+    assert (await small.post(f"/v1/runs/{kept}/erase")).json["gaps"]
 
 
 async def test_a_minimal_history_has_only_the_types_of_errors(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
-
     @app.function(history="minimal", attempts=1)
     async def greet(name: str) -> int:
         if name == "Anna":

@@ -13,9 +13,7 @@ from ritornello_api.runs.journals import Turns, read
 from ritornello_api.runs.requests import time_in
 from ritornello_api.words.problems import Refusal
 from ritornello_runs.records import record_of
-from tests.api.http.client import Client, client
-from tests.api.security.files import entry
-from tests.api.servers import server
+from tests.api.http.client import Client, token_holders
 
 pytestmark = pytest.mark.live
 
@@ -32,8 +30,9 @@ async def listed(http: Client, query: str) -> str:
         cursor = f"&cursor={page['cursor']}"
 
 
-async def test_open_runs_are_filtered(ritornello_server: LocalServer, http: Client) -> None:
-    app = ritornello.App()
+async def test_open_runs_are_filtered(
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
+) -> None:
     numbers = iter(["x", "1"])
 
     @app.function
@@ -76,10 +75,8 @@ async def test_open_runs_are_filtered(ritornello_server: LocalServer, http: Clie
 
 
 async def test_children_have_their_short_arguments(
-    ritornello_server: LocalServer, http: Client
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    app = ritornello.App()
-
     @app.function
     async def pack(item: str) -> None:
         if item == "glass":
@@ -121,13 +118,7 @@ def test_times_are_read_as_people_type_them() -> None:
 
 
 async def test_a_token_sees_only_its_functions(tmp_path: Path) -> None:
-    own, other = "rit_" + "a" * 43, "rit_" + "b" * 43
-    tokens = entry(own, "own", '["call"]') + entry(other, "other", '["admin"]', 'themes = ["bill"]')
-    async with (
-        server(tmp_path, tokens=tokens) as node,
-        client(node, token=own) as caller,
-        client(node, token=other) as stranger,
-    ):
+    async with token_holders(tmp_path, own="call", other='admin ["bill"]') as (_, caller, stranger):
         for who, function in ((caller, "ship"), (stranger, "bill")):
             started = await who.post(
                 f"/v1/functions/{function}/runs", headers={"Idempotency-Key": "1"}

@@ -10,12 +10,9 @@ import pytest
 import ritornello
 from ritornello.testing import LocalServer
 from ritornello_api.gateway import Gateway
-from ritornello_api.security.tokens import new_token
 from ritornello_state.limits import HOUR_MS, MIB
-from tests.api.http.client import Client, client
+from tests.api.http.client import Client, token_holders
 from tests.api.runs.test_actions import act
-from tests.api.security.files import entry
-from tests.api.servers import server
 from tests.api.telemetry.test_warnings import eventually, listed
 from tests.sdk.cli.commands import Shell
 from tests.waiting import until
@@ -133,15 +130,9 @@ def test_the_command_needs_a_unit(ritornello_server: LocalServer, keep: str) -> 
 async def test_it_needs_an_admin_of_the_function_and_level_10(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    tokens = new_token(), new_token()
-    text = entry(tokens[0], "operator", '["operate"]')
-    text += entry(tokens[1], "shipper", '["admin"]', 'themes = ["ship"]')
     body = {"action": "shorten_keep", "dry_run": True, "keep_ms": 1}
-    async with (
-        server(tmp_path, tokens=text) as node,
-        client(node, token=tokens[0]) as operator,
-        client(node, token=tokens[1]) as shipper,
-    ):
+    rights = {"operator": "operate", "shipper": 'admin ["ship"]'}
+    async with token_holders(tmp_path, **rights) as (node, operator, shipper):
         await until(lambda: node.front.gateway.knows_declarations)
         await shipper.post("/v1/themes/ship/pause")
         assert (await shipper.post("/v1/run_actions?function=ship", json=body)).status == 200

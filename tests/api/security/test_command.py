@@ -34,14 +34,6 @@ def test_it_prints_an_entry_and_a_token(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "date", ["2901-1-31", "2901-01-31T00:00:00Z", "2901-01-31 02:00+02:00", " 29010131 "]
-)
-def test_dates_may_have_several_forms(date: str) -> None:
-    output, _, _ = run("--name", "a", "--expires", date)
-    assert "expires = 2901-01-31T00:00:00Z\n" in output
-
-
-@pytest.mark.parametrize(
     ("arguments", "says"),
     [
         (["--name", ""], "needs a name"),

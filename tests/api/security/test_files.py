@@ -60,8 +60,6 @@ def test_a_problem_is_logged_once_and_ends_when_the_file_is_valid(
         path.unlink()
         if content:
             swap(path, content)
-        else:
-            path.unlink(missing_ok=True)
         watched.check()
         watched.check()
         assert problem in watched.problem

@@ -111,9 +111,8 @@ async def me(node, token):
 
 
 async def until_status(node, token, status):
-    async with asyncio.timeout(READY_S):
-        while (await me(node, token)).status != status:  # noqa: ASYNC110 - over HTTP
-            await asyncio.sleep(0.02)
+    async with client(node, token=token) as caller:
+        await caller.get_until("/v1/me", lambda one: one.status == status)
 
 
 async def warnings(node):

@@ -6,6 +6,7 @@ import pytest
 
 from ritornello_api.security import Tokens, Unauthenticated, Use, new_token
 from tests.api.security.files import entry, swap
+from tests.api.security.test_tokens import loaded
 
 NOW_S = 1_800_000_000
 
@@ -27,8 +28,7 @@ def test_a_ticket_stands_for_its_token_until_it_expires(tmp_path: Path) -> None:
 
 def test_a_ticket_expires_with_its_token(tmp_path: Path) -> None:
     token, path = new_token(), tmp_path / "tokens.toml"
-    swap(path, entry(token, "one", '["read"]', "expires = 2100-01-01T00:00:00Z"))
-    tokens = Tokens(path)
+    tokens = loaded(path, entry(token, "one", '["read"]', "expires = 2100-01-01T00:00:00Z"))
     ticket, end_ms = tokens.ticket(token, Use.COOKIE, 10**13)
     assert end_ms == 4_102_444_800_000
     assert tokens.token_in(ticket, Use.COOKIE) == token
@@ -40,8 +40,7 @@ def test_a_ticket_expires_with_its_token(tmp_path: Path) -> None:
 
 def test_a_changed_ticket_is_refused(tmp_path: Path) -> None:
     token, path = new_token(), tmp_path / "tokens.toml"
-    swap(path, entry(token))
-    tokens = Tokens(path)
+    tokens = loaded(path, entry(token))
     ticket, _ = tokens.ticket(token, Use.URL, 60_000)
     later = ticket[:14] + ("A" if ticket[14] != "A" else "B") + ticket[15:]  # its expiry time
     sealed = ticket[:-1] + ("A" if ticket[-1] != "A" else "B")

@@ -24,6 +24,11 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "tokens.toml"
 
 
+def loaded(path: Path, content: str) -> Tokens:
+    swap(path, content)
+    return Tokens(path)
+
+
 def refused(tokens: Authenticator, token: str | None) -> Unauthenticated:
     with pytest.raises(Unauthenticated) as caught:
         tokens.identify(token)
@@ -53,8 +58,9 @@ def test_text_that_is_no_token_is_not_hashed_and_not_shown(password: str) -> Non
 
 def test_a_token_identifies_its_client(path: Path) -> None:
     first, second = new_token(), new_token()
-    swap(path, entry(first, "one", '["read", "admin"]') + entry(second, "two", '["read"]'))
-    tokens = Tokens(path)
+    tokens = loaded(
+        path, entry(first, "one", '["read", "admin"]') + entry(second, "two", '["read"]')
+    )
     one = tokens.identify(first)
     assert (one.name, one.scope, one.may_all_themes) == ("one", Scope.ADMIN, True)
     assert tokens.identify(second).name == "two"
@@ -73,8 +79,7 @@ def test_a_token_may_be_limited_to_themes(path: Path) -> None:
 
 def test_an_unknown_client_is_told_what_to_send(path: Path) -> None:
     token = new_token()
-    swap(path, entry(token))
-    tokens = Tokens(path)
+    tokens = loaded(path, entry(token))
     error = refused(tokens, None)
     assert "Authorization: Bearer" in error.problem.detail
     assert error.headers["WWW-Authenticate"] == 'Bearer realm="ritornello"'
@@ -118,8 +123,7 @@ def test_a_token_expires_at_the_time_in_its_file(path: Path) -> None:
 
 def test_a_changed_file_is_used_after_a_check(path: Path) -> None:
     old, kept, new = new_token(), new_token(), new_token()
-    swap(path, entry(old, "old") + entry(kept, "kept", '["admin"]'))
-    tokens = Tokens(path)
+    tokens = loaded(path, entry(old, "old") + entry(kept, "kept", '["admin"]'))
     gone, stays = tokens.identify(old), tokens.identify(kept)
     assert not tokens.files.check()
     swap(path, entry(kept, "kept", '["read"]') + entry(new, "new"))
@@ -140,8 +144,7 @@ def test_a_broken_file_leaves_the_old_tokens(
     path: Path, broken: str | None, caplog: pytest.LogCaptureFixture
 ) -> None:
     token = new_token()
-    swap(path, entry(token))
-    tokens = Tokens(path)
+    tokens = loaded(path, entry(token))
     if broken is None:
         path.unlink()
     else:
@@ -167,8 +170,7 @@ def test_without_tokens_every_client_may_do_everything() -> None:
 def test_logs_and_errors_contain_no_tokens(path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("DEBUG")
     token, other = new_token(), new_token()
-    swap(path, entry(token))
-    tokens = Tokens(path)
+    tokens = loaded(path, entry(token))
     principal = tokens.identify(token)
     error = refused(tokens, other)
     swap(path, entry(token).replace(hash_token(token), token))
@@ -186,8 +188,9 @@ def test_many_tokens_do_not_slow_authentication(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     several = [new_token() for _ in range(100)]
-    swap(path, "".join(entry(token, f"n{number}") for number, token in enumerate(several)))
-    tokens = Tokens(path)
+    tokens = loaded(
+        path, "".join(entry(token, f"n{number}") for number, token in enumerate(several))
+    )
     compared: list[bytes] = []
 
     def compare(one: bytes, other: bytes) -> bool:

@@ -8,7 +8,7 @@ import pytest
 import trustme
 
 from ritornello_api.security import hash_token, new_token
-from ritornello_api.settings import Reading, ServerSettings
+from ritornello_api.settings import ServerSettings
 from ritornello_cluster import Address, Security, TlsFiles
 from tests.api.settings.reading import built, problem, problems, read
 
@@ -19,12 +19,8 @@ DISTANT = "a=10.0.0.1:1,b=10.0.0.2:1,c=10.0.0.3:1"
 SECRET = b"0123456789abcdef"
 
 
-def reading(**flags: str | bool) -> Reading:
-    return read(flags)
-
-
 def refused(**flags: str | bool) -> str:
-    return problem(reading(**flags))
+    return problem(read(flags))
 
 
 @pytest.fixture
@@ -130,7 +126,7 @@ def test_tls_of_peers_needs_three_files(certificate: TlsFiles) -> None:
     assert "node.tls_certificate_file and the other node.tls_... files are invalid: cannot" in error
 
 
-def test_an_invalid_secret_is_refused_and_not_shown(tmp_path: Path) -> None:
+def test_an_invalid_secret_is_refused_and_not_shown(tmp_path: Path, secret: str) -> None:
     short, huge = tmp_path / "short", tmp_path / "huge"
     short.write_bytes(b"hush\r\n")
     huge.write_bytes(bytes(1 << 20))
@@ -138,15 +134,8 @@ def test_an_invalid_secret_is_refused_and_not_shown(tmp_path: Path) -> None:
     assert "which cannot be used: the cluster's secret has 4 bytes, it needs at least 16" in error
     assert "hush" not in error
     assert "has more than 65536 bytes" in refused(node_cluster_secret_file=str(huge))
-    shown = repr(built(node_cluster_secret_file=_secret_in(tmp_path)))
+    shown = repr(built(node_cluster_secret_file=secret))
     assert SECRET.decode() not in shown
-
-
-def _secret_in(directory: Path) -> str:
-    path = directory / "fine"
-    path.write_bytes(SECRET)
-    path.chmod(0o600)
-    return str(path)
 
 
 def test_a_secret_that_others_can_read_causes_a_warning(secret: str) -> None:
@@ -307,7 +296,7 @@ def test_tls_of_the_front_end_needs_two_files_that_match(certificate: TlsFiles) 
 def test_invalid_tokens_are_refused_before_the_start(tmp_path: Path) -> None:
     tokens = tmp_path / "tokens.toml"
     tokens.write_text('[[tokens]]\nname = "a"\ntoken = "hush"\n', encoding="utf-8")
-    errors = problems(reading(http_tokens_file=str(tokens)))
+    errors = problems(read({"http_tokens_file": str(tokens)}))
     start = "flag --http-tokens-file: http.tokens_file is tokens.toml, which cannot be used: token "
     assert errors
     assert all(one.startswith(start) for one in errors)
@@ -332,7 +321,7 @@ def test_two_listeners_need_two_ports() -> None:
 
 def test_an_invalid_value_causes_no_further_errors() -> None:
     """A misspelled address does not cause an error about missing tokens as well."""
-    assert problems(reading(http_bind="10.0.0.1", node_peers="a", node_id="a/b")) == [
+    assert problems(read({"http_bind": "10.0.0.1", "node_peers": "a", "node_id": "a/b"})) == [
         (
             "flag --http-bind: http.bind is '10.0.0.1'; write host:port, such as 127.0.0.1:7601 or "
             "[::1]:7601"

@@ -9,13 +9,12 @@ from typing import Any
 
 import msgspec
 import pytest
-from aiohttp import ClientSession
 
 import ritornello
-from ritornello_api.memory.server import MemoryServer
 from ritornello_api.telemetry import activity, functions, warning_list
 from tests.api.http.client import Client, client
 from tests.api.http.test_activity import _no_automatic_steps  # noqa: F401 - a fixture
+from tests.api.in_memory import Node, in_memory
 from tests.api.servers import Running, running, three_nodes
 from tests.api.telemetry.test_metrics import parsed
 from tests.api.telemetry.test_warnings import eventually
@@ -25,20 +24,17 @@ pytestmark = pytest.mark.live
 
 
 @pytest.fixture
-async def memory(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[MemoryServer]:
+async def memory(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     monkeypatch.setattr(warning_list, "_LOOK_S", 0.02)
     monkeypatch.setattr(warning_list, "_THEMES_SHARE", 1)
-    server = MemoryServer()
-    await server.start()
-    server.freeze()
-    yield server
-    await server.stop()
+    async with in_memory() as found:
+        yield found
 
 
 @pytest.fixture
-async def http(memory: MemoryServer) -> AsyncIterator[Client]:
-    async with ClientSession() as session:
-        yield Client(session, memory.url, {})
+async def http(memory: Node) -> AsyncIterator[Client]:
+    async with client(memory) as found:
+        yield found
 
 
 async def declare(http: Client, *names: str, worker: str = "web-1", active: int = 0) -> None:
@@ -72,7 +68,7 @@ async def counts(*nodes: Client, function: str = "ship") -> dict[str, float]:
     return dict(found)
 
 
-async def test_waiting_and_working_are_counted_apart(memory: MemoryServer, http: Client) -> None:
+async def test_waiting_and_working_are_counted_apart(memory: Node, http: Client) -> None:
     await declare(http, "ship")
     run = await start(http)
     for verdict in ("store?cause=failed&repeat_after=5", "store?repeat_after=5", "finish"):
@@ -97,7 +93,7 @@ async def test_waiting_and_working_are_counted_apart(memory: MemoryServer, http:
     )
 
 
-async def test_each_way_to_end_has_its_outcome(memory: MemoryServer, http: Client) -> None:
+async def test_each_way_to_end_has_its_outcome(memory: Node, http: Client) -> None:
     await declare(http, "ship")
     assert (await http.patch("/v1/themes/ship/policy", json={"history": "off"})).status == 200
     parked, lost, rounds = [await start(http) for _ in range(3)]
@@ -184,7 +180,7 @@ async def warnings_of(http: Client) -> list[tuple[str, str | None]]:
     return [(one["code"], one["theme"]) for one in (await http.get("/v1/cluster")).json["warnings"]]
 
 
-async def test_full_workers_are_named_with_their_step(memory: MemoryServer, http: Client) -> None:
+async def test_full_workers_are_named_with_their_step(memory: Node, http: Client) -> None:
     await declare(http, "charge", "mail", active=2)
     begun_ms = memory.now_ms
     async with ritornello.Client(memory.url) as worker:
@@ -218,11 +214,10 @@ async def test_full_workers_are_named_with_their_step(memory: MemoryServer, http
 
 
 async def test_tasks_are_counted_by_name_up_to_a_limit(
-    memory: MemoryServer, http: Client, monkeypatch: pytest.MonkeyPatch
+    memory: Node, http: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(functions, "TASKS_MAX", 2)
     await declare(http, "tasks.default", "ship")
-    front = memory._server.front  # noqa: SLF001 - to end a step
     for function, group, verdict in [
         ("ship", "example.org", "park"),
         ("tasks.default", "shop.mail", "park"),
@@ -245,7 +240,7 @@ async def test_tasks_are_counted_by_name_up_to_a_limit(
     }
     assert (await counts(http, function="tasks.default"))["attempts parked"] == 2
 
-    await front.activity.end_step(10_000)
+    await memory.front.activity.end_step(10_000)
     for task, ended, failed in [("shop.mail", 2, 1), ("shop.third", None, None)]:
         series = (await http.get(f"/v1/activity?theme=tasks.default&task={task}")).json["series"]
         assert (series["ended_attempts"], series["failed_attempts"]) == ([ended], [failed])

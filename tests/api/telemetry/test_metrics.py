@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 from aiohttp import ClientSession
@@ -22,7 +23,7 @@ from ritornello_api.websocket.frames import JSON
 from ritornello_cluster.memory import derived_limit
 from ritornello_cluster.meters import REQUEST_BUCKETS_S
 from tests.api.security.files import entry, swap
-from tests.api.servers import READY_S, Running, cluster_of_three, server
+from tests.api.servers import READY_S, Running, server
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -70,6 +71,10 @@ class Metered:
             assert response.headers["Content-Type"] == CONTENT_TYPE
             return parsed(await response.text())
 
+    async def status(self, method: str, path: str, **given: Any) -> int:
+        async with self.client.request(method, path, **given) as response:
+            return response.status
+
 
 @asynccontextmanager
 async def metered(running: Running) -> AsyncIterator[Metered]:
@@ -89,11 +94,9 @@ async def eventually(
 ) -> Scrape:
     """Scrape until `holds` is true."""
     async with asyncio.timeout(timeout_s):
-        while True:
-            found = await node.scrape()
-            if holds(found):
-                return found
+        while not holds(found := await node.scrape()):  # noqa: ASYNC110 - over HTTP
             await asyncio.sleep(0.02)
+    return found
 
 
 def at_rest(found: Scrape) -> bool:
@@ -163,8 +166,7 @@ async def test_the_number_of_labels_is_limited(node: Metered) -> None:
     for response in await asyncio.gather(*requests):
         response.release()
     for path in ("/nothing", "/v1/sessions/zzz", "/v1/sessions/1fff", "/v1/themes/1x"):
-        async with node.client.get(path) as response:
-            assert response.status == 404
+        assert await node.status("GET", path) == 404
     found = await node.scrape()
     assert found.value("themes") == 130
     assert found.value("sessions", phase="active") == 130
@@ -181,12 +183,8 @@ async def test_metrics_contain_no_keys_payloads_consumers_or_sessions(node: Mete
         "/v1/themes/7/sessions?key=k3y-secret", data=b"p4yload-secret", headers=names
     ) as response:
         session_id = (await response.json())["id"]
-    async with node.client.get("/v1/themes/7/keys/k3y-secret") as response:
-        assert response.status == 200
-    async with node.client.post(
-        f"/v1/sessions/{session_id}/park?reason=r34son-secret", headers={"Ritornello-Epoch": "1"}
-    ) as response:
-        assert response.status == 200
+    assert await node.status("GET", "/v1/themes/7/keys/k3y-secret") == 200
+    await post(node, f"/v1/sessions/{session_id}/park", epoch="1", reason="r34son-secret")
     found = await node.scrape()
     assert found.value("theme_parked_sessions", theme="7") == 1
     assert "secret" not in found.text
@@ -207,8 +205,7 @@ async def test_metrics_follow_requests_and_sessions(node: Metered) -> None:
     await post(node, f"/v1/sessions/{created[0]['id']}/park", epoch="1")
     await post(node, "/v1/themes/8/sessions", 201, repeat_after="3600")
     await post(node, f"/v1/sessions/{created[0]['id']}/append", 409, epoch="9", data="late")
-    async with node.client.get(f"/v1/sessions/{created[1]['id']}") as response:
-        assert response.status == 200
+    assert await node.status("GET", f"/v1/sessions/{created[1]['id']}") == 200
     after = await eventually(node, at_rest)
 
     def gain(name: str, **labels: str) -> float:
@@ -301,8 +298,7 @@ async def test_websocket_traffic_is_counted(node: Metered) -> None:
 
 
 async def test_reaped_sessions_are_counted(node: Metered) -> None:
-    async with node.client.patch("/v1/themes/7/policy", json={"lease_ms": 100}) as response:
-        assert response.status == 200
+    assert await node.status("PATCH", "/v1/themes/7/policy", json={"lease_ms": 100}) == 200
     await post(node, "/v1/themes/7/sessions", 201)
     found = await eventually(
         node, lambda one: one.value("reaped_sessions_total", cause="stale") == 1
@@ -354,23 +350,17 @@ async def test_scrapes_do_not_disturb_each_other(node: Metered) -> None:
     assert all(len(one.samples) > 200 for one in found)
 
 
-async def test_a_draining_node_can_still_be_scraped(tmp_path: Path) -> None:
-    async with server(tmp_path) as running, metered(running) as node:
-        running.front.health.is_draining = True
-        found = await node.scrape()
-        assert (found.value("ready"), found.value("draining")) == (0, 1)
+async def test_a_draining_node_can_still_be_scraped(node: Metered) -> None:
+    node.running.front.health.is_draining = True
+    found = await node.scrape()
+    assert (found.value("ready"), found.value("draining")) == (0, 1)
 
 
 # A cluster
 
 
-async def test_a_cluster_has_one_leader_and_all_peers_are_connected(tmp_path: Path) -> None:
-    async with (
-        cluster_of_three(tmp_path) as nodes,
-        metered(nodes[0]) as one,
-        metered(nodes[1]) as two,
-        metered(nodes[2]) as three,
-    ):
+async def test_a_cluster_has_one_leader_and_all_peers_are_connected(nodes: list[Running]) -> None:
+    async with metered(nodes[0]) as one, metered(nodes[1]) as two, metered(nodes[2]) as three:
         everybody = (one, two, three)
         for node in everybody:
             await post(node, "/v1/themes/7/sessions", 201)
@@ -442,10 +432,8 @@ async def test_beyond_loopback_metrics_need_a_token_for_all_themes(tmp_path: Pat
 
 
 async def test_metrics_accept_only_get_without_parameters(node: Metered) -> None:
-    async with node.client.get("/metrics?verbose=1") as response:
-        assert response.status == 400
-    async with node.client.post("/metrics") as response:
-        assert response.status == 405
+    assert await node.status("GET", "/metrics?verbose=1") == 400
+    assert await node.status("POST", "/metrics") == 405
 
 
 async def test_refusals_are_counted_by_code(node: Metered) -> None:

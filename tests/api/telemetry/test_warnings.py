@@ -14,7 +14,6 @@ import trustme
 from aiohttp import ClientError, ClientSession
 
 from ritornello_api.gateway import ThemeView
-from ritornello_api.memory.server import MemoryServer
 from ritornello_api.settings.build import OperationSettings
 from ritornello_api.telemetry import warning_list, warnings
 from ritornello_api.telemetry.warnings import CODES, LEVELS
@@ -27,14 +26,14 @@ from ritornello_cluster.storage.disk import OsFile
 from ritornello_cluster.storage.errors import DiskError
 from ritornello_state.limits import DAY_MS, HOUR_MS, MINUTE_MS
 from ritornello_state.policy import DEFAULT_POLICY
-from tests.api.http.client import Client, client
-from tests.api.security.files import entry, write_pair
-from tests.api.servers import HTTP, READY_S, cluster_of_three, running, server, three_nodes
+from tests.api.http.client import Client, client, token_holders
+from tests.api.in_memory import in_memory
+from tests.api.security.files import write_pair
+from tests.api.servers import HTTP, READY_S, Running, running, server, three_nodes
 from tests.waiting import until
 
 PAGE = Path(__file__).parents[3] / "docs/operations.md"
 SNAPSHOT = "/v1/cluster/snapshot"
-LIMITED, ADMIN = "rit_" + "l" * 43, "rit_" + "a" * 43
 NOW_MS = 1_800_000_000_000
 
 
@@ -119,17 +118,13 @@ async def test_a_renewed_certificate_ends_the_warning(tmp_path: Path) -> None:
 
 @pytest.mark.live
 async def test_a_backup_from_any_node_makes_up_for_a_failed_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch, nodes: list[Running], callers: list[Client]
 ) -> None:
     async def fail(_copy: StateCopy, _offset: int) -> bytes:
         raise DiskError("state.db", "read", OSError(5, "broken"))
 
-    async with (
-        cluster_of_three(tmp_path) as nodes,
-        client(nodes[0]) as first,
-        client(nodes[1]) as second,
-        ClientSession(nodes[1].url) as broken,
-    ):
+    first, second, _ = callers
+    async with ClientSession(nodes[1].url) as broken:
         with monkeypatch.context() as patched:
             patched.setattr(StateCopy, "read", fail)
             with pytest.raises((ClientError, OSError)):
@@ -182,13 +177,8 @@ async def test_a_history_that_fails_or_has_a_gap_is_listed(tmp_path: Path) -> No
 
 @pytest.mark.live
 async def test_a_token_for_some_themes_shows_only_their_warnings(tmp_path: Path) -> None:
-    tokens = entry(LIMITED, "limited", '["read"]', "themes = [7]") + entry(ADMIN, "a", '["admin"]')
     codes = "sessions_parked", "theme_paused"
-    async with (
-        server(tmp_path, tokens=tokens) as node,
-        client(node, token=ADMIN) as admin,
-        client(node, token=LIMITED) as limited,
-    ):
+    async with token_holders(tmp_path, a="admin", limited="read [7]") as (_, admin, limited):
         for theme in (7, 8):
             session = (await admin.new(theme))["id"]
             await admin.post(f"/v1/sessions/{session}/park", epoch=1)
@@ -200,22 +190,16 @@ async def test_a_token_for_some_themes_shows_only_their_warnings(tmp_path: Path)
 
 @pytest.mark.live
 async def test_due_sessions_without_a_worker_are_listed_since_they_were_due() -> None:
-    memory = MemoryServer()
-    await memory.start()
-    try:
-        async with ClientSession(memory.url) as caller:
-            due_ms = memory.now_ms
-            await (await caller.post("/v1/themes/ship/sessions?repeat_after=0")).read()
-            await memory.advance(120)
+    async with in_memory(is_frozen=False) as memory, client(memory) as caller:
+        due_ms = memory.now_ms
+        await caller.post("/v1/themes/ship/sessions?repeat_after=0")
+        await memory.advance(120)
 
-            async def found() -> list[tuple[str, bool]]:
-                async with caller.get("/v1/cluster") as answer:
-                    told = (await answer.json())["warnings"]
-                return [(one["code"], one["since_ms"] - due_ms < 10_000) for one in told]
+        async def found() -> list[tuple[str, bool]]:
+            told = (await caller.get("/v1/cluster")).json["warnings"]
+            return [(one["code"], one["since_ms"] - due_ms < 10_000) for one in told]
 
-            await eventually(found, [("no_workers", True)])
-    finally:
-        await memory.stop()
+        await eventually(found, [("no_workers", True)])
 
 
 @pytest.mark.live

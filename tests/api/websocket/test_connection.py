@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import socket
 import struct
-from collections.abc import AsyncIterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -20,8 +19,9 @@ from ritornello_api.websocket.outbox import Outbox
 from ritornello_api.websocket.service import Service
 from ritornello_state import Failure, Operation, Phase, Session, encode
 from ritornello_state.operations import SetLimits, SetPolicy
+from tests.api.held_back import HeldBack
 from tests.api.servers import HTTP, Running, cluster_of_three, server
-from tests.api.websocket.clients import connect
+from tests.api.websocket.clients import Client, connect
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -31,12 +31,6 @@ THEME = 7
 QUICK = replace(HTTP, request_timeout_ms=800)
 MIB = 1 << 20
 PINGS = (b"\x89\xe4" + bytes(4) + b"x" * 100) * 1000
-
-
-@pytest.fixture
-async def node(tmp_path: Path) -> AsyncIterator[Running]:
-    async with server(tmp_path) as running:
-        yield running
 
 
 def session(node: Running, session_id: str) -> Session | None:
@@ -303,25 +297,24 @@ async def test_a_consumer_resumes_at_another_node_with_the_same_epochs(tmp_path:
             await until(partial(nothing_held, node))
 
 
-async def test_resuming_with_a_past_epoch_is_refused(node: Running) -> None:
-    async with connect(node) as ws:
-        created = await ws.ask("new", theme=THEME)
-        await ws.ask("store", id=created["id"], epoch=1, repeat_after=0)
-        await ws.ask("acquire", themes=[THEME])
-        old, new, none = (
-            await ws.ask(
-                "resume",
-                sessions=[
-                    {"id": created["id"], "epoch": 1},
-                    {"id": created["id"], "epoch": 2},
-                    {"id": "999", "epoch": 1},
-                ],
-            )
-        )["sessions"]
-        assert (old["error"]["code"], old["error"]["current_epoch"]) == ("lease_lost", 2)
-        assert (new["id"], new["epoch"], new["revision"]) == (created["id"], 2, 3)
-        assert none["error"]["code"] == "session_not_found"
-        assert (await ws.ask("heartbeat"))["held"] == 1
+async def test_resuming_with_a_past_epoch_is_refused(ws: Client) -> None:
+    created = await ws.ask("new", theme=THEME)
+    await ws.ask("store", id=created["id"], epoch=1, repeat_after=0)
+    await ws.ask("acquire", themes=[THEME])
+    old, new, none = (
+        await ws.ask(
+            "resume",
+            sessions=[
+                {"id": created["id"], "epoch": 1},
+                {"id": created["id"], "epoch": 2},
+                {"id": "999", "epoch": 1},
+            ],
+        )
+    )["sessions"]
+    assert (old["error"]["code"], old["error"]["current_epoch"]) == ("lease_lost", 2)
+    assert (new["id"], new["epoch"], new["revision"]) == (created["id"], 2, 3)
+    assert none["error"]["code"] == "session_not_found"
+    assert (await ws.ask("heartbeat"))["held"] == 1
 
 
 # After the client is gone
@@ -418,24 +411,23 @@ async def test_a_client_that_is_gone_at_the_limit_is_noticed_when_its_requests_e
         raw.transport.abort()
 
 
-async def test_a_late_tcp_acknowledgement_does_not_keep_a_connection_open(tmp_path: Path) -> None:
+async def test_a_late_tcp_acknowledgement_does_not_keep_a_connection_open(node: Running) -> None:
     """Small answers are sent all the time, and the latest is usually not acknowledged yet."""
-    async with server(tmp_path) as node:
-        await do(node, SetPolicy(THEME, (("lease_ms", SHORT_LEASE_MS),)))
-        raw, created = await Raw.holding_a_session(node)
-        raw.transport.pause_reading()
-        raw_socket: socket.socket = raw.writer.get_extra_info("socket")
-        for number in range(400):
-            raw.send({"op": "acquire", "themes": [8], "wait": 0.01 * number})
+    await do(node, SetPolicy(THEME, (("lease_ms", SHORT_LEASE_MS),)))
+    raw, created = await Raw.holding_a_session(node)
+    raw.transport.pause_reading()
+    raw_socket: socket.socket = raw.writer.get_extra_info("socket")
+    for number in range(400):
+        raw.send({"op": "acquire", "themes": [8], "wait": 0.01 * number})
 
-        def is_gone() -> bool:
-            raw_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
-            return not node.front.connections
+    def is_gone() -> bool:
+        raw_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+        return not node.front.connections
 
-        await until(is_gone, 3)
-        assert node.front.websockets.closed == {3008: 1}
-        await until(lambda: not is_active(node, created["id"]))
-        raw.transport.abort()
+    await until(is_gone, 3)
+    assert node.front.websockets.closed == {3008: 1}
+    await until(lambda: not is_active(node, created["id"]))
+    raw.transport.abort()
 
 
 async def test_a_client_that_disconnects_at_the_limit_is_noticed_at_once(tmp_path: Path) -> None:
@@ -582,25 +574,24 @@ async def test_requests_are_read_again_once_the_client_has_read_its_pushes(
         raw.writer.close()
 
 
-async def test_a_slow_reader_keeps_its_sessions(tmp_path: Path) -> None:
+async def test_a_slow_reader_keeps_its_sessions(node: Running) -> None:
     """The client reads so slowly that it sees no ping for the duration of several leases."""
-    async with server(tmp_path) as node:
-        await do(node, SetPolicy(THEME, (("lease_ms", SHORT_LEASE_MS),)))
-        async with connect(node) as ws:
-            large = await ws.ask("new", theme=8, repeat_after=60, text="x" * 900_000)
-        raw, created = await Raw.holding_a_session(node)
-        count = 24
-        for seq in range(count):
-            raw.send({"op": "get", "seq": 2 + seq, "id": large["id"]})
-        left_bytes = count * 900_000
-        begin_s = asyncio.get_running_loop().time()
-        while left_bytes > 0:
-            left_bytes -= len(await raw.reader.read(64 * 1024))
-            await asyncio.sleep(0.01)
-        assert asyncio.get_running_loop().time() - begin_s > 5 * SHORT_LEASE_MS / 1000
-        assert is_active(node, created["id"])
-        assert node.front.websockets.closed == {1000: 1}
-        raw.transport.abort()
+    await do(node, SetPolicy(THEME, (("lease_ms", SHORT_LEASE_MS),)))
+    async with connect(node) as ws:
+        large = await ws.ask("new", theme=8, repeat_after=60, text="x" * 900_000)
+    raw, created = await Raw.holding_a_session(node)
+    count = 24
+    for seq in range(count):
+        raw.send({"op": "get", "seq": 2 + seq, "id": large["id"]})
+    left_bytes = count * 900_000
+    begin_s = asyncio.get_running_loop().time()
+    while left_bytes > 0:
+        left_bytes -= len(await raw.reader.read(64 * 1024))
+        await asyncio.sleep(0.01)
+    assert asyncio.get_running_loop().time() - begin_s > 5 * SHORT_LEASE_MS / 1000
+    assert is_active(node, created["id"])
+    assert node.front.websockets.closed == {1000: 1}
+    raw.transport.abort()
 
 
 @pytest.mark.parametrize("has_credit", [False, True])
@@ -689,43 +680,39 @@ async def test_a_flood_of_empty_frames_does_not_block_the_loop(
         raw.transport.abort()
 
 
-async def test_the_last_ping_is_answered_after_nothing_was_read_for_a_while(
-    tmp_path: Path,
-) -> None:
-    async with server(tmp_path) as node:
-        raw = await Raw.connect(node)
-        out = outbox(node)
-        raw.transport.pause_reading()
-        async with asyncio.timeout(60):
-            while not out.is_blocked:
-                raw.writer.write(PINGS)
-                await raw.writer.drain()
-        raw.writer.write(frame(9, b"last"))
-        raw.send({"op": "heartbeat", "seq": 1})
-        await until(lambda: node.front.websockets.frames_in)
-        assert out.is_blocked
-        raw.transport.resume_reading()
-        opcode, payload = 0, b""
-        while payload != b"last":
-            opcode, payload = await raw._frame()  # noqa: SLF001
-            assert opcode in {2, 9, 10}
-        assert opcode == 10
-        assert (await raw.answer(1))["held"] == 0
-        raw.transport.abort()
+async def test_the_last_ping_is_answered_after_nothing_was_read_for_a_while(node: Running) -> None:
+    raw = await Raw.connect(node)
+    out = outbox(node)
+    raw.transport.pause_reading()
+    async with asyncio.timeout(60):
+        while not out.is_blocked:
+            raw.writer.write(PINGS)
+            await raw.writer.drain()
+    raw.writer.write(frame(9, b"last"))
+    raw.send({"op": "heartbeat", "seq": 1})
+    await until(lambda: node.front.websockets.frames_in)
+    assert out.is_blocked
+    raw.transport.resume_reading()
+    opcode, payload = 0, b""
+    while payload != b"last":
+        opcode, payload = await raw._frame()  # noqa: SLF001
+        assert opcode in {2, 9, 10}
+    assert opcode == 10
+    assert (await raw.answer(1))["held"] == 0
+    raw.transport.abort()
 
 
-async def test_a_limit_of_the_cluster_is_reported_as_retryable(node: Running) -> None:
+async def test_a_limit_of_the_cluster_is_reported_as_retryable(node: Running, ws: Client) -> None:
     await do(node, SetLimits((("state_bytes", 2 * MIB),)))
-    async with connect(node) as ws:
-        error: dict[str, Any] = {}
-        while not error:
-            answer = await ws.ask("new", theme=THEME, text="x" * 100_000)
-            error = answer.get("error", {})
-        assert (error["code"], error["limit"], error["retryable"]) == (
-            "limit_exceeded",
-            "state_bytes",
-            True,
-        )
+    error: dict[str, Any] = {}
+    while not error:
+        answer = await ws.ask("new", theme=THEME, text="x" * 100_000)
+        error = answer.get("error", {})
+    assert (error["code"], error["limit"], error["retryable"]) == (
+        "limit_exceeded",
+        "state_bytes",
+        True,
+    )
 
 
 # A client that sends raw frames
@@ -809,49 +796,34 @@ class Raw:
                 return int.from_bytes(payload[:2], "big"), payload[2:].decode()
 
 
-async def test_a_client_that_vanishes_while_it_touches_a_session_keeps_it(
-    node: Running, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    gateway = node.front.gateway
-    submit = gateway.submit
-    asked: list[tuple[Any, ...]] = []
+async def test_a_client_that_vanishes_while_it_touches_a_session_keeps_it(node: Running) -> None:
     async with connect(node) as ws:
         created = await ws.ask("new", theme=THEME)
-        monkeypatch.setattr(gateway, "submit", lambda *a, **given: asked.append((a, given)))
+        touching = HeldBack(node.front.gateway, "submit")
         await ws.send(ws.request("touch", id=created["id"], epoch=1))
-        await until(lambda: asked)
-        monkeypatch.setattr(gateway, "submit", submit)
+        await touching.caught()
         ws.vanish()
     await until(lambda: not node.front.connections)
-    for arguments, given in asked:
-        submit(*arguments, **given)
+    touching.release()
     async with connect(node) as ws:
         await ws.ask("heartbeat")  # answered only after the `touch` and its effects are applied
         assert is_active(node, created["id"])
 
 
 async def test_a_late_answer_does_not_take_a_session_from_a_client_that_repeated_the_request(
-    node: Running, monkeypatch: pytest.MonkeyPatch
+    node: Running,
 ) -> None:
-    gateway = node.front.gateway
-    submit = gateway.submit
-    held: list[tuple[Any, ...]] = []
-
-    def hold(encoded: bytes, callback: Any, **given: Any) -> None:
-        held.append((encoded, callback, given))
-
     request = {"theme": THEME, "idempotency_key": "k"}
     async with connect(node) as ws:
-        monkeypatch.setattr(gateway, "submit", hold)
+        held = HeldBack(node.front.gateway, "submit")
         await ws.send(ws.request("new", **request))
-        await until(lambda: held)
-        monkeypatch.setattr(gateway, "submit", submit)
+        await held.caught()
         await ws.socket.close(code=4000)
     await until(lambda: not node.front.connections)
     async with connect(node) as ws:
         created = await ws.ask("new", **request)
-        ((encoded, callback, given),) = held
-        submit(encoded, callback, **given)
+        (first_request,) = held.calls
+        first_request()
         assert (await ws.ask("heartbeat"))["held"] == 1
         await asyncio.sleep(0.1)
         assert (await ws.ask("heartbeat"))["held"] == 1

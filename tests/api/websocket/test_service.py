@@ -20,6 +20,8 @@ from ritornello_cluster.failures import TimedOut
 from ritornello_state import Phase
 from ritornello_state.members import LEVEL
 from ritornello_state.operations import SetLimits, SetPolicy, Touch
+from tests.api.held_back import HeldBack
+from tests.api.http.client import token_holders
 from tests.api.security.files import entry
 from tests.api.servers import HTTP, Running, server, with_tokens
 from tests.api.websocket.clients import PROTOCOLS, Client, connect
@@ -30,18 +32,6 @@ pytestmark = pytest.mark.live
 
 
 THEME, OTHER = 7, 8
-
-
-@pytest.fixture
-async def node(tmp_path: Path) -> AsyncIterator[Running]:
-    async with server(tmp_path) as running:
-        yield running
-
-
-@pytest.fixture
-async def ws(node: Running) -> AsyncIterator[Client]:
-    async with connect(node) as client:
-        yield client
 
 
 def phase(node: Running, session_id: str) -> Phase | None:
@@ -421,7 +411,7 @@ async def limited(tmp_path: Path) -> AsyncIterator[tuple[Running, str]]:
 
 
 async def test_a_session_lost_while_it_is_resumed_is_reported_in_the_answer(
-    limited: tuple[Running, str], monkeypatch: pytest.MonkeyPatch
+    limited: tuple[Running, str],
 ) -> None:
     node, text = limited
     async with (
@@ -432,19 +422,15 @@ async def test_a_session_lost_while_it_is_resumed_is_reported_in_the_answer(
         created = await before.ask("new", theme=THEME)
         gone = await before.ask("new", theme=THEME)
         await before.ask("remove", id=gone["id"], epoch=1)
-        gateway = node.front.gateway
-        read, waiting = gateway.read, []
-        monkeypatch.setattr(gateway, "read", lambda *a, **given: waiting.append((a, given)))
+        reading = HeldBack(node.front.gateway, "read")
         held, unknown = ({"id": one["id"], "epoch": 1} for one in (created, gone))
         asked = first.request("resume", sessions=[held, unknown])
         await first.send(asked)
-        await until(lambda: waiting)
-        monkeypatch.setattr(gateway, "read", read)
+        await reading.caught()
         await before.push("lease_lost")
         (resumed,) = (await second.ask("resume", sessions=[held]))["sessions"]
         assert "error" not in resumed
-        for arguments, given in waiting:
-            read(*arguments, **given)
+        reading.release()
         answer = await first.answer(asked["seq"])
         codes = [one["error"]["code"] for one in answer["sessions"]]
         assert codes == ["lease_lost", "session_not_found"]
@@ -462,7 +448,7 @@ async def test_a_held_session_lost_while_its_resume_fails_is_reported_as_lost(
     ):
         created = await first.ask("new", theme=THEME)
         gateway = node.front.gateway
-        read, waiting, submit = gateway.read, [], gateway.submit
+        submit = gateway.submit
 
         def unreliable(encoded: bytes, callback: Callable[[Any], object], **given: Any) -> None:
             if encoded[1] == Touch.code:
@@ -470,17 +456,15 @@ async def test_a_held_session_lost_while_its_resume_fails_is_reported_as_lost(
             else:
                 submit(encoded, callback, **given)
 
-        monkeypatch.setattr(gateway, "read", lambda *a, **given: waiting.append((a, given)))
+        reading = HeldBack(node.front.gateway, "read")
         monkeypatch.setattr(gateway, "submit", unreliable)
         held, unknown = ({"id": one, "epoch": 1} for one in (created["id"], "ff"))
         asked = first.request("resume", sessions=[held, unknown])
         await first.send(asked)
-        await until(lambda: waiting)
-        monkeypatch.setattr(gateway, "read", read)
+        await reading.caught()
         monkeypatch.setattr(gateway, "submit", submit)
         await second.ask("remove", **held)
-        for arguments, given in waiting:
-            read(*arguments, **given)
+        reading.release()
         answer = await first.answer(asked["seq"])
         assert answer["sessions"][0]["error"]["code"] == "timed_out"
         assert (await first.push("lease_lost"))["id"] == created["id"]
@@ -637,17 +621,8 @@ async def test_heartbeats_keep_a_session_for_many_leases(node: Running, ws: Clie
 
 
 async def test_scopes_and_themes_are_checked_for_every_request(tmp_path: Path) -> None:
-    reader, worker, all_themes = new_token(), new_token(), new_token()
-    tokens = entry(reader, "reader", '["read"]') + entry(
-        worker, "worker", '["operate"]', f"themes = [{THEME}]"
-    )
-    tokens += entry(all_themes, "all", '["operate"]')
-    async with (
-        server(tmp_path, tokens=tokens) as node,
-        connect(node, token=reader) as reading,
-        connect(node, token=worker) as working,
-        connect(node, token=all_themes) as anything,
-    ):
+    rights = {"reader": "read", "worker": f"operate [{THEME}]", "all": "operate"}
+    async with token_holders(tmp_path, connect, **rights) as (_, reading, working, anything):
         own = await working.ask("new", theme=THEME)
         foreign = await anything.ask("new", theme=OTHER)
         assert (await reading.ask("get", id=own["id"]))["session"]["id"] == own["id"]

@@ -82,6 +82,8 @@ def test_a_date_and_time_in_digits_are_not_seconds(text: str) -> None:
         "2901-01-31",
         "2901-1-31",
         "29010131",
+        " 29010131 ",
+        "2901-01-31T00:00:00Z",
         "2901-01-31T00:00Z",
         "2901-01-31 00:00:00",
         "2901-01-31 02:00+02:00",
@@ -90,6 +92,7 @@ def test_a_date_and_time_in_digits_are_not_seconds(text: str) -> None:
 )
 def test_a_token_expires_at_the_same_time_in_the_file_and_in_new_token(text: str) -> None:
     made = CliRunner().invoke(new_token_command, ["--name", "a", "--expires", text]).stdout
+    assert "expires = 2901-01-31T00:00:00Z\n" in made
     _, _, printed = made.strip().partition("expires = ")
     assert expiry(f'"{text}"') == expiry(printed) == JANUARY
 
