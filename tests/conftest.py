@@ -22,13 +22,13 @@ os.environ["SSL_CERT_FILE"] = os.devnull
 configure_hypothesis()
 
 
-def pytest_xdist_auto_num_workers() -> int:
-    """The number of processes for `-n auto`: more than cores, because most tests wait a lot."""
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
+    """The number of processes for `-n auto`: more than cores, because live tests wait a lot."""
     configured = os.environ.get("PYTEST_XDIST_AUTO_NUM_WORKERS")
     if configured is not None:
         return int(configured)
     cores = len(os.sched_getaffinity(0))
-    return 2 * cores + 1
+    return cores + 1 if config.getoption("--tier") == ["quick"] else 2 * cores
 
 
 def pytest_configure() -> None:

@@ -15,7 +15,7 @@ from itertools import cycle
 from random import SystemRandom
 
 _SEED_MAX = 2**31
-_TESTS = "TEST_PROFILE=long TEST_SEED={seed} {python} -m tests.suite --tier=quick --tier=rest"
+_TESTS = "TEST_PROFILE=long TEST_SEED={seed} {python} -m tests.suite"
 
 # Each takes a few minutes.
 SEARCHES = {
@@ -25,7 +25,7 @@ SEARCHES = {
     "rollouts": "{python} -m tests.sdk.functions.generator.rollouts --first {seed} --seeds 20",
     "schedules": "{python} -m tests.sdk.functions.generator.deployments --first {seed} --seeds 200",
     "kills": "{python} -m tests.crash --seed {seed} --steps 50",
-    "models": f"{_TESTS} --tier=long -m long tests/state tests/cluster/storage",
+    "models": f"{_TESTS} --tier=long tests/state tests/cluster/storage",
     "outbox": "{python} -m tests.sdk.outbox.generator --first {seed} --seeds 10",
 }
 

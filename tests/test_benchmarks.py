@@ -49,6 +49,7 @@ def test_the_load_generator_completes_a_load(load: str, tmp_path: Path) -> None:
     assert burst.rate > 0
 
 
+@pytest.mark.dear
 def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
     tiny = ["--rounds=1", "--seconds=0.05", "--scale=0.003", f"--directory={tmp_path}"]
     command = [sys.executable, "-m", "benchmarks.functions", "--only=Ritornello, 1 node", *tiny]

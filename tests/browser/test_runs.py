@@ -101,6 +101,7 @@ async def test_rewinding_a_hanging_run_starts_no_other_run_twice(
     assert len(set(children)) == 1
 
 
+@pytest.mark.dear
 async def test_a_parent_shows_what_it_waits_for(
     page: "Page", running: Running, app: ritornello.App
 ) -> None:
@@ -149,6 +150,7 @@ async def test_a_parent_shows_what_it_waits_for(
         await expect(page.get_by_role("heading", name="order-1")).to_be_visible()
 
 
+@pytest.mark.dear
 async def test_a_run_with_10_000_steps_is_shown_in_pages(page: "Page", running: Running) -> None:
     def record(number: int) -> dict[str, str]:
         took_ms = 900 if number == 4321 else 5

@@ -53,6 +53,7 @@ def working(cluster: Cluster, output: Path) -> Iterator[Worker]:
             process.kill()
 
 
+@pytest.mark.dear
 def test_each_session_ends_exactly_once(tmp_path: Path) -> None:
     keys: list[str] = []
 

@@ -96,6 +96,7 @@ class Ends:
                 assert self.kept <= set(ids)
 
 
+@pytest.mark.dear
 async def test_kills_and_a_lost_file_lose_no_run(directory: Path) -> None:
     async with Cluster(directory) as cluster:
         ends = Ends(cluster)
@@ -114,6 +115,7 @@ async def test_kills_and_a_lost_file_lose_no_run(directory: Path) -> None:
         await ends.check()
 
 
+@pytest.mark.dear
 @pytest.mark.needs("root")
 async def test_a_power_cut_leaves_no_gap_on_a_single_node(directory: Path) -> None:
     with mounted(directory, NAMES[:1]) as disks:
@@ -145,6 +147,7 @@ async def test_a_node_works_while_the_syncs_of_its_history_fail(directory: Path)
         assert await cluster.stop() == [Status.STOPPED]
 
 
+@pytest.mark.dear
 @pytest.mark.needs("root")
 async def test_the_history_shrinks_before_the_node_refuses_data(directory: Path) -> None:
     disk = Disk(directory / "disk.img", directory / NAMES[0], 256)

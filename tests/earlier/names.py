@@ -39,7 +39,7 @@ _ALLOWED = (
 # The scripts in these folders read the product's source, so they count as private parts of it.
 _PRODUCT = re.compile(r"(ritornello(_(api|cluster|command|pytest|state))?|compiled|docs)(\.|$)")
 # These marks only say when a test runs.
-_WHEN = frozenset(f"pytest.mark.{one}" for one in ("first", "live", "quick", "slow"))
+_WHEN = frozenset(f"pytest.mark.{one}" for one in ("dear", "first", "live", "quick", "slow"))
 _EVERY_TEST = "*"  # the name of what all tests of a file reach
 
 

@@ -13,7 +13,10 @@ _PYTHON = ".venv-3.13/bin/python"
 _VENV = "make_with 3.13 venv"
 _SUITE = "-m tests.suite --second-try --complete"
 # Browsers and clients in other languages do not depend on the Python. CI has them.
-_ALL = "--ignore=tests/browser --ignore=tests/clients -k 'not (doors and (console or typescript))'"
+_AS_IN_CI = (
+    "--tier=quick --tier=rest --ignore=tests/browser --ignore=tests/clients "
+    "-k 'not (doors and typescript)'"
+)
 _PROCESSES = "tests/sdk/cli tests/sdk/test_{folder,interrupts,isolation,processes}.py"
 
 # Debian 12 has the oldest Python that we accept.
@@ -21,13 +24,13 @@ _LOWEST = f"""
 python=/usr/bin/python3.11
 $python -c 'import ensurepip' || python=$(optimised_python 3.11)
 make PYTHON="$python" .venv-lowest/.installed
-.venv-lowest/bin/python {_SUITE} {_ALL}
+.venv-lowest/bin/python {_SUITE} {_AS_IN_CI}
 """
 # Neither the tests nor the processes that they start may import the server's sources instead.
 _COMPILED = f"""
 make_with 3.13 .venv-3.13-compiled/.installed
 .venv-3.13-compiled/bin/python -m pytest -o pythonpath='. sdk' tests/compiled/test_modules.py
-.venv-3.13-compiled/bin/python {_SUITE} -o pythonpath='. sdk' {_ALL}
+.venv-3.13-compiled/bin/python {_SUITE} -o pythonpath='. sdk' {_AS_IN_CI}
 """
 _CPYTHON = f"""
 has_tested=
@@ -77,12 +80,13 @@ PARTS = {
     "earlier": f"{_VENV}; {_PYTHON} -m tests.earlier",
     "lowest": _LOWEST,
     "compiled": _COMPILED,
-    "python-3.15": f"make_with 3.15 lint; .venv-3.15/bin/python {_SUITE} {_ALL}",
+    "python-3.15": f"make_with 3.15 lint; .venv-3.15/bin/python {_SUITE} {_AS_IN_CI}",
     **{
         f"python-{one}": f"make_with {one} test; .venv-{one}/bin/python {_SUITE} {_PROCESSES}"
         for one in ("3.12", "3.14")
     },
     "cpython": _CPYTHON,
+    "dear": 'make_with 3.13 test ONLY=--tier=dear SUITE="--second-try --complete"',
     "long": _LONG,
     "seeds": _SEEDS,
     "soak": f"{_VENV}; {_PYTHON} -m tests.soak --seed 0 --minutes 20 --rate 50",

@@ -140,6 +140,7 @@ def test_the_server_is_private_and_ends_with_its_last_program(python: Python) ->
     until_sync(lambda: not server())
 
 
+@pytest.mark.dear
 def test_no_run_is_lost_while_servers_die_and_end(python: Python) -> None:
     chance = random.Random(1)
     DATA.mkdir(0o700)
@@ -169,6 +170,7 @@ def test_no_run_is_lost_while_servers_die_and_end(python: Python) -> None:
     assert late.communicate("\n")[0] == "93\n"
 
 
+@pytest.mark.dear
 def test_gunicorn_a_worker_and_a_command_start_together(python: Python) -> None:
     Path("web.py").write_text(WEB)
     with socket.create_server(("127.0.0.1", 0)) as listening:
@@ -191,6 +193,7 @@ def test_gunicorn_a_worker_and_a_command_start_together(python: Python) -> None:
     assert "in use" not in (DATA / "server.log").read_text()
 
 
+@pytest.mark.dear
 async def test_a_server_says_why_it_cannot_start_and_ends_with_its_folder() -> None:
     app = ritornello.App(folder=DATA, options=ritornello.Options(timeout_s=LONG_S))
 
@@ -216,6 +219,7 @@ async def test_a_server_says_why_it_cannot_start_and_ends_with_its_folder() -> N
             await app.count_runs()
 
 
+@pytest.mark.dear
 def test_the_page_leads_to_three_nodes() -> None:
     ports = zip((7611, 7612, 7613, 7621, 7622, 7623), free_ports(6), strict=True)
     changes = {f":{shown}": f":{free}" for shown, free in ports}

@@ -51,7 +51,7 @@ def test_a_removed_member_returns_with_its_disk_when_it_is_added_again(
         assert node.disk == disk
 
 
-@pytest.mark.slow
+@pytest.mark.dear
 def test_a_removed_member_does_not_return_by_itself_or_at_another_address() -> None:
     with healthy_cluster() as cluster:
         node = follower_of(cluster)

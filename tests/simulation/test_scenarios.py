@@ -307,7 +307,7 @@ def test_workers_keep_their_sessions_while_commits_stall(fsync_s: float) -> None
             cluster.run(9.5)
 
 
-@pytest.mark.slow
+@pytest.mark.dear
 def test_workers_keep_their_sessions_while_the_leader_refuses_operations(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

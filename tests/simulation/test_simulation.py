@@ -112,6 +112,7 @@ def test_several_changes_of_members_at_once_would_split_the_cluster() -> None:
         simulate(1, plan, script=remove_the_majority, guards=guards_without(SCRIPTED))
 
 
+@pytest.mark.dear
 @pytest.mark.live
 def test_a_seed_always_gives_the_same_run() -> None:
     first, second = (run("--seed", "24", hash_seed=seed).stdout for seed in ("1", "2"))

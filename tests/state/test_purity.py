@@ -139,6 +139,7 @@ def run(script: str, *options: str, hash_seed: str = "0") -> str:
     return done.stdout.decode()
 
 
+@pytest.mark.dear
 @pytest.mark.live
 def test_all_processes_give_the_same_answers() -> None:
     expected = run(READ + APPLY)

@@ -16,7 +16,7 @@ CONFTEST = """
     pytest_plugins = [f"tests.suite.{one}" for one in "needs purity results stalls tiers".split()]
 
     def pytest_configure(config):
-        for mark in "live long needs quick slow".split():
+        for mark in "dear live long needs quick slow".split():
             config.addinivalue_line("markers", mark)
 """
 IMPORTS = "import asyncio, contextlib, pathlib, socket, subprocess, threading, time, pytest\n"
@@ -76,7 +76,7 @@ def test_a_pure_test_cannot_sleep_open_a_socket_or_start_a_process(suite):
 
 @pytest.mark.parametrize(
     ("tier", "expected"),
-    [("quick", ["chosen"]), ("rest", ["live", "slow"]), ("long", ["long"])],
+    [("quick", ["chosen"]), ("rest", ["live", "slow"]), ("dear", ["dear"]), ("long", ["long"])],
 )
 def test_a_live_test_is_quick_only_if_somebody_has_chosen_it(suite, tier, expected):
     tests = """
@@ -87,6 +87,8 @@ def test_a_live_test_is_quick_only_if_somebody_has_chosen_it(suite, tier, expect
         @pytest.mark.quick
         @pytest.mark.slow
         def test_slow(): ...
+        @pytest.mark.dear
+        def test_dear(): ...
         @pytest.mark.long
         def test_long(): ...
     """

@@ -83,6 +83,7 @@ def break_s3(patch, admin, fault):
         patch.setattr(TransferManager, "upload", lambda it, _, *more: upload(it, __file__, *more))
 
 
+@pytest.mark.dear
 @pytest.mark.parametrize("seed", range(2))
 async def test_good_backups_and_foreign_objects_survive_all_faults(place, admin, tmp_path, seed):
     dice = random.Random(seed)

@@ -186,6 +186,7 @@ def test_mistakes_are_refused(shop: Shop, options: tuple[object, ...], message: 
 # Limits
 
 
+@pytest.mark.dear
 def test_a_run_over_its_limit_is_killed_before_its_next_attempt(shop: Shop) -> None:
     run = shop.start("limited", "gil", 20)
     with shop.run("--isolate", "--processes", 2) as process:

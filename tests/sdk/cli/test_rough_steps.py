@@ -68,6 +68,7 @@ def ended(client, run):
     return client.get(run)
 
 
+@pytest.mark.dear
 def test_a_worker_is_replaced_however_its_process_ends(program, client):
     deeds = {
         "ctypes.CDLL(None).exit(-1)": "the worker exited with status 255",

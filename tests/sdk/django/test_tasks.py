@@ -617,6 +617,7 @@ def test_a_task_survives_a_killed_worker(ritornello_cluster, tmp_path):
     assert said == "2 2"
 
 
+@pytest.mark.dear
 def test_an_isolated_worker_of_a_queue_keeps_its_limits_and_schedules(
     tasks, ritornello_cluster, tmp_path
 ):
@@ -682,11 +683,13 @@ for one in results:
         return shell.stdout.read().splitlines()
 
 
+@pytest.mark.dear
 def test_a_task_whose_process_is_killed_uses_up_its_attempts(ritornello_cluster, tmp_path):
     ends = ends_of(["crash", "block_in_a_step"], ["--isolate"], ritornello_cluster(1), tmp_path)
     assert ends == ["FAILED 2", "FAILED 1"]
 
 
+@pytest.mark.dear
 def test_a_poisonous_task_parks_only_itself(ritornello_cluster, tmp_path):
     calls = ["crash", "stand_by", "stand_by", "stand_by_async", "stand_by_async"]
     ends = ends_of(calls, [], ritornello_cluster(1), tmp_path)

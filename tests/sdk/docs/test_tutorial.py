@@ -13,6 +13,18 @@ pytestmark = pytest.mark.live
 
 
 README = ROOT / "README.md"
+# The groups can run at the same time. `test_pages.py` checks that any order works.
+GROUPS = {
+    "functions": (README, PAGES / "functions.md", PAGES / "replay.md", PAGES / "coming-from.md"),
+    "deployments": (ROOT / "docs" / "deployments.md", PAGES / "sealed.md"),
+    "sessions": (PAGES / "sessions.md", ROOT / "docs" / "http.md"),
+    "people": (PAGES / "people.md", PAGES / "large-values.md", PAGES / "agents.md"),
+    "runs": (ROOT / "docs" / "runs.md", ROOT / "docs" / "history.md"),
+    "incidents": (ROOT / "docs" / "incidents.md",),
+    "django": (PAGES / "django.md",),
+    "django-tasks": (PAGES / "django-tasks.md",),
+    "fastapi": (PAGES / "fastapi.md",),
+}
 
 
 @pytest.fixture
@@ -28,42 +40,22 @@ def blocks_of(page: Path) -> list[Block]:
     return [block for part in parts for block in part.blocks if block.language != "sh"]
 
 
-# Several tests, so that they can run at the same time. `test_pages.py` checks that any order works.
+def marked(name: str) -> object:
+    marks = [] if name == "functions" else [pytest.mark.dear]
+    if name == "django-tasks" and version("django").startswith("5."):
+        marks.append(pytest.mark.skip(reason="needs Django 6"))
+    return pytest.param(name, marks=marks)
+
+
 @pytest.mark.first
 @pytest.mark.timeout(240)
-@pytest.mark.parametrize(
-    "pages",
-    [
-        (README, PAGES / "functions.md", PAGES / "replay.md", PAGES / "coming-from.md"),
-        (ROOT / "docs" / "deployments.md", PAGES / "sealed.md"),
-        (PAGES / "sessions.md", ROOT / "docs" / "http.md"),
-        (PAGES / "people.md", PAGES / "large-values.md", PAGES / "agents.md"),
-        (ROOT / "docs" / "runs.md", ROOT / "docs" / "history.md"),
-        (ROOT / "docs" / "incidents.md",),
-        (PAGES / "django.md",),
-        pytest.param(
-            (PAGES / "django-tasks.md",),
-            marks=pytest.mark.skipif(version("django").startswith("5."), reason="needs Django 6"),
-        ),
-        (PAGES / "fastapi.md",),
-    ],
-    ids=[
-        "functions",
-        "deployments",
-        "sessions",
-        "people",
-        "runs",
-        "incidents",
-        "django",
-        "django-tasks",
-        "fastapi",
-    ],
-)
+@pytest.mark.parametrize("name", [*map(marked, GROUPS)])
 def test_pages_can_be_followed_with_one_server(
-    pages: tuple[Path, ...], tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch
+    name: str, tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in [name for name in os.environ if "RITORNELLO" in name]:
-        monkeypatch.delenv(name)
+    pages = GROUPS[name]
+    for variable in [one for one in os.environ if "RITORNELLO" in one]:
+        monkeypatch.delenv(variable)
     monkeypatch.chdir(tmp_path)
     # The pages use the default port. The shorter grace period saves time after the server's start.
     flags = f"--http-bind 127.0.0.1:{port} --reaper-lease-grace-ms 300"

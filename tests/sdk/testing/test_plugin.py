@@ -138,6 +138,7 @@ def nothing_installed(monkeypatch):
 """
 
 
+@pytest.mark.dear
 def test_an_option_kills_functions(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_functions=FUNCTIONS)
     run(pytester).assert_outcomes(passed=2)
