@@ -8,9 +8,10 @@ import pytest
 
 from tests.profiles import configure_hypothesis
 
-pytest_plugins = [
+pytest_plugins = [  # each after those that it imports
     "tests.suite.needs",
     "tests.suite.purity",
+    "tests.suite.leftovers",
     "tests.suite.results",
     "tests.suite.stalls",
     "tests.suite.tiers",

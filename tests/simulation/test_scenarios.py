@@ -142,6 +142,7 @@ def test_without_faults_there_is_no_election() -> None:
     assert cluster.outcome().acknowledged > 500
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_follower_that_restarts_in_an_idle_cluster_is_soon_ready(seed: int) -> None:
     with healthy_cluster(seed) as cluster:
@@ -703,6 +704,7 @@ def test_repeated_power_cuts_of_all_nodes_lose_nothing() -> None:
     assert cluster.outcome().starts >= 21
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_a_normal_election_is_not_reported_as_an_outage(seed: int) -> None:
     with healthy_cluster(seed) as cluster:

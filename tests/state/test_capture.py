@@ -172,6 +172,7 @@ def damaged(value: Any) -> Iterator[Any]:
                 yield (*value[:place], other, *value[place + 1 :])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", sorted(FIELDS))
 def test_a_damaged_item_is_detected_or_has_no_effect(kind: int) -> None:
     items, _ = rich_state()

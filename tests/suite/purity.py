@@ -70,6 +70,11 @@ def _noting(found: set[str]) -> Iterator[None]:
         yield
 
 
+def effects_of_shared_fixtures(item: pytest.Function) -> set[str]:
+    by_name = item._fixtureinfo.name2fixturedefs  # noqa: SLF001 - there is no public way
+    return {what for fixtures in by_name.values() for what in _of_fixtures[fixtures[-1]]}
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_fixture_setup(fixturedef: pytest.FixtureDef) -> Generator[None, object, object]:
     """A shared fixture counts for each of its tests, not only for the first one that runs."""
@@ -86,8 +91,7 @@ def pytest_runtest_call(item: pytest.Function) -> Generator[None]:
     found: set[str] = set()
     with _noting(found):
         yield
-    for fixtures in item._fixtureinfo.name2fixturedefs.values():  # noqa: SLF001 - no public way
-        found |= _of_fixtures[fixtures[-1]]
+    found |= effects_of_shared_fixtures(item)
     if found:
         what = " and ".join(sorted(found))
         pytest.fail(f"this test {what}, so it needs `@pytest.mark.live`", pytrace=False)
