@@ -210,5 +210,5 @@ clean: ## Remove build output, caches and the virtual environments
 	rm -rf build dist site .hypothesis .import_linter_cache .mypy_cache .pytest_cache .ruff_cache
 	rm -rf api/answers.d.ts api/node_modules tests/clients/node_modules
 	rm -rf $(addprefix sdk/typescript/,dist node_modules src/openapi.ts)
-	for one in $(VENV) $(VENV)-bench $(VENV)-compiled $(VENV)-lowest $(VENV)-release $(VENV)-site $(VENV)-3.*; do if [ -f $$one/pyvenv.cfg ]; then rm -rf $$one; fi; done
+	for one in $(VENV) $(VENV)-*; do if [ -f $$one/pyvenv.cfg ]; then rm -rf $$one; fi; done
 	find . -name .git -prune -o -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -52,10 +52,11 @@ lacks() { echo "Cannot test a release: this machine lacks $1" >&2; exit 1; }
 
 prepare_release() {
     export PIP_COMPILE=0 # tests import a small part of the installed modules
+    export PYTHONHASHSEED=1 # sets have the same order in each run
     unset PYTHONDONTWRITEBYTECODE
     install_programs
-    find_seaweedfs
-    find_oauth2_proxy
+    find_seaweedfs || true # the parts that need these fail without them
+    find_oauth2_proxy || true
 }
 
 # Makes targets with a version of Python: make_with 3.13 test

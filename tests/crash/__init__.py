@@ -8,5 +8,5 @@
     disks       file systems that can lose power or fill up; syncs that fail
     __main__    many seeds: python -m tests.crash --help
 
-Tests that need root, mounts or a compiler have the marker `faults`.
+Tests that need root or a compiler say so with the mark `needs`.
 """

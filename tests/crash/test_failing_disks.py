@@ -119,7 +119,6 @@ async def test_a_node_killed_in_any_sync_recovers(directory: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("first", range(1, LONG_SYNCS, 20))  # new clusters keep the state small
 async def test_a_node_killed_in_each_of_many_syncs_recovers(directory: Path, first: int) -> None:
     await kill_at_each_sync(directory, range(first, first + 20), log_bytes_max=LONG_LOG_BYTES)

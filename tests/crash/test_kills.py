@@ -20,8 +20,8 @@ async def test_killed_nodes_lose_nothing(directory: Path) -> None:
     assert outcome.reads
 
 
+@pytest.mark.live
 @pytest.mark.long
-@pytest.mark.timeout(3600)
 async def test_nodes_killed_hundreds_of_times_lose_nothing(directory: Path) -> None:
     outcomes = []
     for number in range(LONG_RUNS):

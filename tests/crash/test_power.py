@@ -83,7 +83,6 @@ async def test_a_power_cut_loses_nothing(directory: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(3600)
 async def test_many_power_cuts_lose_nothing(directory: Path) -> None:
     acknowledged = await lose_power(directory, SEED, LONG_CUTS)
     assert acknowledged > LONG_CUTS * 30

@@ -22,7 +22,7 @@ from tests.api.process_table import children, command, is_alive
 from tests.api.processes import processes
 from tests.waiting import until
 
-pytestmark = pytest.mark.live
+pytestmark = pytest.mark.needs("git")
 
 
 ROOT = Path(__file__).parents[2]
@@ -242,6 +242,6 @@ async def test_an_event_that_the_cluster_refuses_stops_the_example(
     ("given", "wanted"), [("", False), ("0", False), ("no", False), ("1", True), ("yes", True)]
 )
 def test_make_run_passes_chaos_on(given: str, wanted: bool) -> None:
-    words = ["make", "--dry-run", "run", f"CHAOS={given}", "VENV=/", f"STAMP={ROOT}/README.md"]
+    words = ["make", "--dry-run", "run", f"CHAOS={given}"]
     found = subprocess.run(words, cwd=ROOT, check=True, capture_output=True, text=True)  # noqa: S603 - our own words
     assert ("--chaos" in found.stdout) is wanted

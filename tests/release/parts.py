@@ -12,7 +12,7 @@ VERSIONS = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text
 _PYTHON = ".venv-3.13/bin/python"
 _VENV = "make_with 3.13 venv"
 _SUITE = "-m tests.suite --second-try --complete"
-# Browsers and clients in other languages do not depend on the Python. CI has them.
+# Browsers and clients in other languages do not depend on the Python.
 _AS_IN_CI = (
     "--tier=quick --tier=rest --ignore=tests/browser --ignore=tests/clients "
     "-k 'not (doors and typescript)'"
@@ -50,10 +50,13 @@ _PROFILED = (
     "tests/sdk/core/test_conversation.py tests/simulation/test_returning.py "
     "tests/state/test_fuzz.py"
 )
+# Real clusters under load elect one leader after another if they get too little CPU time.
 _LONG = f"""
-make_with 3.13 test ONLY="--tier=long --ignore=tests/release" SUITE="--second-try --complete"
-TEST_PROFILE=long {_PYTHON} {_SUITE} {_PROFILED}
+make_with 3.13 .venv-3.13/.extras
+{_PYTHON} {_SUITE} --tier=dear --tier=long --ignore=tests/crash --ignore=tests/release
+TEST_PROFILE=long {_PYTHON} {_SUITE} --timeout=3600 {_PROFILED}
 """
+_CRASH = f"{_VENV}; {_PYTHON} {_SUITE} -n0 --tier=dear --tier=long tests/crash"
 _SEEDS = f"""
 {_VENV}
 {_PYTHON} -m tests.sdk.functions.generator --first 0 --seeds 3000 &
@@ -86,8 +89,8 @@ PARTS = {
         for one in ("3.12", "3.14")
     },
     "cpython": _CPYTHON,
-    "dear": 'make_with 3.13 test ONLY=--tier=dear SUITE="--second-try --complete"',
     "long": _LONG,
+    "crash": _CRASH,
     "seeds": _SEEDS,
     "soak": f"{_VENV}; {_PYTHON} -m tests.soak --seed 0 --minutes 20 --rate 50",
     "ci": ".ci/run --complete",

@@ -93,8 +93,10 @@ def run(checkout: Checkout, name: str, script: str) -> Record:
             stderr=subprocess.STDOUT,
             check=False,
         )
-    if done.returncode:
-        print(*log.read_text(errors="replace").splitlines()[-_LAST_LINES:], sep="\n")
+    lines = log.read_text(errors="replace").splitlines()
+    warnings = [one for one in lines if one.startswith(("FLAKY:", "NOT TESTED:"))]
+    for line in lines[-_LAST_LINES:] if done.returncode else warnings:
+        print(line)
     print(f"{time.strftime('%H:%M')} {name}: {'FAILED' if done.returncode else 'passed'}")
     shortcuts = [f"{one}={os.environ[one]}" for one in _SHORTCUTS if os.environ.get(one)]
     minutes = round((time.monotonic() - begun_s) / 60)

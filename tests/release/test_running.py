@@ -10,7 +10,7 @@ import pytest
 from tests.release.parts import PARTS, ROOT, VERSIONS
 from tests.release.running import FOLDER, main
 
-pytestmark = pytest.mark.live
+pytestmark = pytest.mark.needs("git")
 
 
 COMMIT = (

@@ -52,7 +52,6 @@ def test_runs_reach_every_operation_failure_and_transition() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(3600)
 def test_soak(capsys: pytest.CaptureFixture[str]) -> None:
     coverage = Coverage()
     for number in range(LONG_RUNS):

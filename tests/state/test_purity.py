@@ -2,7 +2,7 @@
 
 `make lint` checks the imports of the state machine. These tests check that it uses no clock,
 randomness, file or socket at run time, not even through the imported modules, and that its answers
-do not depend on the process. `make test-release` runs with each supported version of Python.
+do not depend on the process.
 """
 
 import os
@@ -139,12 +139,11 @@ def run(script: str, *options: str, hash_seed: str = "0") -> str:
     return done.stdout.decode()
 
 
-@pytest.mark.dear
 @pytest.mark.live
 def test_all_processes_give_the_same_answers() -> None:
     expected = run(READ + APPLY)
     assert expected.count("\n") == len(batches(1))
-    for hash_seed in ("1", "random"):
+    for hash_seed in ("1", "2"):
         assert run(READ + APPLY, hash_seed=hash_seed) == expected
     assert run(READ + FORBID + APPLY) == expected
     # With -OO, Python removes assert statements.

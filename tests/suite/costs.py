@@ -16,7 +16,7 @@ from tests.suite.tiers import Tier
 
 # Scaled seconds with the Python of CI. If a tier outgrows its budget, make tests cheaper or move
 # them to the next tier. Never raise it.
-BUDGETS_S = {Tier.QUICK: 125, Tier.REST: 1100}
+BUDGETS_S = {Tier.QUICK: 120, Tier.REST: 1050}
 EXCESS_MAX = 0.25
 
 _LOOP_S = 0.015  # on a quiet core of a Xeon with 2.0 GHz, with the Python of CI

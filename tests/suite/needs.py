@@ -52,8 +52,10 @@ def _has_history() -> bool:
     return _output("git rev-parse --is-shallow-repository", ROOT) == "false"
 
 
-_PROGRAMS = ("cc", "curl", "glewlwyd", "javac", "npm", "oauth2-proxy", "pgpool", "promtool")
-_PROGRAMS += ("strace", "systemd-analyze")
+_PROGRAMS = (
+    *("cc", "curl", "git", "glewlwyd", "javac", "npm", "oauth2-proxy"),
+    *("pgpool", "promtool", "strace", "systemd-analyze"),
+)
 
 # What the machine lacks, and how to tell.
 NEEDS: dict[str, tuple[str, Callable[[], bool]]] = {

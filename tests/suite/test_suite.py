@@ -16,7 +16,7 @@ CONFTEST = """
     pytest_plugins = [f"tests.suite.{one}" for one in "needs purity results stalls tiers".split()]
 
     def pytest_configure(config):
-        for mark in "dear live long needs quick slow".split():
+        for mark in "dear live long needs quick slow timeout".split():
             config.addinivalue_line("markers", mark)
 """
 IMPORTS = "import asyncio, contextlib, pathlib, socket, subprocess, threading, time, pytest\n"

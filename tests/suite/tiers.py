@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+_LONG_TIMEOUT_S = 3600
 _ALL_LIVE = re.compile(r"^pytestmark = \[?\s*pytest\.mark\.(live|needs)\b", re.MULTILINE)
 
 
@@ -56,6 +57,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 def pytest_itemcollected(item: pytest.Item) -> None:
     if item.get_closest_marker("needs"):
         item.add_marker("live")
+    if item.get_closest_marker("long"):
+        item.add_marker(pytest.mark.timeout(_LONG_TIMEOUT_S))
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -34,7 +34,6 @@ def test_every_job_is_done_once_and_in_order() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("block", range(LONG_BLOCKS))
 def test_every_job_is_done_in_many_runs(block: int) -> None:
     for seed in range(SEEDS + block, LONG_SEEDS, LONG_BLOCKS):

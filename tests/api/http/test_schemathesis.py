@@ -21,7 +21,7 @@ from schemathesis.config import SchemathesisConfig
 
 from tests.api.http.contract import the_document
 from tests.api.servers import HTTP, Running, in_a_thread, server
-from tests.profiles import IS_LONG
+from tests.profiles import IS_LONG, SEED
 
 pytestmark = pytest.mark.live
 
@@ -38,6 +38,7 @@ EXAMPLES = 50 if IS_LONG else 7
 
 CONFIG = SchemathesisConfig.from_dict(
     {
+        "seed": SEED + 1,  # it would draw its own
         "phases": {
             # Try every invalid value of every field, which takes thousands of requests.
             "coverage": {"enabled": IS_LONG},

@@ -219,7 +219,6 @@ def test_seeded_runs_lose_nothing() -> None:
 
 @pytest.mark.live
 @pytest.mark.long
-@pytest.mark.timeout(3600)
 def test_many_seeded_runs_lose_nothing() -> None:
     for number in range(LONG_RUNS):
         _play_and_note_seed(f"{SEED}-{number}")
