@@ -2,4 +2,6 @@
 
 A line that begins with `>` is a method of `script.Script`. The lines after it, up to the next empty
 one, are its output. Everything else is prose. `pytest --rewrite` updates the output.
+
+Each rule has a file. `details/` has the rarer cases, by subject.
 """

@@ -7,9 +7,10 @@ from ritornello.functions.core import order
 from tests.sdk.functions.transcripts.script import played
 
 TRANSCRIPTS = sorted(Path(__file__).parent.glob("*.txt"))
+DETAILS = sorted(Path(__file__).parent.glob("details/*.txt"))
 
 
-@pytest.mark.parametrize("path", TRANSCRIPTS, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", TRANSCRIPTS + DETAILS, ids=lambda path: path.stem)
 def test_order_decides_as_the_transcript_says(path: Path, *, rewrite: bool) -> None:
     found = played(path.read_text(encoding="utf-8"))
     if rewrite:
