@@ -91,8 +91,14 @@ class Script:
         self._order.heard(self._messages, self._now_ms)
         self._tasks = {"main": Branch()}
         self._waits: dict[str, Wait] = {}
+        self._short: Wait | None = None
         self._driver = _Driver()
         self._driver.failed = int(failures)
+
+    def filled(self, count: str) -> None:
+        """Add empty records to the journal, and begin another activation."""
+        self._chunks += [encoded(Record(0), self._now_ms, "")] * int(count)
+        self.replay()
 
     def after(self, time: str) -> None:
         self._now_ms += _ms(time)
@@ -110,11 +116,33 @@ class Script:
     def stopping(self) -> None:
         self._order.must_leave(Store(0, "its worker is stopping"))
 
+    def lost(self) -> None:
+        self._order.stop(Store(0, "its worker has lost it"), at_once=True)
+
     # The function
 
-    def step(self, name: str, task: str = "main", undoes: str = "no") -> None:
-        branch, record = self._operation(task, step=name)
-        self._ask(name, Wait(For.STEP, branch, record, is_spared=undoes == "yes"))
+    def step(self, name: str, *flags: str, task: str = "main", undoes: str = "no") -> None:
+        """A step may be `named` or `repeatable`. If it is `alone`, it tries the short way."""
+        assert {*flags} <= {"named", "repeatable", "alone"}
+        if "named" in flags:
+            branch = self._task(task)
+            record = Record(None, branch.path, name, name=name)
+        else:
+            branch, record = self._operation(task, step=name)
+        wait = Wait(For.STEP, branch, record, is_spared=undoes == "yes", text=name)
+        wait.is_repeatable = "repeatable" in flags
+        if "alone" in flags and self._order.begin_alone(wait):
+            self._short = self._waits[name] = wait
+            self.output.append(f"begin {name}, the short way")
+        else:
+            self._ask(name, wait)
+
+    def patched(self, name: str) -> None:
+        self.output.append("new code" if self._order.patched(name) else "old code")
+
+    def emit(self) -> None:
+        """`app.emit`, between steps."""
+        self.output.append("send" if self._order.is_new else "do not send")
 
     def sleep(self, name: str, time: str, task: str = "main") -> None:
         self._ask(name, Wait(For.SLEEP, *self._operation(task, sleep=0), _ms(time)))
@@ -157,6 +185,14 @@ class Script:
         """The function has `returned` or `failed`."""
         self._order.close(has_failed=how == "failed")
 
+    def undoing(self) -> None:
+        """The main task has ended. May the function be closed?"""
+        self.output.append("keep open" if self._order.has_undoing(self._driver) else "may close")
+
+    def overlook(self) -> None:
+        """The function ends, and has missed `Cancelled` in an `asyncio.wait`."""
+        self._order.overlook()
+
     def _task(self, name: str) -> Branch:
         if name not in self._tasks:
             self._tasks[name] = Branch(self._tasks["main"])
@@ -181,12 +217,34 @@ class Script:
 
     def ends(self, name: str) -> None:
         wait = self._waits[name]
-        self._order.ended(wait, wait.record, self._now_ms)
+        if wait is self._short and self._order.end_alone(wait, wait.record, self._now_ms):
+            assert wait.event is not None
+            self._write([wait.event])
+            self.output.append(f"give {name}, the short way")
+        else:
+            self._order.ended(wait, wait.record, self._now_ms)
+
+    def retry(self, name: str) -> None:
+        """A step with attempts of its own wants to make the next one."""
+        may_repeat = self._order.may_repeat(self._waits[name], self._now_ms)
+        self.output.append(f"repeat {name}" if may_repeat else f"put off {name}")
 
     def fails(self, name: str) -> None:
         self._order.failed(self._waits[name], ConnectionError(name), self._now_ms)
 
     # The driver
+
+    def report(self, count: str = "1") -> None:
+        """Try to append so many notes about slow steps."""
+        allowed = sum(self._order.report() for _ in range(int(count)))
+        self._chunks += [encoded(Record(0, begun="slow"), self._now_ms, "")] * allowed
+        self.output.append(f"{allowed} of {count} written")
+
+    def finish(self) -> None:
+        """Store the function's result."""
+        self.output.append(
+            "finish" + ", unless a message has come" * self._order.needs_all_messages
+        )
 
     def decide(self) -> None:
         """Carry out writes and reads. Stop at the first other decision."""
@@ -194,6 +252,9 @@ class Script:
         while True:
             match order.decide(self._now_ms, self._driver):
                 case Write(records):
+                    for kind, name in order.journal.unknown:
+                        self.output.append(f"look for a worker that knows the {kind} {name}")
+                    order.journal.unknown.clear()
                     self._write(records)
                 case Look():
                     order.heard(self._messages[order.seen :], self._now_ms)
