@@ -152,6 +152,10 @@ class Script:
         length_ms = None if timeout is None else _ms(timeout)
         self._ask(name, Wait(For.MESSAGE, branch, record, length_ms, names=(name,)))
 
+    def child(self, name: str, task: str = "main") -> None:
+        """Wait for the result of another run."""
+        self._ask(name, Wait(For.RUN, *self._operation(task, step=name)))
+
     def timer(self, kind: str, time: str, task: str = "main") -> None:
         """`asyncio.sleep` or `asyncio.timeout`."""
         branch = self._task(task)
@@ -171,6 +175,10 @@ class Script:
         record = Record(branch.asked + 1, branch.path, name, outside=True)
         self._driver.waits.append(Wait(For.OUTSIDE, branch, record, text=name))
         self.outside("lock")
+
+    def unblocked(self) -> None:
+        self._driver.waits.clear()
+        self.outside("nothing")
 
     def unread(self, name: str) -> None:
         """The error of this step has ended its task."""
