@@ -1,0 +1,97 @@
+"""When and how an activation ends, in cases that transcripts cannot show."""
+
+import copy
+
+import pytest
+
+from ritornello import Later, Park
+from ritornello.functions.core.ending import Circumstances, Outcome, ending_of
+from ritornello.functions.core.fitting import Admit, Stuck, after_uncalled, after_uncancelled
+from ritornello.functions.core.journal import Journal
+from ritornello.functions.core.leaving import Leave, Lull, stay_or_leave
+from ritornello.functions.core.states import Waits
+from ritornello.functions.core.waits import Branch, For, Idle, Outside, Pace, Wait
+from ritornello.runs.records import SLEEPS, Record
+from ritornello.verdicts import Store
+
+
+def ending_after(error, *, has_group=False):
+    run = Circumstances(1, 3, (KeyError,), is_scheduled=False, has_group=has_group, now_ms=60_000)
+    return ending_of(Outcome(error), run)
+
+
+def stuck_at(new, *, has_tasks=True, now_ms=0):
+    journal, waits = Journal([b'{"function":"ship"}', b'{"n":1,"step":"pay"}']), Waits()
+    waits.add(Wait(For.STEP, Branch(), new))
+    return Stuck(journal, waits, has_tasks, now_ms, moved_ms=0, timer_ms=None)
+
+
+def in_a(outside):
+    return lambda: (outside, "shop.py:12")
+
+
+def test_a_date_in_later_counts_from_the_clock_of_the_run():
+    assert ending_after(Later("Thu, 01 Jan 1970 00:05:00 GMT")).verdict.after == 240
+
+
+def test_later_pauses_a_group_only_if_the_run_has_one():
+    later = Later(5, group=True)
+    assert ending_after(later).verdict == Store(5, "it continues later")
+    paused = Store(5, "it has paused its group", pause_group=True)
+    assert ending_after(later, has_group=True).verdict == paused
+
+
+def test_the_reason_of_a_user_is_kept_but_cannot_pass_for_the_workers():
+    assert ending_after(Later(5, "no stock")).verdict.reason == "no stock"
+    assert ending_after(Later(5, SLEEPS)).verdict.reason == f'"{SLEEPS}"'
+    assert ending_after(Park(SLEEPS)).verdict.reason == f'"{SLEEPS}"'
+
+
+def test_later_can_be_copied():
+    later = copy.copy(Later("5m", "no stock", group=True))
+    assert (later.after, later.reason, later.group) == ("5m", "no stock", True)
+
+
+def test_only_a_final_error_is_reported_as_final():
+    assert ending_after(KeyError()).is_final
+    assert not ending_after(ConnectionError()).is_final
+
+
+def test_a_task_that_begins_after_a_failed_step_has_that_failure():
+    parent = Branch(failure=("pay", ConnectionError()))
+    assert Branch(parent).failure is parent.failure
+
+
+@pytest.mark.parametrize(
+    ("has_tasks", "advice"), [(True, "waits too long at shop.py:12"), (False, "now: the code has")]
+)
+def test_a_missing_operation_is_blamed_on_a_waiting_task_if_there_are_tasks(has_tasks, advice):
+    replay = stuck_at(Record(2, step="pack"), has_tasks=has_tasks, now_ms=60_000)
+    assert advice in str(after_uncalled(replay, Pace(), in_a(Outside.LOCK)))
+
+
+@pytest.mark.parametrize(("outside", "way"), [(Outside.LOCK, Admit), (Outside.ANYTHING, Idle)])
+def test_in_a_replay_a_new_named_step_waits_for_io_but_not_for_a_lock(outside, way):
+    replay, cancelled = stuck_at(Record(step="pack", name="box")), Record(1, cancelled=5)
+    assert type(after_uncalled(replay, Pace(), in_a(outside))) is way
+    assert type(after_uncancelled(replay, cancelled, in_a(outside))) is way
+
+
+def lull_of(*waits, ticks=0):
+    waits = [Wait(For.MESSAGE, Branch()), *waits]
+    return Lull(waits, None, 100_000, None, moved_ms=5_000, written_ms=0, records=1, ticks=ticks)
+
+
+def test_a_run_that_does_not_come_back_for_a_lock_still_names_its_line():
+    leave = stay_or_leave(lull_of(), Pace(comes_back=False), in_a(Outside.LOCK))
+    assert leave == Leave(None, "shop.py:12")
+
+
+@pytest.mark.parametrize(
+    ("ticks", "until_ms", "due_ms"),
+    [(1_000, 100_500, 100_500), (1_003, 100_500, 108_000), (1_003, 200_000, 200_000)],
+)
+def test_a_long_loop_of_timers_is_slowed_down_but_never_woken_early(ticks, until_ms, due_ms):
+    timer = Wait(For.TIMER, Branch(), alarm=("", "0 sleep", ticks + 1), until_ms=until_ms)
+    run = lull_of(timer, ticks=ticks)
+    assert stay_or_leave(run, Pace(), in_a(Outside.NOTHING)) == Leave(due_ms)
