@@ -5,7 +5,7 @@ import copy
 import pytest
 
 from ritornello import Later, Park
-from ritornello.functions.core.ending import Circumstances, Outcome, ending_of
+from ritornello.functions.core.ending import Circumstances, Ending, Next, Outcome, ending_of
 from ritornello.functions.core.fitting import Admit, Stuck, after_uncalled, after_uncancelled
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.leaving import Leave, Lull, stay_or_leave
@@ -36,7 +36,7 @@ def test_a_date_in_later_counts_from_the_clock_of_the_run():
 
 def test_later_pauses_a_group_only_if_the_run_has_one():
     later = Later(5, group=True)
-    assert ending_after(later).verdict == Store(5, "it continues later")
+    assert ending_after(later) == Ending(Next.VERDICT, Store(5, "it continues later"))
     paused = Store(5, "it has paused its group", pause_group=True)
     assert ending_after(later, has_group=True).verdict == paused
 
@@ -57,6 +57,11 @@ def test_only_a_final_error_is_reported_as_final():
     assert not ending_after(ConnectionError()).is_final
 
 
+def test_a_scheduled_run_that_returns_gives_way_to_its_next_time():
+    run = Circumstances(1, 3, (), is_scheduled=True, has_group=False, now_ms=0)
+    assert ending_of(Outcome(), run) == Ending(Next.NEXT_TIME)
+
+
 def test_a_task_that_begins_after_a_failed_step_has_that_failure():
     parent = Branch(failure=("pay", ConnectionError()))
     assert Branch(parent).failure is parent.failure
@@ -75,6 +80,7 @@ def test_in_a_replay_a_new_named_step_waits_for_io_but_not_for_a_lock(outside, w
     replay, cancelled = stuck_at(Record(step="pack", name="box")), Record(1, cancelled=5)
     assert type(after_uncalled(replay, Pace(), in_a(outside))) is way
     assert type(after_uncancelled(replay, cancelled, in_a(outside))) is way
+    assert after_uncancelled(replay, cancelled, in_a(Outside.LOCK)) == Admit([*replay.waits.new])
 
 
 def lull_of(*waits, ticks=0):

@@ -4,7 +4,7 @@ import pytest
 
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.values.arguments import UNKNOWN
-from ritornello.runs.records import Record, encoded
+from ritornello.runs.records import Record, Trouble, encoded
 
 
 def journal_of(*records):
@@ -35,7 +35,8 @@ def test_a_call_without_an_exact_checksum_is_not_taken_for_another_step():
     assert journal_of(pay(1, exact=7), pay(2)).find(pay(1)).record.n == 1
 
 
-def test_a_step_for_another_cluster_is_not_blamed_on_the_code():
+def test_a_step_must_use_a_cluster_with_one_of_its_earlier_addresses():
+    assert journal_of(pay(1, cluster="a:1,b:1")).find(pay(1, cluster="b:1,c:1"))
     with pytest.raises(Diverged, match="must use the same cluster"):
         journal_of(pay(1, cluster="a:1")).find(pay(1, cluster="b:1"))
 
@@ -76,11 +77,12 @@ def test_other_amounts_are_noticed_after_a_rewind():
 
 @pytest.mark.parametrize(
     ("checksums", "variant", "is_doubtful"),
-    [((7, 8), 0, False), ((5, 8), 0, True), ((5, 6), 1, False)],
+    [((7, 8), 0, False), ((7, 6), 0, False), ((5, 8), 0, True), ((5, 6), 1, False)],
 )
 def test_only_other_values_are_a_new_variant_after_a_rewind(checksums, variant, is_doubtful):
     journal = journal_of(pay(1, variant=(7, 8, 0)), Record(rewind=0))
     assert journal.variant_of(pay(1), checksums) == (variant, is_doubtful)
+    assert journal_of(pay(1, variant=(7, 8, 0))).variant_of(pay(1), checksums) == (0, False)
 
 
 def test_a_named_step_is_no_longer_ahead_once_it_is_called():
@@ -92,6 +94,7 @@ def test_a_named_step_is_no_longer_ahead_once_it_is_called():
 
 def test_a_name_keeps_the_record_that_it_got_in_an_earlier_attempt():
     journal = journal_of(pay(1), pay(2), Record(0, name="rent", of=2))
+    assert journal.adopt(Record(step="pack", name="rent")) is None
     assert journal.adopt(pay(name="rent")).record.n == 2
 
 
@@ -99,3 +102,24 @@ def test_a_name_keeps_the_record_that_it_got_in_an_earlier_attempt():
 def test_another_wait_in_the_place_of_a_recorded_one_is_changed_code(now):
     with pytest.raises(Diverged, match="was the message sent, and is now"):
         journal_of(Record(1, wait="sent")).find(now)
+
+
+def test_a_step_is_failing_until_it_has_ended():
+    note = Record(0, trouble=Trouble("KeyError", "", "pay"))
+    assert journal_of(note, Record(1, step="pack")).failing == "pay"
+    assert journal_of(note, pay(1)).failing == ""
+
+
+def test_a_released_number_goes_to_the_next_call():
+    journal = journal_of()
+    journal.release(pay(1, times=journal.number(pay(1))))
+    assert journal.number(pay(2)) == 1
+
+
+def test_a_sleep_that_raised_cancelled_is_over():
+    assert journal_of(Record(1, sleep=5, cancelled="run")).find(Record(1, sleep=0)).is_over
+
+
+def test_what_keys_and_places_depend_on_outlasts_later_records():
+    journal = Journal([b'{"function":"ship","anew":"a"}', b'{"n":0,"wait_for":"task"}', b'{"n":0}'])
+    assert (journal.anew, journal.wait_for) == ("a", "task")
