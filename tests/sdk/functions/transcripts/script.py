@@ -19,7 +19,7 @@ from ritornello.functions.core.waits import (
     Write,
 )
 from ritornello.models import SessionMessage
-from ritornello.runs.records import CANCEL, Record, encoded
+from ritornello.runs.records import CANCEL, Raised, Record, encoded
 from ritornello.times import duration_of
 from ritornello.verdicts import Store
 
@@ -113,6 +113,10 @@ class Script:
     def cancel(self) -> None:
         self.message(CANCEL)
 
+    def wrote(self, record: str) -> None:
+        """An earlier release has written this record."""
+        self._chunks.append(record.encode())
+
     def stopping(self) -> None:
         self._order.must_leave(Store(0, "its worker is stopping"))
 
@@ -144,8 +148,10 @@ class Script:
         """`app.emit`, between steps."""
         self.output.append("send" if self._order.is_new else "do not send")
 
-    def sleep(self, name: str, time: str, task: str = "main") -> None:
-        self._ask(name, Wait(For.SLEEP, *self._operation(task, sleep=0), _ms(time)))
+    def sleep(self, name: str, time: str, task: str = "main", undoes: str = "no") -> None:
+        self._ask(
+            name, Wait(For.SLEEP, *self._operation(task, sleep=0), _ms(time), undoes == "yes")
+        )
 
     def receive(self, name: str, timeout: str | None = None, task: str = "main") -> None:
         branch, record = self._operation(task, receive=name)
@@ -201,6 +207,43 @@ class Script:
         """The function ends, and has missed `Cancelled` in an `asyncio.wait`."""
         self._order.overlook()
 
+    def steps(self, count: str) -> None:
+        """So many steps begin and end, without output."""
+        for number in range(int(count)):
+            self.step(name := f"step{number}")
+            self.decide()
+            self.ends(name)
+            self.decide()
+        self.output.clear()
+
+    def ticks(self, count: str) -> None:
+        for _ in range(int(count)):
+            self.timer("sleep", "1s")
+            self.after("1s")
+            self.decide()
+        self.output.clear()
+
+    def result(self, name: str, timeout: str = "", task: str = "main", polled: str = "no") -> None:
+        """A wait for another run, until it `ends` or `is_parked`."""
+        branch, record = self._operation(task, step=name)
+        wait = Wait(For.RUN, branch, record, work="polled" if polled == "yes" else None)
+        if timeout:
+            wait.length_ms, wait.alarm = _ms(timeout), (branch.path, str(record.n), 0)
+            wait.late = msgspec.structs.replace(record, error=Raised(["DeadlineExceeded"], ""))
+        self._ask(name, wait)
+
+    def clock(self, times: str = "1") -> None:
+        for _ in range(int(times)):
+            self._reading = self._task("main").alarm("clock"), self._now_ms
+            self._order.read_clock(*self._reading)
+
+    def timeout_at(self, time: str) -> None:
+        """A timeout that ends this long after the last `clock`."""
+        branch, (origin, read_ms) = self._task("main"), self._reading
+        wait = Wait(For.TIMER, branch, is_spared=True, alarm=branch.alarm("timeout"))
+        wait.length_ms, wait.origin = read_ms + _ms(time) - self._now_ms, (origin, _ms(time))
+        self._ask("timeout", wait)
+
     def _task(self, name: str) -> Branch:
         if name not in self._tasks:
             self._tasks[name] = Branch(self._tasks["main"])
@@ -210,6 +253,8 @@ class Script:
     def _operation(self, task: str, **fields: object) -> tuple[Branch, Record]:
         branch = self._task(task)
         branch.asked += 1
+        while (branch.path, branch.asked) in self._order.journal.claimed:
+            branch.asked += 1
         return branch, Record(branch.asked, branch.path, **fields)
 
     def _ask(self, name: str, wait: Wait) -> None:
@@ -240,6 +285,13 @@ class Script:
     def fails(self, name: str) -> None:
         self._order.failed(self._waits[name], ConnectionError(name), self._now_ms)
 
+    def exits(self, name: str) -> None:
+        self._order.failed(self._waits[name], SystemExit(), self._now_ms)
+
+    def is_parked(self, name: str) -> None:
+        event = msgspec.structs.replace(self._waits[name].record, error=Raised(["RunParked"], ""))
+        self._order.ended(self._waits[name], event, self._now_ms)
+
     # The driver
 
     def report(self, count: str = "1") -> None:
@@ -264,11 +316,15 @@ class Script:
                         self.output.append(f"look for a worker that knows the {kind} {name}")
                     order.journal.unknown.clear()
                     self._write(records)
-                case Look():
+                case Look(waits, _, polls):
+                    for one in (it for it in waits if it.event):  # these runs have ended already
+                        order.ended(one, one.event, self._now_ms)
+                    polled = [k for k, one in self._waits.items() if one.work and not one.event]
+                    self.output += [f"ask about {one}" for one in polled if polls]
                     order.heard(self._messages[order.seen :], self._now_ms)
-                    order.looked(self._now_ms, has_read=True, has_polled=False)
-                case PassOn():
-                    pass
+                    order.looked(self._now_ms, has_read=True, has_polled=bool(polled))
+                case PassOn(waits):
+                    self.output += [f"cancel {one.text}" for one in waits if one.kind is For.RUN]
                 case decision:
                     self._write(getattr(decision, "records", None) or [])
                     self.output.append(self._said(decision))
@@ -299,6 +355,8 @@ class Script:
 def _outcome(wait: Wait) -> str:
     if wait.event is None:
         return "" if wait.error is None else f": {wait.error!r}"
+    if wait.event.error:
+        return f": {wait.event.error.types[0]}"
     if wait.event.caught:
         return ": its result"
     if wait.event.cancelled == "run":
