@@ -8,7 +8,7 @@ import pytest
 
 from tests.profiles import configure_hypothesis
 
-pytest_plugins = [  # each after those that it imports
+pytest_plugins = [  # a plugin comes after the plugins that it imports
     "tests.suite.needs",
     "tests.suite.purity",
     "tests.suite.leftovers",

@@ -20,8 +20,8 @@ def configure_hypothesis() -> None:
         database=None,
         deadline=None,  # wall-clock limits on single examples make tests flaky
         derandomize=not SEED,
-        max_examples=300 if IS_LONG else 20,
-        stateful_step_count=100 if IS_LONG else 25,
+        max_examples=1000 if IS_LONG else 20,
+        stateful_step_count=200 if IS_LONG else 25,
         print_blob=True,  # a failure shows the @reproduce_failure line that replays it
         suppress_health_check=[HealthCheck.too_slow],
     )

@@ -1,6 +1,6 @@
 """File systems that can lose power, freeze or fill up, and syncs that fail.
 
-Tests that use a `Disk` need `root`, and those that use `Faults` need `cc`.
+A `Disk` needs `root`, and `Faults` needs `cc`.
 """
 
 import errno

@@ -10,7 +10,7 @@ from tests.kubernetes.release import follow_notes, settle
 from tests.kubernetes.shell import inside, outside
 from tests.release.files import built
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(1200)]
 
 
 def test_the_chart_names_the_image():

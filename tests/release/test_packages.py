@@ -14,7 +14,7 @@ from tests.kubernetes.shell import outside
 from tests.release.files import FOLDER, built
 from tests.sdk.docs.pages import ROOT, Block, run_shell, sections
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(1200)]
 
 CLIENT_WHEEL, SERVER_WHEEL = "ritornello-*-any.whl", "ritornello_server-*-any.whl"
 # With a network of their own, the examples can use their port. No process or mount stays behind.

@@ -77,7 +77,7 @@ def effects_of_shared_fixtures(item: pytest.Function) -> set[str]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_fixture_setup(fixturedef: pytest.FixtureDef) -> Generator[None, object, object]:
-    """A shared fixture counts for each of its tests, not only for the first one that runs."""
+    """The effects of a shared fixture count for each test that uses the fixture."""
     if fixturedef.scope == "function":
         return (yield)
     with _noting(_of_fixtures[fixturedef]):

@@ -27,7 +27,7 @@ def _pytest(*arguments: str) -> tuple[int, Results]:
 
 
 def _passing_alone(failed: list[str], arguments: list[str]) -> list[str]:
-    """Run the live ones of these tests once more, one at a time. Returns those that pass."""
+    """Run the failed live tests once more, one at a time. Returns the tests that pass."""
     if len(failed) > _FLAKY_MAX:
         return []
     print("\nTrying the failed live tests once more, alone", flush=True)

@@ -1,6 +1,6 @@
 """`--stalls=SEED` freezes the process for a second, up to three times in each test.
 
-That finds tests which fail if a short time passes, as it does on a busy machine.
+A busy machine has such pauses. A test that depends on a short time fails in both cases.
 """
 
 import ctypes

@@ -71,5 +71,6 @@ def test_a_killed_process_leaves_a_checkpoint(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1200)
 def test_many_killed_processes_leave_a_checkpoint(tmp_path: Path) -> None:
     assert kill_repeatedly(tmp_path / "state.db", 100, seed=2) > 10
