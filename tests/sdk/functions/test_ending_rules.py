@@ -1,11 +1,19 @@
 """When and how an activation ends, in cases that transcripts cannot show."""
 
 import copy
+from types import SimpleNamespace
 
 import pytest
 
 from ritornello import Later, Park
-from ritornello.functions.core.ending import Circumstances, Ending, Next, Outcome, ending_of
+from ritornello.functions.core.ending import (
+    Circumstances,
+    Ending,
+    Next,
+    Outcome,
+    ending_of,
+    longest_pause_ms,
+)
 from ritornello.functions.core.fitting import Admit, Stuck, after_uncalled, after_uncancelled
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.leaving import Leave, Lull, stay_or_leave
@@ -60,6 +68,17 @@ def test_only_a_final_error_is_reported_as_final():
 def test_a_scheduled_run_that_returns_gives_way_to_its_next_time():
     run = Circumstances(1, 3, (), is_scheduled=True, has_group=False, now_ms=0)
     assert ending_of(Outcome(), run) == Ending(Next.NEXT_TIME)
+
+
+@pytest.mark.parametrize(
+    ("backoff", "failures", "pause_ms"),
+    [("fixed", 3, 1_100), ("exponential", 3, 4_400), ("exponential", 999, 66_000)],
+)
+def test_the_longest_pause_includes_the_jitter(backoff, failures, pause_ms):
+    policy = SimpleNamespace(
+        backoff=backoff, repeat_ms=1_000, repeat_cap_ms=60_000, jitter_permille=100
+    )
+    assert longest_pause_ms(policy, failures) == pause_ms
 
 
 def test_a_task_that_begins_after_a_failed_step_has_that_failure():

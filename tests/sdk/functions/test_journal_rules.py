@@ -1,6 +1,7 @@
 """What `Journal` concludes from records, without a server."""
 
 import pytest
+from msgspec import Raw
 
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.values.arguments import UNKNOWN
@@ -20,6 +21,12 @@ def test_steps_are_operations_and_notes_are_not():
     assert journal_of(pay(name="rent")).has_operations
     assert Journal([b'{"function":"ship","restarted":true}']).has_operations
     assert not journal_of(Record(0, begun="pay")).has_operations
+
+
+def test_the_results_of_a_function_leave_out_its_steps_without_one():
+    journal = journal_of(pay(1, value=Raw(b"7")), pay(2, cancelled=5))
+    assert journal.results_of("pay") == [Raw(b"7")]
+    assert journal.results_of("pack") == []
 
 
 def test_notes_for_people_count_across_attempts():

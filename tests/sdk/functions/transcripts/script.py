@@ -76,13 +76,16 @@ class Script:
 
     # The run
 
-    def run(self, undo: str = "no", deadline: str | None = None, level: str = "8") -> None:
+    def run(
+        self, undo: str = "no", deadline: str | None = None, level: str = "8", stays: str = "no"
+    ) -> None:
         """Start a run, and its first activation."""
         self._now_ms = 0
         self._chunks = [b'{"function":"ship"}']
         self._messages: list[SessionMessage] = []
         self._how = {"can_undo": undo == "yes", "deadline_ms": deadline and _ms(deadline)}
         self._how["level"] = int(level)
+        self._how["may_stay"] = stays == "yes"
         self.replay()
 
     def replay(self, failures: str = "0") -> None:
@@ -143,6 +146,9 @@ class Script:
 
     def patched(self, name: str) -> None:
         self.output.append("new code" if self._order.patched(name) else "old code")
+
+    def chose(self, wait_for: str) -> None:
+        self._order.chose(wait_for)
 
     def emit(self) -> None:
         """`app.emit`, between steps."""
@@ -342,6 +348,8 @@ class Script:
                 return f"begin {', '.join(one.text for one in steps)}"
             case Idle(until_ms), _:
                 return f"idle until {_time(until_ms)}"
+            case Asleep(), _:
+                return "leave, but stay in memory"
             case _, Asleep(due_ms, seen):
                 return f"leave until {_time(due_ms)}" + ", or a message comes" * (
                     seen is not None and due_ms is not None
