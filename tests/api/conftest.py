@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 import uvloop
+from aiohttp import ClientSession
 
+from ritornello.testing import LocalServer
 from tests.api.http.client import Client, client
 from tests.api.servers import Running, cluster_of_three, server
 from tests.api.websocket import clients
@@ -31,6 +33,13 @@ async def caller(node: Running) -> AsyncIterator[Client]:
     """A client that checks each answer."""
     async with client(node) as found:
         yield found
+
+
+@pytest.fixture
+async def http(ritornello_server: LocalServer) -> AsyncIterator[Client]:
+    """A client of the server with a clock for tests. It checks each answer."""
+    async with ClientSession() as session:
+        yield Client(session, ritornello_server.url, {})
 
 
 @pytest.fixture

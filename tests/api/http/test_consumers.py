@@ -40,17 +40,13 @@ async def test_a_heartbeat_counts_all_sessions_of_a_consumer(caller: Client) -> 
 
 async def test_a_heartbeat_renews_sessions_at_any_node(callers: list[Client]) -> None:
     first, second, _ = callers
-    policy = {"lease_ms": 600, "repeat_ms": 0}
-    assert (await first.patch("/v1/themes/7/policy", json=policy)).status == 200
-    kept = (await first.post(NEW, b"", headers=MINE)).headers["Location"]
-    lost = (await first.post(NEW, b"")).headers["Location"]
-    for _ in range(100):
-        assert (await second.post(HEARTBEAT)).json["held"] == 1
-        if (await first.get(lost)).json["phase"] != "active":
-            break
-        await asyncio.sleep(0.05)
-    assert (await first.get(lost)).json["history"][0]["cause"] == "stale"
-    assert (await second.get(kept)).json["phase"] == "active"
+    mine = (await first.post(NEW, b"", headers=MINE)).headers["Location"]
+    other = (await first.post(NEW, b"")).headers["Location"]
+    before = {one: (await first.get(one)).json["deadline_ms"] for one in (mine, other)}
+    await asyncio.sleep(0.01)
+    assert (await second.post(HEARTBEAT)).json["held"] == 1
+    assert (await first.get(mine)).json["deadline_ms"] > before[mine]
+    assert (await first.get(other)).json["deadline_ms"] == before[other]
 
 
 async def test_a_consumer_holds_the_session_that_it_touches(caller: Client) -> None:

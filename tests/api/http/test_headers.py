@@ -71,27 +71,27 @@ async def test_a_client_that_knows_the_revision_gets_no_body(caller: Client) -> 
         assert (await caller.get(session, headers={"If-None-Match": other})).status == 200, other
 
 
-async def test_each_format_and_phase_has_its_own_etag(caller: Client) -> None:
+async def test_each_format_and_phase_has_its_own_etag(ritornello_server, http: Client) -> None:
     """Otherwise, a browser might reuse a cached answer that has another format or phase."""
     formats = ("application/json", "application/msgpack", "application/octet-stream")
-    session_id = (await caller.new(data=b"a", query="?repeat_after=0.3"))["id"]
+    session_id = (await http.new(data=b"a", query="?repeat_after=3600"))["id"]
     path = f"/v1/sessions/{session_id}"
     tags = set()
     for is_due in (False, True):
         if is_due:
-            await caller.get_until(path, lambda one: one.json["phase"] == "ready")
+            ritornello_server.clock.advance("1h")
         for media in formats:
-            shown = await caller.get(path, headers={"Accept": media})
+            shown = await http.get(path, headers={"Accept": media})
             assert (shown.headers["Vary"], shown.headers["Cache-Control"]) == ("Accept", "no-store")
             tags.add(shown.headers["ETag"])
             known = {"Accept": media, "If-None-Match": shown.headers["ETag"]}
-            same = await caller.get(path, headers=known)
+            same = await http.get(path, headers=known)
             assert same.status == 304
             about_it = {name for name in shown.headers if "Content-" not in name}
             assert about_it <= set(same.headers)
     assert len(tags) == 6
     for known in tags:
-        answer = await caller.get(path, headers={"If-None-Match": known})
+        answer = await http.get(path, headers={"If-None-Match": known})
         assert (answer.status == 304) == (known == f'"0001-{session_id}"')
 
 
