@@ -26,6 +26,7 @@ SEARCHES = {
     "schedules": "{python} -m tests.sdk.functions.generator.deployments --first {seed} --seeds 200",
     "kills": "{python} -m tests.crash --seed {seed} --steps 50",
     "models": f"{_TESTS} --tier=long tests/state tests/cluster/storage",
+    "disks": f"{_TESTS} -n0 --tier=long tests/crash -k 'power or disks'",
     "outbox": "{python} -m tests.sdk.outbox.generator --first {seed} --seeds 10",
 }
 

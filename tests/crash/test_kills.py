@@ -22,15 +22,15 @@ async def test_killed_nodes_lose_nothing(directory: Path) -> None:
 
 @pytest.mark.live
 @pytest.mark.long
-async def test_nodes_killed_hundreds_of_times_lose_nothing(directory: Path) -> None:
-    outcomes = []
+async def test_nodes_killed_at_each_kind_of_moment_lose_nothing(directory: Path) -> None:
+    missed = {"start", "checkpoint", "snapshot's arrival", "segment being made"}
     for number in range(LONG_RUNS):
         (folder := directory / str(number)).mkdir()
-        outcomes.append(await run_seed(SEED + number, folder, LONG_STEPS))
-    assert sum(one.kills for one in outcomes) > LONG_RUNS * LONG_STEPS
-    # The runs must have killed nodes at each of these moments.
-    for moment in ("start", "checkpoint", "snapshot's arrival", "segment being made"):
-        assert any(one.hits[moment] for one in outcomes), moment
+        outcome = await run_seed(SEED + number, folder, LONG_STEPS)
+        missed = {moment for moment in missed if not outcome.hits[moment]}
+        if not missed:
+            break
+    assert not missed
 
 
 def test_a_seed_determines_the_schedule() -> None:

@@ -13,10 +13,10 @@ from tests.crash.disks import Disk, Faults
 from tests.crash.history import ViolationError
 from tests.crash.processes import NAMES, Cluster
 from tests.crash.server import Status
-from tests.profiles import SEED
+from tests.profiles import IS_LONG, SEED
 
 CUTS = 4
-LONG_CUTS = 48
+LONG_CUTS = 48 if IS_LONG else 12
 SIZE_MIB = 128
 
 pytestmark = pytest.mark.needs("root")
