@@ -57,6 +57,7 @@ prepare_release() {
     install_programs
     find_seaweedfs || true # the parts that need these fail without them
     find_oauth2_proxy || true
+    make_with 3.13 venv
 }
 
 # Makes targets with a version of Python: make_with 3.13 test

@@ -6,12 +6,15 @@ Each is a script for bash, which can use the functions of `.ci/machine.sh`. All 
 import re
 from pathlib import Path
 
+from tests.release.running import Parts
+
 ROOT = Path(__file__).parents[2]
 VERSIONS = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text("utf-8"))
 
-_PYTHON = ".venv-3.13/bin/python"
-_VENV = "make_with 3.13 venv"
+_PYTHON = ".venv-3.13/bin/python"  # `prepare_release` installs it
 _SUITE = "-m tests.suite --second-try --complete"
+# The cache has the failures for the second try of the part that runs at the same time.
+_PURE = "-m tests.suite -m 'not live' -n2 -p no:cacheprovider --timeout=3600"
 # Browsers and clients in other languages do not depend on the Python.
 _AS_IN_CI = (
     "--tier=quick --tier=rest --ignore=tests/browser --ignore=tests/clients "
@@ -19,24 +22,46 @@ _AS_IN_CI = (
 )
 _PROCESSES = "tests/sdk/cli tests/sdk/test_{folder,interrupts,isolation,processes}.py"
 
-# Debian 12 has the oldest Python that we accept.
-_LOWEST = f"""
-python=/usr/bin/python3.11
-$python -c 'import ensurepip' || python=$(optimised_python 3.11)
-make PYTHON="$python" .venv-lowest/.installed
-.venv-lowest/bin/python {_SUITE} {_AS_IN_CI}
-"""
-# Neither the tests nor the processes that they start may import the server's sources instead.
-_COMPILED = f"""
-make_with 3.13 .venv-3.13-compiled/.installed
-.venv-3.13-compiled/bin/python -m pytest -o pythonpath='. sdk' tests/compiled/test_modules.py
-.venv-3.13-compiled/bin/python {_SUITE} -o pythonpath='. sdk' {_AS_IN_CI}
+
+def _lowest(suite: str) -> str:
+    """Debian 12 has the oldest Python that we accept."""
+    return f"""
+    python=/usr/bin/python3.11
+    $python -c 'import ensurepip' || python=$(optimised_python 3.11)
+    make PYTHON="$python" .venv-lowest/.installed
+    .venv-lowest/bin/python {suite} {_AS_IN_CI}
+    """
+
+
+def _compiled(suite: str) -> str:
+    """Neither the tests nor the processes that they start may import the server's sources."""
+    return f"""
+    make_with 3.13 .venv-3.13-compiled/.installed
+    .venv-3.13-compiled/bin/python -m pytest -o pythonpath='. sdk' tests/compiled/test_modules.py
+    .venv-3.13-compiled/bin/python {suite} -o pythonpath='. sdk' {_AS_IN_CI}
+    """
+
+
+def _newest(suite: str) -> str:
+    return f"make_with 3.15 lint; .venv-3.15/bin/python {suite} {_AS_IN_CI}"
+
+
+def _between(version: str) -> str:
+    return f"""
+    make_with {version} test
+    .venv-{version}/bin/python {_SUITE} --tier=rest {_PROCESSES}
+    """
+
+
+_PACKAGES = f"""
+make_with 3.13 release PIECES= tests/clients/node_modules/.installed
+{_PYTHON} {_SUITE} -n0 --tier=long tests/release
 """
 _CPYTHON = f"""
 has_tested=
 for version in {" ".join(VERSIONS)}; do
     if python=$(python_with_tests $version); then
-        make PYTHON="$python" VENV=.venv-cpython-$version venv
+        make PYTHON="$python" VENV=.venv-cpython-$version .venv-cpython-$version/.product
         .venv-cpython-$version/bin/python -m tests.cpython
         has_tested=yes
     else
@@ -45,24 +70,24 @@ for version in {" ".join(VERSIONS)}; do
 done
 [ -n "$has_tested" ] || lacks "a Python with CPython's tests"
 """
+_DEAR_AND_LONG = "--tier=dear --tier=long --ignore=tests/crash --ignore=tests/release"
 _PROFILED = (
     "tests/api/http/test_schemathesis.py tests/cluster/storage/test_state_file.py "
     "tests/sdk/core/test_conversation.py tests/simulation/test_returning.py "
     "tests/state/test_fuzz.py"
 )
-# Real clusters under load elect one leader after another if they get too little CPU time.
-_LONG = f"""
-make_with 3.13 .venv-3.13/.extras
-{_PYTHON} {_SUITE} --tier=dear --tier=long --ignore=tests/crash --ignore=tests/release
-TEST_PROFILE=long {_PYTHON} {_SUITE} --timeout=3600 {_PROFILED}
+_LONG_PURE = f"""
+{_PYTHON} {_PURE} {_DEAR_AND_LONG}
+TEST_PROFILE=long {_PYTHON} {_PURE} {_PROFILED}
 """
-_CRASH = f"{_VENV}; {_PYTHON} {_SUITE} -n0 --tier=dear --tier=long tests/crash"
+_LONG_LIVE = f"""
+make_with 3.13 .venv-3.13/.extras site
+{_PYTHON} {_SUITE} -m live {_DEAR_AND_LONG}
+TEST_PROFILE=long {_PYTHON} {_SUITE} -m live --timeout=3600 {_PROFILED}
+"""
 _SEEDS = f"""
-{_VENV}
-{_PYTHON} -m tests.sdk.functions.generator --first 0 --seeds 3000 &
-generating=$!
+{_PYTHON} -m tests.sdk.functions.generator --first 0 --seeds 3000
 {_PYTHON} -m tests.simulation --first 0 --seeds 500
-wait $generating
 """
 # The tests on Kubernetes use Helm 4.
 _HELM_3 = """
@@ -70,28 +95,33 @@ helm=$(from_conda helm kubernetes-helm=3)
 $helm lint --strict helm/ritornello
 $helm template ritornello helm/ritornello | grep --count 'kind: StatefulSet'
 """
-_NODES = "tests/kubernetes/test_nodes.py"
-_KUBERNETES = f"{_VENV}; {_PYTHON} {_SUITE} --verbose"
 
-# What CI never runs comes first, because it is more likely to fail.
-PARTS = {
-    "packages": f"make_with 3.13 release PIECES= tests/clients/node_modules/.installed; "
-    f"{_PYTHON} {_SUITE} -n0 --tier=long tests/release",
-    "kubernetes-nodes": f"{_KUBERNETES} {_NODES}",
-    "kubernetes-others": f"{_KUBERNETES} tests/kubernetes --ignore={_NODES}",
-    "helm-3": _HELM_3,
-    "earlier": f"{_VENV}; {_PYTHON} -m tests.earlier",
-    "lowest": _LOWEST,
-    "compiled": _COMPILED,
-    "python-3.15": f"make_with 3.15 lint; .venv-3.15/bin/python {_SUITE} {_AS_IN_CI}",
-    **{
-        f"python-{one}": f"make_with {one} test; .venv-{one}/bin/python {_SUITE} {_PROCESSES}"
-        for one in ("3.12", "3.14")
+PARTS = Parts(
+    light={
+        "packages": _PACKAGES,
+        "kubernetes": f"{_PYTHON} {_SUITE} --verbose --durations=0 -rfEP tests/kubernetes",
+        "cpython": _CPYTHON,
+        "soak": f"{_PYTHON} -m tests.soak --seed 0 --minutes 20 --rate 50",
     },
-    "cpython": _CPYTHON,
-    "long": _LONG,
-    "crash": _CRASH,
-    "seeds": _SEEDS,
-    "soak": f"{_VENV}; {_PYTHON} -m tests.soak --seed 0 --minutes 20 --rate 50",
-    "ci": ".ci/run --complete",
-}
+    pure={
+        "helm-3": _HELM_3,
+        "lowest-pure": _lowest(_PURE),
+        "compiled-pure": _compiled(_PURE),
+        "python-3.15-pure": _newest(_PURE),
+        "long-pure": _LONG_PURE,
+        "seeds": _SEEDS,
+    },
+    heavy={
+        # Released tests cannot be mended, and the older ones were written for this Python.
+        "earlier": "make_with 3.11 venv; .venv-3.11/bin/python -m tests.earlier",
+        "lowest-live": _lowest(f"{_SUITE} -m live"),
+        "compiled-live": _compiled(f"{_SUITE} -m live"),
+        "python-3.15-live": _newest(f"{_SUITE} -m live"),
+        "python-3.12": _between("3.12"),
+        "python-3.14": _between("3.14"),
+        "long-live": _LONG_LIVE,
+        # Real clusters under load elect one leader after another if they get too little CPU time.
+        "crash": f"{_PYTHON} {_SUITE} -n0 --tier=dear --tier=long tests/crash",
+        "ci": ".ci/run --complete",
+    },
+)

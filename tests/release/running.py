@@ -11,16 +11,32 @@ import os
 import subprocess
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 from fnmatch import fnmatchcase
 from pathlib import Path
 
 FOLDER = ".test-release"  # a record and a log for each part
-_PRELUDE = "source .ci/machine.sh; prepare_release\n"
+_INTERRUPTED = 130  # the exit status after Ctrl-C
+_PRELUDE = f"trap 'exit {_INTERRUPTED}' INT; source .ci/machine.sh; prepare_release\n"
 # With these variables, a part tests less than it should.
 _SHORTCUTS = ("KUBE_REUSE", "MYPYC_OPT_LEVEL", "ONLY", "PYTEST_ADDOPTS", "TEST_SEED")
 _LAST_LINES = 30
+_NICE_MAX = 19
+
+
+@dataclass(frozen=True, slots=True)
+class Parts:
+    """Scripts by their names."""
+
+    light: dict[str, str]  # leave much of the CPU time unused
+    pure: dict[str, str]  # depend on no real time, so they can use what the light ones leave
+    heavy: dict[str, str]  # run alone
+
+    @property
+    def scripts(self) -> dict[str, str]:
+        return self.light | self.pure | self.heavy
 
 
 class Status(StrEnum):
@@ -77,14 +93,14 @@ class Checkout:
         return Status.SHORTENED if record.shortcuts else Status.PASSED
 
 
-def run(checkout: Checkout, name: str, script: str) -> Record:
+def run(checkout: Checkout, name: str, script: str, nice: int = 0) -> Record:
     checkout.folder.mkdir(exist_ok=True)
     log = checkout.folder / f"{name}.log"
     print(f"{time.strftime('%H:%M')} {name}: running, see {log}", flush=True)
     begun_s = time.monotonic()
     with log.open("wb") as output:
         done = subprocess.run(  # noqa: S603 - our own script
-            ["bash", "-euo", "pipefail", "-c", _PRELUDE + script],  # noqa: S607
+            ["nice", f"-n{nice}", "bash", "-euo", "pipefail", "-c", _PRELUDE + script],  # noqa: S607
             cwd=checkout.root,
             # Flags of the calling make, such as -i, would hide failures.
             env={**os.environ, "MAKEFLAGS": "", "PYTHONUNBUFFERED": "1"},
@@ -93,6 +109,8 @@ def run(checkout: Checkout, name: str, script: str) -> Record:
             stderr=subprocess.STDOUT,
             check=False,
         )
+    if done.returncode == _INTERRUPTED:
+        raise KeyboardInterrupt  # Python raises it only in the main thread
     lines = log.read_text(errors="replace").splitlines()
     warnings = [one for one in lines if one.startswith(("FLAKY:", "NOT TESTED:"))]
     for line in lines[-_LAST_LINES:] if done.returncode else warnings:
@@ -101,6 +119,26 @@ def run(checkout: Checkout, name: str, script: str) -> Record:
     shortcuts = [f"{one}={os.environ[one]}" for one in _SHORTCUTS if os.environ.get(one)]
     minutes = round((time.monotonic() - begun_s) / 60)
     return Record(checkout.commit, not done.returncode, minutes, shortcuts)
+
+
+def run_all(checkout: Checkout, parts: Parts, names: list[str]) -> None:
+    """Run the light parts beside the pure ones, and then the heavy ones."""
+
+    def in_turn(scripts: dict[str, str], nice: int = 0) -> None:
+        for name in [one for one in names if one in scripts]:
+            if checkout.has_changed():
+                return
+            record = run(checkout, name, scripts[name], nice)
+            if checkout.has_changed():
+                print(f"The checkout has changed meanwhile, so {name} is not recorded.")
+                return
+            checkout.save(name, record)
+
+    with ThreadPoolExecutor() as pool:
+        pure = pool.submit(in_turn, parts.pure, _NICE_MAX)
+        in_turn(parts.light)
+        pure.result()
+    in_turn(parts.heavy)
 
 
 def summarize(checkout: Checkout, names: list[str]) -> None:
@@ -117,7 +155,7 @@ def summarize(checkout: Checkout, names: list[str]) -> None:
         print("The checkout differs from this commit. No part has tested these changes.")
 
 
-def main(words: list[str], parts: dict[str, str], root: Path) -> int:
+def main(words: list[str], parts: Parts, root: Path) -> int:
     parser = argparse.ArgumentParser(prog=".ci/release", description=__doc__)
     parser.add_argument(
         "parts", nargs="*", help="names, or patterns such as 'python-*'; default all"
@@ -129,30 +167,32 @@ def main(words: list[str], parts: dict[str, str], root: Path) -> int:
     arguments = parser.parse_intermixed_args(words)
     checkout = Checkout(root)
     if arguments.list:
-        summarize(checkout, [*parts])
+        summarize(checkout, [*parts.scripts])
         return 0
 
     chosen: list[str] = []
     for pattern in " ".join(arguments.parts).replace(",", " ").split() or ["*"]:
-        found = [one for one in parts if fnmatchcase(one, pattern)]
+        found = [one for one in parts.scripts if fnmatchcase(one, pattern)]
         if not found:
-            parser.error(f"there is no part '{pattern}'; choose from: {' '.join(parts)}")
+            parser.error(f"there is no part '{pattern}'; choose from: {' '.join(parts.scripts)}")
         chosen += [one for one in found if one not in chosen]
     if checkout.has_changed():
         parser.error("results are recorded for a commit; commit or stash your changes")
     due = [one for one in Status if arguments.again or one is not Status.PASSED]
     if arguments.missing:
         due = [Status.FAILED, Status.NOT_RUN]
+    rounds = [[one for one in chosen if checkout.status(one) is status] for status in due]
 
     try:
-        for name in [one for status in due for one in chosen if checkout.status(one) is status]:
-            record = run(checkout, name, parts[name])
-            if checkout.has_changed():
-                print(f"The checkout has changed meanwhile, so {name} is not recorded.")
-                return 1
-            checkout.save(name, record)
+        # Each part prepares the machine, but two must not install at the same time.
+        if any(rounds) and not run(checkout, "preparing", "").has_passed:
+            return 1
+        for names in rounds:
+            run_all(checkout, parts, names)
     except KeyboardInterrupt:
-        return 130
+        return _INTERRUPTED
     finally:
-        summarize(checkout, [*parts])
+        summarize(checkout, [*parts.scripts])
+    if checkout.has_changed():
+        return 1
     return 0 if all(checkout.status(one) is Status.PASSED for one in chosen) else 1

@@ -86,6 +86,8 @@ enter_cgroups() {
             cat "$parent/cpuset.cpus" >"$cgroup/cpuset.cpus"
             cat "$parent/cpuset.mems" >"$cgroup/cpuset.mems"
         fi
+        # `nice` has no effect across cgroups, and other tests may run at the same time.
+        [ ! -e "$cgroup/cpu.shares" ] || echo 8192 >"$cgroup/cpu.shares"
         echo "$BASHPID" >"$cgroup/cgroup.procs"
     done
 }
