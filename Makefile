@@ -105,21 +105,11 @@ SOAK ?=
 soak: $(TOOLS) ## Load and kill nodes and workers, and look for losses and leaks (30 minutes)
 	$(BIN)/python -m tests.soak $(SOAK)
 
-# Two more environments, for parts of `make test-release`.
-
+# The oldest dependencies that we accept, for `make test-release`.
 $(VENV)-lowest/.installed: $(PROJECTS)
 	$(PYTHON) -m venv --clear $(@D)
 	$(@D)/bin/python -m pip install uv
 	$(@D)/bin/uv pip install --python $(@D) --resolution lowest-direct -e '.[dev]' -e 'sdk[cli]'
-	@touch $@
-
-# The image's Python environment, made from nothing as in the Dockerfile.
-$(VENV)-compiled/.installed: $(PROJECTS) \
-		$(shell find api/ritornello_api cluster compiled state -type f -not -name '*.pyc')
-	$(PYTHON) -m venv --clear $(VENV)-compiled
-	HATCH_BUILD_HOOKS_ENABLE=1 $(VENV)-compiled/bin/python -m pip install '.[login,otel,s3]' './sdk[cli]'
-	$(VENV)-compiled/bin/ritornello-server --version && $(VENV)-compiled/bin/ritornello --version
-	$(VENV)-compiled/bin/python -m pip install 'ritornello-server[dev]' -e 'sdk[cli]'
 	@touch $@
 
 .PHONY: wheel

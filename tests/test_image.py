@@ -79,8 +79,3 @@ def test_the_clients_in_compose_yaml_know_all_nodes() -> None:
     urls = [f"http://{name}:{settings_of(node).http.bind.port}" for name, node in NODES.items()]
     for client in CLIENTS.values():
         assert client["environment"]["RITORNELLO_URL"].split(",") == urls
-
-
-def test_ci_installs_the_same_as_the_image() -> None:
-    [packages] = re.findall(r"pip .* install --no-cache-dir (.*)", DOCKERFILE)
-    assert f"-m pip install {packages}\n" in (ROOT / "Makefile").read_text()

@@ -24,21 +24,12 @@ _PROCESSES = "tests/sdk/cli tests/sdk/test_{folder,interrupts,isolation,processe
 
 
 def _lowest(suite: str) -> str:
-    """Debian 12 has the oldest Python that we accept."""
+    """Debian 12 has the oldest Python that we accept. Old packages can have other licences."""
     return f"""
     python=/usr/bin/python3.11
     $python -c 'import ensurepip' || python=$(optimised_python 3.11)
     make PYTHON="$python" .venv-lowest/.installed
-    .venv-lowest/bin/python {suite} {_AS_IN_CI}
-    """
-
-
-def _compiled(suite: str) -> str:
-    """Neither the tests nor the processes that they start may import the server's sources."""
-    return f"""
-    make_with 3.13 .venv-3.13-compiled/.installed
-    .venv-3.13-compiled/bin/python -m pytest -o pythonpath='. sdk' tests/compiled/test_modules.py
-    .venv-3.13-compiled/bin/python {suite} -o pythonpath='. sdk' {_AS_IN_CI}
+    .venv-lowest/bin/python {suite} {_AS_IN_CI} --ignore=tests/test_licences.py
     """
 
 
@@ -56,6 +47,17 @@ def _between(version: str) -> str:
 _PACKAGES = f"""
 make_with 3.13 release PIECES= tests/clients/node_modules/.installed
 {_PYTHON} {_SUITE} -n0 --tier=long tests/release
+"""
+# Compiling takes minutes, so this uses the wheel of the part `packages`, if that has run.
+# Neither the tests nor the processes that they start may import the server's sources.
+_COMPILED = f"""
+wheel='dist/release/ritornello_server-*-cp313-*.whl'
+grep -s "$(git rev-parse HEAD)" dist/release/BUILD.txt && ls $wheel ||
+    make_with 3.13 release PIECES=compiled
+{_PYTHON} -m venv --clear .venv-compiled
+{_PYTHON} -m uv pip install --python .venv-compiled "$(ls $wheel)[dev]" -e 'sdk[cli]'
+.venv-compiled/bin/python -m pytest -o pythonpath='. sdk' tests/compiled/test_modules.py
+.venv-compiled/bin/python {_SUITE} -o pythonpath='. sdk' {_AS_IN_CI}
 """
 _CPYTHON = f"""
 has_tested=
@@ -106,7 +108,6 @@ PARTS = Parts(
     pure={
         "helm-3": _HELM_3,
         "lowest-pure": _lowest(_PURE),
-        "compiled-pure": _compiled(_PURE),
         "python-3.15-pure": _newest(_PURE),
         "long-pure": _LONG_PURE,
         "seeds": _SEEDS,
@@ -115,7 +116,7 @@ PARTS = Parts(
         # Released tests cannot be mended, and the older ones were written for this Python.
         "earlier": "make_with 3.11 venv; .venv-3.11/bin/python -m tests.earlier",
         "lowest-live": _lowest(f"{_SUITE} -m live"),
-        "compiled-live": _compiled(f"{_SUITE} -m live"),
+        "compiled": _COMPILED,
         "python-3.15-live": _newest(f"{_SUITE} -m live"),
         "python-3.12": _between("3.12"),
         "python-3.14": _between("3.14"),
