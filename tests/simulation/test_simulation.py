@@ -35,10 +35,10 @@ QUICK = {
 }
 QUICK_MORE = 200
 SLOW = {
-    "commit_stays_within_verified": 61,
-    "old_terms_are_answered": 146,
-    "acks_name_their_term": 165,
-    "one_vote_a_member": 141,
+    "commit_stays_within_verified": 237,
+    "old_terms_are_answered": 242,
+    "acks_name_their_term": 421,
+    "one_vote_a_member": 301,
 }
 SLOW_MORE = 2000
 SCRIPTED = "one_change_at_a_time"  # random seeds show its effect too rarely
@@ -81,14 +81,12 @@ def test_without_a_guard_a_promise_breaks(guard: str) -> None:
             simulate(seed, guards=guards_without(guard))
 
 
-@pytest.mark.live
 @pytest.mark.long
 @pytest.mark.parametrize("guard", SLOW)
 def test_without_a_guard_a_promise_breaks_in_rare_cases(guard: str) -> None:
-    first = SLOW[guard] - 1  # neighbouring seeds run at the same time
-    seeds = ("--first", str(first), "--seeds", str(SLOW_MORE))
-    done = run("--without", guard, *seeds, "--failures", "1")
-    assert "FAILED seed" in done.stdout, f"nothing goes wrong without {guard}: {done.stdout[-500:]}"
+    with pytest.raises(ViolationError):
+        for seed in range(SLOW[guard], SLOW[guard] + SLOW_MORE, 16):  # these have the same plan
+            simulate(seed, guards=guards_without(guard))
 
 
 def remove_the_majority(cluster: Cluster) -> None:
