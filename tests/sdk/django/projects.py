@@ -70,7 +70,7 @@ def manage(*arguments, **settings):
         capture_output=True,
         text=True,
         check=False,
-        timeout=120,
+        timeout=280,  # the migrations of Wagtail take minutes on a busy machine
     )
 
 
