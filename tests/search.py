@@ -25,7 +25,8 @@ SEARCHES = {
     "rollouts": "{python} -m tests.sdk.functions.generator.rollouts --first {seed} --seeds 20",
     "schedules": "{python} -m tests.sdk.functions.generator.deployments --first {seed} --seeds 200",
     "kills": "{python} -m tests.crash --seed {seed} --steps 50",
-    "models": f"{_TESTS} --tier=long tests/state tests/cluster/storage",
+    "models": f"{_TESTS} --tier=long tests/state tests/cluster/storage tests/api/holding",
+    "undo": f"{_TESTS} --tier=long tests/sdk/functions/test_undo.py",
     "disks": f"{_TESTS} -n0 --tier=long tests/crash -k 'power or disks'",
     "outbox": "{python} -m tests.sdk.outbox.generator --first {seed} --seeds 10",
 }

@@ -12,9 +12,10 @@ from ritornello_cluster.queues import DoubleQueue
 from ritornello_state.operations import Claim
 from tests.api.holding.front_model import Node, play
 from tests.api.holding.virtual_time import run_virtually
+from tests.profiles import SEED
 
 SEEDS = 24
-LONG_SEEDS = 5_000
+LONG_SEEDS = 1_000
 LONG_BLOCKS = 10  # tests that can run at the same time
 
 
@@ -37,7 +38,7 @@ def test_every_job_is_done_once_and_in_order() -> None:
 @pytest.mark.parametrize("block", range(LONG_BLOCKS))
 def test_every_job_is_done_in_many_runs(block: int) -> None:
     for seed in range(SEEDS + block, LONG_SEEDS, LONG_BLOCKS):
-        run(seed)
+        run(SEED + seed)
 
 
 # Mistakes that the model must detect

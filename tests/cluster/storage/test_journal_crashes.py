@@ -24,7 +24,7 @@ from tests.simulation.disk import Crashed, Operation, VirtualDirectory
 
 STEPS_A_RUN = 120
 SEEDED_RUNS = 80
-LONG_RUNS = 5000
+LONG_RUNS = 1000
 
 
 class Run:

@@ -13,6 +13,7 @@ import ritornello.sync
 from ritornello import Cancelled, Later
 from ritornello.errors import RunParked, SessionNotFound, WrongPhase
 from ritornello.testing import LocalServer
+from tests.profiles import SEED
 from tests.sdk.functions.working import in_a_task
 
 pytestmark = pytest.mark.live
@@ -190,7 +191,7 @@ def _plan(chance: random.Random, names: list[str], depth: int = 0) -> list[Any]:
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(15), pytest.param(range(15, 1000), marks=pytest.mark.long)]
+    "seeds", [range(15), pytest.param(range(SEED + 15, SEED + 200), marks=pytest.mark.long)]
 )
 async def test_each_step_that_was_done_is_undone_once(
     app: ritornello.App, ritornello_server: LocalServer, seeds: range
