@@ -50,6 +50,7 @@ make_with 3.13 release PIECES= tests/clients/node_modules/.installed
 """
 # Compiling takes minutes, so this uses the wheel of the part `packages`, if that has run.
 # Neither the tests nor the processes that they start may import the server's sources.
+# The client is not compiled. It meets this server in the tests of doors, formats and examples.
 _COMPILED = f"""
 wheel='dist/release/ritornello_server-*-cp313-*.whl'
 grep -s "$(git rev-parse HEAD)" dist/release/BUILD.txt && ls $wheel ||
@@ -57,7 +58,7 @@ grep -s "$(git rev-parse HEAD)" dist/release/BUILD.txt && ls $wheel ||
 {_PYTHON} -m venv --clear .venv-compiled
 {_PYTHON} -m uv pip install --python .venv-compiled "$(ls $wheel)[dev]" -e 'sdk[cli]'
 .venv-compiled/bin/python -m pytest -o pythonpath='. sdk' tests/compiled/test_modules.py
-.venv-compiled/bin/python {_SUITE} -o pythonpath='. sdk' {_AS_IN_CI}
+.venv-compiled/bin/python {_SUITE} -o pythonpath='. sdk' {_AS_IN_CI} --ignore=tests/sdk
 """
 _CPYTHON = f"""
 has_tested=
@@ -71,6 +72,13 @@ for version in {" ".join(VERSIONS)}; do
     fi
 done
 [ -n "$has_tested" ] || lacks "a Python with CPython's tests"
+"""
+# Released tests cannot be mended, and the older ones were written for Python 3.11. But the tasks of
+# Django need a later one.
+_EARLIER = f"""
+make_with 3.11 venv
+.venv-3.11/bin/python -m tests.earlier
+{_PYTHON} -m tests.earlier -k django/test_tasks.py
 """
 _DEAR_AND_LONG = "--tier=dear --tier=long --ignore=tests/crash --ignore=tests/release"
 _PROFILED = (
@@ -113,8 +121,7 @@ PARTS = Parts(
         "seeds": _SEEDS,
     },
     heavy={
-        # Released tests cannot be mended, and the older ones were written for this Python.
-        "earlier": "make_with 3.11 venv; .venv-3.11/bin/python -m tests.earlier",
+        "earlier": _EARLIER,
         "lowest-live": _lowest(f"{_SUITE} -m live"),
         "compiled": _COMPILED,
         "python-3.15-live": _newest(f"{_SUITE} -m live"),
