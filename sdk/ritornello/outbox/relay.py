@@ -69,11 +69,13 @@ class Relay:
         self._table = table
         self._place = "@" + sha256(f"{gethostname()} {table.place}".encode()).hexdigest()[:16]
         self._paused: dict[str, float] = {}  # until when, by function
+        self._due_ms = 0  # rows with a later `retry_ms` are paused
         self._logged: dict[str, float] = {}  # when, by subject
 
     def drain(self) -> None:
         """Start the runs of all rows that are due. Raises errors of database and cluster."""
         count = _PAGE_ROWS
+        self._end_pauses()
         while self._due(1):
             client = self._app.sync.client()
             receipt = self._receipt(client)
@@ -108,11 +110,20 @@ class Relay:
             self._logged[subject] = now_s()
             _log.error("%s", text)
 
-    def _due(self, count: int) -> list[Row]:
+    def _end_pauses(self) -> None:
+        """End the pauses whose time is up.
+
+        A drain does this only when it begins, and after it has started runs. Otherwise, a slow
+        relay would try the refused rows again and again, and never reach the rows behind them.
+        """
         now = now_s()
+        self._paused = {name: end_s for name, end_s in self._paused.items() if end_s > now}
+        self._due_ms = wall_ms()
+
+    def _due(self, count: int) -> list[Row]:
         names = [one.name for one in self._app.definitions]
-        ready = [one for one in names if self._paused.get(one, now) <= now]
-        return self._table.due(ready, wall_ms(), count)
+        ready = [one for one in names if one not in self._paused]
+        return self._table.due(ready, self._due_ms, count)
 
     def _receipt(self, client: Client) -> SessionView:
         key = self._table.name(name_row())
@@ -189,6 +200,7 @@ class Relay:
             self._refuse(page[0][0], error)
         else:
             self._table.delete(sorted(uids))  # all relays lock rows in the same order
+            self._end_pauses()
         return _PAGE_ROWS
 
     def _refuse(self, row: Row, error: Exception) -> None:

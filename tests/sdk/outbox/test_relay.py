@@ -152,7 +152,8 @@ def test_a_wrong_start_is_refused_before_it_writes(shop):
     assert (shop.rows(), shop.receipts()) == ([], [])
 
 
-def test_a_full_function_delays_only_its_own_runs(shop, caplog):
+def test_a_full_function_delays_only_its_own_runs(shop, caplog, monkeypatch):
+    monkeypatch.setattr(relay, "_FUNCTION_PAUSE_S", 0)  # as if each query took longer
     shop.client.set_policy("pay", max_sessions=1)
     with shop.transaction():
         for number in range(3):
@@ -167,7 +168,8 @@ def test_a_full_function_delays_only_its_own_runs(shop, caplog):
         assert shop.settled() == shop.runs("post") == [0, 1, 2]
 
 
-def test_a_failing_store_delays_only_the_run_and_its_group(opened, tmp_path, caplog):
+def test_a_failing_store_delays_only_the_run_and_its_group(opened, tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr(relay, "_ROW_PAUSE_MS", 1)  # as if each query took longer
     folder = tmp_path / "large"
     folder.mkdir()
     (folder / "post").touch()  # where the store needs a folder
@@ -180,7 +182,6 @@ def test_a_failing_store_delays_only_the_run_and_its_group(opened, tmp_path, cap
         assert "a run of post cannot start" in caplog.text
 
         (folder / "post").unlink()
-        shop.sql("UPDATE ritornello_outbox SET retry_ms = 0")
         with relaying(shop):
             shop.settled("post")
         assert [one.key for one in shop.client.list("post")] == ["other", "xxxxx", "after"]
