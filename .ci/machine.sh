@@ -3,7 +3,11 @@
 # Prints the path of a program from conda-forge, which it installs once: from_conda python python=3.13
 from_conda() {
     local folder="${XDG_CACHE_HOME:-$HOME/.cache}/ritornello/${2/=/-}"
-    [ -x "$folder/bin/$1" ] || micromamba create -qy -p "$folder" -c conda-forge "$2" >&2 || return
+    mkdir -p "${folder%/*}"
+    {
+        flock 9 # parts of a release's check run at the same time
+        [ -x "$folder/bin/$1" ] || micromamba create -qy -p "$folder" -c conda-forge "$2" >&2 || return
+    } 9>"${folder%/*}/conda.lock"
     echo "$folder/bin/$1"
 }
 
