@@ -401,24 +401,22 @@ async def test_a_checkpoint_waits_for_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(checkpoints, "_FULL_RETRY_S", 0.05)
-    commit, failures = StateFile.commit, 0
 
-    def fail_twice(self: StateFile, index: int, term: int) -> None:
-        nonlocal failures
-        failures += 1
-        if failures <= 2:
-            raise DiskFullError(self.path, "write", OSError(errno.ENOSPC, "No space left"))
-        commit(self, index, term)
+    def fail(self: StateFile, *_: int) -> None:
+        raise DiskFullError(self.path, "write", OSError(errno.ENOSPC, "No space left"))
 
-    monkeypatch.setattr(StateFile, "commit", fail_twice)
     async with Node(single_node(tmp_path)) as node:
-        await node.submit(New(7, b"a", b"kept"))
+        await node.submit(Txn((New(7, b"a", b"kept"), New(7, b"b"), New(7, b"c"))))
         written = node.replica.checkpoints
-        await until(lambda: written.full_error is not None)
-        await node.submit(Append((7, b"a"), 1, b", too"))
-        await until(lambda: written.full_error is None and written.written > 0)
+        with monkeypatch.context() as full:
+            full.setattr(StateFile, "commit", fail)
+            await node.submit(Remove((7, b"b"), 1))  # new data could be refused
+            await until(lambda: written.full_error is not None)
+            await node.submit(Remove((7, b"c"), 1))
+            before = written.written
+        await until(lambda: written.full_error is None and written.written > before)
     async with Node(single_node(tmp_path)) as node:
-        assert node.machine.session((7, b"a")).data == b"kept, too"
+        assert [one.data for one in node.machine.sessions()] == [b"kept"]
 
 
 # Three nodes

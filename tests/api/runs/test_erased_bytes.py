@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from ritornello import App
+from ritornello.errors import WrongPhase
 from tests.markers import files_in, marker, places_in, searched_cluster
 from tests.sdk.functions.working import parked, working
 
@@ -79,7 +81,8 @@ async def test_no_file_backup_log_or_answer_has_an_erased_run(tmp_path: Path) ->
         async with working(app):
             while not [one async for one in report.runs()]:  # noqa: ASYNC110 - until it is declared
                 await asyncio.sleep(0.1)
-            await report.run_now()
+            with suppress(WrongPhase):  # the first run may have begun by itself
+                await report.run_now()
             for text in (secret, other):
                 run = await order.start(text, key=text, group=text)
                 await order.send(text, "paid", text)

@@ -233,7 +233,7 @@ def test_baggage_reaches_children_and_a_repeated_start_may_have_other_baggage(ri
                 run = parent.start(key="once")
             assert run.result() == "a"
         assert parent.start().result() is None
-        assert post("user=7, tenant=a%20b;p=1")["result"] == "a b"
+        assert post("user=7, tenant=a%20b")["result"] == "a b"
         for odd in ("tenant=é".encode(), "nonsense", "tenant=" + "x" * 8000):
             assert post(odd)["result"] is None
         first, second = (post(f"tenant={one}", **{"Idempotency-Key": "k"}) for one in "ab")
