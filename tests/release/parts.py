@@ -6,15 +6,15 @@ Each is a script for bash, which can use the functions of `.ci/machine.sh`. All 
 import re
 from pathlib import Path
 
-from tests.release.running import Parts
+from tests.release.running import Lane
 
 ROOT = Path(__file__).parents[2]
 VERSIONS = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text("utf-8"))
 
 _PYTHON = ".venv-3.13/bin/python"  # `prepare_release` installs it
-_SUITE = "-m tests.suite --second-try --complete"
-# The cache has the failures for the second try of the part that runs at the same time.
-_PURE = "-m tests.suite -m 'not live' -n2 -p no:cacheprovider --timeout=3600"
+# The second try reads the failures from the cache, so parts must not share one.
+_SUITE = "-m tests.suite --second-try --complete -o cache_dir=.pytest_cache/part-$$"
+_PURE = "-m tests.suite -m 'not live' -n2 --timeout=3600"
 # Browsers and clients in other languages do not depend on the Python.
 _AS_IN_CI = (
     "--tier=quick --tier=rest --ignore=tests/browser --ignore=tests/clients "
@@ -82,9 +82,8 @@ make_with 3.11 venv
 """
 _DEAR_AND_LONG = "--tier=dear --tier=long --ignore=tests/crash --ignore=tests/release"
 _PROFILED = (
-    "tests/api/http/test_schemathesis.py tests/cluster/storage/test_state_file.py "
-    "tests/sdk/core/test_conversation.py tests/simulation/test_returning.py "
-    "tests/state/test_fuzz.py"
+    "tests/cluster/storage/test_state_file.py tests/sdk/core/test_conversation.py "
+    "tests/simulation/test_returning.py tests/state/test_fuzz.py"
 )
 _LONG_PURE = f"""
 {_PYTHON} {_PURE} {_DEAR_AND_LONG}
@@ -93,7 +92,7 @@ TEST_PROFILE=long {_PYTHON} {_PURE} {_PROFILED}
 _LONG_LIVE = f"""
 make_with 3.13 .venv-3.13/.extras site
 {_PYTHON} {_SUITE} -m live {_DEAR_AND_LONG}
-TEST_PROFILE=long {_PYTHON} {_SUITE} -m live --timeout=3600 {_PROFILED}
+TEST_PROFILE=long {_PYTHON} {_SUITE} --timeout=3600 tests/api/http/test_schemathesis.py
 """
 _SEEDS = f"""
 {_PYTHON} -m tests.sdk.functions.generator --first 0 --seeds 3000
@@ -106,30 +105,31 @@ $helm lint --strict helm/ritornello
 $helm template ritornello helm/ritornello | grep --count 'kind: StatefulSet'
 """
 
-PARTS = Parts(
-    light={
-        "packages": _PACKAGES,
-        "kubernetes": f"{_PYTHON} {_SUITE} --verbose --durations=0 -rfEP tests/kubernetes",
-        "cpython": _CPYTHON,
-        "soak": f"{_PYTHON} -m tests.soak --seed 0 --minutes 20 --rate 50",
-    },
-    pure={
-        "helm-3": _HELM_3,
-        "lowest-pure": _lowest(_PURE),
-        "python-3.15-pure": _newest(_PURE),
-        "long-pure": _LONG_PURE,
-        "seeds": _SEEDS,
-    },
-    heavy={
-        "earlier": _EARLIER,
-        "lowest-live": _lowest(f"{_SUITE} -m live"),
-        "compiled": _COMPILED,
-        "python-3.15-live": _newest(f"{_SUITE} -m live"),
-        "python-3.12": _between("3.12"),
-        "python-3.14": _between("3.14"),
-        "long-live": _LONG_LIVE,
-        # Real clusters under load elect one leader after another if they get too little CPU time.
-        "crash": f"{_PYTHON} {_SUITE} -n0 --tier=dear --tier=long tests/crash",
-        "ci": ".ci/run --complete",
-    },
-)
+_OTHER_SETUPS = {
+    "lowest-live": _lowest(f"{_SUITE} -m live"),
+    "python-3.15-live": _newest(f"{_SUITE} -m live"),
+    "python-3.12": _between("3.12"),
+    "python-3.14": _between("3.14"),
+    "earlier": _EARLIER,
+}
+# Real clusters under load elect one leader after another if they get too little CPU time.
+_REAL_CLUSTERS = {
+    "kubernetes": f"{_PYTHON} {_SUITE} --verbose --durations=0 -rfEP tests/kubernetes",
+    "soak": f"{_PYTHON} -m tests.soak --seed 0 --minutes 20 --rate 50",
+    "crash": f"{_PYTHON} {_SUITE} -n0 --tier=dear --tier=long tests/crash",
+}
+# These depend on no real time, so they can use the CPU time that others leave.
+_PURE_PARTS = {
+    "helm-3": _HELM_3,
+    "lowest-pure": _lowest(_PURE),
+    "python-3.15-pure": _newest(_PURE),
+    "long-pure": _LONG_PURE,
+    "seeds": _SEEDS,
+}
+
+STAGES = [
+    # The first lane can use only one core, so it gets all of that one.
+    [Lane({"packages": _PACKAGES, "cpython": _CPYTHON}), Lane(_OTHER_SETUPS, nice=5)],
+    [Lane(_REAL_CLUSTERS), Lane(_PURE_PARTS, nice=19)],
+    [Lane({"compiled": _COMPILED, "long-live": _LONG_LIVE, "ci": ".ci/run --complete"})],
+]

@@ -23,20 +23,22 @@ _PRELUDE = f"trap 'exit {_INTERRUPTED}' INT; source .ci/machine.sh; prepare_rele
 # With these variables, a part tests less than it should.
 _SHORTCUTS = ("KUBE_REUSE", "MYPYC_OPT_LEVEL", "ONLY", "PYTEST_ADDOPTS", "TEST_SEED")
 _LAST_LINES = 30
-_NICE_MAX = 19
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
-    """Scripts by their names."""
+class Lane:
+    """Parts that run one after the other."""
 
-    light: dict[str, str]  # leave much of the CPU time unused
-    pure: dict[str, str]  # depend on no real time, so they can use what the light ones leave
-    heavy: dict[str, str]  # run alone
+    scripts: dict[str, str]  # by the names of their parts
+    nice: int = 0
 
-    @property
-    def scripts(self) -> dict[str, str]:
-        return self.light | self.pure | self.heavy
+
+Stage = list[Lane]  # these lanes run at the same time
+
+
+def scripts_of(stages: list[Stage]) -> dict[str, str]:
+    lanes = [lane for stage in stages for lane in stage]
+    return {name: script for lane in lanes for name, script in lane.scripts.items()}
 
 
 class Status(StrEnum):
@@ -121,24 +123,22 @@ def run(checkout: Checkout, name: str, script: str, nice: int = 0) -> Record:
     return Record(checkout.commit, not done.returncode, minutes, shortcuts)
 
 
-def run_all(checkout: Checkout, parts: Parts, names: list[str]) -> None:
-    """Run the light parts beside the pure ones, and then the heavy ones."""
+def run_lane(checkout: Checkout, lane: Lane, names: list[str]) -> None:
+    for name in [one for one in names if one in lane.scripts]:
+        if checkout.has_changed():
+            return
+        record = run(checkout, name, lane.scripts[name], lane.nice)
+        if checkout.has_changed():
+            print(f"The checkout has changed meanwhile, so {name} is not recorded.")
+            return
+        checkout.save(name, record)
 
-    def in_turn(scripts: dict[str, str], nice: int = 0) -> None:
-        for name in [one for one in names if one in scripts]:
-            if checkout.has_changed():
-                return
-            record = run(checkout, name, scripts[name], nice)
-            if checkout.has_changed():
-                print(f"The checkout has changed meanwhile, so {name} is not recorded.")
-                return
-            checkout.save(name, record)
 
+def run_all(checkout: Checkout, stages: list[Stage], names: list[str]) -> None:
     with ThreadPoolExecutor() as pool:
-        pure = pool.submit(in_turn, parts.pure, _NICE_MAX)
-        in_turn(parts.light)
-        pure.result()
-    in_turn(parts.heavy)
+        for stage in stages:
+            for running in [pool.submit(run_lane, checkout, lane, names) for lane in stage]:
+                running.result()
 
 
 def summarize(checkout: Checkout, names: list[str]) -> None:
@@ -155,7 +155,7 @@ def summarize(checkout: Checkout, names: list[str]) -> None:
         print("The checkout differs from this commit. No part has tested these changes.")
 
 
-def main(words: list[str], parts: Parts, root: Path) -> int:
+def main(words: list[str], stages: list[Stage], root: Path) -> int:
     parser = argparse.ArgumentParser(prog=".ci/release", description=__doc__)
     parser.add_argument(
         "parts", nargs="*", help="names, or patterns such as 'python-*'; default all"
@@ -165,16 +165,16 @@ def main(words: list[str], parts: Parts, root: Path) -> int:
     how.add_argument("--missing", action="store_true", help="skip parts that passed at any commit")
     how.add_argument("--again", action="store_true", help="also run parts that have passed")
     arguments = parser.parse_intermixed_args(words)
-    checkout = Checkout(root)
+    checkout, parts = Checkout(root), [*scripts_of(stages)]
     if arguments.list:
-        summarize(checkout, [*parts.scripts])
+        summarize(checkout, parts)
         return 0
 
     chosen: list[str] = []
     for pattern in " ".join(arguments.parts).replace(",", " ").split() or ["*"]:
-        found = [one for one in parts.scripts if fnmatchcase(one, pattern)]
+        found = [one for one in parts if fnmatchcase(one, pattern)]
         if not found:
-            parser.error(f"there is no part '{pattern}'; choose from: {' '.join(parts.scripts)}")
+            parser.error(f"there is no part '{pattern}'; choose from: {' '.join(parts)}")
         chosen += [one for one in found if one not in chosen]
     if checkout.has_changed():
         parser.error("results are recorded for a commit; commit or stash your changes")
@@ -188,11 +188,11 @@ def main(words: list[str], parts: Parts, root: Path) -> int:
         if any(rounds) and not run(checkout, "preparing", "").has_passed:
             return 1
         for names in rounds:
-            run_all(checkout, parts, names)
+            run_all(checkout, stages, names)
     except KeyboardInterrupt:
         return _INTERRUPTED
     finally:
-        summarize(checkout, [*parts.scripts])
+        summarize(checkout, parts)
     if checkout.has_changed():
         return 1
     return 0 if all(checkout.status(one) is Status.PASSED for one in chosen) else 1

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.release.parts import PARTS, ROOT, VERSIONS
-from tests.release.running import FOLDER, Parts, main
+from tests.release.parts import ROOT, STAGES, VERSIONS
+from tests.release.running import FOLDER, Lane, main, scripts_of
 
 pytestmark = pytest.mark.needs("git")
 
@@ -32,9 +32,9 @@ def release(tmp_path, monkeypatch, capsys):
     shell("git init --quiet; mkdir .ci; echo 'prepare_release() { :; }' > .ci/machine.sh")
     shell(f"echo {FOLDER} > .gitignore; {COMMIT}")
 
-    def run(*words, light=None, pure=None, **heavy):
-        parts = Parts(light or {}, pure or {}, dict.fromkeys("abc", "true") | heavy)
-        status = main([*words], parts, tmp_path)
+    def run(*words, before=(), **scripts):
+        stages = [before, [Lane(dict.fromkeys("abc", "true") | scripts)]]
+        status = main([*words], stages, tmp_path)
         printed = capsys.readouterr().out
         [summary] = re.findall(r"^Commit \w+ is (.*)\.$", printed, re.MULTILINE)
         return status, "".join(re.findall(r" (\w): running", printed)), summary
@@ -58,17 +58,16 @@ def test_a_pass_counts_only_for_its_commit(release):
     assert release() == (0, "ca", "fully tested: 3 passed")
 
 
-def test_pure_parts_run_beside_the_light_ones_and_before_the_heavy_ones(release):
+def test_lanes_run_at_the_same_time_and_stages_in_turn(release):
     os.mkfifo(".git/meeting")
-    light = {"l": "[ $(timeout 60 cat .git/meeting) = 19 ]"}
-    pure = {"p": "timeout 60 sh -c 'nice > .git/meeting'", "q": "false"}
-    status, _, summary = release(light=light, pure=pure, a=f"[ -e {FOLDER}/q.json ]")
+    reading = Lane({"l": "[ $(timeout 60 cat .git/meeting) = 19 ]"})
+    writing = Lane({"p": "timeout 60 sh -c 'nice > .git/meeting'", "q": "false"}, nice=19)
+    status, _, summary = release(before=[reading, writing], a=f"[ -e {FOLDER}/q.json ]")
     assert (status, summary) == (1, "NOT fully tested: 5 passed, 1 failed")
 
 
 def test_no_part_begins_after_an_interrupt(release):
-    pure = {"p": "kill -INT $$", "q": "true"}
-    assert release(pure=pure) == (130, "p", "NOT fully tested: 5 not run")
+    assert release(a="kill -INT $$") == (130, "a", "NOT fully tested: 3 not run")
 
 
 def test_a_pass_with_a_shortcut_does_not_count(release, monkeypatch):
@@ -93,7 +92,7 @@ def test_unknown_parts_and_changes_are_refused(release, capsys):
 
 
 def test_the_parts_have_each_python_and_name_existing_tests():
-    scripts = "\n".join(PARTS.scripts.values())
+    scripts = "\n".join(scripts_of(STAGES).values())
     assert set(re.findall(r"(?:make_with|optimised_python) (3\.\d+)", scripts)) == set(VERSIONS)
     paths = re.findall(r"tests/[\w/]+\.py", scripts)
     assert [one for one in paths if not (ROOT / one).exists()] == []
