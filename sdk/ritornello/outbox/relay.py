@@ -209,7 +209,8 @@ class Relay:
         is_general = isinstance(error, RequestError) and (
             error.retryable or not isinstance(error, BadRequest | LimitExceeded)
         )
-        self._table.refuse(row.uid, why, None if is_general else wall_ms() + _ROW_PAUSE_MS)
+        retry_ms = max(wall_ms(), self._due_ms) + _ROW_PAUSE_MS  # the clock can go back
+        self._table.refuse(row.uid, why, None if is_general else retry_ms)
         if is_general:
             self._paused[row.function] = now_s() + _FUNCTION_PAUSE_S
         self.complain(
