@@ -1,7 +1,7 @@
 """Refuses modules in `modules.txt` that mypyc compiles without complaint, but wrongly.
 
 `make lint` runs it. It knows only mistakes that are visible in the source, so the check of a
-release runs all tests with the compiled modules.
+release runs the server's tests with the compiled modules.
 """
 
 import ast

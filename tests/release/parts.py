@@ -53,7 +53,8 @@ make_with 3.13 release PIECES= tests/clients/node_modules/.installed
 # The client is not compiled. It meets this server in the tests of doors, formats and examples.
 _COMPILED = f"""
 wheel='dist/release/ritornello_server-*-cp313-*.whl'
-grep -s "$(git rev-parse HEAD)" dist/release/BUILD.txt && ls $wheel ||
+notes=dist/release/BUILD.txt
+grep -s "$(git rev-parse HEAD)" $notes && ! grep MYPYC_OPT_LEVEL $notes && ls $wheel ||
     make_with 3.13 release PIECES=compiled
 {_PYTHON} -m venv --clear .venv-compiled
 {_PYTHON} -m uv pip install --python .venv-compiled "$(ls $wheel)[dev]" -e 'sdk[cli]'
@@ -106,10 +107,10 @@ $helm template ritornello helm/ritornello | grep --count 'kind: StatefulSet'
 """
 
 _OTHER_SETUPS = {
-    "lowest-live": _lowest(f"{_SUITE} -m live"),
-    "python-3.15-live": _newest(f"{_SUITE} -m live"),
     "python-3.12": _between("3.12"),
     "python-3.14": _between("3.14"),
+    "lowest-live": _lowest(f"{_SUITE} -m live"),
+    "python-3.15-live": _newest(f"{_SUITE} -m live"),
     "earlier": _EARLIER,
 }
 # Real clusters under load elect one leader after another if they get too little CPU time.
