@@ -180,7 +180,8 @@ async def test_a_closed_connection_is_freed_without_the_garbage_collector() -> N
 
 async def test_stop_sends_the_remaining_payloads() -> None:
     payload = bytes(10_000_000)  # more than fits into the socket buffers
-    slow = settings_with(close_timeout_ms=30_000, silence_timeout_ms=30_000)  # for a busy machine
+    # For a busy machine. A ping to the closed socket would reset the connection.
+    slow = settings_with(close_timeout_ms=30_000, keepalive_ms=30_000, silence_timeout_ms=90_000)
     async with pair(slow) as (a, b):
         assert a.transport.send("b", payload)
         assert a.transport.send("b", b"goodbye")
