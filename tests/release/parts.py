@@ -106,6 +106,12 @@ $helm lint --strict helm/ritornello
 $helm template ritornello helm/ritornello | grep --count 'kind: StatefulSet'
 """
 
+# These need about one core, and must not wait for it.
+_ON_ONE_CORE = {
+    "packages": _PACKAGES,
+    "cpython": _CPYTHON,
+    "crash": f"{_PYTHON} {_SUITE} -n0 --tier=dear --tier=long tests/crash",
+}
 _OTHER_SETUPS = {
     "python-3.12": _between("3.12"),
     "python-3.14": _between("3.14"),
@@ -113,11 +119,11 @@ _OTHER_SETUPS = {
     "python-3.15-live": _newest(f"{_SUITE} -m live"),
     "earlier": _EARLIER,
 }
-# Real clusters under load elect one leader after another if they get too little CPU time.
-_REAL_CLUSTERS = {
+# These check delays and backlogs, so they fail if they get too little CPU time.
+_UNDISTURBED = {
     "kubernetes": f"{_PYTHON} {_SUITE} --verbose --durations=0 -rfEP tests/kubernetes",
-    "soak": f"{_PYTHON} -m tests.soak --seed 0 --minutes 20 --rate 50",
-    "crash": f"{_PYTHON} {_SUITE} -n0 --tier=dear --tier=long tests/crash",
+    # A node's memory levels off only after about twelve minutes.
+    "soak": f"{_PYTHON} -m tests.soak --seed 0 --minutes 30 --rate 50",
 }
 # These depend on no real time, so they can use the CPU time that others leave.
 _PURE_PARTS = {
@@ -129,8 +135,7 @@ _PURE_PARTS = {
 }
 
 STAGES = [
-    # The first lane can use only one core, so it gets all of that one.
-    [Lane({"packages": _PACKAGES, "cpython": _CPYTHON}), Lane(_OTHER_SETUPS, nice=5)],
-    [Lane(_REAL_CLUSTERS), Lane(_PURE_PARTS, nice=19)],
+    [Lane(_ON_ONE_CORE), Lane(_OTHER_SETUPS, nice=5)],
+    [Lane(_UNDISTURBED), Lane(_PURE_PARTS, nice=19)],
     [Lane({"compiled": _COMPILED, "long-live": _LONG_LIVE, "ci": ".ci/run --complete"})],
 ]
