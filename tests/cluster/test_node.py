@@ -401,8 +401,10 @@ async def test_a_checkpoint_waits_for_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(checkpoints, "_FULL_RETRY_S", 0.05)
+    failed: list[int] = []
 
-    def fail(self: StateFile, *_: int) -> None:
+    def fail(self: StateFile, index: int, _term: int) -> None:
+        failed.append(index)
         raise DiskFullError(self.path, "write", OSError(errno.ENOSPC, "No space left"))
 
     async with Node(single_node(tmp_path)) as node:
@@ -411,7 +413,7 @@ async def test_a_checkpoint_waits_for_space(
         with monkeypatch.context() as full:
             full.setattr(StateFile, "commit", fail)
             await node.submit(Remove((7, b"b"), 1))  # new data could be refused
-            await until(lambda: written.full_error is not None)
+            await until(lambda: written.full_error is not None and len(failed) >= 2)
             await node.submit(Remove((7, b"c"), 1))
             before = written.written
         await until(lambda: written.full_error is None and written.written > before)

@@ -67,7 +67,8 @@ def test_lanes_run_at_the_same_time_and_stages_in_turn(release):
 
 
 def test_no_part_begins_after_an_interrupt(release):
-    assert release(a="kill -INT $$") == (130, "a", "NOT fully tested: 3 not run")
+    lane = Lane({"p": "kill -INT $$", "q": "true"})
+    assert release(before=[lane]) == (130, "p", "NOT fully tested: 5 not run")
 
 
 def test_a_pass_with_a_shortcut_does_not_count(release, monkeypatch):

@@ -12,6 +12,7 @@ import pytest
 import sentry_sdk
 import structlog
 from opentelemetry import baggage, context, trace
+from opentelemetry.baggage.propagation import W3CBaggagePropagator
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -233,7 +234,9 @@ def test_baggage_reaches_children_and_a_repeated_start_may_have_other_baggage(ri
                 run = parent.start(key="once")
             assert run.result() == "a"
         assert parent.start().result() is None
-        assert post("user=7, tenant=a%20b")["result"] == "a b"
+        # Older releases of OpenTelemetry keep a property in the value.
+        kept = baggage.get_baggage("k", W3CBaggagePropagator().extract({"baggage": "k=b;p=1"}))
+        assert post("user=7, tenant=a%20b;p=1")["result"] == f"a {kept}"
         for odd in ("tenant=é".encode(), "nonsense", "tenant=" + "x" * 8000):
             assert post(odd)["result"] is None
         first, second = (post(f"tenant={one}", **{"Idempotency-Key": "k"}) for one in "ab")
