@@ -7,6 +7,7 @@ import pytest
 
 from ritornello.sync import Client
 from tests.api.servers import Running
+from tests.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.live
 
@@ -122,7 +123,7 @@ def test_a_client_without_a_with_block_is_closed_at_exit(sync_node: Running) -> 
 def run(sync_node: Running, program: str) -> None:
     done = subprocess.run(  # noqa: S603 - our own program
         [sys.executable, QUIET, "-c", program, sync_node.url],
-        timeout=30,
+        timeout=PATIENCE_S,
         capture_output=True,
         text=True,
         check=False,

@@ -66,6 +66,7 @@ def truncated(tmp_path_factory: pytest.TempPathFactory) -> Path:
                 await node.submit(New(9, b"%d" % number, b"x" * 3000, repeat_after_ms=0))
             await until(lambda: node.status().checkpoint_index >= node.status().applied_index)
             await until(lambda: len(segments(directory)) <= 2)
+            node.replica.checkpoints.stop()  # the next entries must be only in the journal
             for number in range(3):
                 await node.submit(New(9, b"late-%d" % number, b"y", repeat_after_ms=0))
             while not has_room(segments(directory)[-1]):

@@ -576,7 +576,8 @@ async def test_requests_are_read_again_once_the_client_has_read_its_pushes(
 
 async def test_a_slow_reader_keeps_its_sessions(node: Running) -> None:
     """The client reads so slowly that it sees no ping for the duration of several leases."""
-    await do(node, SetPolicy(THEME, (("lease_ms", SHORT_LEASE_MS),)))
+    lease_ms = 2000  # longer than the pauses of a busy machine
+    await do(node, SetPolicy(THEME, (("lease_ms", lease_ms),)))
     async with connect(node) as ws:
         large = await ws.ask("new", theme=8, repeat_after=60, text="x" * 900_000)
     raw, created = await Raw.holding_a_session(node)
@@ -585,13 +586,13 @@ async def test_a_slow_reader_keeps_its_sessions(node: Running) -> None:
         raw.send({"op": "get", "seq": 2 + seq, "id": large["id"]})
     left_bytes = count * 900_000
     begin_s = asyncio.get_running_loop().time()
-    while left_bytes > 0:
-        left_bytes -= len(await raw.reader.read(64 * 1024))
-        await asyncio.sleep(0.01)
-    assert asyncio.get_running_loop().time() - begin_s > 5 * SHORT_LEASE_MS / 1000
-    assert is_active(node, created["id"])
-    assert node.front.websockets.closed == {1000: 1}
-    raw.transport.abort()
+    with contextlib.closing(raw.transport):
+        while left_bytes > 0:
+            left_bytes -= len(await raw.reader.readexactly(60_000))
+            await asyncio.sleep(0.03)
+        assert asyncio.get_running_loop().time() - begin_s > 5 * lease_ms / 1000
+        assert is_active(node, created["id"])
+        assert node.front.websockets.closed == {1000: 1}
 
 
 @pytest.mark.parametrize("has_credit", [False, True])

@@ -838,7 +838,7 @@ async def test_the_backoff_grows_up_to_its_limit(monkeypatch: pytest.MonkeyPatch
         return 1
 
     monkeypatch.setattr("ritornello_cluster.network.transport.random.uniform", uniform)
-    settings = settings_with(backoff_min_ms=50, backoff_max_ms=2000, steady_after_ms=100)
+    settings = settings_with(backoff_min_ms=50, backoff_max_ms=2000, steady_after_ms=60_000)
     async with (
         Node("b", {"a": NOWHERE}, security=Security(secret=b"x" * 16)) as b,
         # Connections succeed, but handshakes fail, because node b has another secret.
@@ -851,10 +851,10 @@ async def test_the_backoff_grows_up_to_its_limit(monkeypatch: pytest.MonkeyPatch
         Node("b", {"a": NOWHERE}) as b,
         Node("a", {"b": b.address}, settings=settings) as a,
     ):
-        for lived_s in [0.0, 0.0, 0.15]:
+        for lived_s in [0, 0, 61]:
             await a.wait_connected("b")
             await b.wait_connected("a")
-            await asyncio.sleep(lived_s)
+            a.transport._links["b"].opened_s -= lived_s  # noqa: SLF001 - instead of waiting
             async with Stranger.dial(b.address) as stranger:  # replaces it
                 await stranger.shake(handshake(Role.DIALER, "a"))
                 await a.listener.until(lambda: not a.transport.is_connected("b"))

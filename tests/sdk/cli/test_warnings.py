@@ -14,13 +14,13 @@ def test_status_says_what_is_wrong_since_when_and_what_to_do(shell: Shell, node:
     warnings.backup_ended("the disk is full")
     try:
         result = shell.good("status")
-        (told,) = (one for one in shell.good("--json", "status").json["warnings"] if one["node"])
+        told = shell.good("--json", "status").json["warnings"]  # a busy disk adds its own
     finally:
         warnings.backup_ended()
     assert "The last backup from node-1 failed: the disk is full, since 20" in result.errors
     assert "Take another one with `ritornello-server backup`." in result.errors
     assert "backup" not in result.out
-    assert told["code"] == "backup_failed"
+    assert [one["node"] for one in told if one["code"] == "backup_failed"] == ["node-1"]
     assert "backup" not in shell.good("status").errors
 
 

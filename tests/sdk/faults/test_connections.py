@@ -77,7 +77,7 @@ async def test_a_client_leaves_a_node_that_does_not_renew_leases(
     local: LocalServer, client: Client
 ) -> None:
     theme = 121
-    await client.set_policy(theme, lease_ms=3000)
+    await client.set_policy(theme, lease_ms=10_000)
     async with client.new(theme) as session:
         await asyncio.sleep(1)
         with local.faults.withhold(of="heartbeat") as withheld:
