@@ -92,7 +92,8 @@ class Rollout:
                 self.stop(client)
             else:
                 self.start(is_new=move == "new")
-        self.workers[0][2].advance(10 * _STEPS)
+        # After a hand-back, the test's clock can jump 5 s before another worker takes the run.
+        self.workers[0][2].advance(20 * _STEPS)
         for number, id in enumerate(self.ids):
             status = self.workers[0][1].get(id=id).status()
             if status.phase != "returned" or self.steps[number] not in self.allowed():
