@@ -91,7 +91,7 @@ test-all: test $(EXTRAS) site ## Run `make test`, and then each other test that 
 # `.ci/release --list` shows the parts, and the commit at which each has passed.
 PARTS ?=
 .PHONY: test-release
-test-release: ## Check a release, or run some PARTS of that check; goes on where it stopped (3 hours)
+test-release: ## Check a release, or run some PARTS of that check; goes on where it stopped (2 to 3 hours)
 	.ci/release $(PARTS:%='%')
 
 MINUTES ?= 60
