@@ -15,9 +15,9 @@ from itertools import cycle
 from random import SystemRandom
 
 _SEED_MAX = 2**31
-_TESTS = "TEST_PROFILE=long TEST_SEED={seed} {python} -m tests.suite"
+_TESTS = "TEST_PROFILE=long TEST_SEED={seed} {python} -m tests.suite --timeout=3600"
 
-# Each takes a few minutes.
+# Each takes up to about a quarter of an hour.
 SEARCHES = {
     "simulation": "{python} -m tests.simulation --first {seed} --seeds 300",
     "functions": "{python} -m tests.sdk.functions.generator --first {seed} --seeds 2000",
