@@ -148,7 +148,8 @@ class Server:
         try:
             await node.start()
         except (StorageError, ClusterError, NetworkError) as error:
-            _explain(f"refused to start: {error}")
+            # Tests read the last line, but SQLite's report of a damaged page has several.
+            _explain(f"refused to start: {error}".replace("\n", " "))
             return Status.REFUSED
         self._output.write(
             {
