@@ -14,13 +14,14 @@ def test_status_says_what_is_wrong_since_when_and_what_to_do(shell: Shell, node:
     warnings.backup_ended("the disk is full")
     try:
         result = shell.good("status")
-        told = shell.good("--json", "status").json["warnings"]  # a busy disk adds its own
+        told = shell.good("--json", "status").json["warnings"]
     finally:
         warnings.backup_ended()
     assert "The last backup from node-1 failed: the disk is full, since 20" in result.errors
     assert "Take another one with `ritornello-server backup`." in result.errors
     assert "backup" not in result.out
-    assert [one["node"] for one in told if one["code"] == "backup_failed"] == ["node-1"]
+    codes = [one["code"] for one in told if one["node"] == "node-1"]
+    assert [one for one in codes if one != "disk_slow"] == ["backup_failed"]  # it may be busy
     assert "backup" not in shell.good("status").errors
 
 
