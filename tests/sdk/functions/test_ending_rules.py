@@ -5,27 +5,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from ritornello import Later, Park
-from ritornello.functions.core.ending import (
-    Circumstances,
-    Ending,
-    Next,
-    Outcome,
-    ending_of,
-    longest_pause_ms,
-)
+from ritornello import Later
+from ritornello.functions.core.ending import longest_pause_ms
 from ritornello.functions.core.fitting import Admit, Stuck, after_uncalled, after_uncancelled
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.leaving import Leave, Lull, stay_or_leave
 from ritornello.functions.core.states import Waits
 from ritornello.functions.core.waits import Branch, For, Idle, Outside, Pace, Wait
-from ritornello.runs.records import SLEEPS, Record
-from ritornello.verdicts import Store
-
-
-def ending_after(error, *, has_group=False):
-    run = Circumstances(1, 3, (KeyError,), is_scheduled=False, has_group=has_group, now_ms=60_000)
-    return ending_of(Outcome(error), run)
+from ritornello.runs.records import Record
 
 
 def stuck_at(new, *, has_tasks=True, now_ms=0):
@@ -38,36 +25,9 @@ def in_a(outside):
     return lambda: (outside, "shop.py:12")
 
 
-def test_a_date_in_later_counts_from_the_clock_of_the_run():
-    assert ending_after(Later("Thu, 01 Jan 1970 00:05:00 GMT")).verdict.after == 240
-
-
-def test_later_pauses_a_group_only_if_the_run_has_one():
-    later = Later(5, group=True)
-    assert ending_after(later) == Ending(Next.VERDICT, Store(5, "it continues later"))
-    paused = Store(5, "it has paused its group", pause_group=True)
-    assert ending_after(later, has_group=True).verdict == paused
-
-
-def test_the_reason_of_a_user_is_kept_but_cannot_pass_for_the_workers():
-    assert ending_after(Later(5, "no stock")).verdict.reason == "no stock"
-    assert ending_after(Later(5, SLEEPS)).verdict.reason == f'"{SLEEPS}"'
-    assert ending_after(Park(SLEEPS)).verdict.reason == f'"{SLEEPS}"'
-
-
 def test_later_can_be_copied():
     later = copy.copy(Later("5m", "no stock", group=True))
     assert (later.after, later.reason, later.group) == ("5m", "no stock", True)
-
-
-def test_only_a_final_error_is_reported_as_final():
-    assert ending_after(KeyError()).is_final
-    assert not ending_after(ConnectionError()).is_final
-
-
-def test_a_scheduled_run_that_returns_gives_way_to_its_next_time():
-    run = Circumstances(1, 3, (), is_scheduled=True, has_group=False, now_ms=0)
-    assert ending_of(Outcome(), run) == Ending(Next.NEXT_TIME)
 
 
 @pytest.mark.parametrize(

@@ -24,9 +24,9 @@ from ritornello.times import duration_of
 from ritornello.verdicts import Store
 
 
-def played(text: str) -> str:
+def played(text: str, script) -> str:
     """Return a transcript with the output that it has today."""
-    script, lines, is_output = Script(), [], False
+    lines, is_output = [], False
     for line in text.splitlines():
         if line.startswith("> "):
             command, *words = line[2:].split()

@@ -4,15 +4,18 @@ from pathlib import Path
 import pytest
 
 from ritornello.functions.core import order
-from tests.sdk.functions.transcripts.script import played
+from tests.sdk.functions.transcripts.attempt_script import AttemptScript
+from tests.sdk.functions.transcripts.script import Script, played
 
 TRANSCRIPTS = sorted(Path(__file__).parent.glob("*.txt"))
 DETAILS = sorted(Path(__file__).parent.glob("details/*.txt"))
+ATTEMPTS = sorted(Path(__file__).parent.glob("attempts/*.txt"))
 
 
-@pytest.mark.parametrize("path", TRANSCRIPTS + DETAILS, ids=lambda path: path.stem)
-def test_order_decides_as_the_transcript_says(path: Path, *, rewrite: bool) -> None:
-    found = played(path.read_text(encoding="utf-8"))
+@pytest.mark.parametrize("path", TRANSCRIPTS + DETAILS + ATTEMPTS, ids=lambda path: path.stem)
+def test_the_core_decides_as_the_transcript_says(path: Path, *, rewrite: bool) -> None:
+    script = AttemptScript() if path in ATTEMPTS else Script()
+    found = played(path.read_text(encoding="utf-8"), script)
     if rewrite:
         path.write_text(found, encoding="utf-8")
     assert found == path.read_text(encoding="utf-8")
