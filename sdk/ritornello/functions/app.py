@@ -13,7 +13,6 @@ from ritornello.client import Client
 from ritornello.core.requests import Slot
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
-from ritornello.functions import background
 from ritornello.functions.base import AppBase
 from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.calling.function import Function
@@ -34,6 +33,7 @@ from ritornello.functions.options import FunctionOptions
 from ritornello.functions.steps import Step
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.encoding import write_plain
+from ritornello.functions.working import background
 from ritornello.functions.working.shell import WorkerShell
 from ritornello.functions.world.large import Cleaned
 from ritornello.functions.world.rehearsal import world_of
@@ -281,7 +281,7 @@ class App(AppBase):
 
         async def work() -> None:
             if self.parts.rehearsal is None:  # a test has its own worker
-                with background.watched(self):
+                with background.watched(self.parts):
                     await worker.run()
 
         task = asyncio.create_task(work())

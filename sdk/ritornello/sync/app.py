@@ -11,7 +11,6 @@ from ritornello import functions as waiting
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.front import run
-from ritornello.functions import background
 from ritornello.functions.app import add_handlers
 from ritornello.functions.base import AppBase
 from ritornello.functions.calling.results import Ends, results_of
@@ -20,6 +19,7 @@ from ritornello.functions.execution.activation import current
 from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.execution.threads import ThreadActivation
 from ritornello.functions.options import FunctionOptions
+from ritornello.functions.working import background
 from ritornello.functions.working.shell import WorkerShell
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerBase, WorkerOptions
@@ -131,7 +131,7 @@ class App(AppBase):
         def work() -> None:
             try:
                 if self.parts.rehearsal is None:  # a test has its own worker
-                    with background.watched(self):
+                    with background.watched(self.parts):
                         worker.run()
             except BaseException as error:  # noqa: BLE001 - raised in the caller
                 errors.append(error)

@@ -7,7 +7,7 @@ import signal
 import pytest
 
 import ritornello.sync
-from ritornello.cli.worker.dead_workers import Loss, take_over
+from ritornello.functions.working.dead_workers import Loss, take_over
 from ritornello.sync import Client
 from ritornello_api.http import listing
 from tests.api.servers import Running
@@ -81,5 +81,5 @@ def test_older_servers_keep_the_sessions_until_their_leases_expire(
     older = tuple(one for one in listing._OPTIONS if one != "consumer")  # noqa: SLF001
     monkeypatch.setattr(listing, "_OPTIONS", older)
     with caplog.at_level(logging.WARNING, "ritornello"):
-        take_over(ritornello.sync.App(node.url), Loss(["node-1/1/1"], KILLED))
+        take_over(ritornello.sync.App(node.url).parts, Loss(["node-1/1/1"], KILLED))
     assert "wait until their leases expire: bad_request" in caplog.text

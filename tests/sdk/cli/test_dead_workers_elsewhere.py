@@ -5,9 +5,9 @@ import socket
 import pytest
 
 import ritornello.sync
-from ritornello.cli.worker.dead_workers import Loss, take_over
 from ritornello.cli.worker.processes import Place
 from ritornello.core.core import process
+from ritornello.functions.working.dead_workers import Loss, take_over
 from ritornello.testing import LocalServer
 
 pytestmark = pytest.mark.live
@@ -27,7 +27,7 @@ def test_a_connection_to_another_cluster_with_the_same_name_is_ignored(
         assert addresses == ritornello_server.url
         app = ritornello.sync.App(ritornello_server.url)
         with ritornello_server.sync_client() as reader:
-            take_over(app, Loss([f"{name} http://127.0.0.1:9"], "the worker was killed"))
+            take_over(app.parts, Loss([f"{name} http://127.0.0.1:9"], "the worker was killed"))
             assert reader.get(session.id).phase == "active"
-            take_over(app, Loss([f"{name} {addresses}"], "the worker was killed"))
+            take_over(app.parts, Loss([f"{name} {addresses}"], "the worker was killed"))
             assert reader.get(session.id).phase == "ready"

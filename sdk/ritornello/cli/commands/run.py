@@ -15,7 +15,6 @@ from ritornello.cli.finding import BrokenModuleError, NoAppError, find
 from ritornello.cli.worker.choice import choose, warn_of_untaken
 from ritornello.cli.worker.collector import fit_collector
 from ritornello.cli.worker.cores import cores
-from ritornello.cli.worker.dead_workers import take_over
 from ritornello.cli.worker.first_process import work_in_a_child
 from ritornello.cli.worker.health import Team, Watch
 from ritornello.cli.worker.isolation import Isolation
@@ -25,8 +24,9 @@ from ritornello.cli.worker.processes import Workers, take_place
 from ritornello.cli.worker.reloading import Reloader
 from ritornello.cli.worker.serving import Runs
 from ritornello.cli.worker.stopping import announce, grace, tell, when_told_to_end
-from ritornello.cli.worker.witness import Witness, tell_cluster
 from ritornello.functions.base import AppBase
+from ritornello.functions.working.dead_workers import take_over
+from ritornello.functions.working.witness import Witness, tell_cluster
 from ritornello.limits import COUNT_MAX
 from ritornello.signals import on_signal
 
@@ -172,12 +172,12 @@ def run(
     if sys.platform != "win32":
         on_signal(signal.SIGQUIT, lambda: runs.end(2))
     if isolation:
-        tell_cluster(app, isolation.tell)
+        tell_cluster(app.parts, isolation.tell)
     if place:
         for one in (signal.SIGTERM, signal.SIGINT):
             on_signal(one, lambda: runs.end(1))
         watch.on_stuck = lambda: os._exit(1)  # so that it is replaced
-        place.loaded(partial(take_over, app), 2 * app.parts.options.close_s)
+        place.loaded(partial(take_over, app.parts), 2 * app.parts.options.close_s)
     else:
         when_told_to_end(lambda times: _end(runs, times))
         _call_witness(app, reloader)
@@ -209,7 +209,7 @@ def _call_witness(app: AppBase, reloader: Reloader | None) -> None:
     if sys.platform == "win32":
         return
     try:
-        witness = Witness(app)
+        witness = Witness(app.parts)
     except OSError as error:
         tell(f"if this worker dies, its runs wait until their leases end: {error}")
         return

@@ -15,11 +15,11 @@ from typing import Any
 import msgspec
 
 from ritornello import rest
-from ritornello.cli.worker.dead_workers import Loss, store_loss
 from ritornello.cli.worker.isolation import CANCELLED, LOOK_S, Busy, Kill
-from ritornello.cli.worker.witness import app_of
 from ritornello.core.clock import now_s
 from ritornello.errors import RitornelloError, SessionNotFound
+from ritornello.functions.working.dead_workers import Loss, store_loss
+from ritornello.functions.working.witness import backend_of
 from ritornello.held import TOLD_TO_STOP
 
 _LINE_BYTES = 16 << 20  # a line may have all certificate authorities of the system
@@ -74,7 +74,7 @@ class Killer:
             busy = self.busy
             if busy is not None and now_s() - self._heard_s >= _SILENT_S:
                 try:
-                    async with app_of(self._known).parts.new_client() as client:
+                    async with backend_of(self._known).new_client() as client:
                         await client.get(busy.id, timeout=_CLUSTER_S)
                 except RitornelloError as error:
                     if isinstance(error, SessionNotFound) and self.busy is busy:
@@ -105,10 +105,10 @@ class Killer:
             return None
         if self.busy is not None and self.is_killed:
             loss = Loss(loss.consumers, self.busy.kill.reason, self.busy.id, self.busy.kill.cause)
-        app = app_of(self._known)
+        backend = backend_of(self._known)
         try:
-            async with asyncio.timeout(_CLUSTER_S), app.parts.new_client() as client:
-                await store_loss(client, loss, app.parts.addresses)
+            async with asyncio.timeout(_CLUSTER_S), backend.new_client() as client:
+                await store_loss(client, loss, backend.addresses)
                 with suppress(RitornelloError, KeyError):  # then its record expires
                     ask = rest.remove_worker(self._known["worker"])
                     await client.front.wait(client.core.rest(ask, dict, _CLUSTER_S))

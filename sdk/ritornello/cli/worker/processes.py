@@ -33,12 +33,12 @@ import msgspec
 
 from ritornello.cli import INTERRUPTED
 from ritornello.cli.worker import isolation
-from ritornello.cli.worker.dead_workers import Loss
 from ritornello.cli.worker.health import STARTING, Health, Team
 from ritornello.cli.worker.killing import Killer
 from ritornello.cli.worker.stopping import announce, soon, tell, when_told_to_end
 from ritornello.core.clock import now_s
 from ritornello.core.core import process as this_process
+from ritornello.functions.working.dead_workers import Loss
 from ritornello.limits import Options, pause_s
 from ritornello.runs.lines import one_line
 

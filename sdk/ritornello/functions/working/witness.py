@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable
 
-    from ritornello.functions.base import AppBase
+    from ritornello.functions.world.access import Backend
 
 STORE_S = 10  # time for storing the sessions, after which they wait for their leases
 _LOOK_S = 0.2
@@ -34,7 +34,7 @@ _Known = dict[str, Any]  # `urls`, `token`, `trust`, and the connection of each 
 class Witness:
     """The worker's side."""
 
-    def __init__(self, app: "AppBase") -> None:
+    def __init__(self, backend: "Backend") -> None:
         """Start the process. Raises OSError."""
         import subprocess  # noqa: PLC0415 - the script does not need it
 
@@ -46,7 +46,7 @@ class Witness:
                 stdout=subprocess.DEVNULL,
                 start_new_session=True,  # signals to the worker's group must not reach it
             )
-        self._stop_renewing = tell_cluster(app, self._tell)
+        self._stop_renewing = tell_cluster(backend, self._tell)
 
     def dismiss(self) -> None:
         """End the process, because the worker ends or starts again."""
@@ -64,7 +64,7 @@ class Witness:
             self._socket.sendall(json.dumps(fields).encode() + b"\n", flags)
 
 
-def tell_cluster(app: "AppBase", tell: "Callable[[_Known], None]") -> "Callable[[], None]":
+def tell_cluster(backend: "Backend", tell: "Callable[[_Known], None]") -> "Callable[[], None]":
     """Keep another process informed of how to reach the cluster, and of this one's connections.
 
     Returns a function that stops passing on new tokens.
@@ -81,8 +81,8 @@ def tell_cluster(app: "AppBase", tell: "Callable[[_Known], None]") -> "Callable[
             stopped.wait(_TOKEN_S)
 
     stopped = threading.Event()
-    token, tls = app.parts.token, app.parts.tls
-    tell({"urls": app.parts.addresses.split(","), "trust": _trust_of(tls)})
+    token, tls = backend.token, backend.tls
+    tell({"urls": backend.addresses.split(","), "trust": _trust_of(tls)})
     if callable(token):
         threading.Thread(target=renew, args=(token,), daemon=True).start()
     else:
@@ -91,11 +91,13 @@ def tell_cluster(app: "AppBase", tell: "Callable[[_Known], None]") -> "Callable[
     return stopped.set
 
 
-def app_of(known: _Known) -> "AppBase":
-    """An app without functions, for the cluster that `tell_cluster` has described."""
+def backend_of(known: _Known) -> "Backend":
+    """The cluster that `tell_cluster` has described."""
     import ssl  # noqa: PLC0415 - only after a death
 
-    from ritornello import App  # noqa: PLC0415
+    from ritornello.functions.values.secrets import Secrets  # noqa: PLC0415
+    from ritornello.functions.world.access import Backend  # noqa: PLC0415
+    from ritornello.limits import Options  # noqa: PLC0415
 
     tls = None
     if known["trust"] is not None:  # trust nobody whom the worker did not trust
@@ -103,7 +105,7 @@ def app_of(known: _Known) -> "AppBase":
         authorities, tls.verify_flags = known["trust"]
         if authorities:
             tls.load_verify_locations(cadata=bytes.fromhex(authorities))
-    return App(known["urls"], token=known.get("token"), tls=tls)
+    return Backend(known["urls"], known.get("token"), tls, Options(), None, Secrets(None))
 
 
 def _trust_of(tls: "ssl.SSLContext | None") -> tuple[str, int] | None:
@@ -155,10 +157,10 @@ def _main() -> None:
         signal.alarm(2 * STORE_S)  # if even the import or the log hangs
     import logging  # noqa: PLC0415 - only after a death
 
-    from ritornello.cli.worker.dead_workers import Loss, take_over  # noqa: PLC0415
+    from ritornello.functions.working.dead_workers import Loss, take_over  # noqa: PLC0415
 
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
-    take_over(app_of(known), Loss(consumers, _REASON), STORE_S)
+    take_over(backend_of(known), Loss(consumers, _REASON), STORE_S)
 
 
 if __name__ == "__main__":

@@ -15,8 +15,8 @@ from ritornello.client import Client
 from ritornello.core.requests import Request
 from ritornello.errors import RitornelloError
 from ritornello.fields import StoreCause
-from ritornello.functions.base import AppBase
 from ritornello.functions.core.journal import is_same_cluster
+from ritornello.functions.world.access import Backend
 from ritornello.held import TOLD_TO_STOP
 from ritornello.limits import TIMEOUT_S
 from ritornello.models import SessionPage, SessionView
@@ -43,15 +43,15 @@ class Loss(msgspec.Struct):
     cause: StoreCause = "failed"
 
 
-def take_over(app: AppBase, loss: Loss, timeout_s: float = TIMEOUT_S) -> None:
+def take_over(backend: Backend, loss: Loss, timeout_s: float = TIMEOUT_S) -> None:
     """Store the sessions of a dead worker. If that fails, they wait until their leases expire.
 
     Sessions in other clusters than the app's always wait.
     """
 
     async def store() -> int:
-        async with app.parts.new_client() as client:
-            return await store_loss(client, loss, app.parts.addresses, timeout_s)
+        async with backend.new_client() as client:
+            return await store_loss(client, loss, backend.addresses, timeout_s)
 
     try:
         count = asyncio.run(store())
