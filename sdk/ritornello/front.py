@@ -24,6 +24,14 @@ LOOK_S = 0.5
 _Answer = tuple[asyncio.Future[Message], Request, Message | RitornelloError]
 
 
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """The event loop that runs in this thread, if there is one."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
 class LoopFront:
     """Passes requests from event loops to a core."""
 

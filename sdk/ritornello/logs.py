@@ -11,8 +11,8 @@ import logging
 from collections.abc import MutableMapping
 from typing import Any
 
+from ritornello.functions.attempts.attempt import attempting
 from ritornello.functions.execution.activation import doing
-from ritornello.functions.execution.attempt import attempting
 from ritornello.runs.lines import one_line
 
 _NAMES = ("run_function", "run_id", "run_key", "run_attempt", "run_step")

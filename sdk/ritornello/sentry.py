@@ -16,7 +16,7 @@ from typing import Any
 import sentry_sdk
 
 from ritornello import logs
-from ritornello.functions.execution.attempt import Attempt
+from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks
 from ritornello.tracebacks import causes_of

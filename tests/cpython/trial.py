@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from unittest.mock import patch
 
 import ritornello
-from ritornello.functions.execution.timers import Timers
+from ritornello.functions.event_loop.timers import Timers
 from ritornello.runs.records import Alarm
 from ritornello.testing import LocalServer
 from tests.cpython.bodies import Body

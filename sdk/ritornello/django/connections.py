@@ -1,6 +1,5 @@
 """Database connections in runs. Each attempt and each try of a step is like a request."""
 
-import asyncio
 import os
 import sys
 import threading
@@ -16,6 +15,7 @@ from django.db import Error, close_old_connections, connections, reset_queries
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from ritornello.django import sharing
+from ritornello.front import running_loop
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone
 from ritornello.verdicts import Park
@@ -75,7 +75,7 @@ class Connections(Hooks):
 @contextmanager
 def _request() -> Iterator["_OrmThread | None"]:
     """Treat connections as in a request. In an event loop, gives the thread for ORM calls."""
-    if asyncio._get_running_loop() is None:  # noqa: SLF001 - None, not an error
+    if running_loop() is None:
         with sharing.as_guest():
             _begin()
             try:

@@ -13,6 +13,8 @@ from ritornello.client import Client
 from ritornello.core.requests import Slot
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
+from ritornello.functions.attempts import asking
+from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.base import AppBase
 from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.calling.function import Function
@@ -21,13 +23,12 @@ from ritornello.functions.calling.results import Ends, results_of
 from ritornello.functions.calling.run import Run, as_step, check_value_name, step_for, until_ms_of
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution import asking, operations
+from ritornello.functions.event_loop.loop import WatchedLoop
+from ritornello.functions.event_loop.tasks import TaskActivation
+from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import Activation, Task, current, doing
-from ritornello.functions.execution.attempt import Attempt
 from ritornello.functions.execution.current import step_key
-from ritornello.functions.execution.elsewhere import check_thread, refuse_elsewhere
-from ritornello.functions.execution.loop import WatchedLoop
-from ritornello.functions.execution.tasks import TaskActivation
+from ritornello.functions.execution.own_thread import check_thread, refuse_elsewhere
 from ritornello.functions.messages import receive
 from ritornello.functions.options import FunctionOptions
 from ritornello.functions.steps import Step

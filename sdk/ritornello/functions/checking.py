@@ -18,14 +18,14 @@ from typing import Any, NoReturn
 
 from ritornello.errors import SealBroken, SecretMissing
 from ritornello.front import run
+from ritornello.functions.attempts.attempt import Activate, function_of
 from ritornello.functions.core.ending import Outcome
 from ritornello.functions.core.journal import Diverged
 from ritornello.functions.core.waits import Asleep, Pace, Wait
 from ritornello.functions.definition import Definition
+from ritornello.functions.event_loop.tasks import TaskActivation
 from ritornello.functions.execution.activation import Activation, current
-from ritornello.functions.execution.attempt import Activate, function_of
-from ritornello.functions.execution.tasks import TaskActivation
-from ritornello.functions.execution.threads import ThreadActivation
+from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.world.interface import Interrupted, World

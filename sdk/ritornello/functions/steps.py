@@ -8,10 +8,10 @@ from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, overload
 
 from ritornello.fields import Seconds
+from ritornello.functions.event_loop.thread_steps import InThread, may_block
 from ritornello.functions.execution.activation import Task, current
-from ritornello.functions.execution.elsewhere import refuse_elsewhere
 from ritornello.functions.execution.operations import do, step_of
-from ritornello.functions.execution.threaded import InThread, may_block
+from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.options import timeout_of
 from ritornello.functions.values.arguments import arguments_of, captured_by

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 from ritornello import functions as waiting
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
-from ritornello.front import run
+from ritornello.front import run, running_loop
 from ritornello.functions.app import add_handlers
+from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.base import AppBase
 from ritornello.functions.calling.results import Ends, results_of
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current
-from ritornello.functions.execution.attempt import Attempt
-from ritornello.functions.execution.threads import ThreadActivation
+from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.options import FunctionOptions
 from ritornello.functions.working import background
 from ritornello.functions.working.shell import WorkerShell
@@ -165,7 +165,7 @@ class FunctionWorker(WorkerShell[App]):
         only in the main thread.
         """
         if any(one.is_async for one in self._parts.served):
-            if asyncio._get_running_loop() is not None:  # noqa: SLF001 - None, not an error
+            if running_loop() is not None:
                 raise RuntimeError("in an event loop, write `await app.aio.worker().run()`")
             asyncio.run(self._run_both(handle_signals=handle_signals))
             return

@@ -16,7 +16,7 @@ from ritornello.core.clock import now_s
 from ritornello.core.requests import Request
 from ritornello.errors import DeadlineExceeded
 from ritornello.fields import Seconds, Target
-from ritornello.front import Front, ThreadFront, run
+from ritornello.front import Front, ThreadFront, run, running_loop
 from ritornello.functions.app import App
 from ritornello.functions.base import AppBase
 from ritornello.functions.definition import Definition
@@ -220,7 +220,7 @@ class RunningBase(Generic[A]):
     @property
     def _front(self) -> Front:
         """How the caller waits. An `async def` test may call `def` code in a thread."""
-        has_loop = asyncio._get_running_loop() is not None  # noqa: SLF001 - None, not an error
+        has_loop = running_loop() is not None
         return self._client.front if has_loop else ThreadFront(self._client.core)
 
     async def _wait(self, work: Callable[[], Awaitable[T]]) -> T:

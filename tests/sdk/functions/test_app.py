@@ -302,7 +302,7 @@ async def test_runs_of_a_missing_function_are_logged(
 async def test_a_step_that_blocks_the_event_loop_is_logged(
     app: ritornello.App, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ritornello.functions.execution.tasks._BLOCKED_S", 0.2)
+    monkeypatch.setattr("ritornello.functions.event_loop.tasks._BLOCKED_S", 0.2)
 
     @app.function
     async def ship() -> None:

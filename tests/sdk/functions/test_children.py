@@ -11,7 +11,7 @@ import ritornello.sync
 from ritornello import Cancelled
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
 from ritornello.functions.checking import Checker
-from ritornello.functions.execution.tasks import TaskActivation
+from ritornello.functions.event_loop.tasks import TaskActivation
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import RunToEnd, stored, working
 

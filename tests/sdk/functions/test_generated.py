@@ -19,12 +19,12 @@ from ritornello.functions.core.journal import Entry, Journal
 from ritornello.functions.core.order import Order
 from ritornello.functions.core.unwritten import Item, Unwritten
 from ritornello.functions.core.waits import Branch, For, Wait
-from ritornello.functions.execution import numbering
+from ritornello.functions.event_loop import internals
+from ritornello.functions.event_loop.cancelling import Cancellation
+from ritornello.functions.event_loop.loop import WatchedLoop
+from ritornello.functions.event_loop.tasks import TaskActivation
+from ritornello.functions.event_loop.timers import Timers
 from ritornello.functions.execution.activation import Activation, Work
-from ritornello.functions.execution.cancelling import Cancellation
-from ritornello.functions.execution.loop import WatchedLoop
-from ritornello.functions.execution.tasks import TaskActivation
-from ritornello.functions.execution.timers import Timers
 from ritornello.functions.values.arguments import Arguments, Known
 from tests.sdk.functions.generator import endings
 from tests.sdk.functions.generator.changed import trials as changed
@@ -165,7 +165,7 @@ RULES: dict[str, tuple[Any, Check, int]] = {
     ),
     "9: leaving": (patch.object(leaving, "_is_soon", lambda *_: True), oracle.check, 5),
     "10: stops": (patch.object(Activation, "_check_leaving", lambda _: None), changed.check, 0),
-    "as_completed": (patch.object(numbering, "maker_of", lambda it: ("", it)), oracle.check, 7),
+    "as_completed": (patch.object(internals, "maker_of", lambda it: ("", it)), oracle.check, 7),
     "absolute times": (patch.object(Timers, "_origin_of", lambda *_: None), oracle.check, 21),
     "changed values": (patch.object(Known, "add_changed", lambda *_: None), changed.check, 231),
     "arguments": (patch.object(steps, "arguments_of", lambda *_: Arguments({})), changed.check, 0),

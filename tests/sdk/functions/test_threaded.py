@@ -9,7 +9,7 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello.errors import StepFailed
-from ritornello.functions.execution.threaded import THREADS_PER_RUN
+from ritornello.functions.event_loop.thread_steps import THREADS_PER_RUN
 from tests import waiting
 from tests.sdk.functions.working import until, working
 

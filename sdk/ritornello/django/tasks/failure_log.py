@@ -9,7 +9,7 @@ import time
 from collections import Counter
 from traceback import walk_tb
 
-from ritornello.functions.execution.attempt import attempting
+from ritornello.functions.attempts.attempt import attempting
 from ritornello.functions.values.final import first_error, summary_of
 from ritornello.runs.tasks import is_queue
 

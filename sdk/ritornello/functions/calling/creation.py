@@ -13,8 +13,8 @@ from ritornello.fields import Seconds
 from ritornello.functions.calling.run import RunBase, refuse_plain_caller, step_for
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Task, Work, current
-from ritornello.functions.execution.elsewhere import refuse_elsewhere
 from ritornello.functions.execution.operations import do
+from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
 from ritornello.functions.world.access import Access
 from ritornello.limits import pages_of

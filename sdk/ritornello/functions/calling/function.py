@@ -22,7 +22,7 @@ from ritornello.functions.calling.run import (
 from ritornello.functions.calling.starter import StartBase, Starter
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current, doing
-from ritornello.functions.execution.elsewhere import refuse_elsewhere
+from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
 from ritornello.functions.values.messages import write_message
 from ritornello.functions.values.sealing import Seal

@@ -1,1 +1,1 @@
-"""Executes functions in tasks or threads, and does what `ritornello.functions.core` decides."""
+"""Executes a function and its operations, and does what `core.order` decides."""

@@ -1,6 +1,6 @@
 """Executes a run's function once, and does what its `Order` decides.
 
-The subclasses run functions with an event loop (`tasks`) and without one (`threads`).
+The subclasses run functions with an event loop (`event_loop.tasks`) and without one (`blocking`).
 """
 
 import asyncio
@@ -45,8 +45,8 @@ from ritornello.functions.core.waits import (
     Write,
 )
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution.blocked import callers
 from ritornello.functions.execution.children import Children
+from ritornello.functions.execution.frames import callers, line_of
 from ritornello.functions.execution.tries import ONCE, PutOff, Tries
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
@@ -509,9 +509,9 @@ class Activation(ABC):
         """If the code has changed, add the user's line to the error."""
         error = self.order.end
         if isinstance(error, Diverged) and not hasattr(error, "__notes__"):
-            frames = (one for one in callers() if one.f_code.co_filename != contextlib.__file__)
-            if frame := next(frames, None):
-                error.add_note(f"in {frame.f_code.co_filename}, line {frame.f_lineno}")
+            lines = (one for one in map(line_of, callers()) if one.file != contextlib.__file__)
+            if line := next(lines, None):
+                error.add_note(f"in {line.file}, line {line.number}")
 
     def _decide(self) -> Decision:
         order = self.order

@@ -7,6 +7,7 @@ import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from math import ceil
 from typing import Any, NoReturn
 
@@ -18,10 +19,15 @@ from ritornello.fields import Seconds
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.core.waits import For, State, Wait
 from ritornello.functions.execution.activation import Activation, Task, Work, not_stored
-from ritornello.functions.execution.cancelling import warn_if_clean_up
 from ritornello.functions.execution.children import Awaited
-from ritornello.functions.execution.losses import warn_of_loss
+from ritornello.functions.execution.clean_ups import cleans_up
+from ritornello.functions.execution.frames import (
+    callers,
+    line_of,
+)
+from ritornello.functions.execution.lost_changes import warn_of_loss
 from ritornello.functions.execution.tries import ONCE, Tries
+from ritornello.functions.log import log
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.copies import edits_in
 from ritornello.functions.values.encoding import check_kind, decode, type_of_answer
@@ -40,6 +46,10 @@ from ritornello.times import seconds_of
 from ritornello.verdicts import Park
 
 OF_RUNS = (RunParked, SessionNotFound, DeadlineExceeded)  # errors of a wait for other runs
+_SKIPPED = (
+    "%s of run %s raises Cancelled in a clean-up (%s, line %d). For steps that must be done in any "
+    "case, write app.step.options(always=True)"
+)
 
 
 def step_of(
@@ -115,10 +125,20 @@ def event_of(activation: Activation, wait: Wait) -> Record:
         raise wait.error
     if event.cancelled == "run":
         if not activation.order.is_replaying:
-            warn_if_clean_up(activation, event)
+            _warn_if_clean_up(activation, event)
         activation.raises(error := Cancelled())
         raise error
     return event
+
+
+def _warn_if_clean_up(activation: Activation, operation: Record) -> None:
+    """Warn if an operation that raises `Cancelled` is called on the way out of a block.
+
+    Without an error in the block, the operation is not spared.
+    """
+    frame = next(filter(cleans_up, chain(callers(), *activation.frames()[:1])), None)
+    if frame is not None:
+        log.warning(_SKIPPED, operation, activation.world.view.id, *line_of(frame))
 
 
 def _result_of(

@@ -9,8 +9,9 @@ from ritornello.client import Client
 from ritornello.core.nodes import folder_of
 from ritornello.errors import ClientClosed
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution.elsewhere import watch_threads
-from ritornello.functions.execution.threaded import release_threads
+from ritornello.functions.event_loop.probe import check_python
+from ritornello.functions.event_loop.thread_steps import release_threads
+from ritornello.functions.execution.own_thread import watch_threads
 from ritornello.functions.hooks import Around
 from ritornello.functions.parts import AppParts
 from ritornello.functions.working.limits import log_unserved_runs, send_limits, send_limits_again
@@ -58,6 +59,8 @@ class WorkerShell(Generic[A]):
         presence = self._presence = Presence(client.core, worker, definitions)
         self._parts.workers.add(self)
         worker.hears_messages, worker.worker_id = True, presence.id
+        if any(one.is_async for one in definitions):
+            await check_python()
         log_unserved_runs(client, self._parts.definitions)
         await send_limits(client, definitions, lambda: self._is_stopped)
         is_done = False

@@ -19,8 +19,8 @@ from typing import Any
 import ritornello
 from ritornello.errors import SessionNotFound
 from ritornello.front import run
-from ritornello.functions.execution.attempt import Attempt
-from ritornello.functions.execution.threads import ThreadActivation
+from ritornello.functions.attempts.attempt import Attempt
+from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.working.presence import Presence
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.testing import LocalServer

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ritornello.core.frames import Linked, Message
 from ritornello.core.requests import Request
-from ritornello.functions.execution.attempt import Attempt
+from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.world.interface import World
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.records import CANCEL, Record, encoded

@@ -18,11 +18,11 @@ import msgspec
 import ritornello
 import ritornello.sync
 from ritornello.front import run
+from ritornello.functions.attempts import attempt
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution import attempt
-from ritornello.functions.execution.loop import WatchedLoop
-from ritornello.functions.execution.tasks import TaskActivation
-from ritornello.functions.execution.threads import ThreadActivation
+from ritornello.functions.event_loop.loop import WatchedLoop
+from ritornello.functions.event_loop.tasks import TaskActivation
+from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.verdicts import Verdict
 from tests.sdk.functions.generator.clock import Clock, Loop, Wrong
 from tests.sdk.functions.generator.cluster import Cluster, Session

@@ -14,8 +14,8 @@ import ritornello.sync
 from ritornello import Cancelled, Client, Later, Park, Remove, Store
 from ritornello.errors import request_error
 from ritornello.front import run
-from ritornello.functions.execution.attempt import Attempt
-from ritornello.functions.execution.threads import ThreadActivation
+from ritornello.functions.attempts.attempt import Attempt
+from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.log import log
 from ritornello.functions.world.interface import World
 from ritornello.models import Cause, SessionMessage

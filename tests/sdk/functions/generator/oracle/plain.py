@@ -11,7 +11,7 @@ from typing import Any
 
 from ritornello import Cancelled
 from ritornello.errors import DeadlineExceeded, RunParked
-from ritornello.functions.execution.cancelling import raise_in
+from ritornello.functions.event_loop.internals import raise_in
 from tests.sdk.functions.generator.clock import BEGIN_MS, Clock, Loop, Wrong
 from tests.sdk.functions.generator.oracle.diary import Step
 from tests.sdk.functions.generator.oracle.durable import Durable

@@ -4,32 +4,18 @@
 """
 
 import asyncio
-import sys
 from collections.abc import Callable, Collection, KeysView
 from collections.abc import Set as AbstractSet
 from types import FrameType
 from typing import Any
 
 from ritornello.functions.core.journal import Diverged
+from ritornello.functions.event_loop.internals import WAIT_FOR_HAS_TASK, is_inline_wait_for
 from ritornello.functions.execution.activation import Activation, Task, current
 
-WAIT_FOR_HAS_TASK = sys.version_info < (3, 12)
-_HELPERS = frozenset(("ensure_future", "_ensure_future", "<setcomp>", "__init__"))
 
-
-def maker_of(caller: FrameType) -> tuple[str, FrameType]:
-    """Find the function of asyncio that makes a task. The name is empty for other code."""
-    frame = caller
-    while frame.f_globals.get("__name__") in {"asyncio.tasks", "asyncio.taskgroups"}:
-        if frame.f_code.co_name not in _HELPERS or frame.f_back is None:
-            return frame.f_code.co_qualname, frame
-        frame = frame.f_back
-    return "", frame
-
-
-def listed_in(as_completed: FrameType) -> list[Any] | None:
+def listed_in(given: object) -> list[Any] | None:
     """The coroutines of an `as_completed` in their order. None for a set or an iterator."""
-    given = as_completed.f_locals["fs"]
     if not isinstance(given, Collection):
         return None
     is_set = isinstance(given, AbstractSet) and not isinstance(given, KeysView)
@@ -57,10 +43,7 @@ def enter_wait_for(parent: Task, caller: FrameType) -> Callable[[], None] | None
 
     Returns a function that ends it. `caller` has started the timer.
     """
-    frame = None if WAIT_FOR_HAS_TASK or caller.f_back is None else caller.f_back.f_back
-    if frame is None or maker_of(frame)[0] != "wait_for" or asyncio.isfuture(frame.f_locals["fut"]):
-        return None
-    if not counts_as_task(parent.activation):
+    if not is_inline_wait_for(caller) or not counts_as_task(parent.activation):
         return None
     child = Task(parent.activation, parent)
     parent.activation.order.task_begun()

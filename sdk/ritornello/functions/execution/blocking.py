@@ -1,6 +1,5 @@
 """Activations of functions without an event loop. All coroutines block the thread."""
 
-import asyncio
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -8,9 +7,10 @@ from inspect import iscoroutine
 from typing import Any, NoReturn
 
 from ritornello.errors import RitornelloError
+from ritornello.front import running_loop
 from ritornello.functions.core.waits import Stop, Wait
 from ritornello.functions.execution.activation import Activation, Left, Task, exit_error, within
-from ritornello.functions.execution.elsewhere import blocking
+from ritornello.functions.execution.own_thread import blocking
 from ritornello.verdicts import Park
 
 _IDLE_MAX_S = 60.0
@@ -18,6 +18,8 @@ _LEFT_MAX = 1_000
 
 
 class ThreadActivation(Activation):
+    """Executes a `def` function in the current thread. Each operation drives the run itself."""
+
     _left = 0  # how often `leave` has raised
 
     async def _call(self, function: Callable[[], Any]) -> Any:  # noqa: ANN401 - of any function
@@ -67,7 +69,7 @@ class ThreadActivation(Activation):
 
     def _check_calls(self) -> None:
         # Within `asyncio.run`, the function can still await its calls.
-        if asyncio._get_running_loop() is None and (wrong := self._wrong_style()):  # noqa: SLF001
+        if running_loop() is None and (wrong := self._wrong_style()):
             self.stop(wrong)
 
     def _wrong_style(self) -> Park | None:

@@ -6,18 +6,20 @@ before.
 """
 
 import asyncio
-import sys
 from collections.abc import Callable, Coroutine
 from contextvars import Context
-from types import FrameType
 from typing import TYPE_CHECKING, Any, cast
 
+from ritornello.front import running_loop
+from ritornello.functions.event_loop import internals
 from ritornello.functions.execution.activation import Task, current
+from ritornello.functions.execution.frames import (
+    caller,
+)
 
 if TYPE_CHECKING:
-    from ritornello.functions.execution.tasks import TaskActivation
+    from ritornello.functions.event_loop.tasks import TaskActivation
 
-_CLOSING = "async_generator_athrow"  # type of the coroutine that closes an async generator
 _METHODS = ("call_at", "call_later", "create_task", "get_task_factory", "run_in_executor", "time")
 _SPINS = 1_000  # rounds of the event loop after which a task is taken to poll with `sleep(0)`
 
@@ -64,9 +66,9 @@ class WatchedLoop:
         context = how.get("context")
         parent = current.get() if context is None else context.get(current)
         # Tasks that close unused async generators can start at any time, so they are not numbered.
-        if parent is None or type(coro).__name__ == _CLOSING:
+        if parent is None or internals.closes_generator(coro):
             return self._create_task(coro, **how)
-        return _activation(parent).start_task(parent, coro, how, _caller())
+        return _activation(parent).start_task(parent, coro, how, caller())
 
     def get_task_factory(self) -> Any:  # noqa: ANN401 - as asyncio has it
         """In a function, the constructor in an eager factory must be ours.
@@ -74,10 +76,7 @@ class WatchedLoop:
         anyio calls that constructor to avoid an eager start.
         """
         factory = self._get_task_factory()
-        eager = getattr(asyncio, "eager_task_factory", None)
-        if current.get() is None or eager is None:
-            return factory
-        if getattr(factory, "__code__", None) is not eager.__code__:
+        if current.get() is None or not internals.is_eager(factory):
             return factory
         return vars(asyncio)["create_eager_task_factory"](self.create_task)
 
@@ -94,7 +93,7 @@ class WatchedLoop:
         if (task := current.get()) is not None:
             when, call = self.real_time() + delay, (callback, *args)
             timers = _activation(task).open_timers()
-            if timers and (timer := timers.start(task, when, call, context, _caller(), delay)):
+            if timers and (timer := timers.start(task, when, call, context, caller(), delay)):
                 return timer
         return self._call_later(delay, callback, *args, context=context)
 
@@ -103,15 +102,15 @@ class WatchedLoop:
     ) -> object:
         task, call = current.get(), (callback, *args)
         timers = task and _activation(task).open_timers()
-        if task and timers and (timer := timers.start(task, when, call, context, _caller(), None)):
+        if task and timers and (timer := timers.start(task, when, call, context, caller(), None)):
             return timer
         return self._call_at(when, callback, *args, context=context)
 
     def time(self) -> float:
         task = current.get()
-        if task is None or asyncio._get_running_loop() is not self._loop:  # noqa: SLF001 - a thread
+        if task is None or running_loop() is not self._loop:  # a thread
             return self.real_time()
-        return _activation(task).read_clock(task, self.real_time(), _caller())
+        return _activation(task).read_clock(task, self.real_time(), caller())
 
     def run_in_executor(self, executor: Any, func: Callback, *args: object) -> asyncio.Future[Any]:  # noqa: ANN401
         job, task = self._run_in_executor(executor, func, *args), current.get()
@@ -143,8 +142,3 @@ class WatchedLoop:
 
 def _activation(task: Task) -> "TaskActivation":
     return cast("TaskActivation", task.activation)
-
-
-def _caller() -> FrameType:
-    """The frame that has called a stand-in."""
-    return sys._getframe(2)  # noqa: SLF001 - as `logging` does

@@ -7,21 +7,34 @@ until the function is at rest before each decision, and each step has a task of 
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
-from types import FrameType, coroutine
+from types import FrameType
 from typing import Any, NoReturn, cast
 from weakref import WeakSet
 from zlib import crc32
 
 from ritornello.errors import RitornelloError
+from ritornello.front import running_loop
 from ritornello.functions.core.interruptions import Cancelled, follows_cancel
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import For, Outside, State, Stop, Wait
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution import numbering
+from ritornello.functions.event_loop import internals, numbering
+from ritornello.functions.event_loop.blocked import Blocked, blocked_from, outside_of
+from ritornello.functions.event_loop.cancelling import Cancellation
+from ritornello.functions.event_loop.loop import Coro, WatchedLoop
+from ritornello.functions.event_loop.step_context import in_context
+from ritornello.functions.event_loop.thread_steps import (
+    THREADS_PER_RUN,
+    InThread,
+    left_by,
+    may_block,
+)
+from ritornello.functions.event_loop.timers import Timers
+from ritornello.functions.event_loop.unread_errors import Unread
 from ritornello.functions.execution.activation import (
     Activation,
     C,
@@ -29,15 +42,9 @@ from ritornello.functions.execution.activation import (
     Task,
     Work,
     current,
-    doing,
     exit_error,
 )
-from ritornello.functions.execution.blocked import Blocked, blocked_from, frames_of, outside_of
-from ritornello.functions.execution.cancelling import Cancellation, raise_in, unwrap_in
-from ritornello.functions.execution.loop import Coro, WatchedLoop
-from ritornello.functions.execution.threaded import THREADS_PER_RUN, InThread, left_by, may_block
-from ritornello.functions.execution.timers import Timers
-from ritornello.functions.execution.unread import Unread
+from ritornello.functions.execution.frames import frames_of
 from ritornello.functions.log import log
 from ritornello.functions.world.interface import World
 from ritornello.runs.records import IO, Record
@@ -64,6 +71,8 @@ class _Turn(asyncio.Future[None]):
 
 
 class TaskActivation(Activation):
+    """Executes an `async def` function in a task of its own, and watches its other tasks."""
+
     _main: asyncio.Task[Any] | None = None
     _is_simple = True  # whether the function has had one task, and no timer
     _is_inline = False  # whether that task drives now
@@ -141,7 +150,9 @@ class TaskActivation(Activation):
         if (unread := self.unread()) is not None:
             unread.add_note(_UNREAD)
         cancellation, self._cancellation, self._unread = self._cancellation, None, None
-        return raised if cancellation is None else cancellation.outcome(raised, main, task)
+        return (
+            raised if cancellation is None else cancellation.raised_in_the_end(raised, main, task)
+        )
 
     async def _drive(self, main: asyncio.Task[Any]) -> None:
         has_ended = False
@@ -313,7 +324,7 @@ class TaskActivation(Activation):
             self._timers.fire(wait)
         elif wait.kind is For.OUTSIDE:
             self.raises(error := Cancelled(), wait.work)
-            raise_in(wait.work, error)
+            internals.raise_in(wait.work, error)
         elif self._waiting.pop(wait, True):  # its task drives, or was cancelled during a write
             return
         elif wait.kind is For.THREAD:
@@ -407,9 +418,9 @@ class TaskActivation(Activation):
         """
         if self._made and work in self._made:
             return self._made.pop(work)
-        maker, frame = numbering.maker_of(caller)
+        maker, argument = internals.maker_of(caller)
         if maker == "as_completed":
-            listed = numbering.listed_in(frame)
+            listed = numbering.listed_in(argument)
             made = {
                 one: self._start(parent, one, {**how}, is_unordered=listed is None)
                 for one in listed or [work]
@@ -419,8 +430,8 @@ class TaskActivation(Activation):
             self._hidden.update(made.values())
             return self._made.pop(work)
         if maker == "TaskGroup.create_task" and self._gets_cancelled:
-            unwrap_in(frame.f_locals["self"])
-        is_in_timeout = maker == "wait_for" and frame.f_locals["timeout"] > 0
+            internals.unwrap_in(argument)
+        is_in_timeout = maker == "wait_for" and argument > 0
         if is_in_timeout and not numbering.counts_as_task(self):
             return self._add(parent, work, None, how | {"context": copy_context()})
         return self._start(parent, work, how)
@@ -448,10 +459,12 @@ class TaskActivation(Activation):
         task.add_done_callback(ended, context=Context())
         return task
 
-    def _task_ended(self, parent: object, branch: Task, task: asyncio.Task[Any]) -> None:
+    def _task_ended(
+        self, parent: asyncio.Task[Any] | None, branch: Task, task: asyncio.Task[Any]
+    ) -> None:
         del self._tasks[task]
         self._wake()
-        error = getattr(task, "_exception", None)
+        error = internals.error_in(task)
         if self._cancellation is not None and isinstance(error, Cancelled):
             self._cancellation.ended(task, error, parent, branch)
 
@@ -503,7 +516,7 @@ class TaskActivation(Activation):
                 task.add_done_callback(partial(self._step_ended, step))
 
     async def _do_beside(self, step: Wait) -> None:
-        await _in_context(step.future.context or copy_context(), self._do(step))
+        await in_context(step.future.context or copy_context(), self._do(step))
 
     async def _once(self, step: Wait) -> Any:  # noqa: ANN401 - of any function
         work: Work = step.work
@@ -524,7 +537,7 @@ class TaskActivation(Activation):
         return self.world.view.id, self.world.view.created_ms
 
     async def publish(self, name: str, data: bytes) -> None:
-        if asyncio._get_running_loop() is self._loop:  # noqa: SLF001 - or a step's thread
+        if running_loop() is self._loop:  # or a step's thread
             await super().publish(name, data)
         else:
             asyncio.run_coroutine_threadsafe(super().publish(name, data), self._loop).result()
@@ -583,39 +596,13 @@ async def _never() -> None:
     await asyncio.Future()
 
 
-@coroutine
-def _in_context(context: Context, step: Coro) -> Generator[Any, Any, None]:
-    """Await a step in the context of its caller's task, as if that task did the step itself."""
-    own: list[Any] = [None, None]  # `current` and `doing`; the caller keeps its values of these
-
-    def advance(method: Callable[[Any], Any], value: Any) -> Any:  # noqa: ANN401
-        tokens = current.set(own[0]), doing.set(own[1])
-        try:
-            return method(value)
-        finally:
-            own[:] = current.get(), doing.get()
-            current.reset(tokens[0])
-            doing.reset(tokens[1])
-
-    way: tuple[Any, Any] = step.send, None
-    while True:
-        try:
-            future = context.run(advance, *way)
-        except StopIteration:
-            return
-        try:
-            way = step.send, (yield future)
-        except BaseException as error:  # noqa: BLE001 - for the step
-            way = step.throw, error
-
-
 def _ends_by_itself(wait: str) -> bool:
     """Whether a wait that is no event ends without the help of another task of the function."""
     return wait.endswith(("sleep", "acquire", IO))
 
 
 def _has_turn(task: asyncio.Task[Any]) -> bool:
-    future = getattr(task, "_fut_waiter", None)
+    future = internals.waiter_of(task)
     return type(future) is _Turn and not future.done()
 
 

@@ -21,6 +21,9 @@ from ritornello.errors import (
     needs_newer_server,
 )
 from ritornello.fields import reason_of
+from ritornello.functions.attempts import asking
+from ritornello.functions.attempts.giving_up import give_up
+from ritornello.functions.attempts.rounds import Rounds
 from ritornello.functions.core.ending import (
     Circumstances,
     Ending,
@@ -34,12 +37,10 @@ from ritornello.functions.core.interruptions import is_cancel_in
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.core.order import ROOM
 from ritornello.functions.definition import Definition, time_text
-from ritornello.functions.execution import asking
 from ritornello.functions.execution.activation import Activation
-from ritornello.functions.execution.blocked import callers, is_guarded
+from ritornello.functions.execution.clean_ups import is_guarded
 from ritornello.functions.execution.current import CurrentRun
-from ritornello.functions.execution.giving_up import give_up
-from ritornello.functions.execution.rounds import Rounds
+from ritornello.functions.execution.frames import callers
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
 from ritornello.functions.values.encoding import encode

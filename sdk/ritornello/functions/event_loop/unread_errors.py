@@ -6,12 +6,15 @@ function itself calls `exception`.
 """
 
 import asyncio
-import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from types import TracebackType
 from typing import Any, NamedTuple
 
+from ritornello.functions.event_loop import internals
+from ritornello.functions.execution.frames import (
+    caller,
+)
 from ritornello.tracebacks import causes_of
 
 
@@ -46,21 +49,21 @@ class Unread:
         return cancel(msg)
 
     def _exception(self, task: asyncio.Task[Any], exception: Callable[[], Any]) -> Any:  # noqa: ANN401
-        caller, skimmed = sys._getframe(1), self._tasks.get(task)  # noqa: SLF001 - as `logging` does
-        is_asyncio = caller.f_globals.get("__name__") == "asyncio.tasks"
-        if is_asyncio and caller.f_code.co_qualname.startswith("_wait."):
+        frame = caller()
+        skimmed = self._tasks.get(task)
+        if internals.is_in_wait(frame):
             self._skim(task, is_cancelled=skimmed is not None and skimmed.is_cancelled)
         # After `cancel`, a `gather` only waits for the end of the tasks.
-        elif skimmed is not None and not (is_asyncio and skimmed.is_cancelled):
+        elif skimmed is not None and not (internals.is_of_tasks(frame) and skimmed.is_cancelled):
             self._tasks[task] = None
         return exception()
 
     def error_of(self, task: asyncio.Task[Any]) -> BaseException | None:
-        error: BaseException | None = getattr(task, "_exception", None)
+        error = internals.error_in(task)
         skimmed = self._tasks.get(task)
         if error is not None and skimmed is not None:
             return error if error.__traceback__ is skimmed.traceback else None
-        return error if getattr(task, "_log_traceback", False) else None
+        return error if internals.is_unread(task) else None
 
     def from_steps(self) -> Iterator[tuple[object, Exception]]:
         """The unread errors that come from steps, each after its task."""

@@ -17,19 +17,12 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 from ritornello.functions.core.waits import For, Wait
+from ritornello.functions.event_loop import internals
+from ritornello.functions.event_loop.numbering import enter_wait_for
 from ritornello.functions.execution.activation import Activation, Task
-from ritornello.functions.execution.numbering import enter_wait_for
+from ritornello.functions.execution.frames import line_of, module_of
 from ritornello.runs.records import Alarm
 
-# The kind of a timer, by the module of its callback
-_KINDS = {
-    "asyncio.futures": "sleep",
-    "asyncio.tasks": "timeout",
-    "asyncio.timeouts": "timeout",
-    "anyio._backends._asyncio": "call",
-    "async_timeout": "call",
-}
-_CHECKS = frozenset(("Timeout.reschedule", "CancelScope._timeout"))  # whether a deadline has passed
 _DELAY_MAX_S = 100 * 365 * 86_400.0  # as in `asyncio.sleep(inf)`
 _ORIGINS_MAX = 100
 _FRACTION_S, _FRACTIONS = 1e-7, 9_973  # together less than a millisecond
@@ -44,7 +37,7 @@ class Timer:
     _when: float
     call: tuple[Any, ...]  # the callback and its arguments
     context: Context
-    handle: asyncio.Handle | None = None  # once it has no `wait`
+    handle: asyncio.Handle | None = None  # the real handle, after the timer has fired or left
     at_exit: Callable[[], None] | None = None  # of its timeout
     _is_cancelled: bool = False
 
@@ -74,6 +67,8 @@ class _Origin(NamedTuple):
 
 
 class Timers:
+    """The timers and the clock of one activation. `Order` decides when each timer fires."""
+
     def __init__(
         self, activation: Activation, time: Callable[[], float], wake: Callable[[], None]
     ) -> None:
@@ -105,7 +100,7 @@ class Timers:
         `call` is the callback with its arguments.
         """
         activation = self._activation
-        kind = _KINDS.get(getattr(call[0], "__module__", ""))
+        kind = internals.kind_of_timer(call[0])
         if kind is None and not self._is_users(caller):
             return None
         task.handles_error()
@@ -152,14 +147,14 @@ class Timers:
         if wait not in self._pending:
             return
         timer = self._remove(wait)
-        call, owner = timer.call, getattr(timer.call[0], "__self__", None)
-        if getattr(call[0], "__qualname__", "") == "CancelScope._timeout":
+        call = timer.call
+        if (scope := internals.scope_of(call[0])) is not None:
             # anyio reads the clock again, here and in `fail_after`.
             self._last_s = max(self._last_s, now_s := self._time())
-            call = setattr, owner, "deadline", min(timer.when(), now_s) - _FRACTION_S / 2
+            call = setattr, scope, "deadline", min(timer.when(), now_s) - _FRACTION_S / 2
         timer.handle = self._loop.call_soon(*call, context=timer.context)
-        if timer.at_exit is not None:  # a timeout that fires drops its handle, and needs it again
-            self._loop.call_soon(setattr, owner, "_timeout_handler", timer, context=timer.context)
+        if timer.at_exit is not None:
+            self._loop.call_soon(internals.give_handle_back, call[0], timer, context=timer.context)
 
     def release(self) -> None:
         """Make all timers real ones. A library's background task may own one."""
@@ -177,11 +172,11 @@ class Timers:
     # The clock
 
     def read(self, task: Task, real_s: float, caller: FrameType) -> float:
-        module, name = str(caller.f_globals.get("__name__")), caller.f_code.co_qualname
-        if name in _CHECKS:
-            return self._before_deadline(caller, real_s)
-        is_timeout = module == "asyncio.timeouts"
-        if not is_timeout and not module.startswith("anyio.") and not self._is_users(caller):
+        """The value of `loop.time()` for a task of the function."""
+        if (when := internals.deadline_checked_by(caller)) is not None:
+            return self._before_deadline(when, real_s)
+        is_timeout = internals.is_of_timeout(caller)
+        if not is_timeout and not internals.is_of_anyio(caller) and not self._is_users(caller):
             return real_s
         self._is_relative = is_timeout
         self._readings += 1  # some loops count whole milliseconds
@@ -193,13 +188,11 @@ class Timers:
             self._activation.order.read_clock(alarm, self._activation.world.now_ms)
         return self._last_s
 
-    def _before_deadline(self, caller: FrameType, real_s: float) -> float:
+    def _before_deadline(self, when: float, real_s: float) -> float:
         """The time for a timeout that looks whether its deadline has passed.
 
         If so, it would skip its timer. Then a replay could not tell when it has fired.
         """
-        variables = caller.f_locals
-        when = variables["when"] if "when" in variables else variables["self"].deadline
         now_s = max(real_s, self._last_s)
         if when > now_s:
             return now_s
@@ -226,11 +219,11 @@ class Timers:
 
     def _is_users(self, frame: FrameType) -> bool:
         """Whether a frame is of the function's own package, or of code that is not installed."""
-        package = str(frame.f_globals.get("__name__")).partition(".")[0]
+        package = module_of(frame).partition(".")[0]
         if package == "ritornello" or package in sys.stdlib_module_names:
             return False
         own = str(getattr(self._activation.definition.call, "__module__", "")).partition(".")[0]
-        return package == own or "-packages" not in frame.f_code.co_filename
+        return package == own or "-packages" not in line_of(frame).file
 
 
 def _ms_of(seconds: float) -> int:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from types import FrameType
 
 from ritornello.functions.execution.activation import Activation
-from ritornello.functions.execution.blocked import callers
+from ritornello.functions.execution.frames import callers, line_of, own_variables_of
 from ritornello.functions.log import log
 from ritornello.functions.values.mutations import Contents, contents_of, is_argument
 from ritornello.runs.records import Record
@@ -26,7 +26,7 @@ def warn_of_loss(activation: Activation, step: Record, name: str, changed: Conte
     Call this in the task that awaits the step. `name` is from `reachable_by`.
     """
     frames, function = [*callers()], activation.definition.name
-    file, line = (frames[0].f_code.co_filename, frames[0].f_lineno) if frames else (function, 0)
+    file, line = line_of(frames[0]) if frames else (function, 0)
     place = function, step.step, name, file, line
     if place in _warned:
         return
@@ -48,10 +48,9 @@ def warn_of_loss(activation: Activation, step: Record, name: str, changed: Conte
 def _holders(frames: list[FrameType], parts: set[int], *, has_result: bool) -> Iterator[str]:
     """Name the variables that contain one of these values, by id, unless a result replaces them."""
     for frame in frames:
-        line = linecache.getline(frame.f_code.co_filename, frame.f_lineno).lstrip()
-        for name, value in frame.f_locals.copy().items():
-            is_shared = name in frame.f_code.co_freevars  # it may outlast the activation
-            if is_shared or (has_result and line.startswith(("return ", f"{name} = "))):
+        line = linecache.getline(*line_of(frame)).lstrip()
+        for name, value in own_variables_of(frame).items():
+            if has_result and line.startswith(("return ", f"{name} = ")):
                 continue
             contents = contents_of(value)
             with suppress(AttributeError):  # `vars` would evaluate a lazy object

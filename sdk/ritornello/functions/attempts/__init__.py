@@ -1,0 +1,1 @@
+"""What a worker does with a run before and after it executes the function."""

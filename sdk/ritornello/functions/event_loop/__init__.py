@@ -1,0 +1,1 @@
+"""Executes `async def` functions, and turns their tasks, timers and threads into events."""

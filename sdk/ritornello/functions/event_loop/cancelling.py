@@ -1,0 +1,112 @@
+"""Brings `Cancelled` from the tasks of a function to its `except` and `finally` blocks.
+
+asyncio knows only its own `CancelledError`. So `gather`, `wait` and task groups would hide ours.
+And when the first task ends with it, they cancel the others, before these have undone their steps.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any
+
+from ritornello.functions.core.interruptions import Cancelled, follows_cancel, found_in
+from ritornello.functions.event_loop import internals
+from ritornello.functions.event_loop.unread_errors import Unread
+from ritornello.functions.execution.activation import Activation, Task
+from ritornello.functions.execution.frames import (
+    caller,
+    handled_in,
+)
+from ritornello.functions.log import log
+
+_UNSEEN = "run %s was cancelled, and `except Cancelled` in its function was not entered: %s"
+
+
+class _CancelledToo(Cancelled, asyncio.CancelledError):
+    """Raised by `Task.cancel` in a cancelled run. The task may catch either exception."""
+
+
+class Cancellation:
+    """The tasks of an activation that have got `Cancelled`."""
+
+    def __init__(self, activation: Activation, unread: Unread, tasks: Iterable[Any]) -> None:
+        """`tasks` are those of the function, when the first one gets `Cancelled`."""
+        self._activation = activation
+        self._unread = unread
+        self.told: set[object] = set()  # the tasks that have got `Cancelled`
+        self.spared: list[object] = []  # tasks whose `cancel` was ignored, so that they can undo
+        self._ended: dict[asyncio.Task[Any], Task] = {}  # ended with `Cancelled`; with parents
+        self._raced: list[asyncio.Task[Any]] = []  # ended tasks that were in an `asyncio.wait`
+        # The length of the journal then, by parent. None in a replay.
+        self._lengths: dict[Task, int | None] = {}
+        for one in tasks:
+            one.cancel = partial(self._cancel, one, one.cancel)
+
+    def _cancel(self, task: Any, cancel: Callable[..., bool], msg: object = None) -> bool:  # noqa: ANN401
+        """Stands in for `Task.cancel`. A task that undoes its steps ends only by its timeouts."""
+        activation = self._activation
+        is_usual = task.done() or not activation.is_open or internals.is_cancel_of_timeout(caller())
+        if is_usual or not activation.order.use_format_9():
+            return cancel(msg)
+        awaits_spared_step = getattr(internals.waiter_of(task), "is_spared", False)
+        if awaits_spared_step or follows_cancel(handled_in(task)):
+            self.spared.append(task)
+            return True
+        if internals.is_attached(task):
+            self.told.add(task)
+            internals.raise_after(task, _CancelledToo(), if_cancelled=True)
+        return cancel(msg)
+
+    def ended(
+        self,
+        task: asyncio.Task[Any],
+        error: Cancelled,
+        parent: asyncio.Task[Any] | None,
+        branch: Task,
+    ) -> None:
+        """Note a task that has ended with `Cancelled`. `branch` is of its `parent`."""
+        self._ended[task] = branch
+        if parent is None or not internals.is_attached(parent):
+            return
+        waiter = internals.waiter_of(parent)
+        if waiter is not None and task in internals.gathered_by(waiter):
+            waiter.set_exception(error)  # despite `return_exceptions`
+        elif not internals.has_in_wait(parent, task):
+            return
+        elif self._activation.journal.is_overlooked:
+            internals.raise_after(parent, task.exception() or error, if_cancelled=False)
+        else:
+            order = self._activation.order
+            self._raced.append(task)
+            self._lengths[branch] = None if order.is_replaying else order.length
+
+    def repeat_if_overlooked(self, main: Task) -> None:
+        """When the function ends: if it has missed `Cancelled` in a race, let it try again.
+
+        Then `asyncio.wait` raises. It cannot do that at first, because the function may have its
+        `try` only around what follows.
+        """
+        raced, self._raced, order = self._raced, [], self._activation.order
+        has_undone = any(one.undoes for one in (main, *self._lengths))
+        has_gone_on = any(one != order.length for one in self._lengths.values())
+        if raced and all(map(self._unread.error_of, raced)) and not has_undone and not has_gone_on:
+            order.overlook()
+
+    def raised_in_the_end(
+        self, raised: BaseException | None, main: Task, task: object
+    ) -> BaseException | None:
+        """Return `Cancelled` if the main task has returned, and has not noticed it."""
+        errors = {one: self._unread.error_of(one) for one in self._ended}
+        for one in errors:
+            one.exception()  # or asyncio logs it
+        id = self._activation.world.view.id
+        if self._activation.order.end is not None or main.undoes:
+            return raised
+        if isinstance(raised, BaseExceptionGroup) and found_in(raised, Cancelled):
+            log.warning(_UNSEEN, id, "it is in an exception group, so write `except*`")
+        has_read = any(self._ended[one] is main and not error for one, error in errors.items())
+        unread = next(filter(None, errors.values()), None)
+        if raised is None and unread is not None and not has_read and task not in self.told:
+            log.warning(_UNSEEN, id, "only other tasks have got it, so await them")
+            return unread
+        return raised

@@ -1,0 +1,300 @@
+# ruff: noqa: SLF001 - this is the module's job
+"""All that functions use of the private parts of asyncio and anyio.
+
+These are fields of tasks and futures, and the names of inner functions and their variables. No
+other module knows them. A worker checks those of asyncio when it starts: see `probe`. So add each
+new field there, and each new name to `EXPECTED_NAMES`.
+"""
+
+import asyncio
+import sys
+from collections.abc import Sequence
+from contextvars import Context
+from functools import partial
+from types import FrameType
+from typing import Any
+
+from ritornello.functions.core.interruptions import Cancelled
+from ritornello.functions.execution.frames import (
+    caller_of,
+    frames_of,
+    module_of,
+    name_of,
+    qualified_name_of,
+    variables_of,
+)
+
+Task = asyncio.Task[Any]
+
+WAIT_FOR_HAS_TASK = sys.version_info < (3, 12)
+
+EXPECTED_NAMES = {
+    "tasks.as_completed": {"fs"},
+    "tasks.ensure_future": {"_ensure_future" if WAIT_FOR_HAS_TASK else "create_task"},
+    "tasks.sleep": {"call_later", "futures", "_set_result_unless_cancelled"},
+    "tasks.wait": {"_wait"},
+    "tasks._wait": {"fs", "call_later", "_on_completion", "_release_waiter"},
+    "tasks.wait_for": {"fut", "timeout", "call_later" if WAIT_FOR_HAS_TASK else "timeouts"},
+    "tasks._cancel_and_wait": {"fut"},
+    "timeouts.Timeout.__aenter__": {"reschedule"},
+    "timeouts.Timeout.reschedule": {"when", "time", "call_at", "_timeout_handler"},
+    "taskgroups.TaskGroup.create_task": {"self", "create_task"},
+    "taskgroups.TaskGroup._on_task_done": {"_tasks", "_is_base_error", "_base_error"},
+}
+"""Functions of asyncio, with the variables, fields and callees that this module expects in them."""
+
+
+# Fields of tasks and futures
+
+
+def waiter_of(task: Task) -> asyncio.Future[Any] | None:
+    """The future that a task awaits. It tells whether the task waits for an event of its run."""
+    return getattr(task, "_fut_waiter", None)
+
+
+def gathered_by(future: object) -> Sequence[asyncio.Future[Any]]:
+    """The futures in a `gather`, so that a wait can be followed into other tasks."""
+    return getattr(future, "_children", ())
+
+
+def error_in(future: object) -> BaseException | None:
+    """The error of a future. Unlike `exception`, this does not count as reading it."""
+    return getattr(future, "_exception", None)
+
+
+def is_unread(task: Task) -> bool:
+    """Whether asyncio would log that nobody has retrieved the task's error."""
+    return getattr(task, "_log_traceback", False)
+
+
+def is_shield(future: object) -> bool:
+    """Whether `asyncio.shield` has made a future. Only its callback tells."""
+    names = (getattr(one, "__qualname__", "") for one, _ in _callbacks_of(future))
+    return any(one.startswith("shield.") for one in names)
+
+
+def _callbacks_of(future: object) -> Sequence[tuple[Any, Context]]:
+    return getattr(future, "_callbacks", None) or ()
+
+
+# Raising `Cancelled` in tasks. The public `cancel` can only raise `CancelledError`.
+
+
+def raise_in(task: Task, error: BaseException) -> None:
+    """Raise an error where a task waits, and let the task go on until it waits again."""
+    loop = task.get_loop()
+    running = asyncio.current_task()
+    future, wake, context = _detached(task)
+    future.cancel()
+    assert running is not None  # noqa: S101 - for mypy
+    # At once: otherwise, releasing a lock could leave its next waiter asleep.
+    asyncio._leave_task(loop, running)
+    try:
+        context.run(_wake_with, wake, error, future)
+    finally:
+        asyncio._enter_task(loop, running)
+
+
+def raise_after(task: Task, error: BaseException, *, if_cancelled: bool) -> None:
+    """Raise an error in a task when its wait ends: either by a cancellation, or otherwise."""
+
+    def go_on(_: object) -> None:
+        failure = error_in(future)  # a `gather` is cancelled in this way
+        if if_cancelled == (future.cancelled() or isinstance(failure, asyncio.CancelledError)):
+            _ = failure and future.exception()  # or asyncio logs it
+            _wake_with(wake, error, future)
+        else:
+            wake(future)
+
+    future, wake, context = _detached(task)
+    future.add_done_callback(go_on, context=context)
+
+
+def _detached(task: Task) -> tuple[asyncio.Future[Any], Any, Context]:
+    """Take a task from the future that it awaits. Returns that, and what wakes the task."""
+    future: Any = waiter_of(task)
+    wake, context = next(one for one in _callbacks_of(future) if _is_of(one[0], task))
+    future.remove_done_callback(wake)
+    return future, wake, context
+
+
+def is_attached(task: Task) -> bool:
+    """Whether a task awaits a future that is not done, and `raise_after` has not taken it."""
+    return any(_is_of(one, task) for one, _ in _callbacks_of(waiter_of(task)))
+
+
+def _is_of(callback: object, task: object) -> bool:
+    return getattr(callback, "__self__", None) is task
+
+
+def _wake_with(wake: Any, error: BaseException, instead: asyncio.Future[Any]) -> None:  # noqa: ANN401
+    failed = instead.get_loop().create_future()
+    failed.set_exception(error)
+    wake(failed)
+
+
+def unwrap_in(group: Any) -> None:  # noqa: ANN401 - private fields
+    """Let a `TaskGroup` raise `Cancelled` alone, not in a group, unless it has other errors."""
+    if "_is_base_error" not in vars(group):
+        group._is_base_error = partial(_is_base_error, group, [])
+
+
+def _is_base_error(group: Any, others: list[BaseException], error: BaseException) -> bool:  # noqa: ANN401
+    """A group raises its first base error alone."""
+    if isinstance(error, Cancelled):
+        return not others
+    if not isinstance(error, asyncio.CancelledError):
+        others.append(error)
+        if isinstance(group._base_error, Cancelled):
+            group._base_error = None
+    return isinstance(error, SystemExit | KeyboardInterrupt)
+
+
+# Where a task waits. A future does not say what will complete it, but the innermost frame does.
+
+_OF_LOCKS = frozenset(("asyncio.locks", "asyncio.queues"))
+_LOCKS_OF_ANYIO = frozenset(("acquire", "acquire_on_behalf_of", "wait", "receive", "send"))
+_WAITS_FOR_FUTURES = frozenset(("_wait", "wait_for", "_cancel_and_wait"))
+
+
+def is_in_lock(frame: FrameType) -> bool:
+    """Whether it waits for a lock, an event or a queue."""
+    if is_of_anyio(frame):
+        return name_of(frame) in _LOCKS_OF_ANYIO
+    return module_of(frame) in _OF_LOCKS
+
+
+def is_in_task_group(frame: FrameType) -> bool:
+    if is_of_anyio(frame):
+        return name_of(frame) == "__aexit__"
+    return module_of(frame) == "asyncio.taskgroups"
+
+
+def is_in_wait(frame: FrameType) -> bool:
+    """Whether a frame is of `asyncio.wait` or its callback. These raise no errors of tasks."""
+    return is_of_tasks(frame) and qualified_name_of(frame).partition(".")[0] == "_wait"
+
+
+def has_in_wait(task: Task, awaited: Task) -> bool:
+    """Whether a task waits for another one in `asyncio.wait`."""
+    return any(awaited in variables_of(one)["fs"] for one in frames_of(task) if is_in_wait(one))
+
+
+def is_of_tasks(frame: FrameType) -> bool:
+    """Whether a frame is of asyncio's helpers for tasks, such as `gather`."""
+    return module_of(frame) == "asyncio.tasks"
+
+
+def is_of_anyio(frame: FrameType) -> bool:
+    return module_of(frame).startswith("anyio.")
+
+
+def awaited_in(frame: FrameType) -> list[Any]:
+    """The futures that a frame waits for, if it is of `wait`, of `wait_for` or of a task group."""
+    if is_of_tasks(frame) and name_of(frame) in _WAITS_FOR_FUTURES:
+        variables = variables_of(frame)
+        return [*filter(asyncio.isfuture, variables.get("fs") or [variables.get("fut")])]
+    if is_in_task_group(frame):
+        return [*getattr(variables_of(frame).get("self"), "_tasks", ())]
+    return []
+
+
+def name_of_wait(frame: FrameType) -> str:
+    """The public name of a lock or sleep of asyncio, for its record. Empty for other waits."""
+    name = qualified_name_of(frame)
+    is_sleep = is_of_tasks(frame) and name == "sleep"
+    return f"asyncio.{name}" if is_sleep or module_of(frame) in _OF_LOCKS else ""
+
+
+# Who makes a task. A replay must number it the same, and `create_task` is not told its purpose.
+
+_HELPERS = frozenset(("ensure_future", "_ensure_future", "<setcomp>", "__init__"))
+_ARGUMENTS = {"as_completed": "fs", "wait_for": "timeout", "TaskGroup.create_task": "self"}
+
+
+def maker_of(caller: FrameType) -> tuple[str, Any]:
+    """Find the function of asyncio that makes a task. The name is empty for other code.
+
+    Also returns the awaitables of `as_completed`, the timeout of `wait_for`, or the task group.
+    """
+    frame: FrameType | None = caller
+    while frame is not None and module_of(frame) in {"asyncio.tasks", "asyncio.taskgroups"}:
+        if name_of(frame) not in _HELPERS:
+            name = qualified_name_of(frame)
+            return name, variables_of(frame)[_ARGUMENTS[name]] if name in _ARGUMENTS else None
+        frame = caller_of(frame)
+    return "", None
+
+
+def is_inline_wait_for(caller: FrameType) -> bool:
+    """Whether a timer is started for a `wait_for` that awaits a coroutine without a task."""
+    entering = None if WAIT_FOR_HAS_TASK else caller_of(caller)  # `Timeout.__aenter__`
+    frame = entering and caller_of(entering)
+    if frame is None or maker_of(frame)[0] != "wait_for":
+        return False
+    return not asyncio.isfuture(variables_of(frame)["fut"])
+
+
+def closes_generator(coroutine: object) -> bool:
+    """Whether a coroutine closes an async generator. Its type has no public name."""
+    return type(coroutine).__name__ == "async_generator_athrow"
+
+
+def is_eager(factory: object) -> bool:
+    """Whether a task factory starts tasks at once. All such factories share their code."""
+    eager = getattr(asyncio, "eager_task_factory", None)
+    return eager is not None and getattr(factory, "__code__", None) is eager.__code__
+
+
+# Timers and timeouts. The loop is not told what a timer, or a reading of its clock, is for.
+
+# The kind of a timer, by the module of its callback
+_KINDS = {
+    "asyncio.futures": "sleep",
+    "asyncio.tasks": "timeout",
+    "asyncio.timeouts": "timeout",
+    "anyio._backends._asyncio": "call",
+    "async_timeout": "call",
+}
+_TIMEOUTS = ("asyncio.timeouts", "anyio.", "async_timeout")
+_ANYIO_TIMEOUT = "CancelScope._timeout"
+
+
+def kind_of_timer(callback: object) -> str | None:
+    """The kind for the journal. None if the timer is no known sleep or timeout."""
+    return _KINDS.get(getattr(callback, "__module__", ""))
+
+
+def is_of_timeout(frame: FrameType) -> bool:
+    """Whether a frame is of `asyncio.timeout`, which reads the clock to compute its deadline."""
+    return module_of(frame) == "asyncio.timeouts"
+
+
+def deadline_checked_by(frame: FrameType) -> float | None:
+    """If a timeout reads the clock to see whether its deadline has passed: that deadline."""
+    if qualified_name_of(frame) not in {"Timeout.reschedule", _ANYIO_TIMEOUT}:
+        return None
+    variables = variables_of(frame)
+    when: float = variables["when"] if "when" in variables else variables["self"].deadline
+    return when
+
+
+def scope_of(callback: Any) -> object:  # noqa: ANN401 - any callback
+    """The cancel scope of a timer of anyio, or None. A replay must move its deadline."""
+    return callback.__self__ if getattr(callback, "__qualname__", "") == _ANYIO_TIMEOUT else None
+
+
+def give_handle_back(callback: Any, handle: object) -> None:  # noqa: ANN401 - of a `Timeout`
+    """Let a timeout cancel its handle on exit, although it has fired and dropped the handle."""
+    callback.__self__._timeout_handler = handle
+
+
+def is_cancel_of_timeout(caller: FrameType) -> bool:
+    """Whether a timeout calls `Task.cancel`. Only that may end a task that undoes its steps."""
+    # A task cancels what it waits for.
+    while name_of(caller) in {"cancel", "_cancel"} and (outer := caller_of(caller)) is not None:
+        caller = outer
+    if name_of(caller) == "_cancel_and_wait":  # Python 3.11, also if `wait_for` is cancelled
+        error = sys.exception()
+        return not (isinstance(error, Cancelled) and isinstance(error, asyncio.CancelledError))
+    return module_of(caller).startswith(_TIMEOUTS)
