@@ -39,7 +39,6 @@ from ritornello.models import SessionView
 from ritornello.runs.lines import one_line
 from ritornello.runs.repairs import forget, rewind
 from ritornello.times import seconds_of
-from ritornello.verdicts import Park
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -404,7 +403,7 @@ def refuse_plain_caller(called: Definition) -> None:
         caller = task.activation.definition
         if not caller.is_sealed:
             why = f"{caller.name} would store values of the sealed function {called.name} in clear"
-            task.activation.stop(Park(f"{why}: give it sealed=True too"))
+            task.activation.park(f"{why}: give it sealed=True too")
 
 
 def poster(access: Access, path: str) -> Callable[[], Awaitable[None]]:

@@ -562,7 +562,7 @@ class TaskActivation(Activation):
         task = asyncio.current_task()
         return step.state is not State.RUNNING or (task is not None and task.cancelling() > 0)
 
-    async def _pause(self, seconds: float) -> None:
+    async def pause(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
     def _report_slow(self, step: Wait) -> None:

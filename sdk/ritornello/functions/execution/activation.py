@@ -23,7 +23,7 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
-from ritornello.errors import LimitExceeded, RitornelloError
+from ritornello.errors import RitornelloError
 from ritornello.functions.core.ending import RETURNED, Outcome
 from ritornello.functions.core.fitting import HAND_BACK
 from ritornello.functions.core.interruptions import Cancelled, Later, follows_cancel
@@ -47,27 +47,24 @@ from ritornello.functions.core.waits import (
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.children import Children
 from ritornello.functions.execution.frames import callers, line_of
+from ritornello.functions.execution.results import Results, with_value
 from ritornello.functions.execution.tries import ONCE, PutOff, Tries
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
 from ritornello.functions.values.arguments import Known
-from ritornello.functions.values.encoding import NotKept, encode
 from ritornello.functions.values.exact import exact_checksums
-from ritornello.functions.values.final import raised_of, summary_of
+from ritornello.functions.values.final import raised_of
 from ritornello.functions.values.mutations import (
     Contents,
     changed_in,
     reachable_by,
     surroundings_in,
 )
-from ritornello.functions.values.secrets import Kind
-from ritornello.functions.world.interface import CANCEL_S, Interrupted, Refusal, World
-from ritornello.functions.world.large import ADVICE, LARGE_BYTES
+from ritornello.functions.world.interface import CANCEL_S, Interrupted, World
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs import questions
 from ritornello.runs.checksums import call_key
-from ritornello.runs.lines import one_line
-from ritornello.runs.records import CANCEL, DESCENDANTS, ENDED, NO_VALUE, SLEEPS, Call, Record
+from ritornello.runs.records import CANCEL, DESCENDANTS, ENDED, SLEEPS, Call, Record
 from ritornello.runs.values import reference_in
 from ritornello.signals import may_be_ctrl_c
 from ritornello.verdicts import Park, Store
@@ -95,8 +92,6 @@ _UNORDERED = (
     "results: give it a list, as in as_completed([work(one) for one in items])"
 )
 _STOPPING = Store(0, "its worker is stopping", "shutdown")
-# From half of a run's 16 MiB on, the store gets so many results that 10,000 records still fit.
-_CROWDED_BYTES, _SMALL_BYTES = 8 << 20, 500
 
 C = TypeVar("C", bound=Coroutine[Any, Any, Any])
 
@@ -130,7 +125,7 @@ class Task(Branch):
         """Like `begin`, and return the number of the operation."""
         self.begin()
         if self.is_unordered:
-            self.activation.stop(Park(_UNORDERED))
+            self.activation.park(_UNORDERED)
         self.asked += 1
         while (self.path, self.asked) in self.activation.journal.claimed:
             self.asked += 1
@@ -242,6 +237,7 @@ class Activation(ABC):
     around_step: "Callable[[Activation, str], Around] | None" = None  # set if there are hooks
     stay: "Callable[[Activation, Store], Awaitable[SessionView | None]] | None" = None
     is_handed_back = False
+    own_park: Park | None = None  # if the worker parks the run, and not the function or a step
 
     def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
         self.world = world
@@ -265,14 +261,11 @@ class Activation(ABC):
         self.answer: Any = None  # the function's return value
         self.anew: Call | None = None  # if set, the run restarts with this call
         self.unused: list[int] = []  # messages received after `restart`, with no step since
-        # Large results and messages by reference, or why they cannot be read. They are read early,
-        # because tasks must get their results in the recorded order.
-        self._loaded: dict[str, bytes | Exception] = {}
+        self._results = Results(world, definition)
         self._known_ms = 0  # the time of the last call or result, until the next decision
         self._calls: list[tuple[Coroutine[Any, Any, Any], str]] = []  # see `awaitable`
         self._reads = 0  # of messages, in progress
         self._reported: set[Wait] = set()  # slow steps
-        self._room_bytes = _CROWDED_BYTES - view.size_bytes  # for results of any size
 
     # Methods that differ with and without an event loop
 
@@ -292,7 +285,7 @@ class Activation(ABC):
         """Wait until something happens, or for this time."""
 
     @abstractmethod
-    async def _pause(self, seconds: float) -> None:
+    async def pause(self, seconds: float) -> None:
         """Sleep in a step."""
 
     @abstractmethod
@@ -375,7 +368,7 @@ class Activation(ABC):
         else:
             self.known.add(self.world.view.chunks[0])
         if journal.large:
-            await self._load(journal.large, "step")
+            await self._results.load(journal.large, "step")
         if messages:
             self.questions = questions.asked_in(journal.results_of(questions.ASK))
             await self._add_messages(messages)
@@ -459,6 +452,16 @@ class Activation(ABC):
         """End the activation before its function returns."""
         self.order.stop(end)
         self.leave()
+
+    def park(self, reason: str) -> NoReturn:
+        """Stop, because the worker can never do what the function asks."""
+        self.park_later(reason)
+        self.leave()
+
+    def park_later(self, reason: str) -> None:
+        """Like `park`, but the caller goes on."""
+        self.own_park = self.own_park or Park(reason)
+        self.order.stop(self.own_park)
 
     def ask(self, wait: Wait) -> None:
         """Tell `Order` about a wait. Does not return if the function must not go on."""
@@ -565,7 +568,7 @@ class Activation(ABC):
                 self.order.stop(asleep)
         if view is not None:
             self._begun_ms = self.clock_ms  # the wait does not count for the function's `timeout`
-            self._room_bytes = _CROWDED_BYTES - view.size_bytes
+            self._results.used_bytes = view.size_bytes
             await self._add_messages(view.messages)
 
     async def cancel_others(self, doomed: list[Wait]) -> None:
@@ -598,7 +601,7 @@ class Activation(ABC):
                 try:
                     refusal = await self.world.append((step.event,))
                     if refusal is not None:
-                        await self._write_rest([step.event], refusal, None)
+                        await self._results.write_rest(self, [step.event], refusal, None)
                 except Exception as error:  # noqa: BLE001 - of any world
                     self._broken(error, at_once=True)
                 if order.end is not None:
@@ -623,16 +626,14 @@ class Activation(ABC):
         token = doing.set(work)
         try:
             self.world.step_begins(step, self._report_slow)
-            self._check_hold()
+            self.check_hold()
             try:
                 if work.tries is ONCE and self.around_step is None:
                     found = self._call_step(step, begun_s)
                     if type(found) is CoroutineType or isawaitable(found):
                         found = await found
                 else:
-                    name = step.record.name or step.record.step or ""
-                    once, pause = partial(self._once, step), partial(self._pause_between, step)
-                    found = await work.tries.call(once, name, self.definition.final, pause)
+                    found = await self._try(step)
             except PutOff:
                 return False
             except (Park, Later, Interrupted):
@@ -641,12 +642,11 @@ class Activation(ABC):
                 step.error = error
                 event = replace(work.record, error=raised_of(error), took=_ms_since(begun_s))
             else:
-                event = _with_value(work.record, found, work.kind, _ms_since(begun_s))
-                if self._is_large(event):
-                    event = await self._fitted(event)
-            if work.before and (changed := changed_in(work.before)):
-                was = {one: self.known.checksum_of(work.before[one]) for one in changed}
-                event = replace(event, changed=was)
+                event = with_value(work.record, found, work.kind, _ms_since(begun_s))
+                if self._results.is_large(event):
+                    event = await self._results.fitted(self, event)
+            if work.before:
+                event = self._with_changes(event, work.before)
         except GeneratorExit:
             raise
         except BaseException as error:  # noqa: BLE001 - of any step
@@ -664,12 +664,24 @@ class Activation(ABC):
         self.order.ended(step, event, now_ms)
         return False
 
+    def _with_changes(self, event: Record, before: dict[str, Contents]) -> Record:
+        """Name the values that a step has changed, each with its earlier checksum."""
+        was = {one: self.known.checksum_of(before[one]) for one in changed_in(before)}
+        return replace(event, changed=was) if was else event
+
     def _call_step(self, step: Wait, called_s: float) -> Any:  # noqa: ANN401 - of any function
         found = step.work.call()
         seconds = time.monotonic() - called_s
         if seconds > _NOTABLE_S:
-            self._called(step.record.name or step.record.step or "", seconds)
+            self._called(_name_of(step), seconds)
         return found
+
+    def _try(self, step: Wait) -> Awaitable[Any]:
+        """Call a step that has options or hooks, as often as its `attempts` allow."""
+        tries: Tries = step.work.tries
+        once = partial(self._once, step)
+        pause = partial(self._pause_between, step)
+        return tries.call(once, _name_of(step), self.definition.final, pause)
 
     async def _once(self, step: Wait) -> Any:  # noqa: ANN401 - of any function
         """Try a step once. Its hooks are outside of its timeout, so that they get the error."""
@@ -697,7 +709,7 @@ class Activation(ABC):
     def _hooks_of(self, step: Wait) -> Around | nullcontext[None]:
         if self.around_step is None:
             return nullcontext()
-        return self.around_step(self, step.record.name or step.record.step or "")
+        return self.around_step(self, _name_of(step))
 
     def _failure_of(self, step: Wait, error: BaseException) -> BaseException:
         """Return the error that the function gets for a step."""
@@ -718,7 +730,7 @@ class Activation(ABC):
             failure.__cause__ = error
         return failure
 
-    def _check_hold(self) -> None:
+    def check_hold(self) -> None:
         """Before an effect: make sure that the worker still has the run, and will keep it."""
         if (loss := self.world.loss) is not None:
             self.order.stop(loss, at_once=True)
@@ -737,53 +749,10 @@ class Activation(ABC):
             now_ms = self.clock_ms
             if not self.order.may_repeat(step, now_ms):
                 raise PutOff
-            self._check_hold()
+            self.check_hold()
             if now_ms >= end_ms:
                 return
-            await self._pause(min((end_ms - now_ms) / 1000, _LOOK_S))
-
-    async def _with_result(self, record: Record, found: Any, kind: Any, took_ms: int) -> Record:  # noqa: ANN401 - of any function
-        """Add the outcome of a wait for other runs to its record."""
-        event = _with_value(record, found, kind, took_ms)
-        return await self._stored(event) if self._is_large(event) else event
-
-    def _is_large(self, record: Record) -> bool:
-        """Whether a result belongs in the store for large values. If not, counts its size."""
-        size = len(record.value)
-        if self.world.seal is not None:
-            size += size // 3  # in Base64
-        if size > LARGE_BYTES or (size > _SMALL_BYTES and size > self._room_bytes):
-            return self.definition.large.has_store
-        self._room_bytes -= size
-        return False
-
-    async def _stored(self, record: Record) -> Record:
-        """Put a result into the store, and replace it with its reference."""
-        data = bytes(record.value)
-        large = await self.definition.large.put(data, "step", self.world.seal)
-        self._loaded[large] = data
-        return replace(record, value=NO_VALUE, large=large)
-
-    async def _fitted(self, record: Record) -> Record:
-        """Like `_stored`, for a step. It is done, so an error of the store must not fail it."""
-        pause_s, left_s = _LOOK_S, self.world.pace.store_ms / 1000
-        while True:
-            begun_s = time.monotonic()
-            try:
-                self._check_hold()
-                return await self._stored(record)
-            except PutOff:
-                return record
-            except Exception as error:  # noqa: BLE001 - of any store
-                why = f"the store for large values has failed with {summary_of(error)}"
-            left_s -= time.monotonic() - begun_s
-            if left_s <= 0:
-                break
-            log.warning("the result of %s is not stored yet: %s", record, one_line(why))
-            await self._pause(min(pause_s, left_s))
-            left_s, pause_s = left_s - pause_s, 2 * pause_s
-        fits = len(record.value) <= LARGE_BYTES
-        return record if fits else replace(record, value=NO_VALUE, lost=why)
+            await self.pause(min((end_ms - now_ms) / 1000, _LOOK_S))
 
     async def _record_slow(self, step: Wait) -> None:
         """Record that a slow step is in progress, so that `Run.status` shows it."""
@@ -810,33 +779,7 @@ class Activation(ABC):
         if self.journal.unknown and await self.hands_back():
             return
         if records and (refusal := await self.world.append(records)) is not None:
-            await self._write_rest(records, refusal, before)
-
-    async def _write_rest(
-        self, records: list[Record], refusal: Refusal | None, before: Wait | None
-    ) -> None:
-        """Go on after a refusal. If a result is too large, record that its step was done."""
-        while refusal is not None:
-            error = refusal.error
-            record, *rest = records[refusal.count :]
-            if before is not None:
-                raise Park(f"the step {before.record.step} was not done: {error}")
-            if record.step is None or record.cancelled is not None:
-                raise error
-            if not record.value and record.error is None and isinstance(error, LimitExceeded):
-                raise Park(f"the step {record.step} was done, but cannot be recorded: {error}")
-            if not record.value and record.error is None:
-                raise error
-            large, is_large = self.definition.large, len(record.value) > _SMALL_BYTES
-            if is_large and large.has_store and not (moved := await self._fitted(record)).value:
-                records = [moved, *rest]  # the cluster's limits are lower than the default
-                refusal = await self.world.append(records)
-                continue
-            why = f"{error}; {ADVICE}" if is_large and not large.has_store else str(error)
-            records = [replace(record, value=NO_VALUE, error=None, lost=why), *rest]
-            refusal = await self.world.append(records)
-            if refusal is None or refusal.count:
-                self.order.stop(not_stored(records[0]))
+            await self._results.write_rest(self, records, refusal, before)
 
     # Messages
 
@@ -858,7 +801,7 @@ class Activation(ABC):
 
     async def _add_messages(self, found: Sequence[SessionMessage]) -> None:
         """Add those of the messages that are new."""
-        await self._load(filter(None, (reference_in(one.data) for one in found)), "message")
+        await self._results.load(filter(None, (reference_in(one.data) for one in found)), "message")
         new = [one for one in found if one.number >= self.order.seen]
         self.order.heard(new, self.clock_ms)
         for one in new:
@@ -875,40 +818,19 @@ class Activation(ABC):
             await self._read()
         has_polled = False
         if self._children is not None:
-            has_polled = await self._children.look(look, self._with_result, self.clock_ms)
+            has_polled = await self._children.look(look, self._results.with_result, self.clock_ms)
         self.order.looked(begun_ms, has_read=reads, has_polled=has_polled)
-
-    async def _load(self, references: Iterable[str], kind: Kind) -> None:
-        """Read large and sealed values. An error counts only if the function needs the value."""
-        for one in references:
-            if one not in self._loaded:
-                try:
-                    self._loaded[one] = await self.definition.large.get(one, kind)
-                except Exception as error:  # noqa: BLE001 - of any store
-                    self._loaded[one] = error
 
     def large_value(self, reference: str) -> bytes:
         """Return a large result or message. Ends the activation if it could not be read."""
-        found = self._loaded[reference]
+        found = self._results.loaded[reference]
         if isinstance(found, Exception):
             self.stop(found)
         return found
 
 
-def not_stored(record: Record) -> Park:
-    return Park(
-        f"the step {record.step} was done, but its result could not be stored: {record.lost}"
-    )
-
-
-def _with_value(record: Record, found: Any, kind: Any, took_ms: int) -> Record:  # noqa: ANN401 - of any function
-    """Add a result to the record of a step, or why the result cannot be stored."""
-    try:
-        value = encode(found, kind, f"the result of the step {record.step}")
-    except NotKept as error:
-        value = error.written or NO_VALUE
-        record = replace(record, lost=str(error), kind=str(kind))
-    return replace(record, value=value, took=took_ms)
+def _name_of(step: Wait) -> str:
+    return step.record.name or step.record.step or ""
 
 
 def _ms_since(time_s: float) -> int:

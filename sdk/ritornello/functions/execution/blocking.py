@@ -70,7 +70,7 @@ class ThreadActivation(Activation):
     def _check_calls(self) -> None:
         # Within `asyncio.run`, the function can still await its calls.
         if running_loop() is None and (wrong := self._wrong_style()):
-            self.stop(wrong)
+            self.park(wrong.reason)
 
     def _wrong_style(self) -> Park | None:
         """The verdict if the function has made a call that needs `await`."""
@@ -103,5 +103,5 @@ class ThreadActivation(Activation):
     async def _idle(self, seconds: float | None) -> None:
         await self.world.pause(_IDLE_MAX_S if seconds is None else seconds)
 
-    async def _pause(self, seconds: float) -> None:
+    async def pause(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 - it blocks

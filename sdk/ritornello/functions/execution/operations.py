@@ -18,7 +18,7 @@ from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.core.waits import For, State, Wait
-from ritornello.functions.execution.activation import Activation, Task, Work, not_stored
+from ritornello.functions.execution.activation import Activation, Task, Work
 from ritornello.functions.execution.children import Awaited
 from ritornello.functions.execution.clean_ups import cleans_up
 from ritornello.functions.execution.frames import (
@@ -26,6 +26,7 @@ from ritornello.functions.execution.frames import (
     line_of,
 )
 from ritornello.functions.execution.lost_changes import warn_of_loss
+from ritornello.functions.execution.results import not_stored
 from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.log import log
 from ritornello.functions.values.arguments import Arguments
@@ -90,7 +91,7 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
             try:
                 check_kind(work.kind, f"the result of the step {step.record.step}")
             except TypeError as error:
-                activation.stop(Park(f"the step {step.record.step} was not done: {error}"))
+                activation.park(f"the step {step.record.step} was not done: {error}")
         await activation.wait(step)
         activation.unused.clear()
     if step.event is not None and step.event.changed and type(work.call) is partial:
@@ -156,13 +157,13 @@ def _result_of(
         if value and record.kind != str(kind):
             with suppress(TypeError):
                 return decode(value, kind, what)
-        activation.stop(not_stored(record))
+        activation.park(not_stored(record))
     if record.error is not None:
         try:
             error = error_of(record.error, final)
         except LookupError:
             why = f"raised {record.error.types[0]}, which `final` no longer includes"
-            activation.stop(Park(f"the step {record.step} {why}"))
+            activation.park(f"the step {record.step} {why}")
         if wait.kind is For.STEP:
             activation.raises(error)
         raise error.with_traceback(None if wait.error is None else wait.error.__traceback__)

@@ -1,0 +1,146 @@
+"""Fits the results of steps into a journal, and reads large values back.
+
+A step with a result is done. So if the result fits nowhere, the record says that it is *lost*, and
+the run is parked. A failure would repeat the step.
+"""
+
+import time
+from collections.abc import Iterable
+from typing import Any, Protocol
+
+from msgspec.structs import replace
+
+from ritornello.errors import LimitExceeded
+from ritornello.functions.core.waits import Wait
+from ritornello.functions.definition import Definition
+from ritornello.functions.execution.tries import PutOff
+from ritornello.functions.log import log
+from ritornello.functions.values.encoding import NotKept, encode
+from ritornello.functions.values.final import summary_of
+from ritornello.functions.values.secrets import Kind
+from ritornello.functions.world.interface import Refusal, World
+from ritornello.functions.world.large import ADVICE, LARGE_BYTES
+from ritornello.runs.lines import one_line
+from ritornello.runs.records import NO_VALUE, Record
+from ritornello.verdicts import Park
+
+# From half of a run's 16 MiB on, the store gets so many results that 10,000 records still fit.
+_CROWDED_BYTES = 8 << 20
+_SMALL_BYTES = 500
+_FIRST_PAUSE_S = 0.25  # after an error of the store
+
+
+class Owner(Protocol):
+    """The activation. `Results` keeps no reference to it, so that both are freed at once."""
+
+    def check_hold(self) -> None: ...
+    async def pause(self, seconds: float) -> None: ...
+    def park_later(self, reason: str) -> None: ...
+
+
+class Results:
+    """The results of one activation that are too large for the journal, or that it refuses."""
+
+    def __init__(self, world: World, definition: Definition) -> None:
+        self._world = world
+        self._definition = definition
+        self.used_bytes = world.view.size_bytes  # by the run, with the results counted since then
+        # Large results and messages by reference, or why they cannot be read. They are read early,
+        # because tasks must get their results in the recorded order.
+        self.loaded: dict[str, bytes | Exception] = {}
+
+    async def load(self, references: Iterable[str], kind: Kind) -> None:
+        """Read large and sealed values. An error counts only if the function needs the value."""
+        for one in references:
+            if one not in self.loaded:
+                try:
+                    self.loaded[one] = await self._definition.large.get(one, kind)
+                except Exception as error:  # noqa: BLE001 - of any store
+                    self.loaded[one] = error
+
+    async def with_result(self, record: Record, found: Any, kind: Any, took_ms: int) -> Record:  # noqa: ANN401 - of any function
+        """Add the result of a wait for other runs to its record."""
+        event = with_value(record, found, kind, took_ms)
+        return await self._stored(event) if self.is_large(event) else event
+
+    def is_large(self, record: Record) -> bool:
+        """Whether a result belongs in the store for large values. If not, counts its size."""
+        size = len(record.value)
+        if self._world.seal is not None:
+            size += size // 3  # in Base64
+        if size > LARGE_BYTES or (size > _SMALL_BYTES and self.used_bytes + size > _CROWDED_BYTES):
+            return self._definition.large.has_store
+        self.used_bytes += size
+        return False
+
+    async def _stored(self, record: Record) -> Record:
+        """Put a result into the store, and replace it with its reference."""
+        data = bytes(record.value)
+        large = await self._definition.large.put(data, "step", self._world.seal)
+        self.loaded[large] = data
+        return replace(record, value=NO_VALUE, large=large)
+
+    async def fitted(self, owner: Owner, record: Record) -> Record:
+        """Like `_stored`, for a step. It is done, so an error of the store must not fail it."""
+        pause_s = _FIRST_PAUSE_S
+        left_s = self._world.pace.store_ms / 1000
+        while True:
+            begun_s = time.monotonic()
+            try:
+                owner.check_hold()
+                return await self._stored(record)
+            except PutOff:
+                return record
+            except Exception as error:  # noqa: BLE001 - of any store
+                why = f"the store for large values has failed with {summary_of(error)}"
+            left_s -= time.monotonic() - begun_s
+            if left_s <= 0:
+                break
+            log.warning("the result of %s is not stored yet: %s", record, one_line(why))
+            await owner.pause(min(pause_s, left_s))
+            left_s -= pause_s
+            pause_s *= 2
+        fits = len(record.value) <= LARGE_BYTES
+        return record if fits else replace(record, value=NO_VALUE, lost=why)
+
+    async def write_rest(
+        self, owner: Owner, records: list[Record], refusal: Refusal | None, before: Wait | None
+    ) -> None:
+        """Go on after a refusal. If a result is too large, record that its step was done."""
+        while refusal is not None:
+            error = refusal.error
+            record, *rest = records[refusal.count :]
+            if before is not None:
+                raise Park(f"the step {before.record.step} was not done: {error}")
+            if record.step is None or record.cancelled is not None:
+                raise error
+            if not record.value and record.error is None:
+                if isinstance(error, LimitExceeded):
+                    raise Park(f"the step {record.step} was done, but cannot be recorded: {error}")
+                raise error
+            has_store = self._definition.large.has_store
+            is_large = len(record.value) > _SMALL_BYTES
+            if is_large and has_store and not (moved := await self.fitted(owner, record)).value:
+                records = [moved, *rest]  # the cluster's limits are lower than the default
+                refusal = await self._world.append(records)
+                continue
+            why = f"{error}; {ADVICE}" if is_large and not has_store else str(error)
+            records = [replace(record, value=NO_VALUE, error=None, lost=why), *rest]
+            refusal = await self._world.append(records)
+            if refusal is None or refusal.count:
+                owner.park_later(not_stored(records[0]))
+
+
+def with_value(record: Record, found: Any, kind: Any, took_ms: int) -> Record:  # noqa: ANN401 - of any function
+    """Add a result to the record of a step, or why the result cannot be stored."""
+    try:
+        value = encode(found, kind, f"the result of the step {record.step}")
+    except NotKept as error:
+        value = error.written or NO_VALUE
+        record = replace(record, lost=str(error), kind=str(kind))
+    return replace(record, value=value, took=took_ms)
+
+
+def not_stored(record: Record) -> str:
+    """The reason for parking a run whose step has a lost result."""
+    return f"the step {record.step} was done, but its result could not be stored: {record.lost}"
