@@ -19,8 +19,8 @@ from typing import Any, NoReturn
 from ritornello.errors import SealBroken, SecretMissing
 from ritornello.front import run
 from ritornello.functions.attempts.attempt import Activate, function_of
-from ritornello.functions.core.ending import Outcome
 from ritornello.functions.core.journal import Diverged
+from ritornello.functions.core.reports import Report
 from ritornello.functions.core.waits import Asleep, Pace, Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.event_loop.tasks import TaskActivation
@@ -125,15 +125,15 @@ class Checker:
         return found
 
 
-def _obstacle(activation: Activation, outcome: Outcome) -> Obstacle | None:
+def _obstacle(activation: Activation, report: Report) -> Obstacle | None:
     definition, end = activation.definition, activation.order.end
     if isinstance(end, Store | Asleep):
         return _UNREACHED if activation.journal.unasked and end is _GOES_ON else None
     if end is not None:
         return Obstacle(end.what if isinstance(end, Diverged) else str(end), is_certain=True)
-    if outcome.error is not None:
-        return Obstacle(summary_of(outcome.error))
-    if activation.journal.call.at is None and not outcome.is_cancelled and not outcome.restarts:
+    if report.error is not None:
+        return Obstacle(summary_of(report.error))
+    if activation.journal.call.at is None and not report.is_cancelled and not report.restarts:
         try:
             encode(activation.answer, definition.result_type, f"{definition.name}: its result")
         except TypeError as error:

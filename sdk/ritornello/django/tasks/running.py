@@ -41,14 +41,16 @@ from ritornello.django.tasks.records import (
 )
 from ritornello.errors import RitornelloError
 from ritornello.front import run
+from ritornello.functions.core.admission import KEEP_APART
+from ritornello.functions.core.ending import last_end
 from ritornello.functions.core.interruptions import Later, found_in
 from ritornello.functions.execution.activation import current, within
 from ritornello.functions.values.final import is_final, mark_final
 from ritornello.functions.world.cluster import ClusterWorld
-from ritornello.functions.world.suspects import is_death, last_end
+from ritornello.functions.world.suspects import is_death
 from ritornello.runs.failures import LOSS, LOST
-from ritornello.runs.records import KEPT_APART, in_a_row
-from ritornello.verdicts import Park, Store
+from ritornello.runs.records import in_a_row
+from ritornello.verdicts import Park
 
 _OVERDUE = re.compile("(the step .+ was )?not done within")  # how the reason of a timeout begins
 _LOSSES_MAX = 20
@@ -106,7 +108,7 @@ class _Execution:
         with within(None):  # again, because the task's own attempts are known only now
             is_admitted = await world.admit(self._definition.attempts, is_task=True)
         if not is_admitted:
-            self._activation.order.stop(Store(1, KEPT_APART, "shutdown"), at_once=True)
+            self._activation.order.stop(KEEP_APART, at_once=True)
             return None
         if isinstance(world, ClusterWorld):
             await self._begin(world)

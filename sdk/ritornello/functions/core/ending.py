@@ -1,46 +1,86 @@
-"""Decides what becomes of a run when an activation has ended."""
+"""What becomes of a run when its attempt ends? The first row that fits counts.
+
+    The attempt                   and                             The run
+    lacks a secret                                                is handed back
+    has code that does not fit    another worker may fit          is handed back
+
+    has any error                 was cancelled meanwhile         comes back at once, to undo
+    has raised `Park`                                             is parked
+    has raised `Later`                                            is stored
+    has failed                    the error is final              is given up
+    has failed                    was the last attempt            is given up
+    has failed                    the next round comes first      is given up
+    has failed                                                    is retried
+
+    has waited                                                    is stored
+    could not store its result                                    is stored or parked
+    was one too many                                              is given up
+    has ended with `Cancelled`    somebody has cancelled it       is removed
+    has ended with `Cancelled`    is late, and its group waits    leaves its group
+    has ended with `Cancelled`                                    is given up
+    has called `restart`                                          restarts
+    has returned a verdict                                        is parked
+    has returned                                                  finishes, or ends its round
+
+To *give up* a run is to park it. A schedule only ends its round, because the next one is another
+chance. A run that has *missed its cancellation* is removed instead of parked: its function stops
+before it can get `Cancelled`, so each further cancellation would park it again.
+
+Some facts cost a request, so the table returns a `Need` when it gets to them.
+"""
 
 from enum import auto
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from msgspec import Struct
 
+from ritornello.errors import SecretMissing
+from ritornello.functions.core.fitting import HAND_BACK
 from ritornello.functions.core.interruptions import Later, found_in
+from ritornello.functions.core.reports import Misfit, Report
 from ritornello.functions.values.final import is_final, summary_of
-from ritornello.models import Policy
+from ritornello.models import Cause, Policy, SessionView
 from ritornello.runs.choices import Choices
-from ritornello.runs.records import in_a_row, own_reason
+from ritornello.runs.records import HANDED_BACK, NEEDS_SECRET, in_a_row, own_reason
 from ritornello.times import seconds_of
-from ritornello.verdicts import Park, Store, Verdict
+from ritornello.verdicts import Park, Remove, Store, Verdict
 
+HAND_BACK_S = 600  # so long does a schedule outlast the last worker that has it
 _LATER_MAX_S = 10 * 365 * 86_400  # the cluster's default limit
+_NO_VERDICT = (
+    "it returned {}(), which only handlers may do: return the result or nothing, and raise Park() "
+    "to park the run"
+)
 
 
-class Outcome(NamedTuple):
-    """How an activation has ended. With none of these, the function has returned."""
+class Need(Choices):
+    """A field of `Circumstances` that the decision needs."""
 
-    error: Exception | None = None  # of the function, of a step, or of the worker
-    leaves: Store | None = None  # the function waits
-    is_cancelled: bool = False  # the function has let `Cancelled` pass
-    restarts: bool = False
-    is_told: bool = False  # an operation has raised `Cancelled`
-    has_new_cancel: bool = False  # the run was cancelled while the function failed
-    overdue: str = ""  # why the function got `Cancelled`, if nobody has cancelled the run
+    MISSED_CANCEL = auto()
+    IN_ORDER = auto()
+    RETRY_TIME = auto()
 
 
-RETURNED = Outcome()
+class Circumstances(Struct):
+    """What the decision depends on besides the report."""
 
-
-class Circumstances(Struct, frozen=True):
-    """What the decision depends on besides the outcome."""
-
+    view: SessionView
+    now_ms: int
     failures: int  # in a row, if this attempt counts as one
     attempts: int
     final: tuple[type[Exception], ...]
-    is_scheduled: bool
-    has_group: bool
-    now_ms: int
+    pause_s: float | None  # before a retry, if the theme's policy does not decide
+    fits_nobody: bool  # whether it is certain that no worker has code for the run
+    answer: object = None  # the function's return value
     deadline_ms: int | None = None
+    is_late: bool = False  # whether the deadline has passed
+    is_scheduled: bool = False
+    has_records: bool = True
+    give_way_ms: int | None = None  # when a round that is failing gives way to the next one
+    # None until the table needs them
+    has_missed_cancel: bool | None = None
+    is_in_order: bool | None = None  # whether the later runs of the group wait for this one
+    retry_ms: int | None = None  # the latest time of a retry
 
 
 class Next(Choices):
@@ -48,61 +88,145 @@ class Next(Choices):
 
     FINISH = auto()  # its result is stored
     RESTART = auto()
+    RETRY = auto()  # after the theme's pause, unless there is a verdict
+    PARK = auto()
+    VERDICT = auto()  # the verdict says it all
     REMOVE = auto()  # it was cancelled
-    VERDICT = auto()  # it is stored or parked
-    NEXT_TIME = auto()  # it gives way to the next run of its schedule
-    RETRY = auto()
+    ABANDON = auto()  # it was cancelled, and is removed without undoing its steps
+    LEAVE_GROUP = auto()  # the reason is recorded as its error, before the verdict
+    # Only for schedules
+    END_ROUND = auto()  # see `after_round`
+    GIVE_WAY = auto()  # the same, for a failing round whose successor is due
+    CATCH_UP = auto()  # a new round replaces the missed ones, in the same attempt
+    PUT_OFF = auto()  # a record before the verdict, so that the round does not count as missed
+    END_SCHEDULE = auto()
 
 
 class Ending(NamedTuple):
     next: Next
-    verdict: Verdict | None = None  # for `VERDICT`
-    reason: str = ""  # for `NEXT_TIME`: why the run has failed, or was skipped
+    verdict: Verdict | None = None
+    reason: str = ""  # why the run has failed, or was skipped
     failure: Exception | None = None  # set if the attempt counts as failed
+    cause: Exception | None = None  # for the hooks, if the run ends badly without a failure
     is_final: bool = False  # whether retries cannot fix the failure
     is_skipped: bool = False
 
 
+STORED = Ending(Next.VERDICT)
+"""The run was stored while its function stayed, and has not come back."""
+
 _FINISH = Ending(Next.FINISH)
+_REMOVE = Ending(Next.REMOVE, Remove())
 
 
-def ending_of(outcome: Outcome, run: Circumstances) -> Ending:
-    error = outcome.error
+def hand_back_of(report: Report, others: int | None) -> Ending | None:
+    """Decide by the first two rows. `others` counts the live workers that may fit."""
+    if report.misfit is Misfit.SECRET and isinstance(report.error, SecretMissing):
+        reason = NEEDS_SECRET + report.error.secret_id  # however long until a worker has it
+        return Ending(Next.VERDICT, Store(HAND_BACK.after, reason, "shutdown"))
+    return Ending(Next.VERDICT, HAND_BACK) if others else None
+
+
+def ending_of(report: Report, run: Circumstances) -> Ending | Need:
+    """Decide by the other rows."""
+    error = report.error
     if error is None:
-        if outcome.leaves is not None:
-            return Ending(Next.VERDICT, outcome.leaves)
-        # After a restart, it would be cancelled again and again.
-        if outcome.is_cancelled or (outcome.restarts and outcome.is_told):
-            return given_up(outcome.overdue, run) if outcome.overdue else Ending(Next.REMOVE)
-        if outcome.restarts:
-            return Ending(Next.RESTART)
-        return Ending(Next.NEXT_TIME) if run.is_scheduled else _FINISH
-    if outcome.has_new_cancel:  # undo the steps now, not after a pause
-        return Ending(Next.VERDICT, Store(0, "it was cancelled"))
+        return _without_error(report, run)
+    if report.has_new_cancel:
+        return _put_off(Store(0, "it was cancelled"), run)
     if parked := found_in(error, Park):
         reason = own_reason(parked.reason)
-        return Ending(Next.VERDICT, parked if reason == parked.reason else Park(reason))
+        return _parked(parked if reason == parked.reason else Park(reason), run)
     if later := found_in(error, Later):
-        after_s = min(seconds_of(later.after, "after", run.now_ms / 1000), _LATER_MAX_S)
-        if run.deadline_ms is not None and run.deadline_ms > run.now_ms:
-            after_s = min(after_s, (run.deadline_ms - run.now_ms) / 1000)
-        pauses_group = later.group and run.has_group
-        reason = own_reason(later.reason) or (
-            "it has paused its group" if pauses_group else "it continues later"
-        )
-        return Ending(Next.VERDICT, Store(after_s, reason, pause_group=pauses_group))
-    if is_final(error, run.final):
-        return given_up(summary_of(error), run)._replace(failure=error, is_final=True)
-    if run.failures >= run.attempts:
-        return given_up(in_a_row(run.failures, summary_of(error)), run)._replace(failure=error)
-    return Ending(Next.RETRY, failure=error)
+        return _put_off(_store_for(later, run), run)
+    return _after_failure(error, report.misfit, run)
 
 
-def given_up(reason: str, run: Circumstances) -> Ending:
-    """A scheduled run is not parked, because its next time is another chance."""
-    if run.is_scheduled:
-        return Ending(Next.NEXT_TIME, reason=reason)
-    return Ending(Next.VERDICT, Park(reason))
+def _after_failure(error: Exception, misfit: Misfit | None, run: Circumstances) -> Ending | Need:
+    summary = summary_of(error)
+    # Other names or another number of arguments are not final: a caller may be deployed first.
+    is_hopeless = is_final(error, run.final) or (misfit is Misfit.TYPES and run.fits_nobody)
+    is_last = is_hopeless or run.failures >= run.attempts
+    before = last_end(run.view)
+    was_parked = before is not None and before.cause == "parked"  # a cancellation unparks a run
+    parks = is_last and not run.is_scheduled
+    if (parks or was_parked) and (instead := _if_cancel_missed(error, summary, run)):
+        return instead
+    if is_last:
+        reason = summary if is_hopeless else in_a_row(run.failures, summary)
+        if parks:
+            return Ending(Next.PARK, Park(reason), failure=error, is_final=is_hopeless)
+        return Ending(Next.END_ROUND, reason=reason, failure=error, is_final=is_hopeless)
+    if run.give_way_ms is not None:
+        if run.retry_ms is None:
+            return Need.RETRY_TIME
+        if run.retry_ms >= run.give_way_ms:
+            return Ending(Next.END_ROUND, reason=summary, failure=error)
+    pause = None if run.pause_s is None else Store(run.pause_s, summary, "failed")
+    return Ending(Next.RETRY, pause, failure=error)
+
+
+def _without_error(report: Report, run: Circumstances) -> Ending | Need:
+    if isinstance(report.verdict, Park):
+        return _parked(report.verdict, run)
+    if report.verdict is not None:
+        return Ending(Next.VERDICT, report.verdict)
+    if report.spent:
+        return _given_up(report.spent, run)
+    # After a restart, it would be cancelled again and again.
+    if report.is_cancelled or (report.restarts and report.is_told):
+        return _after_deadline(report.overdue, run) if report.overdue else _REMOVE
+    if report.restarts:
+        return Ending(Next.RESTART)
+    if isinstance(run.answer, Verdict):
+        return _parked(Park(_NO_VERDICT.format(type(run.answer).__name__)), run)
+    return Ending(Next.END_ROUND) if run.is_scheduled else _FINISH
+
+
+def _after_deadline(reason: str, run: Circumstances) -> Ending | Need:
+    """If a parked run blocked its group, the later runs would miss their deadlines too."""
+    if run.is_late and run.view.group and not run.is_scheduled:
+        if run.is_in_order is None:
+            return Need.IN_ORDER
+        if run.is_in_order and run.view.history:
+            return Ending(Next.LEAVE_GROUP, Remove(), reason, cause=TimeoutError(reason))
+        if run.is_in_order:  # the history reads errors only of runs that were stored
+            return Ending(Next.LEAVE_GROUP, Store(0, reason), reason)
+    return _given_up(reason, run)
+
+
+def _given_up(reason: str, run: Circumstances) -> Ending | Need:
+    return Ending(Next.END_ROUND, reason=reason) if run.is_scheduled else _parked(Park(reason), run)
+
+
+def _parked(verdict: Park, run: Circumstances) -> Ending | Need:
+    instead = _if_cancel_missed(verdict, verdict.reason, run)
+    return instead or Ending(Next.PARK, verdict, cause=verdict)
+
+
+def _if_cancel_missed(cause: Exception, reason: str, run: Circumstances) -> Ending | Need | None:
+    if run.has_missed_cancel is None:
+        return Need.MISSED_CANCEL
+    return Ending(Next.ABANDON, Remove(), reason, cause=cause) if run.has_missed_cancel else None
+
+
+def _put_off(verdict: Store, run: Circumstances) -> Ending:
+    looks_missed = run.is_scheduled and not run.has_records
+    return Ending(Next.PUT_OFF if looks_missed else Next.VERDICT, verdict)
+
+
+def _store_for(later: Later, run: Circumstances) -> Store:
+    after_s = min(seconds_of(later.after, "after", run.now_ms / 1000), _LATER_MAX_S)
+    if run.deadline_ms is not None and run.deadline_ms > run.now_ms:
+        after_s = min(after_s, (run.deadline_ms - run.now_ms) / 1000)
+    pauses_group = later.group and bool(run.view.group)
+    default = "it has paused its group" if pauses_group else "it continues later"
+    return Store(after_s, own_reason(later.reason) or default, pause_group=pauses_group)
+
+
+def last_end(view: SessionView) -> Cause | None:
+    """How the last attempt of a run has ended. A hand-back is no attempt."""
+    return next((one for one in reversed(view.history) if one.cause != "shutdown"), None)
 
 
 def longest_pause_ms(policy: Policy, failures: int) -> int:
@@ -111,3 +235,48 @@ def longest_pause_ms(policy: Policy, failures: int) -> int:
     if policy.backoff == "exponential":
         pause_ms = min(pause_ms << min(failures - 1, 64), policy.repeat_cap_ms)
     return pause_ms + pause_ms * policy.jitter_permille // 1000
+
+
+# Schedules
+
+
+class Times(Protocol):
+    """What the tables need of a `Schedule`."""
+
+    def is_skipped(self, at_ms: int, now_ms: int) -> bool: ...
+    def next_ms(self, at_ms: int, now_ms: int) -> int: ...
+
+
+class Timetable(NamedTuple):
+    """What a worker knows about a round of a schedule."""
+
+    at_ms: int  # the round's time
+    now_ms: int
+    plan: Times | None  # the schedule that counts, if this worker can compute it
+    give_way_ms: int | None
+    is_own: bool  # whether this worker's code has a schedule
+    is_declared: bool  # whether the cluster says that a live worker has one
+    handed_back_s: int  # by workers without it. Time without any worker is left out
+    has_cancel: bool
+
+
+def after_round(ending: Ending, times: Timetable) -> Ending | int:
+    """The time of the next round. Or the ending, if this worker plans none."""
+    if times.has_cancel:
+        return Ending(Next.VERDICT, Remove())
+    if times.plan is None:  # a worker with the schedule replays this round, and plans the next one
+        return without_schedule(times)
+    if ending.reason and not ending.is_skipped and times.give_way_ms:
+        return times.give_way_ms  # also if that time has just passed
+    return times.plan.next_ms(times.at_ms, times.now_ms)
+
+
+def without_schedule(times: Timetable) -> Ending:
+    """Leave a round to workers that have its schedule, or end the schedule if there are none."""
+    if times.is_declared or times.handed_back_s < HAND_BACK_S:
+        return Ending(Next.VERDICT, Store(1, HANDED_BACK))
+    return Ending(Next.END_SCHEDULE, Remove())
+
+
+def store_until(at_ms: int, now_ms: int, reason: str = "") -> Store:
+    return Store(max(at_ms - now_ms, 0) / 1000, reason or "it waits for its next scheduled time")

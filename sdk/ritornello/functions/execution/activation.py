@@ -24,11 +24,11 @@ import msgspec
 from msgspec.structs import replace
 
 from ritornello.errors import RitornelloError
-from ritornello.functions.core.ending import RETURNED, Outcome
 from ritornello.functions.core.fitting import HAND_BACK
-from ritornello.functions.core.interruptions import Cancelled, Later, follows_cancel
+from ritornello.functions.core.interruptions import Later, follows_cancel
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.core.order import Order, Phase
+from ritornello.functions.core.reports import RETURNED, Misfit, Report, report_of
 from ritornello.functions.core.waits import (
     Asleep,
     Begin,
@@ -361,7 +361,8 @@ class Activation(ABC):
 
     # The activation
 
-    async def execute(self, function: Callable[[], Any]) -> Outcome:
+    async def execute(self, function: Callable[[], Any]) -> Report:
+        """Call the function, and do what `Order` decides until it stops."""
         journal, messages = self.journal, self.world.view.messages
         if journal.call.context:
             self.know(journal.call)
@@ -379,27 +380,13 @@ class Activation(ABC):
         if raised is None and self.is_blank:
             return RETURNED
         order = self.order
-        if raised is None and order.end is None and self.anew is None and not order.unawaited:
-            return RETURNED
-        end, is_cancelled = order.end, isinstance(raised, Cancelled)
-        if isinstance(end, Asleep):
-            end = self._store_until(end)
-        if isinstance(raised, BaseExceptionGroup):
-            cancels, others = raised.split(Cancelled)
-            if cancels is not None:
-                is_cancelled, raised = True, others
-        elif is_cancelled:
-            raised = None
-        error = end if isinstance(end, BaseException) else raised or order.unawaited
-        if error is not None and not isinstance(error, Exception):
-            raise error
-        return Outcome(
-            error,
-            end if isinstance(end, Store) else None,
-            is_cancelled,
-            self.anew is not None,
-            order.is_told,
-        )
+        has_returned = raised is None and order.end is None and self.anew is None
+        if has_returned and not order.unawaited:
+            return Report(misfit=Misfit.UNKNOWN_NAME) if journal.unknown else RETURNED
+        end = self._store_until(order.end) if isinstance(order.end, Asleep) else order.end
+        leaves = end if isinstance(end, Store) else None
+        report = report_of(order, raised, leaves, restarts=self.anew is not None)
+        return replace(report, misfit=Misfit.UNKNOWN_NAME) if self.is_handed_back else report
 
     def _store_until(self, asleep: Asleep) -> Store:
         after_s = None
@@ -441,6 +428,10 @@ class Activation(ABC):
     def is_open(self) -> bool:
         """Whether the function still gets events."""
         return self._order is None or self._order.phase is Phase.OPEN
+
+    @property
+    def is_late(self) -> bool:
+        return self.deadline_ms is not None and self.deadline_ms <= self.clock_ms
 
     @property
     def clock_ms(self) -> int:

@@ -35,7 +35,7 @@ class One(Awaited):
     def hear(self, run: OtherRun, found: Linked) -> None:  # noqa: ARG002
         self._found = found
 
-    async def outcome(self, children: Children) -> tuple[int, Value] | None:  # noqa: ARG002
+    async def arrived(self, children: Children) -> tuple[int, Value] | None:  # noqa: ARG002
         found = self._found
         if found is None:
             return None
@@ -69,7 +69,7 @@ class Next(Awaited):
     def wanted(self) -> list[OtherRun]:
         return [one for one in super().wanted() if one in self._runs]
 
-    async def outcome(self, children: Children) -> tuple[int, Value] | None:
+    async def arrived(self, children: Children) -> tuple[int, Value] | None:
         while self._ended and self._ended[0][2] not in self._runs:
             heappop(self._ended)
         if not self._ended:
@@ -99,7 +99,7 @@ class Page(Awaited):
         self._found[run] = found
         self._watched = None
 
-    async def outcome(self, children: Children) -> tuple[int, Value] | None:
+    async def arrived(self, children: Children) -> tuple[int, Value] | None:
         if self._watched is not None:
             return None
         left = [one for one in self._runs if one not in self._found]

@@ -49,7 +49,7 @@ class Awaited(ABC):
         """Called when a run from `unasked` has ended, or has the value."""
 
     @abstractmethod
-    async def outcome(
+    async def arrived(
         self, children: "Children"
     ) -> tuple[int, Callable[[], Awaitable[Any]]] | None:
         """Return the time of the event, and a function that returns its value or raises.
@@ -163,12 +163,12 @@ class Children:
 
     async def _settle(self, awaited: Awaited, with_result: WithResult, now_ms: int) -> None:
         wait = awaited.wait
-        outcome = await awaited.outcome(self)
-        if outcome is None or wait is None:
+        arrived = await awaited.arrived(self)
+        if arrived is None or wait is None:
             if awaited.unasked:
                 self._noticed[awaited] = None
             return
-        time_ms, value = outcome
+        time_ms, value = arrived
         took_ms = max(now_ms - wait.asked_ms, 0)
         try:
             event = await with_result(wait.record, await value(), Any, took_ms)

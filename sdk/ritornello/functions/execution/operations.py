@@ -192,7 +192,7 @@ async def _sleep(task: Task, wait: Wait, time: Seconds) -> None:
 
 
 async def await_runs(task: Task, step: str, args: Arguments, awaited: Awaited) -> Any:  # noqa: ANN401 - any JSON
-    """Wait for other runs. The journal has the outcome as a step."""
+    """Wait for other runs. The journal has the result as a step."""
     activation, n = task.activation, task.count()
     record = Record(n, task.path, step, args.checksums, None, *args[1:4], cluster=awaited.cluster)
     # With `undo` alone, a child may be the step that undoes others after an error.

@@ -11,9 +11,10 @@ from ritornello import rest
 from ritornello.calls import Calls
 from ritornello.core.core import Intake
 from ritornello.errors import RequestError
+from ritornello.functions.core.ending import HAND_BACK_S
 from ritornello.functions.log import log
 from ritornello.functions.schedules.planning import TIMEOUT_S, Planned, Planner
-from ritornello.functions.schedules.times import HAND_BACK_S, Schedule
+from ritornello.functions.schedules.times import Schedule
 from ritornello.models import ThemeView
 from ritornello.runs.records import HANDED_BACK
 

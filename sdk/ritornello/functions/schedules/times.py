@@ -23,7 +23,6 @@ from ritornello.times import duration_of
 
 Missed = Literal["once", "skip"]
 
-HAND_BACK_S = 600  # so long does a schedule outlast the last worker that has it
 
 _EVERY_MIN_S = 1.0
 _LATE_MS = 60_000  # a run that is later than this has missed its time

@@ -13,6 +13,7 @@ from ritornello.core.frames import Linked
 from ritornello.core.requests import Request, Stay
 from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
+from ritornello.functions.core.ending import last_end
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.log import log
 from ritornello.functions.world import suspects
@@ -223,7 +224,7 @@ class ClusterWorld(World):
                 look()
 
     async def admit(self, attempts: int, *, is_task: bool = False) -> bool:
-        last = suspects.last_end(self.view) if self.view.history else None
+        last = last_end(self.view) if self.view.history else None
         if last is None or not suspects.is_death(last) or self.is_test or self.failures > attempts:
             return True
         is_suspect = self.failures >= min(suspects.SUSPECT_ATTEMPT, attempts)

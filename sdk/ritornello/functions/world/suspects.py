@@ -9,7 +9,7 @@ other run whose worker has died.
 import threading
 from collections.abc import Hashable
 
-from ritornello.models import Cause, SessionView
+from ritornello.models import Cause
 from ritornello.runs.failures import LOST
 
 # A suspect waits before it begins. If it kills the process, the others are handed back by then.
@@ -25,11 +25,6 @@ _lock = threading.Lock()
 
 def is_death(end: Cause) -> bool:
     return end.cause in LOST or (end.cause == "failed" and end.reason.startswith(_DEATHS))
-
-
-def last_end(view: SessionView) -> Cause | None:
-    """How the last attempt of a run has ended. A hand-back is no attempt."""
-    return next((one for one in reversed(view.history) if one.cause != "shutdown"), None)
 
 
 def enter(run: Hashable, *, is_suspect: bool) -> bool:

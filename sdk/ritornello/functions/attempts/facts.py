@@ -1,0 +1,89 @@
+"""Finds out what `core.admission` and `core.ending` must know. Most of it can cost a request."""
+
+from contextlib import suppress
+
+from ritornello.errors import (
+    RitornelloError,
+)
+from ritornello.functions.core.ending import longest_pause_ms
+from ritornello.functions.core.interruptions import is_cancel_in
+from ritornello.functions.core.journal import Diverged
+from ritornello.functions.core.reports import Misfit, Report
+from ritornello.functions.definition import Definition, time_text
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.world.interface import World
+from ritornello.models import Policy
+from ritornello.runs.records import (
+    CANCEL,
+)
+
+_UNKNOWN_PATCH = "the run has the patch {!r}. Start a worker with the code that has this patch"
+
+
+async def others_for(report: Report, world: World, activation: Activation | None) -> int | None:
+    """Decline a run that does not fit, and count the live workers that may do better.
+
+    Returns None if the cluster cannot tell. Adds to the report's error what it has found out.
+    """
+    error = report.error
+    if report.misfit is Misfit.UNKNOWN_NAME and activation is not None:
+        return int(await activation.hands_back())
+    if isinstance(error, Diverged) and activation is not None:
+        patches = [name for kind, name in activation.journal.unknown if kind == "patch"]
+        if patches:
+            error.args = (f"{error.what}: {_UNKNOWN_PATCH.format(patches[-1])}",)
+    others = await world.decline()
+    if error is not None and others == 0 and report.misfit in {Misfit.CODE, Misfit.TYPES}:
+        error.args = (f"{error} (no live worker has code that fits)",)
+    return others
+
+
+async def has_cancel(activation: Activation) -> bool:
+    """Whether a message asks the function to undo its steps."""
+    world = activation.world
+    if not activation.definition.can_undo or world.loss is not None:
+        return False
+    messages = await activation.read_messages() if world.has_mail else activation.messages
+    return is_cancel_in((*world.view.messages, *messages), activation.journal.taken)
+
+
+async def has_missed_cancel(activation: Activation | None) -> bool:
+    """Whether the run is cancelled, but its function has stopped before it could be told.
+
+    This is false if a step has failed or has raised `Park`, or if the code does not fit the
+    journal. Then a repair lets the function undo its steps.
+    """
+    if activation is None or not await has_cancel(activation):
+        return False
+    order = activation.order
+    if order.is_told or order.failure is not None or order.is_replaying:
+        return False
+    return order.end is None or order.end is activation.own_park
+
+
+def why_overdue(activation: Activation) -> str:
+    """For a function that has got `Cancelled`: the reason, unless somebody has cancelled it."""
+    if CANCEL in activation.heard:
+        return ""
+    deadline_s = activation.definition.deadline_s
+    if deadline_s is not None and activation.is_late:
+        return f"it has not ended within its deadline of {time_text(deadline_s)}"
+    return "it has undone its steps at an earlier deadline: rewind it to before that"
+
+
+async def is_in_order(definition: Definition) -> bool:
+    """Whether the runs of a group wait for each other. An operator may have set that."""
+    policy = await _policy_of(definition)
+    return bool(definition.defaults.get("in_order") if policy is None else policy.in_order)
+
+
+async def retry_ms(definition: Definition, world: World) -> int:
+    """The latest time at which a run that fails now is retried. Now, if that is unknown."""
+    policy = await _policy_of(definition) if world.loss is None else None
+    return world.now_ms + (0 if policy is None else longest_pause_ms(policy, world.failures))
+
+
+async def _policy_of(definition: Definition) -> Policy | None:
+    with suppress(RitornelloError):
+        return (await definition.access.client.theme(definition.theme)).policy
+    return None

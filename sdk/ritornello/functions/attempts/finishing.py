@@ -1,0 +1,128 @@
+"""Replaces the journal of a run: with its result, or with the call of its next round."""
+
+from collections.abc import Collection
+
+import msgspec
+from msgspec.structs import replace
+
+from ritornello.errors import (
+    BadRequest,
+    LimitExceeded,
+    UnseenMessages,
+    needs_newer_server,
+)
+from ritornello.functions.attempts import asking
+from ritornello.functions.attempts.giving_up import give_up
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.log import log
+from ritornello.functions.values.encoding import encode
+from ritornello.functions.world.kept_steps import keep_steps
+from ritornello.functions.world.large import ADVICE, LARGE_BYTES
+from ritornello.runs import questions
+from ritornello.runs.records import (
+    ENDED,
+    RESTARTS,
+    Call,
+    Round,
+)
+from ritornello.verdicts import Finish, Park, Store
+
+_UPGRADE_S = 10.0  # retry delay for storing a result while the cluster is being upgraded
+_RESULT_BYTES = 1 << 20  # default, if the cluster does not report its limit
+
+
+async def finish(activation: Activation, seen: int | None) -> Store | Park | None:
+    """Store the result of a run. Returns None, or a verdict if the run does not end.
+
+    With `seen`, the run does not end if it has more messages.
+    """
+    definition, world = activation.definition, activation.world
+    what = f"{definition.name}: its result"
+    try:
+        result = encode(activation.answer, definition.result_type, what)
+    except TypeError as error:  # another attempt would not help
+        return Park(str(error))
+    if definition.keeps_steps and definition.keep_s:
+        client = definition.access.client
+        await keep_steps(client, definition.name, world.view.id, definition.keep_s, world.now_ms)
+    data = bytes(result)
+    try:
+        if len(data) > LARGE_BYTES or world.seal is not None:
+            data = await definition.large.fitted(data, "result", world.seal)
+        await world.give(Finish(data, definition.keep_s, seen))
+    except UnseenMessages:
+        return Store(0, "it has another message to receive")
+    except (BadRequest, LimitExceeded) as error:
+        if error.retryable:
+            raise
+        if needs_newer_server(error):
+            log.warning("%s cannot be stored yet, and the run is retried: %s", what, error)
+            return Store(_UPGRADE_S, "its result could not be stored yet")
+        # Another attempt would not help.
+        return Park(f"{what} {_refused(len(data), definition.keep_s, error)}")
+    return None
+
+
+async def restart(activation: Activation, call: Call) -> Store | Park:
+    """Begin the run again with the call from `app.restart`, and return its verdict."""
+    definition, journal = activation.definition, activation.journal
+    journal.taken.difference_update(activation.unused)
+    call = replace(
+        call,
+        parent=journal.call.parent,
+        failing=journal.call.failing,
+        context=journal.call.context,
+        outlives=journal.call.outlives,
+        received=journal.left,
+        last=Round("restarted"),
+    )
+    seal = definition.seal if activation.world.seal is None else definition.large.new_seal()
+    try:
+        await begin_anew(activation, await definition.large.chunk_of(call, seal))
+    except (BadRequest, LimitExceeded) as error:
+        if error.retryable:
+            raise
+        return Park(f"the run cannot restart: {error}")
+    return Store(0, RESTARTS)
+
+
+async def begin_anew(
+    activation: Activation, call: bytes, failure: Exception | str = ""
+) -> Collection[int]:
+    """Replace the journal with a new call. Drops and returns the received messages."""
+    await asking.close_all(activation)
+    messages = (*activation.world.view.messages, *activation.messages)
+    taken = activation.journal.taken | {
+        one.number
+        for one in messages
+        if one.name == ENDED or questions.belongs_to_question(one.name)
+    }
+    if failure:
+        await give_up(
+            activation.definition,
+            activation.world,
+            activation,
+            _with_received(call, taken),
+            failure,
+        )
+    try:
+        await activation.world.replace(call, taken)
+    except BadRequest:
+        await activation.world.replace(_with_received(call, taken), ())
+    return taken
+
+
+def _with_received(call: bytes, taken: Collection[int]) -> bytes:
+    """List the received messages in a call. A transaction and an older cluster cannot drop them."""
+    decoded = msgspec.json.decode(call, type=Call)
+    return msgspec.json.encode(replace(decoded, received=sorted(taken)))
+
+
+def _refused(size_bytes: int, keep_s: float, error: BadRequest | LimitExceeded) -> str:
+    """Explain why a result cannot be stored, and what to do."""
+    bound = _RESULT_BYTES if error.code == "too_large" else None
+    if isinstance(error, LimitExceeded) and error.limit in {"chunk_bytes", "session_bytes"}:
+        bound = error.bound
+    if bound is None:
+        return f"cannot be kept for {keep_s:g} s: {error.detail}"
+    return f"has {size_bytes:,} bytes, and the limit is {bound:,}: {ADVICE}"

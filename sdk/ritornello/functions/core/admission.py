@@ -1,0 +1,114 @@
+"""May an attempt begin? The first row that fits counts.
+
+    The run                                                    The worker
+    must not share this process: see `world.suspects`          hands it back
+    is a round of a schedule that
+        is cancelled, and has nothing to undo                  removes it
+        is not due yet                                         stores it until its time
+        this code lacks, and has begun or is cancelled         goes on below
+        this code lacks                                        hands it back, or ends the schedule
+        is failing, and must give way to the next one          ends the round
+        has begun or failed, or was started by hand            goes on below
+        has missed its time, with `missed="skip"`              ends the round
+        has missed the next time too                           goes on below, with a new round
+
+    has used up its attempts                                   gives it up
+    is cancelled, and this code cannot undo                    reports a misfit
+    is anything else                                           calls the function
+
+In the upper rows there is no attempt, so hooks see nothing. The lower rows are attempts, and
+`ending` decides what becomes of the run.
+"""
+
+from msgspec import Struct
+
+from ritornello.functions.core.ending import (
+    Ending,
+    Next,
+    Times,
+    Timetable,
+    last_end,
+    store_until,
+    without_schedule,
+)
+from ritornello.functions.core.journal import Journal
+from ritornello.functions.core.reports import Misfit, Report
+from ritornello.models import SessionView
+from ritornello.runs.failures import LOSS, PAUSES
+from ritornello.runs.records import KEPT_APART, in_a_row
+from ritornello.verdicts import Remove, Store
+
+KEEP_APART = Store(1, KEPT_APART, "shutdown")
+
+_MISSED = "it missed its time"
+_CANNOT_UNDO = (
+    "the run was asked to undo its steps, but this worker's function has no undo=True: deploy "
+    "that, or end the run with cancel(force=True)"
+)
+
+
+class Arrival(Struct, frozen=True):
+    """A run that a worker has just taken."""
+
+    view: SessionView
+    failures: int  # in a row, if this attempt counts as one
+    attempts: int | None  # None if each run sets and checks its own, as a task of Django does
+    can_undo: bool
+    may_share_process: bool
+    has_cancel: bool
+    times: Timetable | None  # for a round of a schedule
+
+
+def turned_away(run: Arrival, journal: Journal) -> Ending | None:
+    """Decide by the upper rows."""
+    if not run.may_share_process:
+        return Ending(Next.VERDICT, KEEP_APART)
+    times = run.times
+    if times is None:
+        return None
+    if times.has_cancel and not journal.length:
+        return Ending(Next.VERDICT, Remove())
+    if times.now_ms < times.at_ms:  # a worker died after planning this round, before storing it
+        return Ending(Next.VERDICT, store_until(times.at_ms, times.now_ms))
+    if times.plan is not None and times.is_own:
+        return _if_late(run, journal, times, times.plan)
+    # Without a plan, the worker that ends a round hands it back. Another replay would not help.
+    has_ended = times.plan is None and times.handed_back_s > 0
+    if times.has_cancel or (journal.has_begun and not has_ended):
+        return None
+    return without_schedule(times)
+
+
+def _if_late(run: Arrival, journal: Journal, times: Timetable, plan: Times) -> Ending | None:
+    is_next_due = times.give_way_ms is not None and times.give_way_ms <= times.now_ms
+    if run.failures > 1 and is_next_due:
+        return Ending(Next.GIVE_WAY, reason=_last_failure(run.view))
+    has_failed = bool(run.view.history) and run.view.history[-1].cause not in PAUSES
+    if journal.has_begun or journal.call.by_hand or has_failed:
+        return None
+    if plan.is_skipped(times.at_ms, times.now_ms):
+        return Ending(Next.END_ROUND, reason=_MISSED, is_skipped=True)
+    if plan.next_ms(times.at_ms, times.now_ms) <= times.now_ms:
+        return Ending(Next.CATCH_UP, reason=_MISSED, is_skipped=True)
+    return None
+
+
+def refusal_of(run: Arrival) -> Report | None:
+    """Decide by the lower rows. None means that the function is called."""
+    if run.attempts is not None and run.failures > run.attempts:  # it may kill its workers
+        return Report(spent=in_a_row(run.failures - 1, _last_failure(run.view)))
+    if run.has_cancel and not run.can_undo:
+        return Report(TypeError(_CANNOT_UNDO), Misfit.CODE)
+    return None
+
+
+def may_stay(run: Arrival) -> bool:
+    """Whether the function may go on after a wait without passing this table again."""
+    return run.failures == 1 and run.times is None and run.attempts is not None
+
+
+def _last_failure(view: SessionView) -> str:
+    last = last_end(view)
+    if last is not None and last.cause == "failed" and last.reason:
+        return last.reason
+    return LOSS

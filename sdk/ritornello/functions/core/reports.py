@@ -1,0 +1,85 @@
+"""Describes how an attempt has gone, for `ending`."""
+
+from enum import auto
+
+from msgspec import Struct, ValidationError
+
+from ritornello.errors import SecretMissing
+from ritornello.functions.core.interruptions import Cancelled
+from ritornello.functions.core.journal import Diverged, Journal
+from ritornello.functions.core.order import Order
+from ritornello.runs.choices import Choices
+from ritornello.verdicts import Park, Store
+
+
+class Misfit(Choices):
+    """Why another worker may do better with a run."""
+
+    SECRET = auto()  # this worker lacks a secret
+    CODE = auto()  # its code cannot begin the run, or takes another path than the journal
+    TYPES = auto()  # the run is new, and an argument has the wrong type
+    EARLY_ERROR = auto()  # the function fails where other code has come further
+    UNKNOWN_NAME = auto()  # the run has a patch or a named step that the code has not asked for
+
+
+class Report(Struct, frozen=True):
+    """How an attempt has gone. With none of these, the function has returned."""
+
+    error: Exception | None = None  # of the function, of a step, or of the worker
+    misfit: Misfit | None = None
+    verdict: Store | Park | None = None  # the function waits, or its result was not stored
+    spent: str = ""  # how the run has used up its attempts before this one
+    restarts: bool = False
+    is_told: bool = False  # an operation has raised `Cancelled`
+    is_cancelled: bool = False  # the function has let `Cancelled` pass
+    has_new_cancel: bool = False  # the run was cancelled while the function failed
+    overdue: str = ""  # why the function got `Cancelled`, if nobody has cancelled the run
+
+
+RETURNED = Report()
+
+
+def report_of(
+    order: Order, raised: BaseException | None, leaves: Store | None, *, restarts: bool
+) -> Report:
+    """Describe an activation that has stopped. Raises errors such as `KeyboardInterrupt`."""
+    is_cancelled = isinstance(raised, Cancelled)
+    if is_cancelled:
+        raised = None
+    elif isinstance(raised, BaseExceptionGroup):
+        cancels, others = raised.split(Cancelled)
+        if cancels is not None:
+            is_cancelled = True
+            raised = others
+    error = order.end if isinstance(order.end, BaseException) else raised or order.unawaited
+    if error is not None and not isinstance(error, Exception):
+        raise error
+    has_left = error is None and leaves is not None
+    return Report(
+        error,
+        None if has_left else _misfit_of(order, error),
+        leaves,
+        restarts=restarts,
+        is_told=order.is_told,
+        is_cancelled=is_cancelled,
+    )
+
+
+def _misfit_of(order: Order, error: Exception | None) -> Misfit | None:
+    if isinstance(error, Diverged):
+        return Misfit.CODE
+    if error is not None and order.failure is None:  # no step has failed
+        if isinstance(error, SecretMissing) and error is order.end:  # for a message, or a result
+            return Misfit.SECRET
+        if order.journal.unasked:
+            return Misfit.EARLY_ERROR
+    return Misfit.UNKNOWN_NAME if order.journal.unknown else None
+
+
+def unreadable(error: TypeError | SecretMissing, journal: Journal | None) -> Report:
+    """Describe an attempt that cannot read the journal of its run, or the arguments in it."""
+    if isinstance(error, SecretMissing):
+        return Report(error, Misfit.SECRET)
+    is_new = journal is not None and not journal.has_operations
+    is_wrong_type = isinstance(error.__cause__, ValidationError)
+    return Report(error, Misfit.TYPES if is_new and is_wrong_type else Misfit.CODE)
