@@ -136,7 +136,7 @@ check-vendor: $(TOOLS) ## Compare the console's libraries with those in npm's re
 ON_WINDOWS := --platform win32 --cache-dir .mypy_cache/windows --no-warn-unreachable \
 	--follow-imports silent --exclude 'cli/(commands/demo|worker/(first_process|isolation|killing|processes|reloading))|core/folder|testing/cluster'
 .PHONY: lint lint-types lint-others
-lint: lint-types lint-others ## Check style, formatting, types and imports
+lint: lint-types lint-others ## Check style, formatting, types, imports and complexity
 
 lint-types: $(TOOLS)
 	$(BIN)/mypy
@@ -146,6 +146,9 @@ lint-others: $(TOOLS)
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy $(ON_WINDOWS) sdk
 	$(BIN)/lint-imports --no-logo
+	@# Rank D begins at a complexity of 21. Unlike ruff, radon also counts `and` and `or`.
+	@found=$$($(BIN)/radon cc --min D --show-complexity --show-closures sdk/ritornello/functions) \
+		&& test -z "$$found" || { printf 'make: complexity above 20:\n%s\n' "$$found" >&2; exit 1; }
 	$(BIN)/python compiled/check.py
 
 .PHONY: format

@@ -22,12 +22,14 @@ from ritornello.origins import Origin
 from ritornello.runs.records import Call
 from ritornello.times import duration_of
 
-History = Literal["summary", "keep", "full", "minimal"]
+HistoryPolicy = Literal["summary", "keep", "full", "minimal"]
 
 _MANY = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
 
 class Definition:
+    """A durable function with its checked options, as callers and workers share it."""
+
     def __init__(
         self,
         call: Callable[..., Any],
@@ -56,7 +58,7 @@ class Definition:
         deadline: Seconds | None = None,
         in_order: bool = False,
         give_way: bool = False,
-        history: History = "keep",
+        history: HistoryPolicy = "keep",
         take_turns: bool = False,
         keep_parked: Seconds | None = None,
         sealed: bool = False,
@@ -100,7 +102,7 @@ class Definition:
                 "give_way cannot be used with undo or cancel_children: a run that gives way "
                 "would leave its steps as they are"
             )
-        if history not in get_args(History):
+        if history not in get_args(HistoryPolicy):
             raise ValueError(f"history is {history!r}; it must be minimal, summary, keep or full")
         self.history = history
         self.is_sealed = sealed
@@ -122,10 +124,14 @@ class Definition:
         parameters = self.signature.parameters.values()
         self._is_simple = all(one.kind is one.POSITIONAL_OR_KEYWORD for one in parameters)
         self.keywords = [one.name for one in parameters if one.kind is one.KEYWORD_ONLY]
-        for one in parameters:
-            if schedule and one.default is one.empty and one.kind not in _MANY:
+        if schedule is not None:
+            self._check_defaults()
+
+    def _check_defaults(self) -> None:
+        for one in self.signature.parameters.values():
+            if one.default is one.empty and one.kind not in _MANY:
                 raise ValueError(
-                    f"{found} has a schedule, so its argument {one.name} needs a default"
+                    f"{self.name} has a schedule, so its argument {one.name} needs a default"
                 )
 
     def _handler(self, function: object) -> "Definition":

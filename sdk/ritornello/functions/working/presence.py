@@ -216,15 +216,8 @@ class Presence:
             schedule = definition.plan or (definition.schedule if planner.is_new else None)
             if definition.schedule is None or schedule is None:
                 continue
-            active, slots = self._worker.load
-            intake = self._worker.intake if active < slots else None
             try:
-                if found.removed_by == "worker":
-                    await restore(planner, schedule, found, now_ms, intake)
-                await planner.follow(schedule, found, now_ms)
-                is_due = found.planned and not found.begun and (found.at_ms or 0) <= now_ms
-                if is_due and intake is not None and not found.pushed:
-                    await fetch(planner, intake)
+                await self._follow(planner, schedule, found, now_ms)
             except (RitornelloError, ValueError) as error:
                 if isinstance(error, RitornelloError) and _is_passing(error):
                     raise
@@ -232,6 +225,19 @@ class Presence:
                 errors.append(error)
         if errors:
             raise errors[0]
+
+    async def _follow(
+        self, planner: Planner, schedule: Schedule, found: Planned, now_ms: int
+    ) -> None:
+        """Plan one schedule, and fetch its round if that is due."""
+        active, slots = self._worker.load
+        intake = self._worker.intake if active < slots else None
+        if found.removed_by == "worker":
+            await restore(planner, schedule, found, now_ms, intake)
+        await planner.follow(schedule, found, now_ms)
+        is_due = found.planned and not found.begun and (found.at_ms or 0) <= now_ms
+        if is_due and intake is not None and not found.pushed:
+            await fetch(planner, intake)
 
     async def _leave(self) -> None:
         self._has_left = True
