@@ -17,6 +17,7 @@
             Skipped                 an earlier operation on the same session failed
             LimitExceeded           a limit of the session, its theme or the cluster
             MembersError            the cluster's members cannot be changed like this
+            QuestionClosed          the question can no longer be answered
             Overloaded              too many requests are waiting
             Unavailable             the node is stopping, or has an internal error
         DeadlineExceeded        no answer in time
@@ -26,6 +27,7 @@
         ProtocolError           the answer does not follow the protocol
         RunParked               a run of a function is parked, and has no result
         InvalidMessage          a message to a run does not have the expected type
+        LargeValueMissing       a large value cannot be read from its store
         SecretMissing           a value is sealed, and the app lacks its secret
         SealBroken              a sealed value is damaged
         StepFailed              a step of a function has failed as often as it may

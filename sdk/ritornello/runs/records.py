@@ -186,9 +186,11 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         return f"the message {name}" if name else "an operation of a newer release"
 
 
-TIMERS_FORMAT, NEWEST_FORMAT = 6, 9
+# The formats that have a marker. docs/compatibility.md lists all formats.
+TIMERS_FORMAT = 6
+TASKS_FORMAT = 9
 # Workers of earlier releases cannot decode these, by format. They are written as in `_MARKERS`.
-MARKERS = {number: Record(0, line=f"format {number}") for number in (TIMERS_FORMAT, NEWEST_FORMAT)}
+MARKERS = {number: Record(0, line=f"format {number}") for number in (TIMERS_FORMAT, TASKS_FORMAT)}
 _MARKERS = {b'{"n":"format %d"}' % number: one for number, one in MARKERS.items()}
 _FORMATS = {id(one): number for number, one in MARKERS.items()}
 

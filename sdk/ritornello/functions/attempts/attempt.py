@@ -182,7 +182,7 @@ class Attempt:
         return journal
 
     async def _catch_up(self, missed: Activation, ending: Ending) -> Activation:
-        """Replace a round with one that is due now."""
+        """Replace a missed round with a new round that is due now."""
         world = self._world
         call = self._rounds.next_call(missed.journal, ending, None, world.now_ms)
         taken = await finishing.begin_anew(missed, call)
@@ -294,7 +294,7 @@ class Attempt:
         return verdict and self._world.with_readable_reason(verdict)
 
     async def _end(self, ending: Ending) -> Verdict | None:
-        """Do what was decided. Returns the verdict, unless it is given already."""
+        """Carry out an ending. Returns the verdict, unless it is given already."""
         verdict = ending.verdict
         if ending.cause is not None:
             self._error = ending.cause
@@ -377,7 +377,7 @@ class Attempt:
         return None
 
     async def _fail(self, ending: Ending, error: Exception) -> None:
-        """Log and record a failure, and then do what was decided."""
+        """Log and record a failure, and then carry out its ending."""
         world, attempts = self._world, self._definition.attempts
         self._error = error
         hide_ours(error)

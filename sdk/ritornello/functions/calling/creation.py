@@ -135,6 +135,7 @@ class Start:
                     await delete()
 
     def _adopt(self, task: Task, runs: list[R]) -> None:
+        """Note new runs as children of the current one, so that its cancellation reaches them."""
         started = task.activation.children.started
         for run in runs:
             run.created = run.created and run not in started

@@ -75,7 +75,7 @@ from ritornello.functions.core.waits import (
 )
 from ritornello.models import SessionMessage
 from ritornello.runs.choices import Choices
-from ritornello.runs.records import CANCEL, IO, NEWEST_FORMAT, Alarm, Record
+from ritornello.runs.records import CANCEL, IO, TASKS_FORMAT, Alarm, Record
 from ritornello.verdicts import Park, Store
 
 ROOM = 10_000  # chunks that every cluster allows; an empty record tests if this one allows more
@@ -292,7 +292,7 @@ class Order:
 
         It does not apply to records without the marker, because they were written without it.
         """
-        is_old = self.is_replaying and self.journal.format < NEWEST_FORMAT
+        is_old = self.is_replaying and self.journal.format < TASKS_FORMAT
         return not is_old and self._unwritten.mark()
 
     def overlook(self) -> None:
@@ -926,6 +926,7 @@ class Order:
             self.note(Record(0, wait.record.task, of=wait.record.n, message=message.number))
 
     def _adopt(self, asked: Record, *, everywhere: bool = False) -> Entry | None:
+        """Find the record of a step that was recorded before it had a name."""
         entry = self.journal.adopt(asked, everywhere=everywhere)
         if entry is not None and asked.name is not None:
             record = entry.record

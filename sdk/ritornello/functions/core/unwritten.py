@@ -9,7 +9,7 @@ from ritornello.core.levels import LINKS_LEVEL, MARKERS_LEVEL
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.states import Waits
 from ritornello.functions.core.waits import For
-from ritornello.runs.records import MARKERS, NEWEST_FORMAT, TIMERS_FORMAT, Alarm, Record
+from ritornello.runs.records import MARKERS, TASKS_FORMAT, TIMERS_FORMAT, Alarm, Record
 
 _READINGS_MAX = 10  # of the loop's clock, between two writes; a loop may poll it
 
@@ -64,12 +64,12 @@ class Unwritten:
     @property
     def may_mark(self) -> bool:
         """Whether the run may have the newest marker."""
-        return self.level >= MARKERS_LEVEL or self._journal.format == NEWEST_FORMAT
+        return self.level >= MARKERS_LEVEL or self._journal.format == TASKS_FORMAT
 
     def mark(self) -> bool:
         """Write the newest marker before the next records, if that is allowed."""
         if self.may_mark:
-            self._format = NEWEST_FORMAT
+            self._format = TASKS_FORMAT
         return self.may_mark
 
     def correct(self, note: Record, event: Record) -> bool:

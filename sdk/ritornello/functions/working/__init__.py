@@ -1,1 +1,1 @@
-"""Starts a worker, and tells the cluster that it lives, with its functions and their limits."""
+"""Starts a worker, tells the cluster about it and its functions, and frees its runs if it dies."""
