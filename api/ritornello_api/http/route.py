@@ -1,7 +1,7 @@
 """The types of a row in the table of routes."""
 
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
 
@@ -15,14 +15,6 @@ from ritornello_api.words import requests as ask
 Handler = Callable[[Call], Awaitable[web.StreamResponse]]
 
 NO_BODY = type(None)
-
-# The modules whose routes are listed under another name in the OpenAPI document.
-_TAGS = {
-    **dict.fromkeys(("listing", "operate", "output"), "sessions"),
-    **dict.fromkeys(("activity", "snapshots"), "cluster"),
-    "document": "about",
-    "metrics": "health",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +42,9 @@ class Route:
     """One method of one path."""
 
     request: str  # method and path: `GET /v1/cluster`
+    # Tag and action: `cluster_show`. Never change it: it is the `operationId`, from which generated
+    # clients name their methods, and the message in the audit log.
+    name: str
     handler: Handler
     scope: Scope | None  # the required scope, or None if no token is needed
     asks: type[ask.Request] | None = None  # the request whose fields are in the body or the query
@@ -71,19 +66,27 @@ class Route:
 
     @cached_property
     def tag(self) -> str:
-        """The section of the OpenAPI document, which follows from the handler's module."""
-        *_, package, module = self.handler.__module__.split(".")
-        return _TAGS.get(module, module) if package == "http" else package
-
-    @property
-    def name(self) -> str:
-        """The name in the OpenAPI document and in metrics."""
-        return f"{self.tag}_{self.handler.__name__}" + ("_by_key" if "{key}" in self.path else "")
+        """The section of the OpenAPI document: the first word of the name."""
+        return self.name.partition("_")[0]
 
 
-def read_route(path: str, handler: Handler, reply: Reply, *options: Option, **more: Any) -> Route:  # noqa: ANN401 - fields of `Route`
+def read_route(
+    path: str,
+    name: str,
+    handler: Handler,
+    reply: Reply,
+    *options: Option,
+    **more: Any,  # noqa: ANN401 - fields of `Route`
+) -> Route:
     """A GET that requires the scope `read`."""
-    return Route(f"GET {path}", handler, Scope.READ, options=options, replies=(reply,), **more)
+    return Route(
+        f"GET {path}", name, handler, Scope.READ, options=options, replies=(reply,), **more
+    )
+
+
+def by_key(routes: Iterable[Route]) -> list[Route]:
+    """Give routes with a key in their path other names than the same routes with an id."""
+    return [replace(one, name=f"{one.name}_by_key") for one in routes]
 
 
 LIMIT = Option("limit", ask.PageSize, "The maximum length of the page.")

@@ -2,8 +2,8 @@
 
 To add a route, write a handler, and add a row. In the document, the first line of the handler's
 docstring becomes the summary, and the rest becomes the description. Most fields of a row only
-describe the route in the document. The server itself uses method, path, handler, scope and
-`run_in`, and checks `Accept` against the media types.
+describe the route in the document. The server itself uses method, path, name, handler, scope
+and `run_in`, and checks `Accept` against the media types.
 """
 
 from functools import partial
@@ -36,7 +36,16 @@ from ritornello_api.http import (
 from ritornello_api.http.bodies import JSON, SESSION
 from ritornello_api.http.calls import APPLIED_INDEX, EPOCH
 from ritornello_api.http.calls import SESSION as SESSION_HEADER
-from ritornello_api.http.route import CURSOR, LIMIT, Handler, Option, Reply, Route, read_route
+from ritornello_api.http.route import (
+    CURSOR,
+    LIMIT,
+    Handler,
+    Option,
+    Reply,
+    Route,
+    by_key,
+    read_route,
+)
 from ritornello_api.runs.routes import RUN_ROUTES
 from ritornello_api.security import Scope
 from ritornello_api.words import requests as ask
@@ -120,6 +129,7 @@ def _of_a_session(path: str) -> list[Route]:
     return [
         Route(
             f"GET {path}",
+            "sessions_show",
             sessions.show,
             Scope.READ,
             options=(
@@ -151,6 +161,7 @@ def _of_a_session(path: str) -> list[Route]:
         ),
         Route(
             f"GET {path}/output",
+            "sessions_output",
             output.output,
             Scope.READ,
             options=(
@@ -172,6 +183,7 @@ def _of_a_session(path: str) -> list[Route]:
         ),
         Route(
             f"DELETE {path}",
+            "sessions_remove",
             sessions.remove,
             Scope.OPERATE,
             asks=ask.Remove,
@@ -180,6 +192,7 @@ def _of_a_session(path: str) -> list[Route]:
         ),
         Route(
             f"POST {path}/acquire",
+            "sessions_take",
             sessions.take,
             Scope.OPERATE,
             asks=ask.Take,
@@ -191,6 +204,7 @@ def _of_a_session(path: str) -> list[Route]:
         *(
             Route(
                 f"POST {path}/{verb}",
+                f"sessions_{verb}",
                 handler,
                 Scope.OPERATE,
                 asks=asks,
@@ -206,10 +220,16 @@ def _of_a_session(path: str) -> list[Route]:
 
 
 def _theme_change(
-    method: str, path: str, handler: Handler, scope: Scope, fields: type[Struct] | None = None
+    method: str,
+    path: str,
+    name: str,
+    handler: Handler,
+    scope: Scope,
+    fields: type[Struct] | None = None,
 ) -> Route:
     return Route(
         f"{method} /v1/themes/{{theme}}/{path}",
+        name,
         handler,
         scope,
         fields=fields,
@@ -218,9 +238,10 @@ def _theme_change(
     )
 
 
-def _health(path: str, handler: Handler) -> Route:
+def _health(path: str, name: str, handler: Handler) -> Route:
     return Route(
         f"GET {path}",
+        name,
         handler,
         None,
         replies=(
@@ -233,6 +254,7 @@ def _health(path: str, handler: Handler) -> Route:
 ROUTES: tuple[Route, ...] = (
     Route(
         "POST /v1/themes/{theme}/sessions",
+        "sessions_create",
         sessions.create,
         Scope.OPERATE,
         asks=ask.New,
@@ -245,6 +267,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     read_route(
         "/v1/themes/{theme}/sessions",
+        "sessions_show_all",
         listing.show_all,
         Reply(200, listing.SessionListAnswer, "A page.", (APPLIED_INDEX,)),
         *_LISTING,
@@ -252,12 +275,14 @@ ROUTES: tuple[Route, ...] = (
     ),
     _get(
         "/v1/sessions",
+        "sessions_find",
         listing.find,
         Reply(200, listing.SessionListAnswer, "A page.", (APPLIED_INDEX,)),
         *_LISTING,
     ),
     Route(
         "POST /v1/acquire",
+        "sessions_acquire",
         sessions.acquire,
         Scope.OPERATE,
         asks=ask.Acquire,
@@ -270,9 +295,10 @@ ROUTES: tuple[Route, ...] = (
         gives=SESSION,
     ),
     *_of_a_session("/v1/sessions/{id}"),
-    *_of_a_session("/v1/themes/{theme}/keys/{key}"),
+    *by_key(_of_a_session("/v1/themes/{theme}/keys/{key}")),
     Route(
         "POST /v1/txn",
+        "sessions_transact",
         sessions.transact,
         Scope.OPERATE,
         asks=ask.Txn,
@@ -283,6 +309,7 @@ ROUTES: tuple[Route, ...] = (
     *RUN_ROUTES,
     _get(
         "/v1/questions",
+        "questions_show_all",
         questions.show_all,
         Reply(200, questions.QuestionsAnswer, "A page."),
         Option("theme", str, "Only questions of this function."),
@@ -292,6 +319,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "POST /v1/questions/{question}/answer",
+        "questions_answer",
         questions.answer,
         Scope.OPERATE,
         fields=questions.ChoiceFields,
@@ -300,6 +328,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "POST /v1/consumers/{name}/heartbeat",
+        "consumers_heartbeat",
         consumers.heartbeat,
         Scope.OPERATE,
         replies=(Reply(200, HeldAnswer),),
@@ -307,6 +336,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     read_route(
         "/v1/operate",
+        "sessions_operate",
         operate.operate,
         Reply(101, text="The WebSocket."),
         gives=(JSON,),
@@ -314,6 +344,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "GET /v1/me",
+        "access_me",
         access.me,
         None,  # callers without a token learn here whether a token is required
         replies=(Reply(200, access.MeAnswer, "Your name and rights."),),
@@ -321,6 +352,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "POST /v1/ticket",
+        "access_ticket",
         access.ticket,
         Scope.READ,
         fields=access.TicketFields,
@@ -329,12 +361,14 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "DELETE /v1/ticket",
+        "access_sign_out",
         access.sign_out,
         None,  # must also work if the cookie has expired
         replies=(Reply(204, text="The cookie was deleted."),),
     ),
     _get(
         "/v1/themes",
+        "themes_show_all",
         themes.show_all,
         Reply(200, themes.ThemesAnswer, "A page."),
         Option(
@@ -353,18 +387,31 @@ ROUTES: tuple[Route, ...] = (
     ),
     read_route(
         "/v1/themes/{theme}",
+        "themes_show",
         themes.show,
         Reply(200, themes.ThemeAnswer, "The theme."),
         _CONSISTENCY,
         problems=(404, *_READING),
     ),
-    _theme_change("PATCH", "policy", themes.set_policy, Scope.ADMIN, themes.PolicyFields),
-    _theme_change("DELETE", "policy/{setting}", themes.reset_policy, Scope.ADMIN),
-    _theme_change("PUT", "defaults", themes.set_defaults, Scope.OPERATE, themes.PolicyFields),
-    _theme_change("POST", "pause", themes.pause, Scope.ADMIN),
-    _theme_change("POST", "resume", themes.resume, Scope.ADMIN),
+    _theme_change(
+        "PATCH", "policy", "themes_set_policy", themes.set_policy, Scope.ADMIN, themes.PolicyFields
+    ),
+    _theme_change(
+        "DELETE", "policy/{setting}", "themes_reset_policy", themes.reset_policy, Scope.ADMIN
+    ),
+    _theme_change(
+        "PUT",
+        "defaults",
+        "themes_set_defaults",
+        themes.set_defaults,
+        Scope.OPERATE,
+        themes.PolicyFields,
+    ),
+    _theme_change("POST", "pause", "themes_pause", themes.pause, Scope.ADMIN),
+    _theme_change("POST", "resume", "themes_resume", themes.resume, Scope.ADMIN),
     _get(
         "/v1/functions",
+        "functions_show_all",
         functions.show_all,
         Reply(200, functions.FunctionsAnswer, "A page."),
         *_PAGING,
@@ -372,6 +419,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     read_route(
         "/v1/functions/{function}",
+        "functions_show",
         functions.show,
         Reply(200, functions.FunctionAnswer, "The function."),
         _CONSISTENCY,
@@ -380,6 +428,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "DELETE /v1/functions/{function}",
+        "functions_forget",
         functions.forget,
         Scope.ADMIN,
         replies=(Reply(200, functions.ForgottenAnswer),),
@@ -387,6 +436,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     read_route(
         "/v1/workers",
+        "workers_show_all",
         workers.show_all,
         Reply(200, workers.WorkersAnswer, "A page."),
         Option("function", str, "Only workers that have this function."),
@@ -396,6 +446,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "PUT /v1/workers/{worker}",
+        "workers_declare",
         workers.declare,
         Scope.OPERATE,
         fields=workers.WorkerFields,
@@ -404,6 +455,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "POST /v1/workers/{worker}/renew",
+        "workers_renew",
         workers.renew,
         Scope.OPERATE,
         fields=workers.RenewFields,
@@ -412,22 +464,36 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "DELETE /v1/workers/{worker}",
+        "workers_leave",
         workers.leave,
         Scope.OPERATE,
         replies=(Reply(200, workers.LeftAnswer),),
         problems=_READING,
     ),
-    read_route("/v1/cluster", cluster.show, Reply(200, cluster.ClusterAnswer, "The status.")),
+    read_route(
+        "/v1/cluster",
+        "cluster_show",
+        cluster.show,
+        Reply(200, cluster.ClusterAnswer, "The status."),
+    ),
     Route(
         "POST /v1/cluster/transfer",
+        "cluster_transfer",
         cluster.transfer,
         Scope.ADMIN,
         fields=cluster.TransferFields,
         replies=(Reply(200, cluster.TransferAnswer),),
     ),
-    _get("/v1/cluster/limits", cluster.show_limits, Reply(200, cluster.LimitsAnswer), _CONSISTENCY),
+    _get(
+        "/v1/cluster/limits",
+        "cluster_show_limits",
+        cluster.show_limits,
+        Reply(200, cluster.LimitsAnswer),
+        _CONSISTENCY,
+    ),
     Route(
         "PATCH /v1/cluster/limits",
+        "cluster_set_limits",
         cluster.set_limits,
         Scope.ADMIN,
         fields=cluster.LimitsFields,
@@ -436,6 +502,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "GET /v1/cluster/snapshot",
+        "cluster_download",
         snapshots.download,
         Scope.ADMIN,
         replies=(Reply(200, bytes, "The SQLite file.", (APPLIED_INDEX,)),),
@@ -444,20 +511,28 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "POST /v1/cluster/backups",
+        "cluster_report_backup",
         snapshots.report_backup,
         Scope.ADMIN,
         replies=(Reply(204),),
     ),
     read_route(
         "/v1/activity",
+        "cluster_show_activity",
         activity.show_activity,
         Reply(200, activity.ActivityAnswer, "The activity."),
         Option("theme", ask.Theme, "Only the activity of this theme."),
         Option("task", ask.Group, "Only the attempts of this Django task in the theme."),
     ),
-    read_route("/v1/members", members.show_all, Reply(200, members.MembersAnswer, "The members.")),
+    read_route(
+        "/v1/members",
+        "members_show_all",
+        members.show_all,
+        Reply(200, members.MembersAnswer, "The members."),
+    ),
     Route(
         "PUT /v1/members/{id}",
+        "members_put",
         members.put,
         Scope.ADMIN,
         fields=members.MemberFields,
@@ -466,6 +541,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "DELETE /v1/members/{id}",
+        "members_remove",
         members.remove,
         Scope.ADMIN,
         options=(
@@ -480,6 +556,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     _get(
         "/v1/events",
+        "events_follow",
         events.follow,
         Reply(200, str, "A stream of events.", (APPLIED_INDEX,), events.EVENTS),
         Option(
@@ -496,21 +573,29 @@ ROUTES: tuple[Route, ...] = (
     *(
         Route(
             f"GET {path}",
+            name,
             handler,
             None,
             replies=(Reply(200, str, text), Reply(304, text="The browser's copy is up to date.")),
             problems=(404,),
             gives=gives,
         )
-        for path, handler, text, gives in (
-            ("/", console.page, "The page.", console.PAGE_TYPES),
-            ("/console/{folder}/{file}", console.file, "The file.", console.FILE_TYPES),
+        for path, name, handler, text, gives in (
+            ("/", "console_page", console.page, "The page.", console.PAGE_TYPES),
+            (
+                "/console/{folder}/{file}",
+                "console_file",
+                console.file,
+                "The file.",
+                console.FILE_TYPES,
+            ),
         )
     ),
-    _health("/livez", health.live),
-    _health("/readyz", health.ready),
+    _health("/livez", "health_live", health.live),
+    _health("/readyz", "health_ready", health.ready),
     Route(
         "GET /metrics",
+        "health_show",
         metrics.show,
         None,  # the handler requires the scope read, unless the server listens on loopback
         replies=(Reply(200, str, "The metrics, in the text format of Prometheus."),),
@@ -519,6 +604,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "GET /openapi.json",
+        "about_show",
         document.document_of(lambda: ROUTES),
         None,
         replies=(Reply(200, dict[str, Any], "This document."),),

@@ -144,12 +144,12 @@ async def _read(
 
 
 def _change(kind: type[ask.Targeted], description: str) -> Handler:
-    """Make the handler for one operation. The OpenAPI document shows its name and docstring."""
+    """Make the handler for one operation. The OpenAPI document shows its docstring."""
 
     async def change(call: Call) -> web.Response:
         return call.result(await call.operate(call.target, await call.body(kind)))
 
-    change.__name__, change.__doc__ = ask.op_name(kind), description
+    change.__doc__ = description
     return change
 
 

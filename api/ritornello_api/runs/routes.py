@@ -5,7 +5,16 @@ from functools import partial
 from typing import Any, Literal
 
 from ritornello_api.http.bodies import JSON
-from ritornello_api.http.route import CURSOR, LIMIT, Handler, Option, Reply, Route, read_route
+from ritornello_api.http.route import (
+    CURSOR,
+    LIMIT,
+    Handler,
+    Option,
+    Reply,
+    Route,
+    by_key,
+    read_route,
+)
 from ritornello_api.runs import (
     actions,
     answers,
@@ -55,6 +64,7 @@ _RUN = Reply(200, Run, "The run.")
 
 def _post(
     path: str,
+    name: str,
     handler: Handler,
     fields: Any,  # noqa: ANN401 - a type
     *replies: Reply,
@@ -62,12 +72,14 @@ def _post(
 ) -> Route:
     traced = ("traceparent", "tracestate") if handler is calling.start else ()
     headers = ("Idempotency-Key", *traced)
-    return _writing(f"POST {path}", handler, scope, fields=fields, headers=headers, replies=replies)
+    return _writing(
+        f"POST {path}", name, handler, scope, fields=fields, headers=headers, replies=replies
+    )
 
 
-def _delete(path: str, handler: Handler, done: str) -> Route:
+def _delete(path: str, name: str, handler: Handler, done: str) -> Route:
     reply = Reply(200, answers.RunDeletedAnswer, done)
-    return _writing(f"DELETE {path}", handler, Scope.ADMIN, replies=(reply,))
+    return _writing(f"DELETE {path}", name, handler, Scope.ADMIN, replies=(reply,))
 
 
 def _of_a_run(path: str) -> tuple[Route, ...]:
@@ -75,6 +87,7 @@ def _of_a_run(path: str) -> tuple[Route, ...]:
     return (
         _get(
             path,
+            "runs_show",
             reading.show,
             _RUN,
             Option("wait", ask.Duration, "How long to wait for the end: `20` seconds, `1m`."),
@@ -82,6 +95,7 @@ def _of_a_run(path: str) -> tuple[Route, ...]:
         ),
         _get(
             f"{path}/steps",
+            "runs_steps",
             reading.steps,
             Reply(200, answers.StepsAnswer, "A page."),
             LIMIT,
@@ -90,6 +104,7 @@ def _of_a_run(path: str) -> tuple[Route, ...]:
         ),
         _post(
             f"{path}/messages/{{message}}",
+            "runs_send",
             calling.send,
             bytes,
             Reply(200, answers.RunSentAnswer, "The cluster has stored the message."),
@@ -97,22 +112,35 @@ def _of_a_run(path: str) -> tuple[Route, ...]:
         ),
         _post(
             f"{path}/cancel",
+            "runs_cancel",
             changing.cancel,
             requests.CancelFields,
             Reply(200, answers.RunCancelledAnswer, "The run has ended, or will undo its steps."),
         ),
-        _post(f"{path}/rewind", changing.rewind, requests.RewindFields, _RUN),
-        _post(f"{path}/forget", changing.forget, requests.ForgetFields, _RUN),
-        _post(f"{path}/unpark", changing.unpark, requests.NoFields, _RUN),
-        _post(f"{path}/bring_forward", changing.bring_forward, requests.NoFields, _RUN),
-        _delete(path, remembered.delete, "The run is deleted."),
-        _delete(f"{path}/history", remembered.delete_history, "The history of the run is deleted."),
+        _post(f"{path}/rewind", "runs_rewind", changing.rewind, requests.RewindFields, _RUN),
+        _post(f"{path}/forget", "runs_forget", changing.forget, requests.ForgetFields, _RUN),
+        _post(f"{path}/unpark", "runs_unpark", changing.unpark, requests.NoFields, _RUN),
+        _post(
+            f"{path}/bring_forward",
+            "runs_bring_forward",
+            changing.bring_forward,
+            requests.NoFields,
+            _RUN,
+        ),
+        _delete(path, "runs_delete", remembered.delete, "The run is deleted."),
+        _delete(
+            f"{path}/history",
+            "runs_delete_history",
+            remembered.delete_history,
+            "The history of the run is deleted.",
+        ),
     )
 
 
 RUN_ROUTES = (
     _post(
         "/v1/functions/{function}/runs",
+        "runs_start",
         calling.start,
         requests.StartFields,
         Reply(201, answers.StartedRun, "The new run.", ("Location",)),
@@ -121,6 +149,7 @@ RUN_ROUTES = (
     ),
     _get(
         "/v1/runs",
+        "runs_show_all",
         lists.show_all,
         Reply(200, answers.RunsAnswer, "A page."),
         *_FILTERS,
@@ -129,27 +158,42 @@ RUN_ROUTES = (
     ),
     _get(
         "/v1/run_counts",
+        "runs_count",
         counts.count,
         Reply(200, RunCounts, "The counts."),
         *_FILTERS,
         Option("by", Literal["cause", "group"], "What to count by. Default: `cause`."),
     ),
     replace(
-        _post("/v1/run_actions", actions.act, requests.ActionFields, Reply(200, RunChanges)),
+        _post(
+            "/v1/run_actions",
+            "runs_act",
+            actions.act,
+            requests.ActionFields,
+            Reply(200, RunChanges),
+        ),
         options=(*_FILTERS, LIMIT, CURSOR),
     ),
     *_of_a_run("/v1/runs/{id}"),
     _post(
         "/v1/runs/{id}/erase",
+        "runs_erase",
         erasing.erase,
         requests.NoFields,
         Reply(200, RunChanges),
         scope=Scope.ADMIN,
     ),
-    *_of_a_run("/v1/functions/{function}/keys/{key}"),
-    _post("/v1/functions/{function}/run_now", changing.run_now, requests.NoFields, _RUN),
+    *by_key(_of_a_run("/v1/functions/{function}/keys/{key}")),
+    _post(
+        "/v1/functions/{function}/run_now",
+        "runs_run_now",
+        changing.run_now,
+        requests.NoFields,
+        _RUN,
+    ),
     _get(
         "/v1/functions/{function}/stats",
+        "runs_stats",
         remembered.stats,
         Reply(200, answers.StatsAnswer, "The counts."),
         Option("since", str, f"By default, a week before `until`: {_TIME}"),

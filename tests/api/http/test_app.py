@@ -88,7 +88,7 @@ async def test_an_interrupted_answer_is_not_followed_by_another(
         await response.write(b"a part")
         raise ValueError("no more")
 
-    routes = (Route("GET /broken", break_off, None),)
+    routes = (Route("GET /broken", "test_broken", break_off, None),)
     listener = Http(running.front, routes=routes).listener()
     await listener.start(Address("127.0.0.1", 0))
     reader, writer = await asyncio.open_connection(*listener.addresses[0])
