@@ -19,24 +19,38 @@ NEW_NAMES = {
 }
 
 
-# For each package of `ritornello_api`: the modules that were moved into it from `ritornello_api`
-# itself.
-MOVED = {
-    "holding": ("budget", "consumers", "history", "waiting"),
-    "http": ("openapi",),
-    "process": ("descriptors", "release", "signals", "statuses"),
-    "security": ("audit",),
-    "telemetry": ("health", "logs", "metrics", "tracing"),
-    "words": ("answers", "identifiers", "problems", "requests", "tracecontext"),
+# Modules that have moved within `ritornello_api`: the old package, the new one, and their names.
+MOVED = (
+    ("", "holding.", "budget consumers history waiting"),
+    ("", "http.", "openapi"),
+    ("", "process.", "descriptors release signals statuses"),
+    ("", "security.", "audit"),
+    ("", "telemetry.", "health logs metrics tracing"),
+    ("", "words.", "answers identifiers problems requests tracecontext"),
+    ("commands.", "dev.", "chaos"),
+    ("http.", "routes.cluster.", "activity health members metrics snapshots"),
+    ("http.", "routes.functions.", "workers"),
+    ("http.", "routes.runs.", "questions"),
+    ("http.", "routes.sessions.", "consumers events listing operate output themes"),
+    ("http.", "routes.site.", "access console document"),
+    ("runs.", "routes.runs.", "actions answers calling changing counts erasing"),
+    ("runs.", "routes.runs.", "finding history lists reading requests shortening"),
+)
+# Modules that have also changed their own names.
+RENAMED = {
+    "commands.dev": "dev.command",
+    "http.cluster": "routes.cluster.status",
+    "http.functions": "routes.functions.declared",
+    "http.routes": "routes.table",
+    "http.sessions": "routes.sessions.operations",
+    "runs.remembered": "routes.runs.deleting",
+    "runs.routes": "routes.runs.table",
 }
 _MOVED = {
-    f"ritornello_api.{name}": f"ritornello_api.{package}.{name}"
-    for package, names in MOVED.items()
-    for name in names
-} | {
-    "ritornello_api.commands.chaos": "ritornello_api.dev.chaos",
-    "ritornello_api.commands.dev": "ritornello_api.dev.command",
-}
+    f"ritornello_api.{old}{name}": f"ritornello_api.{new}{name}"
+    for old, new, names in MOVED
+    for name in names.split()
+} | {f"ritornello_api.{old}": f"ritornello_api.{new}" for old, new in RENAMED.items()}
 
 
 def _new_name(name: str) -> str:

@@ -26,11 +26,12 @@ import uvloop
 from ritornello_api.frontend import FrontEnd
 from ritornello_api.gateway import Gateway
 from ritornello_api.holding.budget import ErrorBudget
-from ritornello_api.http import console
 from ritornello_api.http.app import Http
 from ritornello_api.http.listening import HttpListener
 from ritornello_api.process import descriptors, signals
 from ritornello_api.process.statuses import ExitStatus, disk_status
+from ritornello_api.routes.site import console
+from ritornello_api.routes.table import ROUTES
 from ritornello_api.security import Authenticator, FileWatch, NoTokens, ServerTls, Tokens
 from ritornello_api.settings.build import ServerSettings
 from ritornello_api.telemetry import logs
@@ -171,7 +172,7 @@ class Server:
         if operation.tracing == "otlp":
             endpoint, node_id = operation.tracing_endpoint, self.settings.node.node_id
             self._front.tracing = Tracing.to_otlp(endpoint, node_id)
-        self._http = serving = Http(self._front)
+        self._http = serving = Http(self._front, ROUTES)
         metrics.connection_count = lambda: serving.connections
         self._listener = serving.listener(None if tls is None else tls.context)
         await self._start_node(self._listener, http.bind)

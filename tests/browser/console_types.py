@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from ritornello_api.http.openapi import document
-from ritornello_api.http.routes import ROUTES
+from ritornello_api.routes.table import ROUTES
 
 _SIMPLE = {
     "boolean": "boolean",

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from ritornello_api.http.openapi import document
-from ritornello_api.http.routes import ROUTES
+from ritornello_api.routes.table import ROUTES
 
 FOLDER = Path(__file__).parent
 SOURCES = FOLDER.parents[1] / "sdk" / "typescript"

@@ -13,7 +13,7 @@ import trustme
 from aiohttp import ClientSession, ClientTimeout
 
 from ritornello_api.dev.local_cluster import LocalNode
-from ritornello_api.http.routes import ROUTES
+from ritornello_api.routes.table import ROUTES
 from ritornello_api.websocket.frames import JSON
 from tests.api.processes import processes
 from tests.api.security.files import entry, swap, write_pair

@@ -153,7 +153,7 @@ async def test_an_earlier_worker_continues_a_run_or_hands_it_back(
 async def test_a_schedule_outlasts_earlier_workers(
     ritornello_server: LocalServer, earlier: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ritornello_api.http.workers.WORKER_RENEWS_MS", 100)
+    monkeypatch.setattr("ritornello_api.routes.functions.workers.WORKER_RENEWS_MS", 100)
     app, clock = ritornello.App(ritornello_server.url), ritornello_server.clock
     runs: asyncio.Queue[Any] = asyncio.Queue()
     is_free = asyncio.Event()

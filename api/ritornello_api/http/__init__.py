@@ -1,1 +1,1 @@
-"""The HTTP server. `routes` lists all routes, including that of the WebSocket."""
+"""The machinery of HTTP: connections, routing, bodies, errors and OpenAPI. It has no routes."""

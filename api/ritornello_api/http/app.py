@@ -16,7 +16,7 @@ from msgspec import to_builtins
 from multidict import CIMultiDict, CIMultiDictProxy
 
 from ritornello_api.frontend import FrontEnd
-from ritornello_api.http import bodies, events
+from ritornello_api.http import bodies
 from ritornello_api.http.answering import Answer, HttpRequest
 from ritornello_api.http.calls import REQUEST_ID, TIMEOUT, Call, timeout_of
 from ritornello_api.http.credentials import READING, login_token, principal_of, runs_in, take_ticket
@@ -28,7 +28,7 @@ from ritornello_api.http.protocol import Server
 from ritornello_api.http.receiving import ROOM_BYTES
 from ritornello_api.http.room import Room
 from ritornello_api.http.route import Route
-from ritornello_api.http.routes import ROUTES
+from ritornello_api.http.streams import EVENT_STREAM, reconnect_later
 from ritornello_api.security import (
     ANYBODY,
     Forbidden,
@@ -65,7 +65,7 @@ class Methods(dict[str, Route]):
 class Http:
     """Serves the requests of one node."""
 
-    def __init__(self, front: FrontEnd, *, routes: Sequence[Route] = ROUTES) -> None:
+    def __init__(self, front: FrontEnd, routes: Sequence[Route]) -> None:
         self._front = front
         self._server: Server | None = None
         self._in_progress = 0  # number of current requests to routes that require a scope
@@ -274,9 +274,9 @@ class Http:
                 _log.error("unexpected error in a request", exc_info=error)
                 problem = INTERNAL
         self._front.metrics.refusals.count(problem.code)
-        is_stream = route is not None and route.gives == (events.TYPE,)
-        if is_stream and problem.retryable and request.headers.get("Accept") == events.TYPE:
-            return events.reconnect_later(problem, self._front.gateway.applied_index)
+        is_stream = route is not None and route.gives == (EVENT_STREAM,)
+        if is_stream and problem.retryable and request.headers.get("Accept") == EVENT_STREAM:
+            return reconnect_later(problem, self._front.gateway.applied_index)
         if problem.retry_after_ms is not None:
             headers["Retry-After"] = str(-(-problem.retry_after_ms // 1000))
         response = Answer(body=problem.document(request_id), status=problem.status, headers=headers)

@@ -1,4 +1,4 @@
-"""The types of a row in the table of routes."""
+"""The types of a row in a table of routes, and the parts that many rows share."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, replace
@@ -91,3 +91,13 @@ def by_key(routes: Iterable[Route]) -> list[Route]:
 
 LIMIT = Option("limit", ask.PageSize, "The maximum length of the page.")
 CURSOR = Option("cursor", str, "The `cursor` of the previous page.")
+PAGING = (LIMIT, CURSOR)
+CONSISTENCY = Option(
+    "consistency",
+    ask.Consistency,
+    "With `stale`, the node answers from its own copy, however old that is.",
+)
+
+# Error statuses of routes that read from the cluster, and of those that change it.
+READ_PROBLEMS = (429, 503, 504)
+WRITE_PROBLEMS = (422, *READ_PROBLEMS)

@@ -1,1 +1,1 @@
-"""Reads and repairs the runs of durable functions. docs/journal.md describes their format."""
+"""Reads the runs of durable functions, and checks their arguments. See docs/journal.md."""

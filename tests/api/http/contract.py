@@ -10,7 +10,7 @@ import jsonschema_rs
 import msgspec
 
 from ritornello_api.http.openapi import document
-from ritornello_api.http.routes import ROUTES
+from ritornello_api.routes.table import ROUTES
 
 
 class ContractBrokenError(AssertionError):

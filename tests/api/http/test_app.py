@@ -16,6 +16,7 @@ from aiohttp import ClientSession, web
 from ritornello_api.http.app import Http
 from ritornello_api.http.calls import Call
 from ritornello_api.http.route import Route
+from ritornello_api.routes.table import ROUTES
 from ritornello_cluster import Address
 from tests.api.http import contract, raw
 from tests.api.http.client import Client, client
@@ -59,7 +60,7 @@ async def test_requests_are_counted_and_traced_by_their_routes(
     watcher = Watcher()
     monkeypatch.setattr(running.front.metrics.http, "observe", watcher.observe)
     monkeypatch.setattr(running.front, "tracing", watcher)
-    http = Http(running.front)
+    http = Http(running.front, ROUTES)
     assert http.connections == 0
     listener = http.listener()
     await listener.start(Address("127.0.0.1", 0))
@@ -191,7 +192,7 @@ async def test_a_result_is_not_lost_if_its_caller_leaves_at_the_same_time() -> N
 async def test_a_connection_without_a_handshake_is_closed_when_the_listener_stops(
     running: Running,
 ) -> None:
-    http = Http(running.front)
+    http = Http(running.front, ROUTES)
     listener = http.listener(ssl.create_default_context(ssl.Purpose.CLIENT_AUTH))
     await listener.start(Address("127.0.0.1", 0))
     reader, writer = await asyncio.open_connection(*listener.addresses[0])
@@ -206,7 +207,7 @@ async def test_a_connection_without_a_handshake_is_closed_when_the_listener_stop
 async def test_a_connection_is_not_counted_after_a_defect_in_its_handshake(
     running: Running, caplog: pytest.LogCaptureFixture
 ) -> None:
-    http = Http(running.front)
+    http = Http(running.front, ROUTES)
     listener = http.listener("no context at all")  # type: ignore[arg-type] # that is the defect
     await listener.start(Address("127.0.0.1", 0))
     reader, writer = await asyncio.open_connection(*listener.addresses[0])

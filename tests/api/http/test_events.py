@@ -13,8 +13,8 @@ import pytest
 from aiohttp import ClientResponse, ClientSession
 
 from ritornello_api.holding import history
-from ritornello_api.http import events as module
 from ritornello_api.process.statuses import ExitStatus
+from ritornello_api.routes.sessions import events as module
 from ritornello_api.security import new_token
 from ritornello_api.settings.build import OperationSettings
 from ritornello_state import encode

@@ -11,7 +11,7 @@ import pytest
 from aiohttp import hdrs
 
 from ritornello_api.http.route import Route
-from ritornello_api.http.routes import ROUTES
+from ritornello_api.routes.table import ROUTES
 from ritornello_api.words.problems import STATUSES
 from ritornello_cluster import failures
 from ritornello_state import Failure

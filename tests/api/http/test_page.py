@@ -1,6 +1,6 @@
 """The page docs/http.md is complete. `tests/sdk/docs` runs its examples."""
 
-from ritornello_api.http.routes import ROUTES
+from ritornello_api.routes.table import ROUTES
 from tests.sdk.docs.pages import ROOT
 
 PAGE = ROOT / "docs" / "http.md"

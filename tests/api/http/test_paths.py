@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ritornello_api.http.paths import Paths
-from ritornello_api.http.routes import ROUTES
+from ritornello_api.routes.table import ROUTES
 from ritornello_api.words.problems import Refusal
 
 

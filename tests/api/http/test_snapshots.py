@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from aiohttp import ClientPayloadError, ClientSession
 
-from ritornello_api.http import snapshots
+from ritornello_api.routes.cluster import snapshots
 from ritornello_cluster.checkpoints import Checkpoints, CheckpointSettings
 from ritornello_cluster.storage.errors import DiskError, DiskFullError
 from ritornello_cluster.storage.state_file import StateFile

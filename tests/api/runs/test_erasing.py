@@ -12,7 +12,7 @@ import pytest
 import ritornello
 from ritornello.testing import LocalServer
 from ritornello_api.gateway import Gateway
-from ritornello_api.runs import erasing
+from ritornello_api.routes.runs import erasing
 from ritornello_cluster.history.rows import END_MAX
 from tests.api.http.client import Client, token_holders
 from tests.api.runs.test_actions import act

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from aiohttp import ClientSession
 
-from ritornello_api.http.routes import ROUTES
+from ritornello_api.routes.table import ROUTES
 from ritornello_api.security import Scope
 from ritornello_api.words.identifiers import theme_number
 from tests.api.http.client import client

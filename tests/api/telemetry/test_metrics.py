@@ -15,7 +15,7 @@ from aiohttp import ClientSession
 from prometheus_client.metrics_core import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
-from ritornello_api.http.routes import ROUTES
+from ritornello_api.routes.table import ROUTES
 from ritornello_api.security import Tokens, new_token
 from ritornello_api.telemetry.meters import LAG_PERIOD_S, HttpMeter, LoopLag, RefusalMeter
 from ritornello_api.telemetry.metrics import CONTENT_TYPE, METRICS, PREFIX, Kind, Metrics

@@ -10,8 +10,7 @@ import pytest
 from ritornello.errors import SessionNotFound
 from ritornello.sync import App
 from ritornello.testing import LocalServer
-from ritornello_api.http import app as http
-from ritornello_api.http.routes import ROUTES
+from ritornello_api.routes.table import ROUTES
 from ritornello_cluster.history.writer import Writer
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import Shell
@@ -195,7 +194,7 @@ def test_an_old_server_is_named(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old = [one for one in ROUTES if not one.path.startswith(("/v1/runs", "/v1/functions"))]
-    monkeypatch.setitem(http.Http.__init__.__kwdefaults__, "routes", old)
+    monkeypatch.setattr("ritornello_api.server.ROUTES", old)
     with in_a_thread(server(tmp_path)) as node:
         shell("new", "ship", "--key", "a", "--data", '{"function": "ship"}', url=node.url)
         for words in ("list", "start ship", "result ship/a", "send 1 paid", "cancel ship/a"):

@@ -9,7 +9,7 @@ import pytest
 import ritornello.sync
 from ritornello.functions.working.dead_workers import Loss, take_over
 from ritornello.sync import Client
-from ritornello_api.http import listing
+from ritornello_api.routes.sessions import listing
 from tests.api.servers import Running
 from tests.sdk.cli.commands import Shell
 from tests.sdk.cli.test_run import WITH_A_LOOP, WITH_THREADS, Program, wait_for_line

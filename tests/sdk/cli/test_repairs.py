@@ -8,8 +8,7 @@ import pytest
 
 import ritornello.sync
 from ritornello.sync import App, Function
-from ritornello_api.http import app as http
-from ritornello_api.http.routes import ROUTES
+from ritornello_api.routes.table import ROUTES
 from tests.api.servers import Running, in_a_thread, server
 from tests.sdk.cli.commands import Shell
 from tests.sdk.functions.working import in_background
@@ -153,7 +152,7 @@ def test_parked_runs_are_changed_on_a_server_without_actions(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old = [one for one in ROUTES if not one.path.startswith("/v1/run_")]
-    monkeypatch.setitem(http.Http.__init__.__kwdefaults__, "routes", old)
+    monkeypatch.setattr("ritornello_api.server.ROUTES", old)
     with in_a_thread(server(tmp_path)) as node:
         with ritornello.sync.Client(node.url) as client:
             run = client.new("ship", '{"function": "ship"}', key="a", after="1h")

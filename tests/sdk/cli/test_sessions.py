@@ -13,8 +13,8 @@ from urllib.request import Request, urlopen
 import pytest
 
 from ritornello.sync import Client
-from ritornello_api.http import listing
 from ritornello_api.process import release
+from ritornello_api.routes.sessions import listing
 from tests.api.servers import Running
 from tests.sdk.cli.commands import Shell
 

@@ -146,7 +146,7 @@ def test_a_worker_has_more_functions_than_one_acquire_can_name(
 async def test_a_worker_renews_its_record_while_its_event_loop_is_blocked(
     ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ritornello_api.http.workers.WORKER_RENEWS_MS", 20)
+    monkeypatch.setattr("ritornello_api.routes.functions.workers.WORKER_RENEWS_MS", 20)
     app = ritornello.App(ritornello_server.url)
 
     @app.function(attempts=1)

@@ -13,7 +13,7 @@ from ritornello.errors import SessionNotFound
 from ritornello.functions.checking import Checker
 from ritornello.testing import LocalServer
 from ritornello_api.functions.hand_backs import HandBacks
-from ritornello_api.http import workers
+from ritornello_api.routes.functions import workers
 from tests.sdk.functions.generator.deployments import play
 from tests.sdk.functions.test_rounds import HOUR_MS, call_of, work_for
 from tests.sdk.functions.working import working

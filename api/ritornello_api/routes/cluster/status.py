@@ -1,19 +1,14 @@
-"""The cluster's status, leadership transfer, and the limits that all nodes share."""
+"""The cluster's status, and the transfer of its leadership."""
 
 import asyncio
-from typing import Any
 
 from aiohttp import web
 from msgspec import Struct
 
 from ritornello_api.http.calls import Call
-from ritornello_api.http.settings import changes_in, settings_type
 from ritornello_api.process import release
 from ritornello_api.telemetry.warnings import ClusterWarning
 from ritornello_api.words.problems import bad_request
-from ritornello_state import encode
-from ritornello_state.limits import LIMIT_RANGES
-from ritornello_state.operations import SetLimits
 
 
 class MemberAnswer(Struct, kw_only=True):
@@ -59,17 +54,6 @@ class TransferFields(Struct, kw_only=True, forbid_unknown_fields=True):
     """The new leader. By default, the leader chooses the member that is most up to date."""
 
     to: str = ""
-
-
-LimitsFields: Any = settings_type(
-    "LimitsFields", LIMIT_RANGES, "The limits to change, for the whole cluster."
-)
-
-
-class LimitsAnswer(Struct, kw_only=True):
-    """The limits of the replicated state by name."""
-
-    limits: dict[str, int]
 
 
 async def show(call: Call) -> web.Response:
@@ -121,23 +105,3 @@ async def transfer(call: Call) -> web.Response:
     call.fields_given = {"to": to, "transferred": transferred}
     leader_now = call.front.gateway.status().leader
     return call.answer(TransferAnswer(transferred=transferred, leader=leader_now))
-
-
-async def show_limits(call: Call) -> web.Response:
-    """Read the limits of the replicated state."""
-    call.options("consistency")
-    await call.catch_up_unless_stale()
-    return _limits(call)
-
-
-async def set_limits(call: Call) -> web.Response:
-    """Change some limits of the replicated state, on all nodes."""
-    call.principal.require_all_themes()
-    changes = changes_in(await call.fields(LimitsFields))
-    await call.submit(encode(SetLimits(tuple(changes.items()))))
-    return _limits(call)
-
-
-def _limits(call: Call) -> web.Response:
-    limits = call.front.gateway.state.limits
-    return call.answer(LimitsAnswer(limits={name: getattr(limits, name) for name in LIMIT_RANGES}))

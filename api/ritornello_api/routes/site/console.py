@@ -15,7 +15,7 @@ from ritornello_api.http.answering import Answer
 from ritornello_api.http.calls import Call
 from ritornello_api.words.problems import refusal
 
-_FOLDER = Path(__file__).parents[1] / "console"
+_FOLDER = Path(__file__).parents[2] / "console"
 _PAGE = "index.html"
 
 _TYPES = {

@@ -4,9 +4,9 @@ from aiohttp import web
 from msgspec import UNSET
 
 from ritornello_api.http.calls import Call, number_in
-from ritornello_api.runs.answers import StepsAnswer
+from ritornello_api.routes.runs.answers import StepsAnswer
+from ritornello_api.routes.runs.finding import find, find_ended, target_of
 from ritornello_api.runs.ended import EndedRun
-from ritornello_api.runs.finding import find, find_ended, target_of
 from ritornello_api.runs.journals import Turns
 from ritornello_cluster.history.rows import END_MAX
 from ritornello_runs.answers import Step

@@ -13,7 +13,7 @@ from ritornello_cluster.copies import CopyInUseError, CopyLateError, StateCopy
 from ritornello_cluster.storage.errors import ClosedError, DiskFullError, StorageError
 from ritornello_state.limits import HOUR_MS, MINUTE_MS
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ritornello_api.http.snapshots")  # operators may filter by this name
 
 TYPE = "application/vnd.sqlite3"
 

@@ -3,9 +3,9 @@
 from ritornello_api.functions.declarations import undeclared
 from ritornello_api.http.calls import Call, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
-from ritornello_api.http.workers import function_theme
-from ritornello_api.runs.reading import PAGE, PAGE_MAX
-from ritornello_api.runs.requests import ActionFields
+from ritornello_api.routes.functions.workers import function_theme
+from ritornello_api.routes.runs.reading import PAGE, PAGE_MAX
+from ritornello_api.routes.runs.requests import ActionFields
 from ritornello_api.security import Scope
 from ritornello_api.security.audit import DONE
 from ritornello_api.words.identifiers import theme_number

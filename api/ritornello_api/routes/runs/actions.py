@@ -17,9 +17,9 @@ from aiohttp import web
 
 from ritornello_api.http.calls import Call, flag_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
-from ritornello_api.runs import changing, history, lists, shortening
-from ritornello_api.runs.erasing import Erasure
-from ritornello_api.runs.requests import ActionFields, fields_of
+from ritornello_api.routes.runs import changing, history, lists, shortening
+from ritornello_api.routes.runs.erasing import Erasure
+from ritornello_api.routes.runs.requests import ActionFields, fields_of
 from ritornello_api.security.audit import DONE
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import key_text

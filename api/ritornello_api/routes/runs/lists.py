@@ -13,14 +13,14 @@ from ritornello_api import listing
 from ritornello_api.gateway import Gateway
 from ritornello_api.http.calls import Call, flag_in, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
-from ritornello_api.runs import history
-from ritornello_api.runs.answers import RunsAnswer
+from ritornello_api.routes.runs import history
+from ritornello_api.routes.runs.answers import RunsAnswer
+from ritornello_api.routes.runs.finding import session_of, theme_of
+from ritornello_api.routes.runs.reading import PAGE, PAGE_MAX
+from ritornello_api.routes.runs.requests import span_in
 from ritornello_api.runs.causes import cause_of_session, is_run
 from ritornello_api.runs.ended import returned, summary_of
-from ritornello_api.runs.finding import session_of, theme_of
 from ritornello_api.runs.journals import Turns, open_run
-from ritornello_api.runs.reading import PAGE, PAGE_MAX
-from ritornello_api.runs.requests import span_in
 from ritornello_api.words.identifiers import key_text, session_number, session_text
 from ritornello_api.words.problems import bad_request
 from ritornello_api.words.requests import key_of

@@ -16,9 +16,16 @@ from msgspec import UNSET, Struct
 
 from ritornello_api.functions.declarations import declared
 from ritornello_api.http.calls import Call
-from ritornello_api.runs.answers import RunCancelledAnswer
-from ritornello_api.runs.finding import find, find_open, not_found, session_of, target_of, theme_of
-from ritornello_api.runs.requests import (
+from ritornello_api.routes.runs.answers import RunCancelledAnswer
+from ritornello_api.routes.runs.finding import (
+    find,
+    find_open,
+    not_found,
+    session_of,
+    target_of,
+    theme_of,
+)
+from ritornello_api.routes.runs.requests import (
     CancelFields,
     ForgetFields,
     NoFields,

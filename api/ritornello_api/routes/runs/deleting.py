@@ -1,72 +1,25 @@
-"""The routes that only concern ended runs: statistics, and deleting."""
+"""Deletes an ended run, or only its history."""
 
 from typing import Any
 
 import msgspec
 from aiohttp import web
-from msgspec import UNSET
 from msgspec.structs import replace
 
-from ritornello_api.http.calls import Call, number_in
-from ritornello_api.runs import history
-from ritornello_api.runs.answers import RunDeletedAnswer, StatsAnswer, StatsBucket
-from ritornello_api.runs.finding import find, not_found, target_of, theme_of
-from ritornello_api.runs.requests import span_in
+from ritornello_api.http.calls import Call
+from ritornello_api.routes.runs import history
+from ritornello_api.routes.runs.answers import RunDeletedAnswer
+from ritornello_api.routes.runs.finding import find, not_found, target_of
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import session_text, theme_number
 from ritornello_api.words.problems import Refusal, refusal
-from ritornello_cluster.history.rows import SLOT_MS, Count, Query
+from ritornello_cluster.history.rows import Query
 from ritornello_runs.records import KEPT_STEPS, read_as
 from ritornello_runs.status import OpenRun
 from ritornello_state import Phase, encode
-from ritornello_state.limits import DAY_MS
 from ritornello_state.operations import DeleteHistory
 
-_BUCKETS, _BUCKETS_MAX = 48, 1000
-_STEPS_MS = tuple(SLOT_MS * one for one in (1, 2, 3, 6, 12, 24, 36, 48, 72, 144))  # up to 12 hours
 _entries = msgspec.json.Decoder(list[dict[str, Any]])
-
-
-async def stats(call: Call) -> web.Response:
-    """Count the ended runs of a function over time, with their failures and durations.
-
-    Buckets begin at round times in UTC, so the first and the last can reach beyond your times.
-    """
-    given = call.options("since", "until", "buckets")
-    theme, gateway = theme_of(call, call.parameters["function"]), call.front.gateway
-    count = number_in(given, "buckets", _BUCKETS, 1, _BUCKETS_MAX)
-    await call.catch_up()
-    history.require_history(call)
-    since, until = span_in(given, gateway.time_ms)
-    until_ms = gateway.time_ms + 1 if until is None else until
-    since_ms = max(until_ms - 7 * DAY_MS, 0) if since is None else since
-    least_ms = (until_ms - since_ms - 1) // count
-    step_ms = next((one for one in _STEPS_MS if one >= least_ms), -(-least_ms // DAY_MS) * DAY_MS)
-    starts = range(since_ms - since_ms % step_ms, until_ms, step_ms)
-    stop_ms = starts.start + len(starts) * step_ms
-    found = await history.read(
-        call, lambda file: file.counts(theme, starts.start, stop_ms, step_ms)
-    )
-    counts = {one.start_ms: one for one in found.value}
-    return call.answer(
-        StatsAnswer(
-            function=str(gateway.state.theme_name(theme) or call.parameters["function"]),
-            bucket_ms=step_ms,
-            buckets=[_bucket(counts.get(one) or Count(one)) for one in starts],
-            gaps=history.gaps_of(found.gaps, since_ms, stop_ms),
-            note=history.note_on(call, theme),
-        )
-    )
-
-
-def _bucket(count: Count) -> StatsBucket:
-    return StatsBucket(
-        from_ms=count.start_ms,
-        runs=count.runs,
-        failed=count.failed,
-        mean_ms=count.total_ms // count.runs if count.runs else UNSET,
-        max_ms=count.longest_ms if count.runs else UNSET,
-    )
 
 
 async def delete(call: Call) -> web.Response:

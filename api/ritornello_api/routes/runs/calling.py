@@ -10,9 +10,8 @@ from msgspec.structs import asdict
 
 from ritornello_api.functions.declarations import undeclared, without_schema
 from ritornello_api.http.calls import Call
-from ritornello_api.runs.answers import RunSentAnswer, StartedRun
-from ritornello_api.runs.arguments import problem_with
-from ritornello_api.runs.finding import (
+from ritornello_api.routes.runs.answers import RunSentAnswer, StartedRun
+from ritornello_api.routes.runs.finding import (
     find_ended,
     find_open,
     has_ended,
@@ -22,13 +21,14 @@ from ritornello_api.runs.finding import (
     target_of,
     theme_of,
 )
-from ritornello_api.runs.requests import (
+from ritornello_api.routes.runs.requests import (
     StartFields,
     context_of,
     fields_of,
     idempotency_key,
     is_repeated,
 )
+from ritornello_api.runs.arguments import problem_with
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import Refusal, bad_request, refusal

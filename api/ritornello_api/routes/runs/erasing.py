@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from ritornello_api import listing
 from ritornello_api.http.calls import Call
-from ritornello_api.runs import history, lists
+from ritornello_api.routes.runs import history, lists
+from ritornello_api.routes.runs.finding import not_found
+from ritornello_api.routes.runs.requests import NoFields, fields_of
 from ritornello_api.runs.causes import is_run
-from ritornello_api.runs.finding import not_found
-from ritornello_api.runs.requests import NoFields, fields_of
 from ritornello_api.security import Scope
 from ritornello_api.security.audit import DONE
 from ritornello_api.security.errors import Forbidden

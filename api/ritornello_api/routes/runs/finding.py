@@ -10,7 +10,7 @@ from dataclasses import replace
 from msgspec import UNSET
 
 from ritornello_api.http.calls import Call, checked
-from ritornello_api.runs import history
+from ritornello_api.routes.runs import history
 from ritornello_api.runs.ended import EndedRun, add_result
 from ritornello_api.runs.journals import Turns, open_run
 from ritornello_api.security.errors import Forbidden

@@ -19,7 +19,7 @@ import msgspec
 from aiohttp import web
 
 from ritornello_api.http.calls import Call
-from ritornello_api.http.events import STREAM_HEADERS, problem_frame
+from ritornello_api.http.streams import STREAM_HEADERS, problem_frame
 from ritornello_api.output.following import Followed, place_in
 from ritornello_api.output.recent import Place
 from ritornello_api.words.problems import Refusal

@@ -17,7 +17,13 @@ from ritornello_api.functions.declarations import (
 from ritornello_api.functions.schedules import RemovedBy, plan_of
 from ritornello_api.gateway import Gateway
 from ritornello_api.http.calls import Call, number_in
-from ritornello_api.http.workers import PAGE, PAGE_MAX, WorkerView, function_theme, workers_of
+from ritornello_api.routes.functions.workers import (
+    PAGE,
+    PAGE_MAX,
+    WorkerView,
+    function_theme,
+    workers_of,
+)
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import Refusal, refusal
 from ritornello_state import encode

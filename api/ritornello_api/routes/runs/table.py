@@ -1,4 +1,4 @@
-"""The rows for runs in the table of routes."""
+"""The routes of runs and their questions."""
 
 from dataclasses import replace
 from functools import partial
@@ -8,6 +8,9 @@ from ritornello_api.http.bodies import JSON
 from ritornello_api.http.route import (
     CURSOR,
     LIMIT,
+    PAGING,
+    READ_PROBLEMS,
+    WRITE_PROBLEMS,
     Handler,
     Option,
     Reply,
@@ -15,23 +18,25 @@ from ritornello_api.http.route import (
     by_key,
     read_route,
 )
-from ritornello_api.runs import (
+from ritornello_api.routes.runs import (
     actions,
     answers,
     calling,
     changing,
     counts,
+    deleting,
     erasing,
     lists,
+    questions,
     reading,
-    remembered,
     requests,
+    statistics,
 )
 from ritornello_api.security import Scope
 from ritornello_api.words import requests as ask
 from ritornello_runs.answers import Run, RunChanges, RunCounts, RunPhase
 
-_READING = (404, 409, 429, 503, 504)
+_READING = (404, 409, *READ_PROBLEMS)
 _get = partial(read_route, problems=_READING, gives=(JSON,))
 _writing = partial(Route, problems=(*_READING, 412, 422, 507), gives=(JSON,))
 _TIME = "`90m`, `1d`, `yesterday`, or a date such as `2030-01-31 09:00`, by default in UTC."
@@ -127,11 +132,11 @@ def _of_a_run(path: str) -> tuple[Route, ...]:
             requests.NoFields,
             _RUN,
         ),
-        _delete(path, "runs_delete", remembered.delete, "The run is deleted."),
+        _delete(path, "runs_delete", deleting.delete, "The run is deleted."),
         _delete(
             f"{path}/history",
             "runs_delete_history",
-            remembered.delete_history,
+            deleting.delete_history,
             "The history of the run is deleted.",
         ),
     )
@@ -194,10 +199,33 @@ RUN_ROUTES = (
     _get(
         "/v1/functions/{function}/stats",
         "runs_stats",
-        remembered.stats,
+        statistics.stats,
         Reply(200, answers.StatsAnswer, "The counts."),
         Option("since", str, f"By default, a week before `until`: {_TIME}"),
         Option("until", str, "By default, now."),
         Option("buckets", ask.PageSize, "About how many spans of time to count. Default: 48."),
+    ),
+)
+
+QUESTION_ROUTES = (
+    read_route(
+        "/v1/questions",
+        "questions_show_all",
+        questions.show_all,
+        Reply(200, questions.QuestionsAnswer, "A page."),
+        Option("theme", str, "Only questions of this function."),
+        Option("session", str, "Only questions of the run with this id."),
+        *PAGING,
+        run_in="session",
+        problems=READ_PROBLEMS,
+    ),
+    Route(
+        "POST /v1/questions/{question}/answer",
+        "questions_answer",
+        questions.answer,
+        Scope.OPERATE,
+        fields=questions.ChoiceFields,
+        replies=(Reply(200, questions.ChoiceAnswer, "Your answer counts."),),
+        problems=(404, 409, *WRITE_PROBLEMS, 507),
     ),
 )

@@ -21,27 +21,19 @@ from aiohttp import web
 from msgspec import UNSET, Struct, UnsetType
 
 from ritornello_api.holding.history import GoneError, History, Place
-from ritornello_api.http.answering import Answer
 from ritornello_api.http.calls import APPLIED_INDEX, Call
+from ritornello_api.http.streams import RETRY_MS, STREAM_HEADERS, problem_frame
 from ritornello_api.security import Unauthenticated
 from ritornello_api.security.audit import Actor
 from ritornello_api.words.identifiers import key_text, session_text
-from ritornello_api.words.problems import DRAINING, Problem, Refusal, bad_request, refusal
+from ritornello_api.words.problems import DRAINING, Refusal, bad_request, refusal
 from ritornello_state import EventKind
 from ritornello_state.events import RawEvent
-
-TYPE = "text/event-stream"
-STREAM_HEADERS = {
-    "Content-Type": TYPE,
-    "Cache-Control": "no-store",
-    "X-Accel-Buffering": "no",  # otherwise nginx buffers events
-}
 
 STREAMS_MAX = 1000  # per node; each stream takes about 20 us per batch of events
 PAGE_EVENTS = 256  # events to examine at a time, in less than a millisecond
 PAGE_BYTES = 64 << 10  # size of the events to send at a time
 _PACE_S = 0.02  # minimum time between two sends, so that several events are sent together
-_RETRY_MS = 1000  # time after which clients reconnect
 _BUSY_RETRY_MS = 10_000
 
 _OPTIONS = ("from", "theme", "kind")
@@ -135,20 +127,6 @@ def _kinds(text: str | None) -> frozenset[EventKind]:
     return frozenset(_KINDS[one] for one in found)
 
 
-def reconnect_later(problem: Problem, log_index: int) -> Answer:
-    """Make the response to an `EventSource` that should try again later.
-
-    After any status but 200, an `EventSource` gives up for good. After this response, the
-    `EventSource` reconnects, and resumes from the same place.
-    """
-    retry_ms = problem.retry_after_ms or _RETRY_MS
-    data = _encode({"log_index": log_index, **problem.fields()})
-    return Answer(
-        body=b"retry: %d\nevent: draining\ndata: %b\n\n" % (retry_ms, data),
-        headers={"Content-Type": TYPE, "Cache-Control": "no-store", APPLIED_INDEX: str(log_index)},
-    )
-
-
 class _Stream:
     """The stream of one client. When the node stops, the client is told to use another node."""
 
@@ -208,7 +186,7 @@ class _Stream:
     def _beginning(self) -> bytes:
         """Tell the client when to reconnect, and from which place to resume."""
         place = f"id: {self._place}\n" if self._place.log_index >= 0 else ""
-        return f"retry: {_RETRY_MS}\n{place}\n".encode()
+        return f"retry: {RETRY_MS}\n{place}\n".encode()
 
     async def _send_next(self) -> None:
         """Send the next events, or wait until there are any."""
@@ -275,8 +253,3 @@ class _Stream:
             log_index=index,
         )
         return b"id: %d.%d%b%b\n\n" % (index, position, _HEADS[kind], _encode(data))
-
-
-def problem_frame(problem: Problem) -> bytes:
-    """The last event of a stream that fails."""
-    return b"event: problem\ndata: " + _encode(problem.fields()) + b"\n\n"

@@ -1,0 +1,1 @@
+"""Routes for operators: status, limits, members, backups, activity, health and metrics."""

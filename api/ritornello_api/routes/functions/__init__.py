@@ -1,0 +1,1 @@
+"""Routes that show functions, and those with which workers declare them."""

@@ -1,0 +1,1 @@
+"""Routes that start, read, repair and delete runs, and answer their questions."""

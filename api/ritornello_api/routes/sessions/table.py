@@ -1,0 +1,355 @@
+"""The routes of sessions, consumers, themes and events."""
+
+from typing import Any
+
+from msgspec import Struct
+
+from ritornello_api.gateway import ThemeOrder
+from ritornello_api.http.bodies import JSON, SESSION
+from ritornello_api.http.calls import APPLIED_INDEX, EPOCH
+from ritornello_api.http.calls import SESSION as SESSION_HEADER
+from ritornello_api.http.route import (
+    CONSISTENCY,
+    PAGING,
+    READ_PROBLEMS,
+    WRITE_PROBLEMS,
+    Handler,
+    Option,
+    Reply,
+    Route,
+    by_key,
+    read_route,
+)
+from ritornello_api.http.streams import EVENT_STREAM
+from ritornello_api.routes.sessions import (
+    consumers,
+    events,
+    listing,
+    operate,
+    operations,
+    output,
+    themes,
+)
+from ritornello_api.security import Scope
+from ritornello_api.words import requests as ask
+from ritornello_api.words.answers import (
+    CreatedAnswer,
+    HeldAnswer,
+    LinkedAnswer,
+    PhaseName,
+    RevisionAnswer,
+    SentAnswer,
+    SessionsAnswer,
+    SessionView,
+    StoredAnswer,
+    TxnAnswer,
+)
+
+# Error statuses of routes that change a single session, and of those that also store data.
+_SESSION = (404, 409, 412, *WRITE_PROBLEMS)
+_STORING = (*_SESSION, 507)
+
+_LISTING = (
+    Option("key", str, "Only sessions with this key."),
+    Option("phase", PhaseName, "Only sessions in this phase."),
+    Option("key_prefix", str, "Only sessions whose key begins with this text."),
+    Option("key_part", str, "Only sessions whose key contains this text. Ignores case."),
+    Option("group", str, "Only sessions of this group."),
+    Option(
+        "consumer",
+        str,
+        "Only sessions that are held over this WebSocket connection: `consumer` of its `hello`.",
+    ),
+    Option(
+        "reason",
+        str,
+        "Only sessions whose last history entry has this text in its reason. Ignores case.",
+    ),
+    Option(
+        "older_than", ask.Duration, "Only sessions that have not changed for this time: `5m`, `3d`."
+    ),
+    Option(
+        "sort",
+        listing.SessionOrder,
+        "`newest`: sessions that were created last first, in all themes together.",
+    ),
+    *PAGING,
+    CONSISTENCY,
+)
+
+_REVISED = ("ETag",)
+_SHOWN = ("ETag", EPOCH, SESSION_HEADER, APPLIED_INDEX)
+
+_VERBS: tuple[tuple[str, Handler, type[ask.Request], Any, tuple[int, ...]], ...] = (
+    ("append", operations.append, ask.Append, RevisionAnswer, _STORING),
+    ("replace", operations.replace, ask.Replace, RevisionAnswer, _STORING),
+    ("store", operations.store, ask.Store, StoredAnswer, _SESSION),
+    ("finish", operations.finish, ask.Finish, RevisionAnswer, _STORING),
+    ("send", operations.send, ask.Send, SentAnswer, _STORING),
+    ("link", operations.link, ask.Link, LinkedAnswer, _STORING),
+    ("publish", operations.publish, ask.Publish, RevisionAnswer, _STORING),
+    ("set_values", operations.set_values, ask.SetValues, RevisionAnswer, _STORING),
+    ("reset_failures", operations.reset_failures, ask.ResetFailures, RevisionAnswer, _STORING),
+    ("touch", operations.touch, ask.Touch, RevisionAnswer, _STORING),
+    ("park", operations.park, ask.Park, RevisionAnswer, _SESSION),
+    ("unpark", operations.unpark, ask.Unpark, StoredAnswer, _SESSION),
+)
+
+
+def _of_a_session(path: str) -> list[Route]:
+    """The routes of a single session, by id or by theme and key."""
+    return [
+        Route(
+            f"GET {path}",
+            "sessions_show",
+            operations.show,
+            Scope.READ,
+            options=(
+                CONSISTENCY,
+                Option(
+                    "wait",
+                    ask.Duration,
+                    "How long to wait until the session is done, parked or removed: `20` seconds, "
+                    "`1m`.",
+                ),
+                Option(
+                    "messages_from",
+                    ask.Messages,
+                    "Read no chunks, and only the messages from this number on.",
+                ),
+                Option(
+                    "value",
+                    ask.ValueName,
+                    "Read no chunks and no messages, but the published value with this name.",
+                ),
+            ),
+            headers=("If-None-Match",),
+            replies=(
+                Reply(200, SessionView, "The session.", _SHOWN),
+                Reply(304, text="The session has not changed.", headers=_SHOWN),
+            ),
+            problems=(404, *READ_PROBLEMS),
+            gives=SESSION,
+        ),
+        Route(
+            f"GET {path}/output",
+            "sessions_output",
+            output.output,
+            Scope.READ,
+            options=(
+                Option(
+                    "from",
+                    str,
+                    "Start after the event with this id. By default, the stream starts with the "
+                    "oldest output that the node has.",
+                ),
+            ),
+            headers=("Last-Event-ID",),
+            replies=(
+                Reply(200, str, "A stream of events."),
+                Reply(204, text="`Last-Event-ID` is the id of `ended`, the last event."),
+            ),
+            problems=(404, *READ_PROBLEMS),
+            gives=(EVENT_STREAM,),
+            run_in="id" if "{id}" in path else "",
+        ),
+        Route(
+            f"DELETE {path}",
+            "sessions_remove",
+            operations.remove,
+            Scope.OPERATE,
+            asks=ask.Remove,
+            replies=(Reply(200, RevisionAnswer, "The session was removed.", _REVISED),),
+            problems=_SESSION,
+        ),
+        Route(
+            f"POST {path}/acquire",
+            "sessions_take",
+            operations.take,
+            Scope.OPERATE,
+            asks=ask.Take,
+            headers=("Ritornello-Consumer",),
+            replies=(Reply(200, SessionView, "The acquired session.", _SHOWN),),
+            problems=_STORING,
+            gives=SESSION,
+        ),
+        *(
+            Route(
+                f"POST {path}/{verb}",
+                f"sessions_{verb}",
+                handler,
+                Scope.OPERATE,
+                asks=asks,
+                headers=("Ritornello-Consumer",) if asks is ask.Touch else (),
+                replies=(
+                    Reply(200, answer, headers=() if asks in (ask.Send, ask.Link) else _REVISED),
+                ),
+                problems=problems,
+            )
+            for verb, handler, asks, answer, problems in _VERBS
+        ),
+    ]
+
+
+def _theme_change(
+    method: str,
+    path: str,
+    name: str,
+    handler: Handler,
+    scope: Scope,
+    fields: type[Struct] | None = None,
+) -> Route:
+    return Route(
+        f"{method} /v1/themes/{{theme}}/{path}",
+        name,
+        handler,
+        scope,
+        fields=fields,
+        replies=(Reply(200, themes.ThemeAnswer, "The theme, after the change."),),
+        problems=(404, *WRITE_PROBLEMS, 507),
+    )
+
+
+SESSION_ROUTES = (
+    Route(
+        "POST /v1/themes/{theme}/sessions",
+        "sessions_create",
+        operations.create,
+        Scope.OPERATE,
+        asks=ask.New,
+        headers=("Ritornello-Consumer",),
+        replies=(
+            Reply(201, CreatedAnswer, "The new session.", ("ETag", "Location", EPOCH)),
+            Reply(200, CreatedAnswer, "The session that has the key.", ("ETag", "Location", EPOCH)),
+        ),
+        problems=(404, 409, *WRITE_PROBLEMS, 507),
+    ),
+    read_route(
+        "/v1/themes/{theme}/sessions",
+        "sessions_show_all",
+        listing.show_all,
+        Reply(200, listing.SessionListAnswer, "A page.", (APPLIED_INDEX,)),
+        *_LISTING,
+        problems=(404, *READ_PROBLEMS),
+    ),
+    read_route(
+        "/v1/sessions",
+        "sessions_find",
+        listing.find,
+        Reply(200, listing.SessionListAnswer, "A page.", (APPLIED_INDEX,)),
+        *_LISTING,
+        problems=READ_PROBLEMS,
+    ),
+    Route(
+        "POST /v1/acquire",
+        "sessions_acquire",
+        operations.acquire,
+        Scope.OPERATE,
+        asks=ask.Acquire,
+        headers=("Ritornello-Consumer",),
+        replies=(
+            Reply(200, SessionsAnswer, "The acquired sessions."),
+            Reply(204, text="No session was due in time."),
+        ),
+        problems=(*WRITE_PROBLEMS, 507),
+        gives=SESSION,
+    ),
+    *_of_a_session("/v1/sessions/{id}"),
+    *by_key(_of_a_session("/v1/themes/{theme}/keys/{key}")),
+    Route(
+        "POST /v1/txn",
+        "sessions_transact",
+        operations.transact,
+        Scope.OPERATE,
+        asks=ask.Txn,
+        headers=("Ritornello-Consumer",),
+        replies=(Reply(200, TxnAnswer, "All operations were done."),),
+        problems=_STORING,
+    ),
+)
+
+CONSUMER_ROUTES = (
+    Route(
+        "POST /v1/consumers/{name}/heartbeat",
+        "consumers_heartbeat",
+        consumers.heartbeat,
+        Scope.OPERATE,
+        replies=(Reply(200, HeldAnswer),),
+        problems=WRITE_PROBLEMS,
+    ),
+    read_route(
+        "/v1/operate",
+        "sessions_operate",
+        operate.operate,
+        Reply(101, text="The WebSocket."),
+        gives=(JSON,),
+        problems=(426, 503),
+    ),
+)
+
+THEME_ROUTES = (
+    read_route(
+        "/v1/themes",
+        "themes_show_all",
+        themes.show_all,
+        Reply(200, themes.ThemesAnswer, "A page."),
+        Option(
+            "sort",
+            ThemeOrder,
+            "`parked`: themes with the most parked sessions first. `waiting`: themes whose "
+            "oldest due session has waited longest first.",
+        ),
+        Option(
+            "paused",
+            bool,
+            "Only paused themes. With `false`, only themes that are not paused.",
+        ),
+        *PAGING,
+        CONSISTENCY,
+        problems=READ_PROBLEMS,
+    ),
+    read_route(
+        "/v1/themes/{theme}",
+        "themes_show",
+        themes.show,
+        Reply(200, themes.ThemeAnswer, "The theme."),
+        CONSISTENCY,
+        problems=(404, *READ_PROBLEMS),
+    ),
+    _theme_change(
+        "PATCH", "policy", "themes_set_policy", themes.set_policy, Scope.ADMIN, themes.PolicyFields
+    ),
+    _theme_change(
+        "DELETE", "policy/{setting}", "themes_reset_policy", themes.reset_policy, Scope.ADMIN
+    ),
+    _theme_change(
+        "PUT",
+        "defaults",
+        "themes_set_defaults",
+        themes.set_defaults,
+        Scope.OPERATE,
+        themes.PolicyFields,
+    ),
+    _theme_change("POST", "pause", "themes_pause", themes.pause, Scope.ADMIN),
+    _theme_change("POST", "resume", "themes_resume", themes.resume, Scope.ADMIN),
+)
+
+EVENT_ROUTES = (
+    read_route(
+        "/v1/events",
+        "events_follow",
+        events.follow,
+        Reply(200, str, "A stream of events.", (APPLIED_INDEX,), events.EVENTS),
+        Option(
+            "from",
+            str,
+            "Start after the event with this id, or after this index of the log. By default, "
+            "only new events are sent.",
+        ),
+        Option("theme", str, "Only events of these themes: `ship,invoice`."),
+        Option("kind", str, "Only events of these kinds: `created,removed`."),
+        headers=("Last-Event-ID",),
+        gives=(EVENT_STREAM,),
+        problems=READ_PROBLEMS,
+    ),
+)
