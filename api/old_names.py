@@ -21,13 +21,16 @@ NEW_NAMES = {
 
 # Modules that have moved within `ritornello_api`: the old package, the new one, and their names.
 MOVED = (
-    ("", "holding.", "budget consumers history waiting"),
+    ("", "holding.", "budget consumers waiting"),
     ("", "http.", "openapi"),
+    ("", "node.", "gateway"),
     ("", "process.", "descriptors release signals statuses"),
-    ("", "security.", "audit"),
-    ("", "telemetry.", "health logs metrics tracing"),
+    ("", "runs.", "questions"),
+    ("", "sessions.", "listing"),
+    ("", "telemetry.", "audit health logs metrics tracing"),
     ("", "words.", "answers identifiers problems requests tracecontext"),
     ("commands.", "dev.", "chaos"),
+    ("holding.", "node.", "stays"),
     ("http.", "routes.cluster.", "activity health members metrics snapshots"),
     ("http.", "routes.functions.", "workers"),
     ("http.", "routes.runs.", "questions"),
@@ -35,16 +38,27 @@ MOVED = (
     ("http.", "routes.site.", "access console document"),
     ("runs.", "routes.runs.", "actions answers calling changing counts erasing"),
     ("runs.", "routes.runs.", "finding history lists reading requests shortening"),
+    ("security.", "login.", "provider"),
+    ("security.", "telemetry.", "audit"),
+    ("websocket.", "telemetry.", "meters"),
+    ("words.", "node.", "views"),
 )
 # Modules that have also changed their own names.
 RENAMED = {
     "commands.dev": "dev.command",
+    "histories": "runs.history_search",
+    "history": "sessions.recent_events",
+    "holding.history": "sessions.recent_events",
     "http.cluster": "routes.cluster.status",
     "http.functions": "routes.functions.declared",
     "http.routes": "routes.table",
     "http.sessions": "routes.sessions.operations",
+    "names": "sessions.theme_names",
     "runs.remembered": "routes.runs.deleting",
     "runs.routes": "routes.runs.table",
+    "security.command": "commands.new_token",
+    "security.login": "login.people",
+    "security.repairs": "telemetry.audited_repairs",
 }
 _MOVED = {
     f"ritornello_api.{old}{name}": f"ritornello_api.{new}{name}"

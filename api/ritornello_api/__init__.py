@@ -1,1 +1,4 @@
-"""The front end of a node: consumers, HTTP, WebSocket, settings, and the server's entry point."""
+"""The front end of a node: consumers, HTTP, WebSocket, settings, and the server's entry point.
+
+Its packages form floors, and import only from lower ones: see "The front end" in docs/design.md.
+"""

@@ -2,11 +2,8 @@
 
 import atexit
 import gc
-import os
-import signal
-import sys
 
-from ritornello_api.process import signals
+from ritornello_api.process import startup
 
 
 def main() -> None:
@@ -14,31 +11,12 @@ def main() -> None:
     # Modules stay until the end of the process, so do not look for garbage among them.
     gc.disable()
     atexit.register(gc.freeze)
-    # structlog imports rich if it is installed, for tracebacks that the server does not use.
-    sys.modules["rich"] = None  # type: ignore[assignment]  # lets `import rich` fail
-    open_streams()
-    if sys.argv[1:2] == ["serve"]:
-        signals.end_at_once()  # nothing to clean up yet
-        signal.signal(signal.SIGHUP, signal.SIG_IGN)  # no files to reload yet
+    startup.prepare()
     from ritornello_api.main import main as command  # noqa: PLC0415 - a slow import
 
     gc.freeze()
     gc.enable()
     command(prog_name="ritornello-server")
-
-
-def open_streams() -> None:
-    """Open the null device for each standard stream that is closed.
-
-    Otherwise a socket could get the number 0, 1 or 2, and the event loop aborts the process when it
-    closes such a socket.
-    """
-    for number, name, mode in ((0, "stdin", "r"), (1, "stdout", "w"), (2, "stderr", "w")):
-        try:
-            os.fstat(number)
-        except OSError:
-            os.open(os.devnull, os.O_RDWR)  # gets the lowest free number, which is `number`
-            setattr(sys, name, open(number, mode, closefd=False))  # noqa: SIM115 - stays open
 
 
 if __name__ == "__main__":

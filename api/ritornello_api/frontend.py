@@ -5,26 +5,26 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
-from ritornello_api.gateway import Gateway
-from ritornello_api.histories import Histories
 from ritornello_api.holding.budget import ErrorBudget
 from ritornello_api.holding.consumers import Consumers
 from ritornello_api.holding.endings import Endings
-from ritornello_api.holding.history import History
 from ritornello_api.holding.waiting import Waiters
-from ritornello_api.names import Names
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.output.following import Following
-from ritornello_api.questions import Questions
+from ritornello_api.runs.history_search import Histories
+from ritornello_api.runs.questions import Questions
 from ritornello_api.security import Authenticator, Principal
-from ritornello_api.security.audit import Audit
+from ritornello_api.sessions.recent_events import History
+from ritornello_api.sessions.theme_names import Names
 from ritornello_api.settings.addresses import is_loopback
 from ritornello_api.settings.build import HttpSettings
 from ritornello_api.telemetry.activity import Activity
+from ritornello_api.telemetry.audit import Audit
 from ritornello_api.telemetry.health import Health
+from ritornello_api.telemetry.meters import WebSocketMeters
 from ritornello_api.telemetry.metrics import Metrics
 from ritornello_api.telemetry.tracing import Tracing
 from ritornello_api.telemetry.warning_list import WarningList
-from ritornello_api.websocket.meters import WebSocketMeters
 from ritornello_api.words.problems import Refusal, of_failure
 from ritornello_api.words.requests import seconds_to_ms
 from ritornello_state import Failure, Result
@@ -32,7 +32,7 @@ from ritornello_state.errors import SessionNotFound
 from ritornello_state.operations import Target
 
 if TYPE_CHECKING:  # needs an extra
-    from ritornello_api.security.login import Login
+    from ritornello_api.login.people import Login
 
 Known = Callable[[Refusal | None], object]
 
@@ -79,7 +79,9 @@ class FrontEnd:
         self.websockets = WebSocketMeters()
         is_open = settings.metrics_open or is_loopback(settings.bind)
         self.metrics = Metrics(self, gateway, is_open=is_open)
-        self.activity = Activity(gateway, self.metrics, self.websockets)
+        self.activity = Activity(
+            gateway, self.metrics.functions, self.metrics.http, self.websockets
+        )
         self.warnings = WarningList(gateway, self.node_id, self.metrics.files)
         self.tracing: Tracing | None = None  # None: off
         self.owner_token = ""  # for requests over the Unix socket of a folder

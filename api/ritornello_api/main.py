@@ -12,6 +12,7 @@ from typing import Any
 
 import click
 
+from ritornello_api.process import startup
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.settings import (
     GROUPS,
@@ -38,7 +39,7 @@ COMMANDS: Mapping[str, str] = {
     "backup": "ritornello_api.commands.backup:backup",
     "restore": "ritornello_api.commands.restore:restore",
     "recover": "ritornello_api.commands.recover:recover",
-    "new-token": "ritornello_api.security.command:new_token_command",
+    "new-token": "ritornello_api.commands.new_token:new_token_command",
 }
 
 _COMMENT_COLUMN_MAX = 48
@@ -146,6 +147,5 @@ def effective(reading: Reading) -> str:
 
 
 if __name__ == "__main__":
-    from ritornello_api.__main__ import main as begin
-
-    begin()
+    startup.prepare()
+    main(prog_name="ritornello-server")

@@ -24,10 +24,10 @@ from typing import Any
 import uvloop
 
 from ritornello_api.frontend import FrontEnd
-from ritornello_api.gateway import Gateway
 from ritornello_api.holding.budget import ErrorBudget
 from ritornello_api.http.app import Http
 from ritornello_api.http.listening import HttpListener
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.process import descriptors, signals
 from ritornello_api.process.statuses import ExitStatus, disk_status
 from ritornello_api.routes.site import console
@@ -191,7 +191,7 @@ class Server:
             _log.info("%s serves %s://%s", self.settings.node.node_id, scheme, Address(host, port))
 
     async def _start_login(self, tokens: Tokens) -> None:
-        from ritornello_api.security.login import Login  # noqa: PLC0415 - needs an extra
+        from ritornello_api.login.people import Login  # noqa: PLC0415 - needs an extra
 
         login = await asyncio.to_thread(Login, self.settings.login, tokens)
         self.front.tokens = self.front.login = login

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_cluster import Node
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_state.operations import New

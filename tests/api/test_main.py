@@ -282,7 +282,7 @@ main(["serve", "--http-bind", "0.0.0.0:0", "--http-insecure", "--node-id", "n"])
 @pytest.mark.live
 def test_sockets_do_not_replace_closed_standard_streams() -> None:
     code = (
-        "import os, sys; from ritornello_api.__main__ import open_streams; open_streams(); "
+        "import os, sys; from ritornello_api.process.startup import open_streams; open_streams(); "
         "print('heard', file=sys.stderr); sys.exit(min(os.pipe()) < 3)"
     )
     script = 'exec "$0" -c "$1" <&- >&- 2>&-'

@@ -1,1 +1,1 @@
-"""Functions as their workers declare them: declarations, schedules, and their views."""
+"""Functions as their workers declare them: declarations, schedules, and hand-backs."""

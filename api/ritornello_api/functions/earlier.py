@@ -3,7 +3,7 @@
 Newer workers restore that schedule, but not a cancelled one. So the node tells the two apart.
 """
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.words.requests import Remove
 from ritornello_state.operations import Abandon
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from msgspec import DecodeError, Struct, msgpack
 
 from ritornello_api.functions.declarations import without_schema
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.words.requests import Decline
 from ritornello_runs.failures import PAUSES
 from ritornello_runs.records import HANDED_BACK

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ritornello_api.functions.declarations import decoded
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_runs.records import Call, call_of, error_in
 from ritornello_state import Cause, Phase
 from ritornello_state.limits import REMOVED_CALL_BYTES_MAX, TIME_MAX_MS

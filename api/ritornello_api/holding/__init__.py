@@ -1,1 +1,1 @@
-"""Consumers and their sessions, waiting requests, and the history of events."""
+"""Consumers, the sessions that they hold, and requests that wait for sessions."""

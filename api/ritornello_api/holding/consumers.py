@@ -25,11 +25,11 @@ from enum import Enum, auto
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
-from ritornello_api.gateway import Gateway
 from ritornello_api.holding.budget import ErrorBudget
+from ritornello_api.node.gateway import Gateway
+from ritornello_api.node.views import message_view
 from ritornello_api.words.answers import MessageView, SessionView
 from ritornello_api.words.identifiers import session_number
-from ritornello_api.words.views import message_view
 from ritornello_cluster.queues import OPEN, Callback, Waiting
 from ritornello_state import (
     Acquired,

@@ -11,7 +11,7 @@ from functools import partial
 
 from msgspec import UNSET
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.words.answers import SessionView
 from ritornello_api.words.identifiers import session_number
 from ritornello_api.words.requests import Part

@@ -25,8 +25,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from ritornello_api.functions.hand_backs import HandBacks
-from ritornello_api.gateway import Gateway
 from ritornello_api.holding.consumers import is_unknown
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.words.answers import SessionView
 from ritornello_cluster.failures import NoLeader, Overloaded
 from ritornello_state import Applied, Failure, Phase, encode, targets_of_send, themes_of_new

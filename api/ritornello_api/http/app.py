@@ -38,9 +38,9 @@ from ritornello_api.security import (
     Unauthenticated,
     address_key,
 )
-from ritornello_api.security.audit import DONE, Actor
 from ritornello_api.settings.build import HttpSettings
 from ritornello_api.telemetry import logs
+from ritornello_api.telemetry.audit import DONE, Actor
 from ritornello_api.words.problems import INTERNAL, PROBLEM_TYPE, Refusal, refusal
 from ritornello_state import Outcome
 

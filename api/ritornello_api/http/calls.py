@@ -13,22 +13,17 @@ from aiohttp import web
 from msgspec import Struct
 
 from ritornello_api.frontend import FrontEnd
-from ritornello_api.gateway import NAMED
 from ritornello_api.holding.consumers import Held, handed_out
 from ritornello_api.http import bodies, codings, etags
 from ritornello_api.http.answering import Answer, HttpRequest
 from ritornello_api.http.credentials import READING
 from ritornello_api.http.receiving import Bound, receive
-from ritornello_api.names import ALWAYS_RESOLVED
+from ritornello_api.node.gateway import NAMED
 from ritornello_api.security import Principal
-from ritornello_api.security.audit import Actor
+from ritornello_api.sessions.theme_names import ALWAYS_RESOLVED
+from ritornello_api.telemetry.audit import Actor
 from ritornello_api.words import tracecontext
-from ritornello_api.words.answers import (
-    CreatedAnswer,
-    RevisionAnswer,
-    SessionView,
-    StoredAnswer,
-)
+from ritornello_api.words.answers import CreatedAnswer, RevisionAnswer, SessionView, StoredAnswer
 from ritornello_api.words.identifiers import A_THEME, session_number, theme_number, whole_number
 from ritornello_api.words.problems import Refusal, bad_request, of_failure, refusal
 from ritornello_api.words.requests import (

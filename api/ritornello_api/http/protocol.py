@@ -17,6 +17,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
 from ritornello_api.http.calls import REQUEST_ID
+from ritornello_api.process.descriptors import EXTRA_CONNECTIONS
 from ritornello_api.settings.build import HttpSettings
 from ritornello_api.words.problems import (
     INTERNAL,
@@ -29,7 +30,6 @@ from ritornello_api.words.problems import (
 
 _LINGER_S = 2.0  # maximum time to read the rest of a body that is not needed
 _HEADERS_MAX = 64
-EXTRA_CONNECTIONS = 32  # connections that are accepted above the limit
 _EXTRA_S = 0.1  # the minimum time that an extra connection stays open, even if new connections wait
 _POLL_S = 0.01
 

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import cast
 
-from ritornello_api.gateway import Gateway
 from ritornello_api.memory.node import TIMEOUT_MS, MemoryNode
+from ritornello_api.node.gateway import Gateway
 from ritornello_cluster import Node
 from ritornello_cluster.queues import DoubleQueue
 

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ritornello_api.gateway import REMOVED, Gateway
+from ritornello_api.node.gateway import REMOVED, Gateway
 from ritornello_api.output.recent import PLACE_PATTERN, START, Page, Place, Recent
 from ritornello_api.security import Principal
 from ritornello_api.words.problems import DRAINING, Refusal, bad_request, of_failure

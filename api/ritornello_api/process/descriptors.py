@@ -8,10 +8,9 @@ import contextlib
 import logging
 import resource
 
-from ritornello_api.http.protocol import EXTRA_CONNECTIONS
-
 _log = logging.getLogger(__name__)
 
+EXTRA_CONNECTIONS = 32  # connections that are accepted above the limit
 # Number of reserved file descriptors. An idle node uses 20. Checkpoints, snapshots, peers and
 # unknown connections to the peer port need some more.
 KEPT = 128 + EXTRA_CONNECTIONS

@@ -1,1 +1,1 @@
-"""Reads the runs of durable functions, and checks their arguments. See docs/journal.md."""
+"""Reads runs: their journals (docs/journal.md), arguments, causes, questions and history."""

@@ -5,10 +5,10 @@ from typing import Any
 
 from msgspec import UNSET
 
+from ritornello_api.node.views import message_view
 from ritornello_api.runs.journals import Turns, read
 from ritornello_api.words.answers import SessionView
 from ritornello_api.words.identifiers import key_text, session_text
-from ritornello_api.words.views import message_view
 from ritornello_cluster.history import rows
 from ritornello_cluster.history.rows import Outcome
 from ritornello_runs.answers import Run

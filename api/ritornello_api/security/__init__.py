@@ -1,4 +1,4 @@
-"""Authentication, authorization, TLS, rate limits and the audit log.
+"""Authentication, authorization, TLS and rate limits.
 
 errors        refused clients and invalid files
 files         reloads files when they change, without a restart
@@ -6,17 +6,12 @@ principals    a client's identity, scope and themes
 tokens        makes tokens, and authenticates requests with them
 tickets       short-lived replacements for tokens, for web pages
 tokens_file   parses the file of tokens
-login         authenticates people by the tokens of an OIDC provider
-provider      fetches that provider's keys
 tls           the front end's certificate
 rates         limits the requests of each client
-audit         logs administrative acts and refused tokens
-repairs       finds the repairs of runs in requests, for the audit log
-command       `new-token`: makes a token and its entry for the file
 
 Why only bearer tokens: any HTTP client can send them. Bearer tokens need no clock, no state and no
 second server, so a node that starts without its network can still authenticate clients. Only the
-login of people depends on a provider.
+login of people depends on a provider: see `ritornello_api.login`.
 """
 
 from ritornello_api.security.errors import Forbidden, Unauthenticated

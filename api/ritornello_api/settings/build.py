@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import partial
-from importlib.util import find_spec
+from importlib import util
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -23,7 +23,6 @@ from ritornello_api.settings.table import (
     LoginSettings,
     OperationSettings,
 )
-from ritornello_api.telemetry.tracing import tracing_problem
 from ritornello_cluster import Address, ClusterError, NodeSettings, Security, TlsFiles
 from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.consensus.member import ConsensusSettings
@@ -39,6 +38,11 @@ from ritornello_cluster.storage.journal_files import JournalSettings
 __all__ = ["HttpSettings", "OperationSettings", "ServerSettings", "SettingsProblems", "build"]
 
 _SECRET_FILE_BYTES_MAX = 64 * 1024
+_TRACING_PACKAGES = (
+    "opentelemetry.trace",
+    "opentelemetry.sdk.trace",
+    "opentelemetry.exporter.otlp.proto.http",
+)
 
 _SECRET = "node.cluster_secret_file"  # noqa: S105 - a setting's name
 _PEERS_TLS = ("node.tls_certificate_file", "node.tls_key_file", "node.tls_authority_file")
@@ -325,9 +329,26 @@ def _login_problem(
         return "is set without login.audiences; write the client id that tokens are for"
     if tokens is None:
         return "is set without http.tokens_file, whose [[groups]] give people their rights"
-    if not (find_spec("jwt") and find_spec("cryptography")):
+    if not (util.find_spec("jwt") and util.find_spec("cryptography")):
         return "needs PyJWT and cryptography; install the server's extra `login`"
     return None
+
+
+def tracing_problem(tracing: str) -> str | None:
+    """Why this value of `operation.tracing` cannot be used, or None if it can be used."""
+    if tracing == "off" or all(map(_is_installed, _TRACING_PACKAGES)):
+        return None
+    return (
+        f"is {tracing!r}, which needs packages that are not installed; install them with "
+        "pip install 'ritornello-server[otel]', or set it to 'off'"
+    )
+
+
+def _is_installed(module: str) -> bool:
+    try:
+        return util.find_spec(module) is not None
+    except ModuleNotFoundError:  # a parent package is missing
+        return False
 
 
 def _ratio_problem(value: int, other: int, *, times: int, smaller: str) -> str | None:

@@ -1,1 +1,1 @@
-"""Logs, metrics, traces and health checks of a node."""
+"""What a node reports: logs, the audit log, metrics, traces, health and warnings."""

@@ -15,10 +15,10 @@ from itertools import islice
 from operator import itemgetter
 from typing import NamedTuple
 
-from ritornello_api.gateway import Gateway, ThemeView
+from ritornello_api.node.gateway import Gateway, ThemeView
 from ritornello_api.runs import causes
-from ritornello_api.telemetry.metrics import Metrics
-from ritornello_api.websocket.meters import WebSocketMeters
+from ritornello_api.telemetry.functions import FunctionMeters
+from ritornello_api.telemetry.meters import HttpMeter, WebSocketMeters
 from ritornello_api.words.requests import Acquire
 from ritornello_cluster.meters import REQUEST_BUCKETS_S, Survey
 from ritornello_state import Applied, EventKind
@@ -94,9 +94,16 @@ class Step(NamedTuple):
 class Activity:
     """Counts events and requests on this node, and keeps the steps of the last hour."""
 
-    def __init__(self, gateway: Gateway, metrics: Metrics, websockets: WebSocketMeters) -> None:
+    def __init__(
+        self,
+        gateway: Gateway,
+        functions: FunctionMeters,
+        http: HttpMeter,
+        websockets: WebSocketMeters,
+    ) -> None:
         self._gateway = gateway
-        self._metrics = metrics
+        self._functions = functions
+        self._http = http
         self._websockets = websockets
         self.is_counting = False
         self.notes = causes.Notes()  # add to them only if `is_counting`: events keep them right
@@ -107,8 +114,8 @@ class Activity:
         self._operations = 0
         self._events: Counter[tuple[EventKind, int]] = Counter()  # by kind and theme
         self._failed: Counter[int] = Counter()  # by theme
-        self._metrics.functions.recent = defaultdict(int)
-        self._metrics.functions.recent_tasks = defaultdict(Counter)
+        self._functions.recent = defaultdict(int)
+        self._functions.recent_tasks = defaultdict(Counter)
         self._answered, self._durations = self._requests()
 
     async def run(self) -> None:
@@ -154,8 +161,8 @@ class Activity:
         """Add a step with the counts since the previous one."""
         events, failed, operations = self._events, self._failed, self._operations
         answered, durations = self._answered, self._durations
-        recent, of_all = self._metrics.functions.recent, Counter[str]()
-        tasks = {key: Tally(**one) for key, one in self._metrics.functions.recent_tasks.items()}
+        recent, of_all = self._functions.recent, Counter[str]()
+        tasks = {key: Tally(**one) for key, one in self._functions.recent_tasks.items()}
         self._count_anew()
         kinds: Counter[EventKind] = Counter()
         busy: Counter[int] = Counter()
@@ -222,7 +229,7 @@ class Activity:
 
     def _requests(self) -> tuple[int, Sequence[int]]:
         """The number of answered requests, in total and for each range of durations."""
-        http, websockets = self._metrics.http, self._websockets
+        http, websockets = self._http, self._websockets
         found = [one.buckets for (path, _), one in http.seconds.items() if path not in _WAITING]
         found += [one.buckets for kind, one in websockets.seconds.items() if kind is not Acquire]
         count = sum(http.requests.values()) + sum(websockets.requests.values())

@@ -4,7 +4,7 @@ import asyncio
 from collections import defaultdict
 from itertools import islice
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.runs.journals import Turns, read
 from ritornello_api.telemetry.warnings import ClusterWarning, of_workers
 

@@ -7,7 +7,7 @@ each event is in the metrics of one node, whoever leads, and a replay does not c
 from collections import Counter, defaultdict
 from typing import NamedTuple
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_cluster.histogram import Histogram
 from ritornello_cluster.history.ends import row_of
 from ritornello_cluster.history.rows import Outcome

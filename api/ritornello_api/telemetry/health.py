@@ -10,7 +10,7 @@ otherwise drop all nodes at once. After its start, a node also waits for its con
 other running members, so that a rolling restart does not stop the next node too early.
 """
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 
 # A node whose disk has not responded for this long is not live, or not ready.
 JOURNAL_TIMEOUT_S = 30.0

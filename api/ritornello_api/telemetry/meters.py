@@ -5,8 +5,11 @@ Most of this code runs for each request, so it does as little as possible.
 
 import asyncio
 from collections import defaultdict
+from dataclasses import dataclass, field
 from time import perf_counter
+from typing import get_args
 
+from ritornello_api.words import requests as ask
 from ritornello_api.words.problems import STATUSES
 from ritornello_cluster.histogram import Histogram
 from ritornello_cluster.meters import REQUEST_BUCKETS_S
@@ -15,6 +18,13 @@ LAG_PERIOD_S = 0.1
 LAG_BUCKETS_S = (0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 
 OTHER = "other"
+REQUESTS: tuple[type, ...] = (*get_args(ask.WebSocketRequest), ask.InvalidRequest)
+
+# Timing a request takes 1 us, which is too much if thousands arrive in large frames. So while more
+# than TIMED_MAX requests are in flight over a connection, only one in TIMED_ONE_IN is timed, and
+# counts TIMED_ONE_IN times. The number is prime, so that patterns of a client do not distort it.
+TIMED_MAX = 4
+TIMED_ONE_IN = 61
 
 
 class HttpMeter:
@@ -30,6 +40,30 @@ class HttpMeter:
         """Count an answered request. Path and method are those of its route, so they are few."""
         self.requests[path, method, status] += 1
         self.seconds[path, method].observe(seconds)
+
+
+def _histograms() -> dict[type, Histogram]:
+    return {kind: Histogram(REQUEST_BUCKETS_S) for kind in REQUESTS}
+
+
+@dataclass(slots=True)
+class WebSocketMeters:
+    """Counts for all WebSockets of a node, since its start."""
+
+    requests: dict[type, int] = field(default_factory=lambda: dict.fromkeys(REQUESTS, 0))
+    seconds: dict[type, Histogram] = field(default_factory=_histograms)  # durations of requests
+    frames_in: int = 0
+    frames_out: int = 0
+    bytes_in: int = 0  # size of payloads; counts characters, not bytes, for JSON
+    bytes_out: int = 0
+    pushed: int = 0  # sessions
+    opened: int = 0  # connections
+    closed: dict[int, int] = field(default_factory=dict)  # connections, by closing code
+
+    @property
+    def open(self) -> int:
+        """Number of open connections."""
+        return self.opened - sum(self.closed.values())
 
 
 class RefusalMeter:

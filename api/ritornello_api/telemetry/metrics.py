@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, get_args
+from typing import Any, NamedTuple, NoReturn, Protocol, get_args
 
 from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
@@ -31,20 +31,29 @@ from prometheus_client.metrics_core import (
 )
 from prometheus_client.registry import Collector
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.holding.consumers import Consumers
+from ritornello_api.holding.waiting import Waiters
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.process import release
 from ritornello_api.security.files import Watched
+from ritornello_api.sessions.recent_events import History
 from ritornello_api.telemetry import logs
 from ritornello_api.telemetry.functions import FunctionMeter, FunctionMeters
-from ritornello_api.telemetry.meters import LAG_PERIOD_S, OTHER, HttpMeter, LoopLag, RefusalMeter
+from ritornello_api.telemetry.health import Health
+from ritornello_api.telemetry.meters import (
+    LAG_PERIOD_S,
+    OTHER,
+    HttpMeter,
+    LoopLag,
+    RefusalMeter,
+    WebSocketMeters,
+)
+from ritornello_api.telemetry.warning_list import WarningList
 from ritornello_api.words.answers import PhaseName
 from ritornello_api.words.requests import op_name
 from ritornello_cluster.histogram import Histogram, HistogramValues
 from ritornello_cluster.history.keeper import HistoryStatus
 from ritornello_cluster.meters import NodeMeters, Survey
-
-if TYPE_CHECKING:
-    from ritornello_api.frontend import FrontEnd
 
 CONTENT_TYPE = CONTENT_TYPE_PLAIN_0_0_4
 PREFIX = "ritornello_"
@@ -59,11 +68,24 @@ _CLOSE_CODES = frozenset((*range(1000, 1016), 3000, 3008))
 # Sources of the values
 
 
+class Measured(Protocol):
+    """The parts of the front end that have metrics."""
+
+    node_id: str
+    health: Health
+    warnings: WarningList
+    consumers: Consumers
+    waiters: Waiters
+    history: History
+    websockets: WebSocketMeters
+    connections: set[Any]
+
+
 class Reading(NamedTuple):
     """The objects from which a scrape reads all values."""
 
     metrics: "Metrics"
-    front: "FrontEnd"
+    front: Measured
     node: NodeMeters
     survey: Survey
     history: HistoryStatus
@@ -596,7 +618,7 @@ METRICS: tuple[Declared, ...] = (
 class Metrics:
     """All metrics of one node."""
 
-    def __init__(self, front: "FrontEnd", node: Gateway, *, is_open: bool) -> None:
+    def __init__(self, front: Measured, node: Gateway, *, is_open: bool) -> None:
         """`is_open` says whether `/metrics` can be read without a token."""
         self.is_open = is_open
         self.http = HttpMeter()

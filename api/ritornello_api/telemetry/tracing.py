@@ -22,7 +22,6 @@ import contextlib
 import threading
 import time
 from collections.abc import Mapping
-from importlib import util
 from typing import TYPE_CHECKING, Any, Self
 
 from ritornello_api.process import release
@@ -32,34 +31,11 @@ if TYPE_CHECKING:
     from opentelemetry.context import Context
     from opentelemetry.sdk.trace import SpanProcessor
 
-EXTRA = "ritornello-server[otel]"
 EXPORT_TIMEOUT_S = 5.0
 STOP_TIMEOUT_S = 3.0
 
-_PACKAGES = (
-    "opentelemetry.trace",
-    "opentelemetry.sdk.trace",
-    "opentelemetry.exporter.otlp.proto.http",
-)
 _PARENT = ("traceparent", "tracestate")
 _SERVER_ERROR = 500
-
-
-def tracing_problem(tracing: str) -> str | None:
-    """Why this value of `operation.tracing` cannot be used, or None if it can be used."""
-    if tracing == "off" or all(map(_is_installed, _PACKAGES)):
-        return None
-    return (
-        f"is {tracing!r}, which needs packages that are not installed; install them with "
-        f"pip install '{EXTRA}', or set it to 'off'"
-    )
-
-
-def _is_installed(module: str) -> bool:
-    try:
-        return util.find_spec(module) is not None
-    except ModuleNotFoundError:  # a parent package is missing
-        return False
 
 
 class Tracing:

@@ -20,7 +20,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ritornello_api.functions.schedules import failing_schedules, plan_of
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.security.files import Watched
 from ritornello_api.security.tls import ServerTls
 from ritornello_api.telemetry import warnings

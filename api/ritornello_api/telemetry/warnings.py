@@ -11,7 +11,7 @@ from typing import Literal, get_args
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ritornello_api.gateway import ThemeView
+from ritornello_api.node.gateway import ThemeView
 from ritornello_cluster import MemberStatus
 from ritornello_cluster.history.keeper import HistoryStatus
 from ritornello_cluster.network.certificates import Validity

@@ -22,7 +22,7 @@ from aiohttp import WebSocketError, WSCloseCode, WSMessage, WSMsgType, web
 from ritornello_api.frontend import FrontEnd
 from ritornello_api.holding.consumers import Liveness
 from ritornello_api.security import Principal, Unauthenticated
-from ritornello_api.security.audit import Actor
+from ritornello_api.telemetry.audit import Actor
 from ritornello_api.websocket.frames import (
     FRAME_REQUESTS_MAX,
     Codec,

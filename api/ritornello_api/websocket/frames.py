@@ -12,7 +12,6 @@ decoded.
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from functools import cache
 from itertools import takewhile
 from typing import Annotated, Any, Literal
@@ -22,7 +21,7 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from ritornello_api.words.answers import Answer, SessionView
 from ritornello_api.words.problems import explained
-from ritornello_api.words.requests import WebSocketRequest
+from ritornello_api.words.requests import InvalidRequest, WebSocketRequest
 
 MSGPACK = "ritornello.msgpack.v1"
 JSON = "ritornello.json.v1"
@@ -121,15 +120,6 @@ class DrainingPush(Struct, kw_only=True):
 
 
 Push = Hello | LevelPush | SessionPush | LeaseLostPush | MessagePush | DrainingPush
-
-
-@dataclass(frozen=True, slots=True)
-class InvalidRequest:
-    """An invalid request."""
-
-    seq: int
-    problem: str
-    theme: None = None
 
 
 def frame_head(opcode: int, size_bytes: int) -> bytes:

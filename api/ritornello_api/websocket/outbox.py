@@ -22,6 +22,7 @@ from typing import Any
 from aiohttp import web
 from msgspec import UNSET
 
+from ritornello_api.telemetry.meters import WebSocketMeters
 from ritornello_api.telemetry.tracing import ConnectionTrace
 from ritornello_api.websocket.frames import (
     Codec,
@@ -31,7 +32,6 @@ from ritornello_api.websocket.frames import (
     SessionPush,
     frame_head,
 )
-from ritornello_api.websocket.meters import WebSocketMeters
 from ritornello_api.words.answers import LinkedAnswer, OutputAnswer, SessionAnswer, SessionsAnswer
 from ritornello_cluster.histogram import Histogram
 
@@ -88,7 +88,7 @@ class Outbox:
         self._marked_unsent_bytes = 0
         self._marked_sent_bytes = 0
         # The timed requests by seq: the histogram, the start time, and the number of requests that
-        # each of them stands for (see `ritornello_api.websocket.meters`).
+        # each of them stands for (see `ritornello_api.telemetry.meters`).
         self.timed: dict[int, tuple[Histogram, float, int]] = {}
         self.trace: ConnectionTrace | None = None
 

@@ -26,16 +26,17 @@ from ritornello_api.frontend import FrontEnd
 from ritornello_api.functions.earlier import abandon_of
 from ritornello_api.holding.consumers import Consumer, Held, handed_out, is_unknown
 from ritornello_api.holding.endings import CONSUMER_ENDINGS_MAX, RETRY_AFTER_MS, Ending
-from ritornello_api.holding.stays import Stay
 from ritornello_api.holding.waiting import Waiter
-from ritornello_api.names import ALWAYS_RESOLVED
+from ritornello_api.node.stays import Stay
+from ritornello_api.node.views import answer_of
 from ritornello_api.output.following import Followed, Reader, place_in
 from ritornello_api.output.recent import Page, Place
 from ritornello_api.security import Forbidden, Principal, Scope
-from ritornello_api.security.audit import Actor
+from ritornello_api.sessions.theme_names import ALWAYS_RESOLVED
+from ritornello_api.telemetry.audit import Actor
+from ritornello_api.telemetry.meters import TIMED_MAX, TIMED_ONE_IN
 from ritornello_api.websocket.frames import (
     ErrorAnswer,
-    InvalidRequest,
     LeaseLostPush,
     LevelPush,
     MessagePush,
@@ -44,7 +45,6 @@ from ritornello_api.websocket.frames import (
     ResumedAnswer,
     SessionPush,
 )
-from ritornello_api.websocket.meters import TIMED_MAX, TIMED_ONE_IN
 from ritornello_api.websocket.outbox import Outbox
 from ritornello_api.websocket.pushing import Pusher
 from ritornello_api.words import requests as ask
@@ -68,7 +68,7 @@ from ritornello_api.words.problems import (
     of_failure,
     refusal,
 )
-from ritornello_api.words.views import answer_of
+from ritornello_api.words.requests import InvalidRequest
 from ritornello_cluster.failures import Overloaded
 from ritornello_cluster.queues import Callback
 from ritornello_state import Acquired, Created, Done, Failure, Linked, Result, encode

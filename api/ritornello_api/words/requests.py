@@ -8,6 +8,7 @@ texts such as `5m`. A session is named by its `id`, or by `theme` and `key`.
 Requests do not contain the name of the consumer; the caller of `encoded` adds it.
 """
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple
 
 from msgspec import Meta, Struct
@@ -42,7 +43,7 @@ _REMEMBER_MAX_MS = 7 * DAY_MS
 _TIME_CHARS_MAX = 100
 
 if TYPE_CHECKING:
-    Theme = int  # `ritornello_api.names` replaces names with numbers before other code runs
+    Theme = int  # `sessions.theme_names` replaces names with numbers before other code runs
 else:
     Theme = Annotated[
         Annotated[int, Meta(ge=0, le=THEME_MAX)]
@@ -628,6 +629,15 @@ class Follow(Targeted, tag="follow", kw_only=True):
 
 _OfRuns = Decline | Stay | Emit | Follow
 WebSocketRequest = TxnRequest | Acquire | Txn | Get | Resume | Credit | Name | Heartbeat | _OfRuns
+
+
+@dataclass(frozen=True, slots=True)
+class InvalidRequest:
+    """An invalid request in a WebSocket frame."""
+
+    seq: int
+    problem: str
+    theme: None = None
 
 
 def op_name(kind: type) -> str:

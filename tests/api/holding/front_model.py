@@ -16,17 +16,17 @@ from random import Random
 from typing import Any
 
 from ritornello_api.frontend import FrontEnd
-from ritornello_api.gateway import Gateway
 from ritornello_api.holding.consumers import Consumers, Liveness
-from ritornello_api.holding.stays import Stays
 from ritornello_api.holding.waiting import Waiters
-from ritornello_api.names import Names
+from ritornello_api.node.gateway import Gateway
+from ritornello_api.node.stays import Stays
 from ritornello_api.security import Principal, Scope
-from ritornello_api.security.audit import Actor, Audit
+from ritornello_api.sessions.theme_names import Names
 from ritornello_api.settings.build import HttpSettings
+from ritornello_api.telemetry.audit import Actor, Audit
+from ritornello_api.telemetry.meters import WebSocketMeters
 from ritornello_api.telemetry.metrics import RefusalMeter
 from ritornello_api.websocket.frames import ErrorAnswer, LeaseLostPush, Resumed
-from ritornello_api.websocket.meters import WebSocketMeters
 from ritornello_api.websocket.service import Service
 from ritornello_api.words import requests as ask
 from ritornello_api.words.answers import CreatedAnswer

@@ -6,7 +6,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from tests.api.http.client import client
 from tests.api.security.files import entry
 from tests.api.servers import Running, cluster_of_three, server

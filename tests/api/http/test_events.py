@@ -12,10 +12,10 @@ from urllib.parse import urlencode
 import pytest
 from aiohttp import ClientResponse, ClientSession
 
-from ritornello_api.holding import history
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.routes.sessions import events as module
 from ritornello_api.security import new_token
+from ritornello_api.sessions import recent_events
 from ritornello_api.settings.build import OperationSettings
 from ritornello_state import encode
 from ritornello_state.operations import New
@@ -141,8 +141,8 @@ async def test_each_change_of_a_session_is_an_event(client: ClientSession, calle
         index, position = map(int, frame.id.split("."))
         assert frame.data["log_index"] == index
         assert position >= 0
-    places = [history.Place.of(frame.id or "") for frame in frames]
-    assert places == sorted(set(places), key=lambda place: place or history.Place(0))
+    places = [recent_events.Place.of(frame.id or "") for frame in frames]
+    assert places == sorted(set(places), key=lambda place: place or recent_events.Place(0))
     revisions = [frame.data["revision"] for frame in frames]
     assert revisions == sorted(revisions)
 
@@ -320,7 +320,7 @@ async def many(running: Running, count: int, key_bytes: int = 0) -> None:
 @pytest.fixture
 def small(monkeypatch: pytest.MonkeyPatch) -> OperationSettings:
     """A history of a few events."""
-    monkeypatch.setattr(history, "EVENTS_MIN", 0)
+    monkeypatch.setattr(recent_events, "EVENTS_MIN", 0)
     return OperationSettings(events_history=20)
 
 

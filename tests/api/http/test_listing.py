@@ -9,8 +9,8 @@ from urllib.parse import quote
 import pytest
 from aiohttp import ClientSession
 
-from ritornello_api import listing
 from ritornello_api.http.cursors import cursor_in, cursor_text
+from ritornello_api.sessions import listing
 from tests.api.http.client import Client, token_holders
 from tests.api.servers import Running
 

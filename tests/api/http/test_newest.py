@@ -3,7 +3,7 @@
 import pytest
 from aiohttp import ClientSession
 
-from ritornello_api import listing
+from ritornello_api.sessions import listing
 from tests.api.http.test_listing import LIST, get, ids, new, pages, refused
 
 pytestmark = pytest.mark.live

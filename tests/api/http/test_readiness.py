@@ -2,7 +2,7 @@
 
 import pytest
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from tests.api.http.client import Client
 
 pytestmark = pytest.mark.live

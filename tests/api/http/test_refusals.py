@@ -11,7 +11,7 @@ import pytest
 import trustme
 
 from ritornello_api.http import listening
-from ritornello_api.http.protocol import EXTRA_CONNECTIONS
+from ritornello_api.process.descriptors import EXTRA_CONNECTIONS
 from ritornello_api.server import Server
 from ritornello_api.settings.build import HttpSettings
 from tests.api.http import contract, raw

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from ritornello_api.memory.gateway import MemoryGateway
-from ritornello_api.words.views import view_of
+from ritornello_api.node.views import view_of
 from ritornello_cluster import Address
 from ritornello_cluster.failures import ClusterError, MembersError, OperationError, Stopping
 from ritornello_state import (

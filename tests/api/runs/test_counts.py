@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from ritornello_api import listing
+from ritornello_api.sessions import listing
 from tests.api.http.client import Client
 from tests.api.servers import Running
 from tests.waiting import until

@@ -9,7 +9,7 @@ import pytest
 
 import ritornello
 from ritornello.testing import LocalServer
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_cluster.history.keeper import Found, Gap, HistoryUnavailableError, Keeper
 from ritornello_cluster.history.writer import Writer
 from tests.api.http.client import Client, client

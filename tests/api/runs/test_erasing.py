@@ -11,7 +11,7 @@ import pytest
 
 import ritornello
 from ritornello.testing import LocalServer
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.routes.runs import erasing
 from ritornello_cluster.history.rows import END_MAX
 from tests.api.http.client import Client, token_holders

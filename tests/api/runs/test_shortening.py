@@ -9,7 +9,7 @@ import pytest
 
 import ritornello
 from ritornello.testing import LocalServer
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_state.limits import HOUR_MS, MIB
 from tests.api.http.client import Client, token_holders
 from tests.api.runs.test_actions import act

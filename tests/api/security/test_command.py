@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from ritornello_api.commands.new_token import new_token_command
 from ritornello_api.security import Scope, Tokens, Unauthenticated
-from ritornello_api.security.command import new_token_command
 from ritornello_api.security.principals import Themes
 from tests.api.security.files import swap
 

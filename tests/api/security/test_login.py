@@ -15,7 +15,8 @@ import trustme
 from aiohttp import ClientSession, WSServerHandshakeError, web
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-from ritornello_api.security import new_token, provider
+from ritornello_api.login import provider
+from ritornello_api.security import new_token
 from ritornello_api.settings import build, read_sources
 from ritornello_api.settings.table import LoginSettings
 from tests.api.commands.disks import run

@@ -15,10 +15,11 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode, format_span_id, format_trace_id
 
-from ritornello_api.settings.build import OperationSettings
-from ritornello_api.telemetry.tracing import Tracing, tracing_problem
-from ritornello_api.websocket.frames import JSON, InvalidRequest
+from ritornello_api.settings.build import OperationSettings, tracing_problem
+from ritornello_api.telemetry.tracing import Tracing
+from ritornello_api.websocket.frames import JSON
 from ritornello_api.words import requests as ask
+from ritornello_api.words.requests import InvalidRequest
 from tests.api.servers import server
 from tests.web_servers import web_server
 
@@ -247,7 +248,8 @@ def test_opentelemetry_is_not_imported_while_tracing_is_off() -> None:
         "import sys, ritornello_api.server, ritornello_api.telemetry.tracing\n"
         "found = [name for name in sys.modules if name.split('.')[0] == 'opentelemetry']\n"
         "assert found == [], found\n"
-        "assert ritornello_api.telemetry.tracing.tracing_problem('off') is None\n"
+        "from ritornello_api.settings.build import tracing_problem\n"
+        "assert tracing_problem('off') is None\n"
     )
     subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=True, timeout=60)  # noqa: S603
 

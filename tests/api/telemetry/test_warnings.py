@@ -13,7 +13,7 @@ import pytest
 import trustme
 from aiohttp import ClientError, ClientSession
 
-from ritornello_api.gateway import ThemeView
+from ritornello_api.node.gateway import ThemeView
 from ritornello_api.settings.build import OperationSettings
 from ritornello_api.telemetry import warning_list, warnings
 from ritornello_api.telemetry.warnings import CODES, LEVELS

@@ -17,11 +17,11 @@ from ritornello_api.websocket.frames import (
     CrowdedError,
     ErrorAnswer,
     Hello,
-    InvalidRequest,
     UnreadableError,
     frame_head,
 )
 from ritornello_api.words import requests as ask
+from ritornello_api.words.requests import InvalidRequest
 
 values = st.recursive(
     st.none()

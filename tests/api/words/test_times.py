@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from ritornello.times import seconds_of
-from ritornello_api.security.command import new_token_command
+from ritornello_api.commands.new_token import new_token_command
 from ritornello_api.security.errors import FileError
 from ritornello_api.security.tokens_file import parse_file
 from ritornello_api.words.times import duration_ms, until_ms

@@ -17,7 +17,7 @@ from ritornello.cli.main import ritornello as main
 from ritornello.errors import BadRequest, Forbidden, RitornelloError
 from ritornello.names import theme_number
 from ritornello.testing import LocalServer
-from ritornello_api.questions import Questions
+from ritornello_api.runs.questions import Questions
 from ritornello_api.security import new_token
 from tests.api.security.files import entry
 from tests.api.servers import server

@@ -15,7 +15,7 @@ from ritornello.core.conversation import Conversation
 from ritornello.core.requests import Request
 from ritornello.functions.world import cluster
 from ritornello.testing import LocalServer
-from ritornello_api.holding import stays
+from ritornello_api.node import stays
 from tests.sdk.functions.test_sealed import OLD
 from tests.sdk.functions.working import ended, in_a_task, stored, stored_run, working
 from tests.waiting import until

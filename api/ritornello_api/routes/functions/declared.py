@@ -15,8 +15,8 @@ from ritornello_api.functions.declarations import (
     undeclared,
 )
 from ritornello_api.functions.schedules import RemovedBy, plan_of
-from ritornello_api.gateway import Gateway
 from ritornello_api.http.calls import Call, number_in
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.routes.functions.workers import (
     PAGE,
     PAGE_MAX,

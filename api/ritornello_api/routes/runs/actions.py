@@ -20,7 +20,7 @@ from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.routes.runs import changing, history, lists, shortening
 from ritornello_api.routes.runs.erasing import Erasure
 from ritornello_api.routes.runs.requests import ActionFields, fields_of
-from ritornello_api.security.audit import DONE
+from ritornello_api.telemetry.audit import DONE
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import key_text
 from ritornello_api.words.problems import Refusal, bad_request, refusal

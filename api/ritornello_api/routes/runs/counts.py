@@ -7,12 +7,12 @@ from heapq import nlargest
 
 from aiohttp import web
 
-from ritornello_api import listing
 from ritornello_api.http.calls import Call, flag_in
 from ritornello_api.routes.runs import lists
 from ritornello_api.routes.runs.reading import PAGE_MAX
 from ritornello_api.runs import causes
 from ritornello_api.runs.journals import Turns
+from ritornello_api.sessions import listing
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import bad_request
 from ritornello_runs.answers import Gap, RunCount, RunCounts

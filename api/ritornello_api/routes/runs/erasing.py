@@ -6,15 +6,15 @@ from typing import NamedTuple
 from aiohttp import web
 from msgspec.structs import replace
 
-from ritornello_api import listing
 from ritornello_api.http.calls import Call
 from ritornello_api.routes.runs import history, lists
 from ritornello_api.routes.runs.finding import not_found
 from ritornello_api.routes.runs.requests import NoFields, fields_of
 from ritornello_api.runs.causes import is_run
 from ritornello_api.security import Scope
-from ritornello_api.security.audit import DONE
 from ritornello_api.security.errors import Forbidden
+from ritornello_api.sessions import listing
+from ritornello_api.telemetry.audit import DONE
 from ritornello_api.words.identifiers import key_text, session_number, session_text, theme_number
 from ritornello_api.words.problems import refusal
 from ritornello_api.words.requests import session_of as id_of

@@ -9,10 +9,10 @@ from aiohttp import web
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ritornello_api import listing
-from ritornello_api.gateway import Gateway
 from ritornello_api.http.calls import Call, flag_in, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
+from ritornello_api.node.gateway import Gateway
+from ritornello_api.node.views import phases_of
 from ritornello_api.routes.runs import history
 from ritornello_api.routes.runs.answers import RunsAnswer
 from ritornello_api.routes.runs.finding import session_of, theme_of
@@ -21,12 +21,12 @@ from ritornello_api.routes.runs.requests import span_in
 from ritornello_api.runs.causes import cause_of_session, is_run
 from ritornello_api.runs.ended import returned, summary_of
 from ritornello_api.runs.journals import Turns, open_run
+from ritornello_api.sessions import listing
 from ritornello_api.words.identifiers import key_text, session_number, session_text
 from ritornello_api.words.problems import bad_request
 from ritornello_api.words.requests import key_of
 from ritornello_api.words.requests import session_of as id_of
 from ritornello_api.words.times import duration_ms
-from ritornello_api.words.views import phases_of
 from ritornello_cluster.history import rows
 from ritornello_runs.answers import EndedPhase, OpenPhase, Run
 from ritornello_runs.causes import cause_in, is_cause

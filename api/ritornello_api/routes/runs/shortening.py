@@ -7,7 +7,7 @@ from ritornello_api.routes.functions.workers import function_theme
 from ritornello_api.routes.runs.reading import PAGE, PAGE_MAX
 from ritornello_api.routes.runs.requests import ActionFields
 from ritornello_api.security import Scope
-from ritornello_api.security.audit import DONE
+from ritornello_api.telemetry.audit import DONE
 from ritornello_api.words.identifiers import theme_number
 from ritornello_api.words.problems import bad_request
 from ritornello_runs.answers import RunChanges

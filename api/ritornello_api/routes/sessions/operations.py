@@ -4,11 +4,11 @@ from functools import partial
 
 from aiohttp import web
 
-from ritornello_api.gateway import AcquiredCallback
 from ritornello_api.holding.waiting import Waiter
 from ritornello_api.http import bodies
 from ritornello_api.http.calls import NOT_FOUND, Call, checked, number_in
 from ritornello_api.http.route import Handler
+from ritornello_api.node.gateway import AcquiredCallback
 from ritornello_api.words import requests as ask
 from ritornello_api.words.answers import SessionsAnswer, SessionView
 from ritornello_api.words.problems import DRAINING, Refusal, bad_request, refusal

@@ -4,7 +4,6 @@ from typing import Any
 
 from msgspec import Struct
 
-from ritornello_api.gateway import ThemeOrder
 from ritornello_api.http.bodies import JSON, SESSION
 from ritornello_api.http.calls import APPLIED_INDEX, EPOCH
 from ritornello_api.http.calls import SESSION as SESSION_HEADER
@@ -21,6 +20,7 @@ from ritornello_api.http.route import (
     read_route,
 )
 from ritornello_api.http.streams import EVENT_STREAM
+from ritornello_api.node.gateway import ThemeOrder
 from ritornello_api.routes.sessions import (
     consumers,
     events,

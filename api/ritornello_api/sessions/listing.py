@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from heapq import heapify, heappop, heapreplace
 from typing import NamedTuple
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
+from ritornello_api.node.views import view_of
 from ritornello_api.words.answers import SessionView
 from ritornello_api.words.identifiers import key_text
-from ritornello_api.words.views import view_of
 from ritornello_state import Phase, Session, StateMachine, Theme
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.records import ID_MASK

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ritornello_api.gateway import Watcher
-from ritornello_api.holding import history as module
-from ritornello_api.holding.history import (
+from ritornello_api.node.gateway import Watcher
+from ritornello_api.sessions import recent_events as module
+from ritornello_api.sessions.recent_events import (
     EVENT_BYTES,
     HISTORY_BYTES,
     GoneError,

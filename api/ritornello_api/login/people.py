@@ -7,9 +7,9 @@ from typing import Any
 
 import jwt
 
+from ritornello_api.login.provider import Provider
 from ritornello_api.security.errors import Forbidden, Unauthenticated
 from ritornello_api.security.principals import Principal, Themes
-from ritornello_api.security.provider import Provider
 from ritornello_api.security.tickets import Use
 from ritornello_api.security.tokens import Tokens, is_signed
 from ritornello_api.security.tokens_file import is_name

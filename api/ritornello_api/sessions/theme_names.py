@@ -9,7 +9,7 @@ import logging
 from functools import partial
 from typing import Any, Final
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.security import Principal, Scope
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import A_THEME, theme_number
@@ -25,7 +25,7 @@ TOLD_MAX: Final = 4096  # maximum number of names in each set of `Names`
 _WITH_THEMES: Final = (ask.Acquire, ask.Credit, ask.Name)
 _READING: Final = (ask.Get, ask.Follow)
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ritornello_api.names")  # operators may filter by this name
 
 
 class Names:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ritornello_api.gateway import Gateway, Outline
+from ritornello_api.node.gateway import Gateway, Outline
 from ritornello_runs.questions import (
     QUESTION,
     Answered,

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from msgspec import DecodeError, Struct, msgpack
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_cluster.history.keeper import Found, HistoryUnavailableError
 from ritornello_cluster.history.rows import Page, Query
 

@@ -7,7 +7,7 @@ A repair is no operation of its own, but a record that a client adds to the jour
 from collections.abc import Iterator
 from typing import Any
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import session_text
 from ritornello_runs.questions import question_of

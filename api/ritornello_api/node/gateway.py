@@ -16,7 +16,8 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from msgspec import UNSET
 
-from ritornello_api.holding.stays import Stays
+from ritornello_api.node.stays import Stays
+from ritornello_api.node.views import answer_of, linked_view, view_of
 from ritornello_api.words.answers import (
     Answer,
     LinkedAnswer,
@@ -27,7 +28,6 @@ from ritornello_api.words.answers import (
 )
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.requests import Part
-from ritornello_api.words.views import answer_of, linked_view, view_of
 from ritornello_cluster import Node, NodeSettings
 from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.network.tls import TlsSource

@@ -18,10 +18,10 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, Protocol
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.security import Principal, Rates, address_key
-from ritornello_api.security.repairs import Act, may_repair, repairs_in
 from ritornello_api.telemetry import logs
+from ritornello_api.telemetry.audited_repairs import Act, may_repair, repairs_in
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import Problem

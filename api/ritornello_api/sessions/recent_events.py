@@ -18,7 +18,7 @@ from itertools import chain
 from operator import itemgetter
 from typing import NamedTuple, Self
 
-from ritornello_api.gateway import Gateway
+from ritornello_api.node.gateway import Gateway
 from ritornello_state import Applied
 from ritornello_state.deletions import ERASURE
 from ritornello_state.events import RawEvent

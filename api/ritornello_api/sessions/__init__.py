@@ -1,0 +1,1 @@
+"""Finds sessions for readers: lists, recent events, and the names of themes."""
