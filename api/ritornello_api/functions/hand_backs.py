@@ -13,10 +13,11 @@ from msgspec import DecodeError, Struct, msgpack
 
 from ritornello_api.functions.declarations import without_schema
 from ritornello_api.node.gateway import Gateway
+from ritornello_api.node.readonly import Session
 from ritornello_api.words.requests import Decline
 from ritornello_runs.failures import PAUSES
 from ritornello_runs.records import HANDED_BACK
-from ritornello_state import Applied, EventKind, Session
+from ritornello_state import Applied, EventKind
 from ritornello_state.operations import CAUSE_NAMES
 from ritornello_state.records import SCHEDULE_KEY
 

@@ -15,11 +15,12 @@ from msgspec.structs import replace
 
 from ritornello_api.functions.declarations import decoded
 from ritornello_api.node.gateway import Gateway
+from ritornello_api.node.readonly import Worker
 from ritornello_runs.records import Call, call_of, error_in
 from ritornello_state import Cause, Phase
 from ritornello_state.limits import REMOVED_CALL_BYTES_MAX, TIME_MAX_MS
 from ritornello_state.operations import Abandon, New, OnConflict
-from ritornello_state.records import SCHEDULE_KEY, Worker
+from ritornello_state.records import SCHEDULE_KEY
 
 RemovedBy = Literal["worker", "cancel"]
 

@@ -1,7 +1,8 @@
 """The only interface between the front end and its node.
 
 Operations go in as bytes, and queries as plain values. Results and views come out through
-callbacks. Code that reads `state` itself must be done with a record before its next `await`.
+callbacks. `state` can only be read: see `readonly`. Its records are no copies, so code must be done
+with them before its next `await`.
 
 Each callback is called once, with the current state, perhaps before the method returns.
 """
@@ -16,6 +17,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from msgspec import UNSET
 
+from ritornello_api.node.readonly import Function, Message, Session, State, Theme
 from ritornello_api.node.stays import Stays
 from ritornello_api.node.views import answer_of, linked_view, view_of
 from ritornello_api.words.answers import (
@@ -32,22 +34,12 @@ from ritornello_cluster import Node, NodeSettings
 from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.network.tls import TlsSource
 from ritornello_cluster.queues import Callback, DoubleQueue
-from ritornello_state import (
-    Applied,
-    Cause,
-    EventKind,
-    Failure,
-    Phase,
-    Policy,
-    Result,
-    Session,
-    StateMachine,
-)
+from ritornello_state import Applied, Cause, EventKind, Failure, Phase, Policy, Result
 from ritornello_state.errors import LeaseLost, SessionNotFound
 from ritornello_state.limits import MIB, TIME_MAX_MS
 from ritornello_state.operations import CAUSE_NAMES, Target
 from ritornello_state.policy import DEFAULT_POLICY
-from ritornello_state.records import SCHEDULE_KEY, Function, Message, Theme
+from ritornello_state.records import SCHEDULE_KEY
 from ritornello_state.results import Acquired, Created, Done, Linked
 from ritornello_state.transitions import ACTIVE
 
@@ -311,7 +303,7 @@ class Gateway:
         return self.state.theme_name(theme) or theme
 
     @property
-    def state(self) -> StateMachine:
+    def state(self) -> State:
         """The state, only for reading. A snapshot replaces it, so do not keep it."""
         return self._node.machine
 

@@ -10,7 +10,7 @@ from time import monotonic
 
 from msgspec import DecodeError, Struct, msgpack
 
-from ritornello_state import Session
+from ritornello_api.node.readonly import Session
 
 _STAY_S = 3.0
 

@@ -5,6 +5,7 @@ from typing import Final
 
 from msgspec import UNSET
 
+from ritornello_api.node.readonly import Message, Session, Value
 from ritornello_api.words import tracecontext
 from ritornello_api.words.answers import (
     AcquiredAnswer,
@@ -22,9 +23,9 @@ from ritornello_api.words.answers import (
     StoredAnswer,
 )
 from ritornello_api.words.identifiers import key_text, session_text
-from ritornello_state import Acquired, Created, Phase, Result, Sent, Session, Stored
+from ritornello_state import Acquired, Created, Phase, Result, Sent, Stored, records
 from ritornello_state.operations import CAUSE_NAMES
-from ritornello_state.records import NEVER, Message, Value
+from ritornello_state.records import NEVER
 from ritornello_state.transitions import ACTIVE, DONE, PARKED
 
 _PHASES: Final[dict[Phase, PhaseName]] = {
@@ -103,13 +104,16 @@ def linked_view(session: Session, value: Value | None) -> LinkedView:
 
 
 def view_of(
-    session: Session,
+    found: Session,
     theme_name: str = "",
     messages: Sequence[Message] = (),
     *,
     with_chunks: bool = True,
 ) -> SessionView:
     """A session as clients see it; `theme_name` is empty if the theme has no name."""
+    # Each acquired session comes here. Compiled code reads the fields of the real class directly,
+    # but would look up those of a protocol by name. Only this function may have that class.
+    session: records.Session = found  # type: ignore[assignment]
     phase = session.phase
     is_active = phase is ACTIVE
     traceparent, tracestate = tracecontext.unpack(session.trace) if session.trace else ("", "")

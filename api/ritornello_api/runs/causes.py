@@ -6,10 +6,11 @@ The journal and the history of a parked session cannot change, so its note stays
 from collections.abc import Callable
 from functools import lru_cache
 
+from ritornello_api.node.readonly import Session
 from ritornello_runs.causes import cause_of
 from ritornello_runs.records import call_of
 from ritornello_runs.tasks import task_of
-from ritornello_state import Phase, Session
+from ritornello_state import Phase
 from ritornello_state.operations import CAUSE_NAMES
 from ritornello_state.shards import Shards
 

@@ -8,6 +8,7 @@ from typing import NamedTuple
 import msgspec
 
 from ritornello_api.node.gateway import Gateway, Outline
+from ritornello_api.node.readonly import Message
 from ritornello_runs.questions import (
     QUESTION,
     Answered,
@@ -19,7 +20,6 @@ from ritornello_runs.questions import (
 from ritornello_state import Applied, EventKind, encode
 from ritornello_state.limits import HOUR_MS
 from ritornello_state.operations import Idempotent, Send
-from ritornello_state.records import Message
 
 _AT_ONCE = 500  # sessions to look at before the event loop can do other work
 _ENDS = frozenset((EventKind.DONE, EventKind.REMOVED))

@@ -10,16 +10,17 @@ match, the page ends after `PAGE_IDS` ids, perhaps empty, and the next page cont
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from heapq import heapify, heappop, heapreplace
 from typing import NamedTuple
 
 from ritornello_api.node.gateway import Gateway
+from ritornello_api.node.readonly import Session, State, Theme
 from ritornello_api.node.views import view_of
 from ritornello_api.words.answers import SessionView
 from ritornello_api.words.identifiers import key_text
-from ritornello_state import Phase, Session, StateMachine, Theme
+from ritornello_state import Phase
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.records import ID_MASK
 
@@ -123,12 +124,12 @@ async def page_of_all(gateway: Gateway, query: Query, may_see: Callable[[int], b
     return Page(found.views, None, applied_index)
 
 
-def ids_of(gateway: Gateway, theme_id: int, query: Query) -> Iterator[list[int]]:
+def ids_of(gateway: Gateway, theme_id: int, query: Query) -> Iterator[Sequence[int]]:
     """The ids in a theme that may match, oldest first. The caller may wait between two lists."""
     if query.key:
         yield [gateway.session_id((theme_id, query.key))]
         return
-    ids = [0]
+    ids: Sequence[int] = [0]
     while (theme := gateway.state.theme(theme_id)) is not None and query.may_match(theme):
         if not (ids := theme.roll.after(ids[-1], TURN_IDS)):
             return
@@ -206,7 +207,7 @@ class _Found:
             yield from ids
             before = ids[-1]
 
-    def _ids_below(self, theme_id: int, before: int, count: int) -> list[int]:
+    def _ids_below(self, theme_id: int, before: int, count: int) -> Sequence[int]:
         """Up to `count` ids of a theme's sessions that may match, newest first.
 
         Some may be removed. The list is empty only at the end.
@@ -219,7 +220,7 @@ class _Found:
             return [found] if 0 < found < before else []
         return machine.newest_ids(theme_id, before, count)
 
-    def _read_turn(self, machine: StateMachine, place: Place) -> Place | None:
+    def _read_turn(self, machine: State, place: Place) -> Place | None:
         """Check the next ids of a theme, for at most one turn. Returns the next place."""
         query = self._query
         self._count(1)
@@ -239,7 +240,7 @@ class _Found:
         self._count(min(len(theme.roll), TURN_IDS))
         return None if after is None else Place(place.theme, after)
 
-    def _read_held(self, machine: StateMachine, place: Place) -> Place | None:
+    def _read_held(self, machine: State, place: Place) -> Place | None:
         """Check only those sessions of a theme that are held by the consumer of the query."""
         held = sorted(one for one, _ in machine.held_by(self._query.consumer) if one > place.after)
         self._count(min(len(held), TURN_IDS))

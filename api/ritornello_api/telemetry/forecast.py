@@ -8,10 +8,11 @@ from bisect import bisect_left
 from collections import deque
 from typing import NamedTuple
 
+from ritornello_api.node.readonly import State
 from ritornello_api.telemetry.warnings import STARTS_FULL, STATE_HIGH, ClusterWarning, of_results
 from ritornello_api.words.identifiers import theme_number
 from ritornello_runs.records import KEPT_STEPS
-from ritornello_state import Phase, StateMachine
+from ritornello_state import Phase
 from ritornello_state.limits import HOUR_MS, MINUTE_MS
 
 _AHEAD_MS = 12 * HOUR_MS
@@ -42,7 +43,7 @@ class Forecast:
         self.warning: ClusterWarning | None = None
         self._samples: deque[tuple[int, dict[int, tuple[int, int]]]] = deque(maxlen=_SAMPLES)
 
-    def update(self, state: StateMachine, now_ms: int) -> None:
+    def update(self, state: State, now_ms: int) -> None:
         if self._samples and abs(now_ms - self._samples[-1][0]) < MINUTE_MS:
             return
         sizes = {theme: _sizes(state, theme) for theme in state.functions}
@@ -60,14 +61,14 @@ class Forecast:
         self.warning = _warning(state, trends) if trends else None
 
 
-def _sizes(state: StateMachine, theme: int) -> tuple[int, int]:
+def _sizes(state: State, theme: int) -> tuple[int, int]:
     """The bytes of a function's results and kept steps: the current size, and the total added."""
     steps = theme_number(KEPT_STEPS + state.theme_name(theme)) or -1
     themes = [*filter(None, map(state.theme, (theme, steps)))]
     return sum(map(state.results_bytes, themes)), sum(one.finished_bytes for one in themes)
 
 
-def _warning(state: StateMachine, trends: dict[int, _Trend]) -> ClusterWarning | None:
+def _warning(state: State, trends: dict[int, _Trend]) -> ClusterWarning | None:
     def total(ms: int) -> float:
         return state.size_bytes + sum(one.after(ms) - one.size_bytes for one in trends.values())
 

@@ -12,6 +12,7 @@ from msgspec import Meta, Struct
 from ritornello_api.functions.declarations import Declaration, Schedule, declared, encoded
 from ritornello_api.functions.schedules import RemovedBy, bring_back, end_unserved, plan_of
 from ritornello_api.http.calls import Call, number_in
+from ritornello_api.node.readonly import Worker
 from ritornello_api.words.identifiers import theme_number
 from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_state import encode
@@ -20,7 +21,6 @@ from ritornello_state.limits import WORKER_CHARS_MAX, WORKER_RENEWS_MS
 from ritornello_state.members import TURNS_LEVEL
 from ritornello_state.operations import Declare, Leave, Renew
 from ritornello_state.policy import History
-from ritornello_state.records import Worker
 
 PAGE, PAGE_MAX = 100, 1000
 

@@ -2,12 +2,14 @@
 
 import time
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import replace
 from heapq import nlargest
 
 from aiohttp import web
 
 from ritornello_api.http.calls import Call, flag_in
+from ritornello_api.node.readonly import Session
 from ritornello_api.routes.runs import lists
 from ritornello_api.routes.runs.reading import PAGE_MAX
 from ritornello_api.runs import causes
@@ -18,7 +20,6 @@ from ritornello_api.words.problems import bad_request
 from ritornello_runs.answers import Gap, RunCount, RunCounts
 from ritornello_runs.causes import cause_in
 from ritornello_runs.tasks import task_of
-from ritornello_state import Session
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.transitions import PARKED
 
@@ -94,7 +95,7 @@ class _Counts:
                 await turns.spend(_ID_BYTES * len(ids))
         return True
 
-    def _add_noted(self, function: str, ids: list[int]) -> list[int]:
+    def _add_noted(self, function: str, ids: Sequence[int]) -> list[int]:
         """Count parked runs by their notes. Returns the ids whose sessions must be read instead."""
         notes = [*map(self._call.front.activity.notes.get, ids)]
         left: set[tuple[str, str, str] | None] = {None}

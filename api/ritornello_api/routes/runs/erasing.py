@@ -7,6 +7,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from ritornello_api.http.calls import Call
+from ritornello_api.node.readonly import Session
 from ritornello_api.routes.runs import history, lists
 from ritornello_api.routes.runs.finding import not_found
 from ritornello_api.routes.runs.requests import NoFields, fields_of
@@ -21,7 +22,7 @@ from ritornello_api.words.requests import session_of as id_of
 from ritornello_cluster.history.rows import Query
 from ritornello_runs.answers import RunChanges
 from ritornello_runs.records import KEPT_STEPS, SCHEDULE, call_of
-from ritornello_state import Phase, Session, encode
+from ritornello_state import Phase, encode
 from ritornello_state.limits import ERASED_MAX
 from ritornello_state.links import GENERATED_KEY
 from ritornello_state.operations import Erase

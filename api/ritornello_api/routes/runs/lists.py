@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from ritornello_api.http.calls import Call, flag_in, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.node.gateway import Gateway
+from ritornello_api.node.readonly import Session
 from ritornello_api.node.views import phases_of
 from ritornello_api.routes.runs import history
 from ritornello_api.routes.runs.answers import RunsAnswer
@@ -33,7 +34,7 @@ from ritornello_runs.causes import cause_in, is_cause
 from ritornello_runs.failures import FAILURES
 from ritornello_runs.records import call_of
 from ritornello_runs.status import OpenRun
-from ritornello_state import Phase, Session
+from ritornello_state import Phase
 from ritornello_state.limits import MIB
 from ritornello_state.operations import CAUSE_NAMES
 
