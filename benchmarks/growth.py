@@ -30,7 +30,7 @@ from benchmarks.machine import describe
 from benchmarks.markdown import head, row
 from benchmarks.sizing import MIB, READY_MS, memory_mib
 from benchmarks.status import MISSED_STATUS
-from benchmarks.turns import Turn, Turns
+from benchmarks.turns import LoopWatch, Turn
 from ritornello_cluster import Node, NodeSettings
 from ritornello_cluster.memory import memory_bytes
 from ritornello_state import Failure, Operation, Phase, Result, encode
@@ -50,9 +50,9 @@ TURNS_SHOWN = 3
 class Run:
     """Measures one node, and sends each result to the parent as a line of JSON."""
 
-    def __init__(self, node: Node, turns: Turns, sessions: int) -> None:
+    def __init__(self, node: Node, watch: LoopWatch, sessions: int) -> None:
         self._node = node
-        self._turns = turns
+        self._watch = watch
         self._sessions = sessions
 
     async def fill(self) -> None:
@@ -93,7 +93,7 @@ class Run:
         """Report the longest turns of a block, and the latencies of another caller."""
         print(f"{self._sessions:,} sessions: {name} ...", file=sys.stderr)
         await asyncio.sleep(0.01)  # the turn in which the last phase was evaluated does not count
-        self._turns.take(0)
+        self._watch.take(0)
         latencies_ms: list[float] = []
         writing = asyncio.create_task(self._write(latencies_ms))
         end_s = time.monotonic() + PHASE_S
@@ -101,7 +101,7 @@ class Run:
         await asyncio.sleep(end_s - time.monotonic())
         if not writing.cancel():
             writing.result()  # it has failed
-        turns = self._turns.take(TURNS_SHOWN)
+        turns = self._watch.take(TURNS_SHOWN)
         latency = f"{median(latencies_ms):.1f}, {quantiles(latencies_ms, n=100)[98]:.0f}"
         longest = f"{turns[0].took_ms:.0f}" if turns else "below 10"
         report(f"While {name}", f"{latency}; {longest}", turns)
@@ -166,8 +166,8 @@ async def step(name: str, directory: Path, sessions: int) -> None:
     node = Node(NodeSettings(directory))
     await node.start()
     await node.wait_until_ready(timeout_ms=READY_MS)
-    with Turns() as turns:
-        run = Run(node, turns, sessions)
+    with LoopWatch() as watch:
+        run = Run(node, watch, sessions)
         if name == "fill":
             await run.fill()
         else:

@@ -26,7 +26,7 @@ from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.rows import (
     END_MAX,
     Details,
-    Outcome,
+    FinalPhase,
     Query,
     Row,
     Summary,
@@ -49,11 +49,11 @@ DETAILS = packed(Details((bytes(600),)))
 def summary_of(number: int, count: int, chance: random.Random) -> Summary:
     ended_ms = FIRST_MS + (LAST_MS - FIRST_MS) * number // count
     id, parent, key = number + 10, 0, b"order-%d" % number
-    group, outcome = f"customer-{chance.randrange(10_000)}", Outcome.RETURNED
+    group, outcome = f"customer-{chance.randrange(10_000)}", FinalPhase.RETURNED
     failures, kind = 0, chance.random()
     if number % (count // 30) == 7:
         theme, id, key, group = SCHEDULED, 1, b"schedule", ""
-        outcome, failures = Outcome.FAILED, 3
+        outcome, failures = FinalPhase.FAILED, 3
     elif number % (count // 20) == 9:
         theme, group = RARE, "rare"
     elif kind < 0.25:
@@ -61,10 +61,10 @@ def summary_of(number: int, count: int, chance: random.Random) -> Summary:
     elif kind < 0.5:
         theme, parent = BUSY, 3 + number // 1000
     elif kind < 0.55:
-        theme, id, key, group, outcome = LOOP, 2, b"loop", "", Outcome.RESTARTED
+        theme, id, key, group, outcome = LOOP, 2, b"loop", "", FinalPhase.RESTARTED
     else:
         theme, failures = chance.choice(ORDINARY), int(chance.random() < 0.02)
-        outcome = Outcome.CANCELLED if chance.random() < 0.001 else outcome
+        outcome = FinalPhase.CANCELLED if chance.random() < 0.001 else outcome
     error = "ConnectionError: the bank does not answer" if failures else ""
     times = ended_ms - chance.randrange(5000), ended_ms
     return Summary(end_of(number), id, theme, key, group, parent, *times, outcome, failures, error)
@@ -90,7 +90,7 @@ def only(*themes: int) -> frozenset[int]:
 
 def queries(count: int) -> dict[str, Query]:
     few, many = only(2, 3, 4, 5, 6), only(*ORDINARY[::2])
-    cancelled, skipped = frozenset([Outcome.CANCELLED]), frozenset([Outcome.SKIPPED])
+    cancelled, skipped = frozenset([FinalPhase.CANCELLED]), frozenset([FinalPhase.SKIPPED])
     day = Query(since_ms=FIRST_MS + DAY_MS, until_ms=FIRST_MS + 2 * DAY_MS)
     return {
         "No filter": Query(),
@@ -101,7 +101,7 @@ def queries(count: int) -> dict[str, Query]:
         "Failed": Query(failed=True),
         "Failed, four weeks ago": replace(day, failed=True),
         "Failed, of a function that never fails": Query(themes=only(BUSY), failed=True),
-        "A rare phase": Query(outcomes=frozenset([Outcome.FAILED])),
+        "A rare phase": Query(outcomes=frozenset([FinalPhase.FAILED])),
         "An absent phase": Query(outcomes=skipped),
         "An old id": Query(id=15),
         "An id with many rounds": Query(id=2),

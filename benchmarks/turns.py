@@ -20,7 +20,7 @@ class Turn(NamedTuple):
     did: str  # where most of the time went: the outermost and the innermost of our functions
 
 
-class Turns:
+class LoopWatch:
     """Watches the running event loop, as a context manager.
 
     A turn is measured as the delay of a timer. So it includes the time in which other threads had

@@ -11,10 +11,10 @@ from ritornello_api.holding.endings import Endings
 from ritornello_api.holding.waiting import Waiters
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.output.following import Following
-from ritornello_api.runs.history_search import Histories
+from ritornello_api.runs.history_search import HistorySearch
 from ritornello_api.runs.questions import Questions
 from ritornello_api.security import Authenticator, Principal
-from ritornello_api.sessions.recent_events import History
+from ritornello_api.sessions.recent_events import RecentEvents
 from ritornello_api.sessions.theme_names import Names
 from ritornello_api.settings.addresses import is_loopback
 from ritornello_api.settings.build import HttpSettings
@@ -71,8 +71,8 @@ class FrontEnd:
         self.endings = Endings(gateway, loop)
         self.following = Following(gateway, loop)
         self.questions = Questions(gateway)
-        self.histories = Histories(gateway)
-        self.history = History(gateway, events_max=self.events_max)
+        self.history_search = HistorySearch(gateway)
+        self.recent_events = RecentEvents(gateway, events_max=self.events_max)
         idle_period_s = settings.ping_ms / 1000
         self.consumers = Consumers(gateway, loop, budget=self.budget, idle_period_s=idle_period_s)
         self.connections: set[Draining] = set()

@@ -20,7 +20,7 @@ from ritornello_state.members import (
     TURNS_LEVEL,
     Members,
 )
-from ritornello_state.policy import OLDER_RANGES, UNORDERED_RANGES, Defaults, Policy
+from ritornello_state.policy import RANGES_BELOW_LEVEL_3, RANGES_BELOW_LEVEL_6, Defaults, Policy
 from ritornello_state.results import pack_result
 from ritornello_state.transitions import READY, STORED
 
@@ -43,8 +43,8 @@ LEVEL_BY_VERSION: Final = {
 # The settings that follow the defaults in a stored policy, up to the last set value.
 LATER_SETTINGS: Final = ("in_order", "history", "take_turns", "keep_parked_ms")
 POLICY_LENGTHS: Final = (
-    len(OLDER_RANGES),
-    *[len(UNORDERED_RANGES) + n for n in (1, 3, 4, 5, 6, 7)],
+    len(RANGES_BELOW_LEVEL_3),
+    *[len(RANGES_BELOW_LEVEL_6) + n for n in (1, 3, 4, 5, 6, 7)],
 )
 
 # Such an int has two digits of 30 bits in CPython, and needs 32 bytes.
@@ -231,14 +231,14 @@ def policy_fields(
     policy: Policy, started_us: int = 0, defaults: Defaults | None = None
 ) -> tuple[Any, ...]:
     """The stored form of a policy. Later additions are left out if they are not used."""
-    values = tuple([getattr(policy, name) for name in UNORDERED_RANGES])
+    values = tuple([getattr(policy, name) for name in RANGES_BELOW_LEVEL_6])
     later = [getattr(policy, name) for name in LATER_SETTINGS]
     while later and not later[-1]:
         later.pop()
     if later or defaults is not None:
         settings, manual = defaults or Defaults((), ())
         return (*values, started_us, settings, manual, *later)
-    older = len(OLDER_RANGES)
+    older = len(RANGES_BELOW_LEVEL_3)
     return (*values, started_us) if any(values[older:]) else values[:older]
 
 

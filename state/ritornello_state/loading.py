@@ -32,9 +32,9 @@ from ritornello_state.members import FUNCTIONS_LEVEL, LIMITS_LEVEL, members_of
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.packing import PACKED_MAX_BYTES, session_of
 from ritornello_state.policy import (
-    OLDER_RANGES,
     POLICY_RANGES,
-    UNORDERED_RANGES,
+    RANGES_BELOW_LEVEL_3,
+    RANGES_BELOW_LEVEL_6,
     Defaults,
     History,
     Policy,
@@ -227,8 +227,8 @@ def _theme(tables: Tables, fields: tuple[Any, ...]) -> records.Theme:
     require(theme_id not in tables.themes, "duplicate")
     theme = tables.themes[checked_int(theme_id, THEME_MAX)] = records.Theme(theme_id, 0)
     require(len(policy) in layout.POLICY_LENGTHS, "the policy has an unknown number of settings")
-    settings = dict(zip(UNORDERED_RANGES, policy, strict=False))
-    later = policy[len(UNORDERED_RANGES) :]  # see `layout.policy_fields`
+    settings = dict(zip(RANGES_BELOW_LEVEL_6, policy, strict=False))
+    later = policy[len(RANGES_BELOW_LEVEL_6) :]  # see `layout.policy_fields`
     later, newest = later[:3], later[3:]
     if newest:
         settings.update(zip(layout.LATER_SETTINGS, newest, strict=False))
@@ -238,7 +238,9 @@ def _theme(tables: Tables, fields: tuple[Any, ...]) -> records.Theme:
     if later:
         started_us, *defaults = later
         if not defaults:
-            require(any(policy[len(OLDER_RANGES) : -1]), "the policy has unnecessary settings")
+            require(
+                any(policy[len(RANGES_BELOW_LEVEL_3) : -1]), "the policy has unnecessary settings"
+            )
         elif defaults != [(), ()] or not newest:
             theme.defaults = _defaults(*defaults)
         theme.started_us = checked_int(started_us, _STARTED_MAX_US)

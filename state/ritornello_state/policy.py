@@ -63,22 +63,22 @@ class Policy:
     max_sessions: int = bounded(
         0, 0, 2**31 - 1, "Sessions in the theme that are not done; 0: no limit."
     )
-    # The fields below need level 3: see `OLDER_RANGES`.
+    # The fields below need level 3: see `RANGES_BELOW_LEVEL_3`.
     max_active_per_group: int = bounded(
         0, 0, 2**31 - 1, "Active sessions of each group at a time; 0: no limit."
     )
     max_starts_per_minute: int = bounded(
         0, 0, 1_000_000, "Sessions that Acquire hands out per minute; 0: no limit."
     )
-    # Needs level 6: see `UNORDERED_RANGES`.
+    # Needs level 6: see `RANGES_BELOW_LEVEL_6`.
     in_order: int = bounded(
         0, 0, 1, "1: the sessions of a group go one at a time, in the order of their creation."
     )
-    # Needs level 7: see `ORDERED_RANGES`. Unless it is 0, it is a `History` plus 1.
+    # Needs level 7: see `RANGES_BELOW_LEVEL_7`. Unless it is 0, it is a `History` plus 1.
     history: int = bounded(
         0, 0, 4, "What the history keeps of ended sessions; auto: what the function declares."
     )
-    # The fields below need level 9: see `HISTORY_RANGES`.
+    # The fields below need level 9: see `RANGES_BELOW_LEVEL_9`.
     take_turns: int = bounded(0, 0, 1, "1: groups take turns, so that none waits behind another.")
     keep_parked_ms: int = bounded(
         0, 0, _REPEAT_MAX_MS, "How long a session stays parked before it is removed; 0: no limit."
@@ -117,10 +117,10 @@ class Defaults(NamedTuple):
 POLICY_RANGES = ranges(Policy)
 # Settings that exist below level 3. Newer settings are written only if one of them is set, so that
 # older releases write the same bytes.
-OLDER_RANGES = dict(list(POLICY_RANGES.items())[:9])
-UNORDERED_RANGES = dict(list(POLICY_RANGES.items())[:11])  # settings that exist below level 6
-ORDERED_RANGES = dict(list(POLICY_RANGES.items())[:12])  # settings that exist below level 7
-HISTORY_RANGES = dict(list(POLICY_RANGES.items())[:13])  # settings that exist below level 9
+RANGES_BELOW_LEVEL_3 = dict(list(POLICY_RANGES.items())[:9])
+RANGES_BELOW_LEVEL_6 = dict(list(POLICY_RANGES.items())[:11])
+RANGES_BELOW_LEVEL_7 = dict(list(POLICY_RANGES.items())[:12])
+RANGES_BELOW_LEVEL_9 = dict(list(POLICY_RANGES.items())[:13])
 DEFAULT_POLICY = Policy()
 # For themes with a name, such as the themes of durable functions
 NAMED_POLICY = Policy(backoff=int(Backoff.EXPONENTIAL))

@@ -103,9 +103,11 @@ class Upkeep:
         level = self._tables.level
         if level >= TURNS_LEVEL:
             return policy.POLICY_RANGES
+        if level >= DECLARATIONS_LEVEL:
+            return policy.RANGES_BELOW_LEVEL_9
         if level >= LINKS_LEVEL:
-            return policy.HISTORY_RANGES if level >= DECLARATIONS_LEVEL else policy.ORDERED_RANGES
-        return policy.UNORDERED_RANGES if level >= LIMITS_LEVEL else policy.OLDER_RANGES
+            return policy.RANGES_BELOW_LEVEL_7
+        return policy.RANGES_BELOW_LEVEL_6 if level >= LIMITS_LEVEL else policy.RANGES_BELOW_LEVEL_3
 
     def _follow_defaults(self, theme: Theme, manual: tuple[str, ...]) -> None:
         """Give all settings their defaults, except those in `manual`."""

@@ -23,12 +23,12 @@ SHOW = """(shown) => {
 async def test_a_hidden_tab_has_no_event_stream_and_misses_no_event(
     page: "Page", running: Running, caller: Client
 ) -> None:
-    history = running.front.history
+    recent = running.front.recent_events
     await page.goto(f"{running.url}/#/events?kind=created")
     await expect(page.get_by_text("Live", exact=True)).to_be_visible()
     for key in ("order-1", "order-2"):
         await page.evaluate(SHOW, 0)
-        await until(lambda: not history.followers)
+        await until(lambda: not recent.followers)
         await caller.stored(7, key=key)
         await page.evaluate(SHOW, 1)
         await expect(page.get_by_role("link", name=key)).to_be_visible()

@@ -4,7 +4,7 @@ from contextlib import closing
 from pathlib import Path
 
 from ritornello_cluster.history.file import HistoryFile
-from ritornello_cluster.history.rows import Outcome, Query
+from ritornello_cluster.history.rows import FinalPhase, Query
 from tests.formats.test_formats import unpack
 
 
@@ -14,4 +14,4 @@ def test_a_history_of_format_1_opens(tmp_path):
     with closing(HistoryFile(str(tmp_path / "history.db"), owner)) as file:
         page = file.search(Query(themes=frozenset([8])))
         assert file.gaps() == []
-    assert [(one.id, one.outcome) for one in page.runs] == [(18, Outcome.RETURNED)]
+    assert [(one.id, one.outcome) for one in page.runs] == [(18, FinalPhase.RETURNED)]

@@ -107,7 +107,7 @@ def test_ctrl_c_leaves_no_stream_of_events_open(client: Client, sync_node: Runni
 
     follow()
     interrupt_everywhere(client, follow)
-    until_sync(lambda: not sync_node.front.history.followers)
+    until_sync(lambda: not sync_node.front.recent_events.followers)
 
 
 def test_ctrl_c_leaves_no_session_held(client: Client) -> None:

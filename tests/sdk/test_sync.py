@@ -117,22 +117,22 @@ def test_all_other_calls(client: Client) -> None:
 
 
 def test_an_interrupt_closes_the_stream_of_events(client: Client, sync_node: Running) -> None:
-    history = sync_node.front.history
+    recent = sync_node.front.recent_events
 
     def interrupt() -> None:
-        until_sync(lambda: history.followers)
+        until_sync(lambda: recent.followers)
         time.sleep(0.2)
         os.kill(os.getpid(), signal.SIGINT)
 
-    until_sync(lambda: not history.followers)  # until the streams of other tests are closed
+    until_sync(lambda: not recent.followers)  # until the streams of other tests are closed
     interrupting = threading.Thread(target=interrupt)
     interrupting.start()
     with pytest.raises(KeyboardInterrupt):
         list(client.events(THEME))
     interrupting.join()
-    until_sync(lambda: not history.followers)
+    until_sync(lambda: not recent.followers)
     for _ in range(50):  # the client opens no new stream
-        assert not history.followers
+        assert not recent.followers
         time.sleep(0.01)
 
 

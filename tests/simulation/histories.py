@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.keeper import HistorySettings, HistoryUnavailableError, Keeper
 from ritornello_cluster.history.rows import Query, end_of
-from ritornello_cluster.history.writer import Outcome, Writer
+from ritornello_cluster.history.writer import WorkResult, Writer
 from ritornello_cluster.storage.errors import DamagedError, DiskError
 from ritornello_state import Applied, End, StateMachine
 from tests.simulation.world import VirtualHost, World
@@ -69,7 +69,7 @@ class HistoryDisk(Writer):
         return self.file
 
     def keeper(self, machine: StateMachine, host: VirtualHost) -> Keeper:
-        def run(job: Callable[[], Outcome], then: Callable[[Outcome], None]) -> None:
+        def run(job: Callable[[], WorkResult], then: Callable[[WorkResult], None]) -> None:
             takes_s = max(self.world.random.uniform(0, 0.02), self.hangs_until_s - self.world.now_s)
             host.call_later(takes_s, lambda: host.call_later(0.001, then, job()))
 

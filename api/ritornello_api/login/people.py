@@ -37,6 +37,8 @@ _WHY: dict[type, str] = {
 
 @dataclass(frozen=True, slots=True)
 class Person(Principal):
+    """A caller who has signed in with the provider's token."""
+
     groups: tuple[str, ...] = ()
     key_id: str | None = None
 

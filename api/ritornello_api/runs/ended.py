@@ -6,11 +6,11 @@ from typing import Any
 from msgspec import UNSET
 
 from ritornello_api.node.views import message_view
-from ritornello_api.runs.journals import Turns, read
+from ritornello_api.runs.journals import Pacer, read
 from ritornello_api.words.answers import SessionView
 from ritornello_api.words.identifiers import key_text, session_text
 from ritornello_cluster.history import rows
-from ritornello_cluster.history.rows import Outcome
+from ritornello_cluster.history.rows import FinalPhase
 from ritornello_runs.answers import Run
 from ritornello_runs.failures import all_failures, last_round
 from ritornello_runs.lines import one_line
@@ -22,12 +22,12 @@ from ritornello_runs.values import json_of, reference_in
 from ritornello_state.records import Message
 
 _SUMMARIES = {
-    Outcome.RETURNED: "it has returned",
-    Outcome.CANCELLED: "it was cancelled",
-    Outcome.RESTARTED: "it has restarted",
-    Outcome.FAILED: "it has failed",
-    Outcome.SKIPPED: "it was skipped",
-    Outcome.UNKNOWN: "its worker has not said how it ended",
+    FinalPhase.RETURNED: "it has returned",
+    FinalPhase.CANCELLED: "it was cancelled",
+    FinalPhase.RESTARTED: "it has restarted",
+    FinalPhase.FAILED: "it has failed",
+    FinalPhase.SKIPPED: "it was skipped",
+    FinalPhase.UNKNOWN: "its worker has not said how it ended",
 }
 
 
@@ -56,7 +56,7 @@ class EndedRun:
             return cls(run)
         if details.result is not None:
             add_result(run, details.result)
-        timeline = await read(details.chunks, Turns())
+        timeline = await read(details.chunks, Pacer())
         if timeline is None:  # a theme without a function can have a history, too
             return cls(run)
         add_details(run, timeline, timeline.trouble)
@@ -76,7 +76,7 @@ def returned(session: SessionView) -> Run:
         key=session.key or UNSET,
         group=session.group,
         phase="returned",
-        summary=_SUMMARIES[Outcome.RETURNED],
+        summary=_SUMMARIES[FinalPhase.RETURNED],
         created_ms=session.created_ms,
         updated_ms=session.updated_ms,
         ended_ms=session.updated_ms,
@@ -87,7 +87,7 @@ def returned(session: SessionView) -> Run:
 def summary_of(row: rows.Summary, function: str) -> Run:
     """An ended run as a list shows it."""
     phase: Any = row.outcome.name.lower()
-    has_cause = row.error and row.outcome in {Outcome.FAILED, Outcome.SKIPPED}
+    has_cause = row.error and row.outcome in {FinalPhase.FAILED, FinalPhase.SKIPPED}
     return Run(
         id=session_text(row.id),
         function=function,

@@ -28,7 +28,7 @@ class _Answer(Struct, tag=True):
 _decode = msgpack.Decoder(_Question | _Answer).decode
 
 
-class Histories:
+class HistorySearch:
     """Asks the other nodes if this one has gaps, and answers their questions."""
 
     def __init__(self, gateway: Gateway) -> None:

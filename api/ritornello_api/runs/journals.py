@@ -13,7 +13,7 @@ _TURN_BYTES = 128 << 10  # about a millisecond of work
 _ITEM_BYTES = 256  # the work for an item, apart from its data
 
 
-class Turns:
+class Pacer:
     """Lets the event loop do other work during a long read."""
 
     def __init__(self, pause_s: float = 0) -> None:
@@ -33,7 +33,7 @@ class Turns:
 _long: list[tuple[list[bytes], Timeline]] = []
 
 
-async def read(chunks: Sequence[bytes], turns: Turns) -> Timeline | None:
+async def read(chunks: Sequence[bytes], pacer: Pacer) -> Timeline | None:
     """Read a journal; None if the chunks are not those of a run."""
     chunks = [*chunks]
     for known, timeline in _long:
@@ -42,17 +42,17 @@ async def read(chunks: Sequence[bytes], turns: Turns) -> Timeline | None:
     call = call_of(chunks[0]) if chunks else None
     if call is None:
         return None
-    await turns.spend(len(chunks[0]))
+    await pacer.spend(len(chunks[0]))
     timeline = Timeline(call)
     for size_bytes in timeline.read(chunks):
-        await turns.spend(size_bytes)
+        await pacer.spend(size_bytes)
     if len(chunks) > _LONG_CHUNKS:
         _long[:] = (chunks, timeline), *_long[: _LONG_MAX - 1]
     return timeline
 
 
-async def open_run(session: SessionView, turns: Turns) -> OpenRun | None:
+async def open_run(session: SessionView, pacer: Pacer) -> OpenRun | None:
     """Read a session that is not done; None if it is not a run."""
-    timeline = await read(session.chunks or (), turns)
-    await turns.spend(64 * len(session.messages or ()))
+    timeline = await read(session.chunks or (), pacer)
+    await pacer.spend(64 * len(session.messages or ()))
     return None if timeline is None else OpenRun(session, timeline)

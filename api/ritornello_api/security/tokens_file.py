@@ -50,6 +50,8 @@ Say = Callable[[str], None]
 
 
 class TokensFile(NamedTuple):
+    """The checked content of a file of tokens."""
+
     tokens: dict[bytes, Principal]  # by their digests
     names: frozenset[str]  # of the tokens
     groups: dict[str, Principal]

@@ -1,7 +1,7 @@
 """The latest events of the cluster, for the event streams of clients.
 
 A node keeps the events of its last batches. Adding a batch takes the same time for any number of
-events and streams. A stream has no queue, but remembers its place in the history. When its client
+events and streams. A stream has no queue, but remembers its place in the log. When its client
 is ready, the stream reads the events after that place. If these events are no longer kept, the
 client must read all sessions again. Events can be missing if the client is too slow or was away for
 too long, or if this node has installed a snapshot.
@@ -25,7 +25,7 @@ from ritornello_state.events import RawEvent
 
 # The most memory that an event takes if keys have up to 256 bytes, the default limit.
 EVENT_BYTES = 512
-HISTORY_BYTES = 1 << 30
+KEPT_BYTES = 1 << 30
 # Lower limit for the setting. Streams read events with a delay, so some events must be kept.
 EVENTS_MIN = 4096
 
@@ -72,17 +72,17 @@ class _Batch(NamedTuple):
     events: tuple[RawEvent, ...]
 
 
-class History:
+class RecentEvents:
     """The latest events that this node has applied; `on_installed` clears them."""
 
     def __init__(self, gateway: Gateway, *, events_max: int) -> None:
         self._gateway = gateway
-        self._events_max = min(max(events_max, EVENTS_MIN), HISTORY_BYTES // EVENT_BYTES)
+        self._events_max = min(max(events_max, EVENTS_MIN), KEPT_BYTES // EVENT_BYTES)
         self._batches: deque[_Batch] = deque()
         self.start = Place(gateway.applied_index)  # all events after this place are kept
         self._log_index = self.start.log_index
         self._changed: asyncio.Future[None] | None = None
-        self.turns = Turns()
+        self.time_share = TimeShare()
         self.event_count = 0
         self.followers = 0  # open streams
         self.resyncs = 0  # number of reads that failed because the events were no longer kept
@@ -166,7 +166,7 @@ def _without_keys(events: tuple[RawEvent, ...], ids: set[int]) -> tuple[RawEvent
     return tuple((*one[:3], None, one[4]) if one[1] in ids else one for one in events)
 
 
-class Turns:
+class TimeShare:
     """Lets one stream read at a time, and limits the share of time that all streams take together.
 
     Each stream examines each event, so with many streams, the node could have no time left for

@@ -90,6 +90,8 @@ def build(reading: Reading) -> ServerSettings:
 
 
 class _Builder:
+    """Checks the values, and collects all problems before it raises."""
+
     def __init__(self, reading: Reading) -> None:
         self._reading = deepcopy(reading)  # the checks add problems
         self._warnings: list[str] = []

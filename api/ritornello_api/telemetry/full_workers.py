@@ -5,7 +5,7 @@ from collections import defaultdict
 from itertools import islice
 
 from ritornello_api.node.gateway import Gateway
-from ritornello_api.runs.journals import Turns, read
+from ritornello_api.runs.journals import Pacer, read
 from ritornello_api.telemetry.warnings import ClusterWarning, of_workers
 
 _RUNS_MAX = 1000  # running runs to read
@@ -28,10 +28,10 @@ async def full_workers(gateway: Gateway, late: set[int]) -> tuple[set[int], Clus
     names = [name for name, themes in full.items() if late & themes]
     if not names:
         return set(), None
-    served, turns = set[int]().union(*full.values()), Turns()
+    served, pacer = set[int]().union(*full.values()), Pacer()
     steps: dict[tuple[str, str], list[int]] = defaultdict(list)
     for theme, chunks in list(islice(gateway.held_data(served), _RUNS_MAX)):
-        timeline = await read(chunks, turns)
+        timeline = await read(chunks, pacer)
         if timeline and timeline.slow and timeline.worker in names:
             since_ms, step = min(timeline.slow.values())
             steps[gateway.state.theme_name(theme), step].append(since_ms)

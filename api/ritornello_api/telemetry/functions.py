@@ -10,7 +10,7 @@ from typing import NamedTuple
 from ritornello_api.node.gateway import Gateway
 from ritornello_cluster.histogram import Histogram
 from ritornello_cluster.history.ends import row_of
-from ritornello_cluster.history.rows import Outcome
+from ritornello_cluster.history.rows import FinalPhase
 from ritornello_runs.records import RESTARTS
 from ritornello_runs.tasks import task_of
 from ritornello_state import Applied, Cause
@@ -31,7 +31,7 @@ class FunctionMeter:
 
     def __init__(self) -> None:
         self.attempts = dict.fromkeys(("returned", "cancelled", "suspended", *_FAILURES), 0)
-        self.runs = {one.name.lower(): 0 for one in Outcome}
+        self.runs = {one.name.lower(): 0 for one in FinalPhase}
         self.queue_s, self.attempt_s, self.run_s = (Histogram(_BUCKETS_S) for _ in range(3))
 
 

@@ -14,6 +14,8 @@ from ritornello_state.limits import HOUR_MS
 
 
 class LastBackup:
+    """The time of the newest checked backup that this node has heard of."""
+
     def __init__(self) -> None:
         self.time_ms = 0  # 0: none is known
         self.age_max_ms = 0  # 0: no warning

@@ -36,7 +36,7 @@ from ritornello_api.holding.waiting import Waiters
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.process import release
 from ritornello_api.security.files import Watched
-from ritornello_api.sessions.recent_events import History
+from ritornello_api.sessions.recent_events import RecentEvents
 from ritornello_api.telemetry import logs
 from ritornello_api.telemetry.functions import FunctionMeter, FunctionMeters
 from ritornello_api.telemetry.health import Health
@@ -76,7 +76,7 @@ class Measured(Protocol):
     warnings: WarningList
     consumers: Consumers
     waiters: Waiters
-    history: History
+    recent_events: RecentEvents
     websockets: WebSocketMeters
     connections: set[Any]
 
@@ -533,12 +533,14 @@ METRICS: tuple[Declared, ...] = (
         lambda r: r.front.consumers.budget.failures,
     ),
     _gauge(
-        "events", "Events kept in memory for event streams.", lambda r: r.front.history.event_count
+        "events",
+        "Events kept in memory for event streams.",
+        lambda r: r.front.recent_events.event_count,
     ),
     _counter(
         "event_resyncs_total",
         "Event streams that had to resync because events were no longer kept.",
-        lambda r: r.front.history.resyncs,
+        lambda r: r.front.recent_events.resyncs,
     ),
     _gauge(
         "http_connections",

@@ -8,7 +8,7 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ritornello_cluster.history.rows import END_MAX, Details, Outcome, Row, Summary, packed
+from ritornello_cluster.history.rows import END_MAX, Details, FinalPhase, Row, Summary, packed
 from ritornello_runs.failures import all_failures, last_error, last_round
 from ritornello_runs.records import Record, Round, call_of, record_of
 from ritornello_state.ended import End, Ended
@@ -21,10 +21,10 @@ _ERROR_CHARS = 256
 _FAILURES_MAX = 2**31
 _ID = re.compile(r"[0-9a-f]{1,16}")
 _ROUNDS = {
-    "returned": Outcome.RETURNED,
-    "restarted": Outcome.RESTARTED,
-    "failed": Outcome.FAILED,
-    "skipped": Outcome.SKIPPED,
+    "returned": FinalPhase.RETURNED,
+    "restarted": FinalPhase.RESTARTED,
+    "failed": FinalPhase.FAILED,
+    "skipped": FinalPhase.SKIPPED,
 }
 _UNKNOWN = Round("")
 
@@ -41,18 +41,18 @@ def row_of(ended: Ended, end: int) -> Row | None:
     call = call_of(ended.chunks[0]) if ended.chunks else None
     last, result, next_call = _UNKNOWN, None, None
     if ended.how is End.FINISHED:
-        outcome, result = Outcome.RETURNED, ended.data
+        outcome, result = FinalPhase.RETURNED, ended.data
     elif ended.how is End.EXPIRED:
-        outcome = Outcome.FAILED
+        outcome = FinalPhase.FAILED
     elif ended.how is End.REMOVED:
         # A handler removes its session when the work is done. A run does so when it is cancelled.
-        outcome = Outcome.RETURNED if call is None and ended.by_holder else Outcome.CANCELLED
+        outcome = FinalPhase.RETURNED if call is None and ended.by_holder else FinalPhase.CANCELLED
     else:
         new = call_of(ended.data) if ended.phase is ACTIVE else None
         if call is None or new is None or (call.at, call.anew) == (new.at, new.anew):
             return None
         last = new.last or _UNKNOWN
-        outcome = _ROUNDS.get(last.outcome, Outcome.UNKNOWN)
+        outcome = _ROUNDS.get(last.outcome, FinalPhase.UNKNOWN)
         result, next_call = bytes(last.result) or last.sealed.encode() or None, ended.data
 
     planned_ms, parent = None, 0

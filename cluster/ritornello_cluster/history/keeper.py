@@ -22,7 +22,7 @@ from ritornello_cluster.failures import ClusterError
 from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.rows import END_MAX, Copy, Deletion, Summary, end_of
 from ritornello_cluster.history.spans import Span
-from ritornello_cluster.history.writer import Call, Outcome, Part, Run, Work, Writer
+from ritornello_cluster.history.writer import Call, Part, Run, Work, WorkResult, Writer
 from ritornello_cluster.storage.errors import StorageError
 from ritornello_state import Applied, Ended, StateMachine
 from ritornello_state.deletions import Deleted
@@ -257,10 +257,10 @@ class Keeper:
         work: Work,
         syncs: list[Callable[[], None]],
         is_complete: bool,  # noqa: FBT001 - whether the job has all deletions
-        outcome: Outcome,
+        result: WorkResult,
     ) -> None:
         job, self._job, self._work = self._job, None, None
-        problem = outcome.problem
+        problem = result.problem
         if problem is None:
             if self._problem:
                 _log.info("the history is written again")
@@ -277,10 +277,10 @@ class Keeper:
             then()
         if job is not None:
             is_read = job.deadline_s is not None
-            if is_read and (not is_complete or isinstance(outcome.error, StorageError)):
+            if is_read and (not is_complete or isinstance(result.error, StorageError)):
                 job.then(HistoryUnavailableError("this node cannot use the file of its history"))
             else:
-                job.then(outcome.error or outcome.value)
+                job.then(result.error or result.value)
         self._next()
 
     @property

@@ -28,7 +28,7 @@ def end_of(index: int, position: int = 0) -> int:
     return (index << _POSITION_BITS | position) & END_MAX
 
 
-class Outcome(IntEnum):
+class FinalPhase(IntEnum):
     """How a run or a round has ended."""
 
     RETURNED = 0
@@ -50,7 +50,7 @@ class Summary(Struct, frozen=True, array_like=True, gc=False):
     parent: int  # 0: none
     started_ms: int
     ended_ms: int
-    outcome: Outcome
+    outcome: FinalPhase
     failures: int = 0
     error: str = ""  # the first line of the last one
     is_round: bool = False  # the session went on
@@ -109,7 +109,7 @@ class Query(Struct, frozen=True, kw_only=True):
     parent: int | None = None
     parents: frozenset[int] | None = None  # one of these
     text: str | None = None  # the key or the group
-    outcomes: frozenset[Outcome] | None = None
+    outcomes: frozenset[FinalPhase] | None = None
     failed: bool | None = None  # whether the run had a failure
     since_ms: int | None = None  # `since_ms <= ended_ms < until_ms`
     until_ms: int | None = None
@@ -135,7 +135,7 @@ class Count(Struct):
     """The runs of a theme that have ended in some time."""
 
     start_ms: int
-    outcomes: dict[Outcome, int] = {}
+    outcomes: dict[FinalPhase, int] = {}
     runs: int = 0
     failed: int = 0
     total_ms: int = 0  # of their durations

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 from zlib import crc32
 
-from ritornello_cluster.history.rows import Outcome, Summary, packed, unpacked
+from ritornello_cluster.history.rows import FinalPhase, Summary, packed, unpacked
 from ritornello_cluster.storage.state_schema import signed
 
 FORMAT_VERSION = 1
@@ -60,10 +60,10 @@ def class_of(summary: Summary) -> int:
     return (_FAILED if summary.failures else 0) | summary.outcome << _THEME_BITS | summary.theme
 
 
-def parts_of(class_: int) -> tuple[int, Outcome, bool]:
+def parts_of(class_: int) -> tuple[int, FinalPhase, bool]:
     """The theme and the outcome of a class, and whether its runs had a failure."""
     outcome, theme = divmod(class_ & ~_FAILED, 1 << _THEME_BITS)
-    return theme, Outcome(outcome), class_ >= _FAILED
+    return theme, FinalPhase(outcome), class_ >= _FAILED
 
 
 def hash_of(text: bytes) -> int:

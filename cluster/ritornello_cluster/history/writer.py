@@ -52,7 +52,7 @@ class Work(NamedTuple):
     call: Call | None
 
 
-class Outcome(NamedTuple):
+class WorkResult(NamedTuple):
     """The result of a job."""
 
     problem: StorageError | None  # why the parts and deletions must be written again
@@ -60,8 +60,8 @@ class Outcome(NamedTuple):
     error: Exception | None = None  # of the call
 
 
-Then = Callable[[Outcome], None]
-Run = Callable[[Callable[[], Outcome], Then], object]
+Then = Callable[[WorkResult], None]
+Run = Callable[[Callable[[], WorkResult], Then], object]
 
 
 class Writer:
@@ -73,7 +73,7 @@ class Writer:
         self._path = path
         self._owner = owner
 
-    def do(self, work: Work) -> Outcome:
+    def do(self, work: Work) -> WorkResult:
         """Do a job. Raises nothing."""
         problem = None
         try:
@@ -83,11 +83,11 @@ class Writer:
         except Exception as error:  # noqa: BLE001 - a defect
             problem = StorageError(reason_of(error))
         if work.call is None:
-            return Outcome(problem)
+            return WorkResult(problem)
         try:
-            return Outcome(problem, self._with_file(work.call))
+            return WorkResult(problem, self._with_file(work.call))
         except Exception as error:  # noqa: BLE001 - the caller gets it
-            return Outcome(problem, error=error)
+            return WorkResult(problem, error=error)
 
     def _with_file(self, call: Call) -> Any:  # noqa: ANN401 - the result of the call
         try:
@@ -167,12 +167,12 @@ class HistoryThread:
     def __init__(self, writer: Writer, loop: asyncio.AbstractEventLoop) -> None:
         self._writer = writer
         self._loop = loop
-        self._jobs: SimpleQueue[tuple[Callable[[], Outcome], Then] | None] = SimpleQueue()
+        self._jobs: SimpleQueue[tuple[Callable[[], WorkResult], Then] | None] = SimpleQueue()
         self._closed: asyncio.Future[None] = loop.create_future()
         # A daemon, so that the process can end while the file hangs.
         threading.Thread(target=self._work, name="history", daemon=True).start()
 
-    def run(self, job: Callable[[], Outcome], then: Then) -> None:
+    def run(self, job: Callable[[], WorkResult], then: Then) -> None:
         self._jobs.put((job, then))
 
     def close(self) -> "asyncio.Future[None]":

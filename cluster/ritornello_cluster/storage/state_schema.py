@@ -43,7 +43,7 @@ from ritornello_state.layout import (
     Identity,
 )
 from ritornello_state.members import LIMITS_LEVEL, Members
-from ritornello_state.policy import UNORDERED_RANGES
+from ritornello_state.policy import RANGES_BELOW_LEVEL_6
 
 # Also stored in `user_version`. Raise FORMAT_VERSION whenever LAYOUT_VERSION is raised.
 OLDEST_VERSION, MEMBERS_VERSION, MESSAGES_VERSION, POLICIES_VERSION = 4, 5, 6, 7
@@ -383,7 +383,7 @@ def _tuples(value: Any) -> Any:  # noqa: ANN401 - any JSON value
 
 
 # See `layout.policy_fields`.
-_SETTINGS = (*UNORDERED_RANGES, "started_us", "defaults", "manual", *LATER_SETTINGS)
+_SETTINGS = (*RANGES_BELOW_LEVEL_6, "started_us", "defaults", "manual", *LATER_SETTINGS)
 _POLICIES = [_SETTINGS[:length] for length in POLICY_LENGTHS]
 
 

@@ -268,7 +268,7 @@ async def test_a_head_request_opens_no_stream(running: Running, client: ClientSe
     async with client.head(EVENTS) as answer:
         assert answer.status == 200
         assert answer.headers["Content-Type"] == "text/event-stream"
-    assert not running.front.history.followers
+    assert not running.front.recent_events.followers
 
 
 # Without events
@@ -369,7 +369,9 @@ async def test_an_installed_snapshot_causes_a_resync_for_later_clients(
         await new(client)
         await stream.next()
         await other.next()
-        await until(lambda: running.front.gateway.applied_index == running.front.history.end[0])
+        await until(
+            lambda: running.front.gateway.applied_index == running.front.recent_events.end[0]
+        )
         running.front.gateway.on_installed()
         later = await new(client)
         for one in (stream, other):
@@ -385,11 +387,13 @@ async def test_a_slow_reader_gets_resync_instead_of_a_queue(
     async with server(tmp_path, operation=small) as running:
         slow = Slow(running, EVENTS)
         with closing(slow.socket):
-            await until(lambda: running.front.history.followers)
+            await until(lambda: running.front.recent_events.followers)
             for _ in range(5):  # more than the buffers of its connection hold
                 await many(running, 5000, key_bytes=256)
                 await asyncio.sleep(0.01)
-            assert running.front.history.event_count <= 4096  # at most the events of the last batch
+            assert (
+                running.front.recent_events.event_count <= 4096
+            )  # at most the events of the last batch
             text = b""
             while b"event: resync" not in text:
                 text = text[-100:] + await asyncio.wait_for(slow.read(), WAIT_S)
@@ -401,16 +405,16 @@ async def test_a_client_that_does_not_read_is_disconnected(tmp_path: Path) -> No
     async with server(tmp_path, http=http, operation=operation) as running:
         slow = Slow(running, EVENTS)
         with closing(slow.socket):
-            await until(lambda: running.front.history.followers)
+            await until(lambda: running.front.recent_events.followers)
             await many(running, 20_000, key_bytes=256)
-            await until(lambda: not running.front.history.followers)
+            await until(lambda: not running.front.recent_events.followers)
 
 
 async def test_a_disconnected_client_is_forgotten(running: Running, client: ClientSession) -> None:
     async with following(client), following(client):
-        assert running.front.history.followers == 2
+        assert running.front.recent_events.followers == 2
         assert len(running.front.connections) == 2
-    await until(lambda: not running.front.history.followers)
+    await until(lambda: not running.front.recent_events.followers)
     assert not running.front.connections
 
 
@@ -483,7 +487,7 @@ async def test_removing_a_token_ends_its_stream(tmp_path: Path) -> None:
             assert frame.event == "problem"
             assert (frame.data["code"], frame.data["retryable"]) == ("unauthenticated", False)
             assert await stream.frame() is None
-        assert not running.front.history.followers
+        assert not running.front.recent_events.followers
 
 
 # When the node stops

@@ -10,7 +10,7 @@ import pytest
 import ritornello
 from ritornello.testing import LocalServer
 from ritornello_api.routes.runs.requests import time_in
-from ritornello_api.runs.journals import Turns, read
+from ritornello_api.runs.journals import Pacer, read
 from ritornello_api.words.problems import Refusal
 from ritornello_runs.records import record_of
 from tests.api.http.client import Client, token_holders
@@ -149,12 +149,12 @@ async def test_a_token_sees_only_its_functions(tmp_path: Path) -> None:
     ids=["many", "large"],
 )
 async def test_a_long_journal_is_read_in_pieces(records: list[bytes]) -> None:
-    reading = asyncio.ensure_future(read([b'{"function":"ship"}', *records], Turns()))
-    turns = 0
+    reading = asyncio.ensure_future(read([b'{"function":"ship"}', *records], Pacer()))
+    pacer = 0
     while not reading.done():
-        turns += 1
+        pacer += 1
         await asyncio.sleep(0)
-    assert (turns > 15, reading.result().unknown_count) == (True, 0)
+    assert (pacer > 15, reading.result().unknown_count) == (True, 0)
 
 
 async def test_the_pages_of_a_long_timeline_need_one_reading_of_its_journal(

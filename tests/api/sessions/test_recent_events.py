@@ -13,18 +13,18 @@ from ritornello_api.node.gateway import Watcher
 from ritornello_api.sessions import recent_events as module
 from ritornello_api.sessions.recent_events import (
     EVENT_BYTES,
-    HISTORY_BYTES,
+    KEPT_BYTES,
     GoneError,
-    History,
     Place,
-    Turns,
+    RecentEvents,
+    TimeShare,
 )
 from ritornello_state import Applied, EventKind
 from ritornello_state.events import RawEvent
 
 
 class Node:
-    """Applies batches with and without events, and notifies the history."""
+    """Applies batches with and without events, and notifies its watchers."""
 
     def __init__(self, applied_index: int = 0) -> None:
         self.watchers: list[Watcher] = []
@@ -57,11 +57,13 @@ def _no_minimum(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "EVENTS_MIN", 0)
 
 
-def events_after(history: History, place: Place, count: int = 1000) -> list[tuple[Place, RawEvent]]:
+def events_after(
+    recent: RecentEvents, place: Place, count: int = 1000
+) -> list[tuple[Place, RawEvent]]:
     """The events after a place, each with its own place."""
     return [
         (Place(log_index, position), event)
-        for log_index, first, events in history.after(place, count)
+        for log_index, first, events in recent.after(place, count)
         for position, event in enumerate(events, first)
     ]
 
@@ -99,66 +101,66 @@ def test_a_reader_gets_all_later_events_or_an_error(
     sizes: list[int], events_max: int, start: int, data: st.DataObject
 ) -> None:
     node = Node(start)
-    history = History(node, events_max=events_max)
+    recent = RecentEvents(node, events_max=events_max)
     for size in sizes:
         node.apply(size)
-    assert history.event_count <= max(events_max, max(sizes, default=0))
-    assert history.end == Place(node.applied_index)
-    kept = [place for place, _ in node.all][-history.event_count :] if history.event_count else []
-    for place in [Place(start), *(place for place, _ in node.all), history.end]:
+    assert recent.event_count <= max(events_max, max(sizes, default=0))
+    assert recent.end == Place(node.applied_index)
+    kept = [place for place, _ in node.all][-recent.event_count :] if recent.event_count else []
+    for place in [Place(start), *(place for place, _ in node.all), recent.end]:
         after = [(one, event) for one, event in node.all if one > place]
         if set(kept) >= {one for one, _ in after}:
             count = data.draw(st.integers(1, 20))
-            assert events_after(history, place) == after
-            assert events_after(history, place, count) == after[:count]
+            assert events_after(recent, place) == after
+            assert events_after(recent, place, count) == after[:count]
             whole = Place(place.log_index)
-            assert events_after(history, whole) == [one for one in node.all if one[0] > whole]
+            assert events_after(recent, whole) == [one for one in node.all if one[0] > whole]
         else:
             with pytest.raises(GoneError):
-                history.after(place, 1)
+                recent.after(place, 1)
 
 
 def test_events_from_before_the_start_are_gone() -> None:
-    history = History(Node(50), events_max=10)
+    recent = RecentEvents(Node(50), events_max=10)
     for place in (Place(0), Place(49), Place(50, 3)):
         with pytest.raises(GoneError):
-            history.after(place, 1)
-    assert history.after(Place(50), 1) == []
-    assert history.resyncs == 3
+            recent.after(place, 1)
+    assert recent.after(Place(50), 1) == []
+    assert recent.resyncs == 3
 
 
 def test_a_reader_ahead_of_this_node_gets_no_event_twice() -> None:
     node = Node()
-    history = History(node, events_max=100)
+    recent = RecentEvents(node, events_max=100)
     node.apply(2)
     ahead = Place(3, 0)
-    assert history.after(ahead, 10) == []
+    assert recent.after(ahead, 10) == []
     node.apply(2)
-    assert history.after(ahead, 10) == []
+    assert recent.after(ahead, 10) == []
     node.apply(2)
-    assert [place for place, _ in events_after(history, ahead)] == [Place(3, 1)]
+    assert [place for place, _ in events_after(recent, ahead)] == [Place(3, 1)]
 
 
 def test_after_a_snapshot_was_installed_earlier_events_are_gone() -> None:
     node = Node()
-    history = History(node, events_max=100)
+    recent = RecentEvents(node, events_max=100)
     node.apply(3)
     node.install(10)
-    assert (history.end, history.event_count) == (Place(10), 0)
+    assert (recent.end, recent.event_count) == (Place(10), 0)
     with pytest.raises(GoneError):
-        history.after(Place(1), 10)
+        recent.after(Place(1), 10)
     node.apply(1)
-    assert [place for place, _ in events_after(history, Place(10))] == [Place(11, 0)]
+    assert [place for place, _ in events_after(recent, Place(10))] == [Place(11, 0)]
 
 
 def test_the_newest_batch_is_kept_whole_however_large() -> None:
     node = Node()
-    history = History(node, events_max=2)
+    recent = RecentEvents(node, events_max=2)
     node.apply(1)
     node.apply(50)
-    assert len(history.after(Place(1, 0), 100)[0].events) == 50
+    assert len(recent.after(Place(1, 0), 100)[0].events) == 50
     node.apply(1)
-    assert history.event_count == 1
+    assert recent.event_count == 1
 
 
 # Costs
@@ -177,11 +179,11 @@ class Sealed(tuple[Any, ...]):
 
 def test_a_batch_is_added_without_reading_its_events() -> None:
     node = Node()
-    history = History(node, events_max=25)
+    recent = RecentEvents(node, events_max=25)
     for _ in range(10):
         node.applied_index += 1
         node.tell(Sealed(range(10)))
-    assert history.event_count == 20
+    assert recent.event_count == 20
 
 
 def test_an_event_needs_no_more_memory_than_is_counted() -> None:
@@ -193,18 +195,18 @@ def test_an_event_needs_no_more_memory_than_is_counted() -> None:
 
 
 def test_memory_is_limited_whatever_the_settings_say() -> None:
-    history = History(Node(), events_max=10**12)
-    assert history._events_max * EVENT_BYTES <= HISTORY_BYTES  # noqa: SLF001 - a GiB of events
+    recent = RecentEvents(Node(), events_max=10**12)
+    assert recent._events_max * EVENT_BYTES <= KEPT_BYTES  # noqa: SLF001 - a GiB of events
 
 
 def test_a_minimum_is_kept_whatever_the_settings_say(monkeypatch: pytest.MonkeyPatch) -> None:
     """Readers need some older events, as more batches may be applied before they read an event."""
     monkeypatch.setattr(module, "EVENTS_MIN", 20)
     node = Node()
-    history = History(node, events_max=0)
+    recent = RecentEvents(node, events_max=0)
     for _ in range(20):
         node.apply(1)
-    assert len(events_after(history, Place(0))) == 20
+    assert len(events_after(recent, Place(0))) == 20
 
 
 # Waiting
@@ -212,32 +214,32 @@ def test_a_minimum_is_kept_whatever_the_settings_say(monkeypatch: pytest.MonkeyP
 
 async def test_waiting_readers_are_told_once_and_only_of_events() -> None:
     node = Node()
-    history = History(node, events_max=100)
-    changed = history.changed()
-    assert history.changed() is changed
+    recent = RecentEvents(node, events_max=100)
+    changed = recent.changed()
+    assert recent.changed() is changed
     node.apply(0)
     assert not changed.done()
     node.apply(1)
     assert changed.done()
-    assert not history.changed().done()
+    assert not recent.changed().done()
     node.apply(1)
 
 
 async def test_waiting_readers_are_told_of_an_installed_snapshot() -> None:
     node = Node()
-    history = History(node, events_max=100)
-    changed = history.changed()
+    recent = RecentEvents(node, events_max=100)
+    changed = recent.changed()
     node.install(5)
     assert changed.done()
 
 
 async def test_a_turn_has_one_owner_and_is_followed_by_a_pause() -> None:
-    turns = Turns()
+    time_share = TimeShare()
     loop = asyncio.get_running_loop()
     spans: list[tuple[float, float]] = []
 
     async def work() -> None:
-        async with turns:
+        async with time_share:
             begin_s = loop.time()
             while loop.time() < begin_s + 0.01:
                 pass
@@ -249,13 +251,13 @@ async def test_a_turn_has_one_owner_and_is_followed_by_a_pause() -> None:
 
 
 async def test_a_cancelled_reader_takes_no_turn() -> None:
-    turns = Turns()
+    time_share = TimeShare()
 
     async def work() -> None:
-        async with turns:
+        async with time_share:
             pass
 
-    async with turns:
+    async with time_share:
         waiting = [asyncio.ensure_future(work()) for _ in range(3)]
         await asyncio.sleep(0)
         waiting[0].cancel()

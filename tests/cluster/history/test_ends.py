@@ -5,7 +5,7 @@ import json
 import pytest
 
 from ritornello_cluster.history.ends import row_of
-from ritornello_cluster.history.rows import END_MAX, Details, Outcome, Summary, packed, unpacked
+from ritornello_cluster.history.rows import END_MAX, Details, FinalPhase, Summary, packed, unpacked
 from ritornello_state.ended import End, Ended
 from ritornello_state.operations import Cause
 from ritornello_state.policy import History
@@ -50,7 +50,7 @@ def row(how=End.FINISHED, **fields):
 def test_a_run_that_returned_keeps_its_journal_and_its_result():
     chunks, messages = (call(parent="4f"), b'{"n":1}'), ((0, "paid", b"2", 300),)
     found = row(chunks=chunks, messages=messages)
-    assert found.summary == Summary(77, 5, 7, b"k", "g", 0x4F, 100, 900, Outcome.RETURNED)
+    assert found.summary == Summary(77, 5, 7, b"k", "g", 0x4F, 100, 900, FinalPhase.RETURNED)
     assert unpacked(found.details, Details) == Details(chunks, messages, result=b"1")
     assert found.details_until_ms == 950
 
@@ -62,9 +62,9 @@ def test_a_function_says_how_long_details_stay():
 
 
 def test_a_removal_cancels_a_run_but_completes_the_work_of_a_handler():
-    assert row(End.REMOVED).summary.outcome is Outcome.CANCELLED
-    assert row(End.REMOVED, chunks=(b"work",)).summary.outcome is Outcome.RETURNED
-    assert row(End.REMOVED, chunks=(), by_holder=False).summary.outcome is Outcome.CANCELLED
+    assert row(End.REMOVED).summary.outcome is FinalPhase.CANCELLED
+    assert row(End.REMOVED, chunks=(b"work",)).summary.outcome is FinalPhase.RETURNED
+    assert row(End.REMOVED, chunks=(), by_holder=False).summary.outcome is FinalPhase.CANCELLED
 
 
 @pytest.mark.parametrize(
@@ -87,12 +87,12 @@ def test_a_run_remembers_its_failures(history, records, failures, error):
 @pytest.mark.parametrize(
     ("last", "outcome", "failures", "error"),
     [
-        ({"outcome": "returned", "result": None}, Outcome.RETURNED, 0, ""),
-        ({"outcome": "failed", "error": "why", "failures": 3}, Outcome.FAILED, 3, "why"),
-        ({"outcome": "failed"}, Outcome.FAILED, 1, ""),
-        ({"outcome": "skipped", "error": "late"}, Outcome.SKIPPED, 0, "late"),
-        ({"outcome": "of a later release"}, Outcome.UNKNOWN, 0, ""),
-        (None, Outcome.UNKNOWN, 0, ""),
+        ({"outcome": "returned", "result": None}, FinalPhase.RETURNED, 0, ""),
+        ({"outcome": "failed", "error": "why", "failures": 3}, FinalPhase.FAILED, 3, "why"),
+        ({"outcome": "failed"}, FinalPhase.FAILED, 1, ""),
+        ({"outcome": "skipped", "error": "late"}, FinalPhase.SKIPPED, 0, "late"),
+        ({"outcome": "of a later release"}, FinalPhase.UNKNOWN, 0, ""),
+        (None, FinalPhase.UNKNOWN, 0, ""),
     ],
 )
 def test_the_next_call_says_how_a_round_has_ended(last, outcome, failures, error):
@@ -103,14 +103,14 @@ def test_the_next_call_says_how_a_round_has_ended(last, outcome, failures, error
     assert (summary.outcome, summary.failures, summary.error) == (outcome, failures, error)
     assert (summary.is_round, summary.started_ms, summary.planned_ms) == (True, 500, 500)
     assert details.next_call == data
-    assert details.result == (b"null" if outcome is Outcome.RETURNED else None)
+    assert details.result == (b"null" if outcome is FinalPhase.RETURNED else None)
 
 
 def test_a_round_begins_with_its_restart():
     data = call(anew="b", last={"outcome": "restarted"})
     history = (cause(Cause.REPEATED, 400, "it restarts"), cause(Cause.REPEATED, 600))
     summary = row(End.REPLACED, chunks=(call(anew="a"),), data=data, history=history).summary
-    assert (summary.outcome, summary.started_ms) == (Outcome.RESTARTED, 400)
+    assert (summary.outcome, summary.started_ms) == (FinalPhase.RESTARTED, 400)
 
 
 def test_a_rewind_a_new_plan_and_other_data_end_no_round():

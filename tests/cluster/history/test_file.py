@@ -19,7 +19,7 @@ from ritornello_cluster.history.rows import (
     Copy,
     Deletion,
     Details,
-    Outcome,
+    FinalPhase,
     Query,
     Row,
     Summary,
@@ -67,7 +67,9 @@ def span(first, last):
 
 def row(index, data=b"x", until_ms=END_MAX, **fields):
     at_ms = index * STEP_MS
-    summary = Summary(end_of(index), index, 7, None, "", 0, at_ms - index, at_ms, Outcome.RETURNED)
+    summary = Summary(
+        end_of(index), index, 7, None, "", 0, at_ms - index, at_ms, FinalPhase.RETURNED
+    )
     return Row(replace(summary, **fields), packed(Details((data,))), until_ms)
 
 
@@ -112,7 +114,7 @@ def random_rows(chance, entries, themes):
             key=chance.choice(KEYS),
             group=chance.choice(GROUPS),
             parent=chance.choice((0, *IDS)),
-            outcome=chance.choice(list(Outcome)),
+            outcome=chance.choice(list(FinalPhase)),
             failures=chance.choice((0, 0, 3)),
         )
         for index in range(1, entries)
@@ -128,7 +130,7 @@ def random_query(chance, entries, themes):
         "group": chance.choice(GROUPS[2:]),
         "parent": chance.choice(IDS),
         "text": chance.choice(("a", "b", "gö", "buckeroo", "\ud800")),
-        "outcomes": frozenset(chance.sample(list(Outcome), 3)),
+        "outcomes": frozenset(chance.sample(list(FinalPhase), 3)),
         "failed": chance.random() < 0.5,
         "since_ms": chance.randrange(-2, entries) * STEP_MS,
         "until_ms": chance.randrange(entries + 2) * STEP_MS,
@@ -196,12 +198,12 @@ def test_read_finds_the_last_round_or_an_earlier_one(file):
 
 
 def test_counts_add_up_the_runs_of_a_theme(file):
-    failed = {"outcome": Outcome.FAILED, "failures": 2}
+    failed = {"outcome": FinalPhase.FAILED, "failures": 2}
     file.write([row(1), row(2, theme=8), row(3, **failed)], span(0, 3))
     file.write([row(4), row(6), row(31)], span(4, 40))
     first, second = file.counts(7, 1, END_MAX, 2 * SLOT_MS)
     assert (first.start_ms, first.runs, first.failed, first.longest_ms) == (0, 4, 1, 6)
-    assert (first.total_ms, first.outcomes) == (14, {Outcome.RETURNED: 3, Outcome.FAILED: 1})
+    assert (first.total_ms, first.outcomes) == (14, {FinalPhase.RETURNED: 3, FinalPhase.FAILED: 1})
     assert (second.start_ms, second.runs) == (30 * STEP_MS, 1)
     assert file.counts(9, 0, END_MAX, SLOT_MS) == []
 

@@ -12,7 +12,7 @@ from ritornello_api.memory.gateway import MemoryGateway
 from ritornello_cluster import Node, NodeSettings, OperationError
 from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.keeper import HistorySettings, HistoryUnavailableError
-from ritornello_cluster.history.rows import Details, Outcome, Query
+from ritornello_cluster.history.rows import Details, FinalPhase, Query
 from ritornello_cluster.storage.errors import DiskError
 from ritornello_state import encode
 from ritornello_state.limits import DAY_MS, MIB
@@ -85,7 +85,7 @@ async def test_a_read_finds_what_has_just_ended(tmp_path: Path) -> None:
         other = await node.submit(New(THEME, None, b"call", repeat_after_ms=DAY_MS))
         await node.submit(Remove(other.session_id, None))
         page = (await node.history.read(lambda file: file.search(Query(), 60))).value
-        assert [one.outcome for one in page.runs] == [Outcome.CANCELLED, Outcome.RETURNED]
+        assert [one.outcome for one in page.runs] == [FinalPhase.CANCELLED, FinalPhase.RETURNED]
 
 
 async def test_a_replay_adds_no_run_twice_and_brings_no_deleted_one_back(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from ritornello_api.node.readonly import Session
 from ritornello_api.routes.runs import lists
 from ritornello_api.routes.runs.reading import PAGE_MAX
 from ritornello_api.runs import causes
-from ritornello_api.runs.journals import Turns
+from ritornello_api.runs.journals import Pacer
 from ritornello_api.sessions import listing
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import bad_request
@@ -25,7 +25,7 @@ from ritornello_state.transitions import PARKED
 
 _PAUSE_S = 0.001  # after each turn. A busy event loop would keep the GIL from the journal's thread
 _COUNT_S = 10.0  # then the answer is incomplete
-_ID_BYTES, _READ_BYTES = 64, 3072  # for `Turns`: the work to check an id, and to read a session
+_ID_BYTES, _READ_BYTES = 64, 3072  # for `Pacer`: the work to check an id, and to read a session
 _NOTED = {"function", "phase", "cause", "step", "ended", "by"}  # options that a note can answer
 
 
@@ -72,7 +72,7 @@ class _Counts:
 
     async def add_open(self, *, uses_notes: bool) -> bool:
         call, filters, front = self._call, self._filters, self._call.front
-        gateway, query, turns = front.gateway, lists.query_of(filters), Turns(_PAUSE_S)
+        gateway, query, pacer = front.gateway, lists.query_of(filters), Pacer(_PAUSE_S)
         uses_notes &= front.activity.is_counting
         themes = gateway.theme_ids(-1, THEME_MAX, call.principal.may_theme)
         for theme in (
@@ -88,11 +88,11 @@ class _Counts:
                     if uses_notes:
                         causes.note(front.activity.notes, session, gateway.state.theme_name)
                     if query.matches(session) and (
-                        not filters.needs_journal or await lists.passing(call, filters, id, turns)
+                        not filters.needs_journal or await lists.passing(call, filters, id, pacer)
                     ):
                         self._add(function, session)
-                    await turns.spend(_READ_BYTES)
-                await turns.spend(_ID_BYTES * len(ids))
+                    await pacer.spend(_READ_BYTES)
+                await pacer.spend(_ID_BYTES * len(ids))
         return True
 
     def _add_noted(self, function: str, ids: Sequence[int]) -> list[int]:

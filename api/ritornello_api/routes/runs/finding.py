@@ -12,7 +12,7 @@ from msgspec import UNSET
 from ritornello_api.http.calls import Call, checked
 from ritornello_api.routes.runs import history
 from ritornello_api.runs.ended import EndedRun, add_result
-from ritornello_api.runs.journals import Turns, open_run
+from ritornello_api.runs.journals import Pacer, open_run
 from ritornello_api.security.errors import Forbidden
 from ritornello_api.words.answers import SessionView
 from ritornello_api.words.identifiers import A_NAME, session_number, theme_number
@@ -87,7 +87,7 @@ async def session_of(call: Call, target: Target, wait_ms: int = 0) -> SessionVie
 async def run_of(session: SessionView) -> OpenRun | EndedRun | None:
     if session.phase == "done":
         return EndedRun.of_session(session)
-    return await open_run(session, Turns())
+    return await open_run(session, Pacer())
 
 
 async def find(call: Call, target: Target, wait_ms: int = 0) -> OpenRun | EndedRun:

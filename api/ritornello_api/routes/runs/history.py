@@ -117,7 +117,7 @@ async def search_all(
 ) -> Found[rows.Page]:
     """Like `search`, with the rows that only other nodes have."""
     try:
-        found = await call.front.histories.search(query)
+        found = await call.front.history_search.search(query)
     except HistoryUnavailableError as error:
         raise _unavailable(str(error)) from error
     return found if of_all_functions else _own(call, found)

@@ -21,7 +21,7 @@ from ritornello_api.routes.runs.reading import PAGE, PAGE_MAX
 from ritornello_api.routes.runs.requests import span_in
 from ritornello_api.runs.causes import cause_of_session, is_run
 from ritornello_api.runs.ended import returned, summary_of
-from ritornello_api.runs.journals import Turns, open_run
+from ritornello_api.runs.journals import Pacer, open_run
 from ritornello_api.sessions import listing
 from ritornello_api.words.identifiers import key_text, session_number, session_text
 from ritornello_api.words.problems import bad_request
@@ -173,7 +173,7 @@ async def ended_page(
         parent=filters.parent and min(filters.parent, rows.END_MAX),
         outcomes=None
         if filters.phase is None
-        else frozenset((rows.Outcome[filters.phase.upper()],)),
+        else frozenset((rows.FinalPhase[filters.phase.upper()],)),
         failed=filters.failed,
         since_ms=filters.since_ms,
         until_ms=filters.until_ms,
@@ -210,11 +210,11 @@ async def open_page(call: Call, filters: Filters, before: int) -> tuple[list[Ope
             gateway, query, lambda one: may_theme(one) and bool(gateway.state.theme_name(one))
         )
     runs: list[OpenRun] = []
-    turns = Turns()
+    pacer = Pacer()
     for one in page.sessions:
-        if len(runs) == filters.limit or turns.spent_bytes > _READ_BYTES:
+        if len(runs) == filters.limit or pacer.spent_bytes > _READ_BYTES:
             return runs, id_of(one.id) + 1
-        if run := await passing(call, filters, id_of(one.id), turns):
+        if run := await passing(call, filters, id_of(one.id), pacer):
             runs.append(run)
     return runs, page.place.after if page.place else 0
 
@@ -306,13 +306,13 @@ def is_failing(session: Session) -> bool:
     return has_failed and session.phase in _STORED
 
 
-async def passing(call: Call, filters: Filters, id: int, turns: Turns) -> OpenRun | None:
+async def passing(call: Call, filters: Filters, id: int, pacer: Pacer) -> OpenRun | None:
     """Read an open run that `may_pass`. None unless it passes the other filters, too."""
     session = await session_of(call, id)
     if session is None or session.phase == "done":
         return None
-    await turns.spend(2048)  # for its view
-    run = await open_run(session, turns)
+    await pacer.spend(2048)  # for its view
+    run = await open_run(session, pacer)
     if run is None or (filters.phase is not None and filters.phase != run.phase):
         return None
     has_parent = filters.parent in {None, session_number(run.timeline.call.parent) or 0}

@@ -7,7 +7,7 @@ from ritornello_api.http.calls import Call, number_in
 from ritornello_api.routes.runs.answers import StepsAnswer
 from ritornello_api.routes.runs.finding import find, find_ended, target_of
 from ritornello_api.runs.ended import EndedRun
-from ritornello_api.runs.journals import Turns
+from ritornello_api.runs.journals import Pacer
 from ritornello_cluster.history.rows import END_MAX
 from ritornello_runs.answers import Step
 from ritornello_runs.status import OpenRun
@@ -38,12 +38,12 @@ async def steps(call: Call) -> web.Response:
         return call.answer(
             StepsAnswer(steps=[], count=0, cursor=None, has_details=False, gaps=gaps)
         )
-    entries, turns = found.timeline.entries, Turns()
+    entries, pacer = found.timeline.entries, Pacer()
     page: list[Step] = []
     for number, entry in enumerate(entries[after : after + limit], after + 1):
         page.append(found.steps.view(number, entry))
-        await turns.spend(found.steps.size_bytes(entry))
-        if turns.spent_bytes > MIB:
+        await pacer.spend(found.steps.size_bytes(entry))
+        if pacer.spent_bytes > MIB:
             break
     last = after + len(page)
     cursor = str(last) if last < len(entries) else None

@@ -23,7 +23,7 @@ from msgspec import UNSET, Struct, UnsetType
 from ritornello_api.http.calls import APPLIED_INDEX, Call
 from ritornello_api.http.streams import RETRY_MS, STREAM_HEADERS, problem_frame
 from ritornello_api.security import Unauthenticated
-from ritornello_api.sessions.recent_events import GoneError, History, Place
+from ritornello_api.sessions.recent_events import GoneError, Place, RecentEvents
 from ritornello_api.telemetry.audit import Actor
 from ritornello_api.words.identifiers import key_text, session_text
 from ritornello_api.words.problems import DRAINING, Refusal, bad_request, refusal
@@ -73,22 +73,22 @@ async def follow(call: Call) -> web.StreamResponse:
     call.principal.require_themes(*(themes or ()))
     kinds = _kinds(given.get("kind"))
     place = _place(call, given)
-    history = front.history
-    if place is not None and place > history.end:
+    recent = front.recent_events
+    if place is not None and place > recent.end:
         # The client was connected to a node that was ahead of this node. Catch up first.
         await call.catch_up()
-        if place > history.end:
+        if place > recent.end:
             place = Place(-1)  # the place is from another cluster, or was made up
     if front.health.is_draining:
         raise Refusal(DRAINING)
-    if history.followers >= STREAMS_MAX:
+    if recent.followers >= STREAMS_MAX:
         raise refusal(
             "overloaded",
             f"this node already has {STREAMS_MAX} event streams, the maximum",
             retry_after_ms=_BUSY_RETRY_MS,
         )
     response = web.StreamResponse(
-        headers={**STREAM_HEADERS, APPLIED_INDEX: str(history.end.log_index)}
+        headers={**STREAM_HEADERS, APPLIED_INDEX: str(recent.end.log_index)}
     )
     if call.request.method == "HEAD":
         return response
@@ -98,7 +98,7 @@ async def follow(call: Call) -> web.StreamResponse:
     def wants(kind: EventKind, theme: int) -> bool:
         return (themes is None or theme in themes) and kind in kinds
 
-    await _Stream(call, response, wants, place or history.end).run()
+    await _Stream(call, response, wants, place or recent.end).run()
     return response
 
 
@@ -134,7 +134,7 @@ class _Stream:
         self, call: Call, response: web.StreamResponse, wants: _Wants, place: Place
     ) -> None:
         self._front = front = call.front
-        self._history: History = front.history
+        self._recent: RecentEvents = front.recent_events
         self._request = call.request
         self._principal = call.principal
         self._send = partial(call.request.send, response)
@@ -148,7 +148,7 @@ class _Stream:
     async def run(self) -> None:
         """Send events until the client leaves or the node stops."""
         self._front.connections.add(self)
-        self._history.followers += 1
+        self._recent.followers += 1
         try:
             with contextlib.suppress(ConnectionError):  # the client has left
                 await self._send(self._beginning())
@@ -164,7 +164,7 @@ class _Stream:
             with contextlib.suppress(ConnectionError, TimeoutError):
                 await self._send(problem_frame(error.problem))
         finally:
-            self._history.followers -= 1
+            self._recent.followers -= 1
             self._front.connections.discard(self)
 
     # For the server
@@ -190,7 +190,7 @@ class _Stream:
 
     async def _send_next(self) -> None:
         """Send the next events, or wait until there are any."""
-        async with self._history.turns:
+        async with self._recent.time_share:
             data, is_behind, has_looked = self._next_page()
         if data:
             await self._send(data)
@@ -203,21 +203,21 @@ class _Stream:
             await self._send(f":\nid: {self._place}\n\n".encode())
         if has_looked and not is_behind:
             await asyncio.sleep(_PACE_S)
-        if self._place >= self._history.end:
+        if self._place >= self._recent.end:
             await asyncio.wait(
-                (self._history.changed(), self._ending),
+                (self._recent.changed(), self._ending),
                 timeout=max(self._ping_s - self._loop.time(), 0),
                 return_when=asyncio.FIRST_COMPLETED,
             )
 
     def _next_page(self) -> tuple[bytes, bool, bool]:
         """The next encoded events, whether more may follow, and whether any event was examined."""
-        history, principal, wants = self._history, self._principal, self._wants
+        recent, principal, wants = self._recent, self._principal, self._wants
         try:
-            passages = history.after(self._place, PAGE_EVENTS)
+            passages = recent.after(self._place, PAGE_EVENTS)
         except GoneError:
             # A client that began at 0 continues with the oldest kept event, others with new events.
-            self._place = history.end if self._place.log_index else history.start
+            self._place = recent.end if self._place.log_index else recent.start
             return f"id: {self._place}\n".encode() + self._frame("resync"), False, True
         frames: list[bytes] = []
         size_bytes = looked = 0
@@ -232,7 +232,7 @@ class _Stream:
                         self._place = Place(index, position)
                         return b"".join(frames), True, True
         if looked < PAGE_EVENTS:
-            self._place = max(self._place, history.end)
+            self._place = max(self._place, recent.end)
         else:
             index, first, events = passages[-1]
             self._place = Place(index, first + len(events) - 1)
