@@ -25,12 +25,12 @@ from ritornello_state.results import pack_result
 from ritornello_state.transitions import READY, STORED
 
 LAYOUT_VERSION: Final = 4
-FUNCTIONS_VERSION: Final = 5  # from level 3 on; adds messages, names of themes, and two phases
-DEFAULTS_VERSION: Final = 6  # from level 5 on; adds defaults of policies, and a cause
-LINKS_VERSION: Final = 7  # from level 6 on; adds links, values, times of messages, and `in_order`
-DECLARATIONS_VERSION: Final = 8  # from level 7 on; adds functions, workers, deletions and `history`
-TURNS_VERSION: Final = 9  # from level 9 on; adds turns, `take_turns` and `keep_parked_ms`
-RESULTS_VERSION: Final = 10  # from level 10 on; the same records, but results count as less
+FUNCTIONS_VERSION: Final = 5  # adds messages, names of themes, and two phases
+DEFAULTS_VERSION: Final = 6  # adds defaults of policies, and a cause
+LINKS_VERSION: Final = 7  # adds links, values, times of messages, and `in_order`
+DECLARATIONS_VERSION: Final = 8  # adds functions, workers, deletions and `history`
+TURNS_VERSION: Final = 9  # adds turns, `take_turns` and `keep_parked_ms`
+RESULTS_VERSION: Final = 10  # the same records, but results count as less
 # The first level that writes each of the later versions.
 LEVEL_BY_VERSION: Final = {
     FUNCTIONS_VERSION: FUNCTIONS_LEVEL,
