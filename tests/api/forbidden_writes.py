@@ -1,4 +1,4 @@
-"""Only mypy reads this. If a line is no error any more, it reports the unused comment."""
+"""Only mypy reads this file. If it accepts one of these writes, it reports an unused ignore."""
 
 from ritornello_api.node.gateway import Gateway
 

@@ -98,6 +98,6 @@ CONSISTENCY = Option(
     "With `stale`, the node answers from its own copy, however old that is.",
 )
 
-# Error statuses of routes that read from the cluster, and of those that change it.
+# Error statuses of routes that read from the cluster, and of routes that change it.
 READ_PROBLEMS = (429, 503, 504)
 WRITE_PROBLEMS = (422, *READ_PROBLEMS)

@@ -45,7 +45,7 @@ from ritornello_api.words.answers import (
     TxnAnswer,
 )
 
-# Error statuses of routes that change a single session, and of those that also store data.
+# Error statuses of routes that change a single session, and of routes that also store data.
 _SESSION = (404, 409, 412, *WRITE_PROBLEMS)
 _STORING = (*_SESSION, 507)
 
