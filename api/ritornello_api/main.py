@@ -28,7 +28,7 @@ from ritornello_api.settings import (
 from ritornello_api.settings.kinds import to_toml
 from ritornello_api.telemetry import logs
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ritornello_api.main")  # also with `python -m`
 
 # The modules and functions of the subcommands.
 COMMANDS: Mapping[str, str] = {

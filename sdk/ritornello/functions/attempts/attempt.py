@@ -48,6 +48,7 @@ from ritornello.runs.failures import failures_in_a_row
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import (
     NEEDS_SECRET,
+    Call,
     Record,
     Trouble,
 )
@@ -100,6 +101,8 @@ class Attempt:
         self._seen: int | None = None  # the run must not finish if it has more messages
         self._around: Around | None = None
         self._error: Exception | None = None  # for the hooks
+        # The function's error while a fact is read. An error of that request must not replace it.
+        self._undecided: Exception | None = None
 
     async def work(self) -> Verdict | None:
         """Run the function once. Returns the verdict for the run, or raises the function's error.
@@ -114,7 +117,7 @@ class Attempt:
                 if ending.failure is None:
                     return await self._verdict(ending)
             except Exception as error:
-                if world.loss is not None:
+                if world.loss is not None or self._undecided is not None:
                     raise
                 ending = await self._decide(Report(error))
                 if ending.failure is None:
@@ -128,8 +131,8 @@ class Attempt:
         finally:
             world.leave()
             if self._around is not None:
-                self._around.leave(self._error)
-            self._error = None  # its traceback refers to this object
+                self._around.leave(self._error if self._undecided is None else self._undecided)
+            self._error = self._undecided = None  # their tracebacks refer to this object
 
     @property
     def _run(self) -> str:
@@ -147,8 +150,11 @@ class Attempt:
             return await self._refuse(unreadable(error, None))
         may_share_process = await world.admit(definition.attempts)
         activation = self.activation = self._activate(world, definition, journal)
-        if definition.timeout_s is not None:
+        times = None
+        if may_share_process and definition.timeout_s is not None:
             world.limit(definition.timeout_s)
+        if may_share_process and journal.call.at is not None:
+            times = await self._rounds.timetable(activation)
         messages = world.view.messages
         arrival = Arrival(
             world.view,
@@ -157,7 +163,7 @@ class Attempt:
             definition.can_undo,
             may_share_process,
             has_cancel=bool(messages) and is_cancel_in(messages, journal.taken),
-            times=None if journal.call.at is None else await self._rounds.timetable(activation),
+            times=times,
         )
         if (ending := turned_away(arrival, journal)) is not None:
             if ending.next is not Next.CATCH_UP:
@@ -253,16 +259,17 @@ class Attempt:
     async def _decide(self, report: Report, others: int | None = None) -> Ending:
         """Ask `ending_of`, and find out what it needs."""
         run = self._circumstances(others)
-        while True:
-            match ending_of(report, run):
-                case Ending() as ending:
-                    return ending
+        while isinstance(decision := ending_of(report, run), Need):
+            self._undecided = report.error
+            match decision:
                 case Need.MISSED_CANCEL:
                     run.has_missed_cancel = await facts.has_missed_cancel(self.activation)
                 case Need.IN_ORDER:
                     run.is_in_order = await facts.is_in_order(self._definition)
                 case Need.RETRY_TIME:
                     run.retry_ms = await facts.retry_ms(self._definition, self._world)
+            self._undecided = None
+        return decision
 
     def _circumstances(self, others: int | None) -> Circumstances:
         world, activation = self._world, self.activation
@@ -299,8 +306,11 @@ class Attempt:
         if ending.cause is not None:
             self._error = ending.cause
         match ending.next, self.activation:
-            case Next.FINISH | Next.RESTART, Activation() as activation:
-                return await self._finish(activation)
+            case Next.FINISH, Activation() as activation:
+                refusal = await finishing.finish(activation, self._seen)
+                return refusal and await self._decide_again(refusal)
+            case Next.RESTART, Activation(anew=Call() as call) as activation:
+                return await self._decide_again(await finishing.restart(activation, call))
             case Next.END_ROUND | Next.GIVE_WAY, Activation() as activation:
                 return await self._end_round(activation, ending)
             case Next.LEAVE_GROUP, Activation() as activation:
@@ -322,13 +332,9 @@ class Attempt:
             return await self._pause_group(verdict)
         return verdict
 
-    async def _finish(self, activation: Activation) -> Verdict | None:
-        """Store the result, or the call of a restart. If the run is still open, decide again."""
-        if activation.anew is None:
-            verdict = await finishing.finish(activation, self._seen)
-        else:
-            verdict = await finishing.restart(activation, activation.anew)
-        return verdict and await self._end(await self._decide(Report(verdict=verdict)))
+    async def _decide_again(self, verdict: Store | Park) -> Verdict | None:
+        """End a run that is still open, after trying to store its result or its new call."""
+        return await self._end(await self._decide(Report(verdict=verdict)))
 
     async def _end_round(self, activation: Activation, ending: Ending) -> Verdict | None:
         """Replace this round with the next one of the schedule."""

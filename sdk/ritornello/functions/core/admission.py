@@ -5,7 +5,7 @@
     is a round of a schedule that
         is cancelled, and has nothing to undo                  removes it
         is not due yet                                         stores it until its time
-        this code lacks, and has begun or is cancelled         goes on below
+        this code lacks, and is under way or cancelled         goes on below
         this code lacks                                        hands it back, or ends the schedule
         is failing, and must give way to the next one          ends the round
         has begun or failed, or was started by hand            goes on below

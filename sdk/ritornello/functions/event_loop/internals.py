@@ -43,6 +43,10 @@ EXPECTED_NAMES = {
 }
 """Functions of asyncio, with the variables, fields and callees that this module expects in them."""
 
+if sys.version_info >= (3, 13):  # see `_HELPERS`
+    EXPECTED_NAMES["tasks.as_completed"].add("_AsCompletedIterator")
+    EXPECTED_NAMES["tasks._AsCompletedIterator.__init__"] = {"ensure_future"}
+
 
 # Fields of tasks and futures
 

@@ -6,8 +6,8 @@ cancellation, and nothing would say so.
 
 import asyncio
 import platform
-from asyncio.tasks import gather, shield
-from collections.abc import AsyncIterator
+from asyncio.tasks import Task, gather, shield  # now, because a test may mock them later
+from collections.abc import AsyncGenerator
 from functools import reduce
 
 from ritornello.errors import RitornelloError
@@ -25,7 +25,7 @@ async def check_python() -> None:
         raise RitornelloError(
             "this release of Ritornello cannot run `async def` functions on Python "
             f"{platform.python_version()}, because its asyncio has changed ({error}). Upgrade "
-            "Ritornello, or use an earlier Python"
+            "Ritornello, use an earlier Python, or remove libraries that patch asyncio"
         ) from error
 
 
@@ -49,6 +49,8 @@ def _check_futures() -> None:
     _expect("the futures of a gather", [*internals.gathered_by(gather(future))], [future])
     _expect("the callback of a shield", internals.is_shield(shield(future)))
     future.set_result(None)
+    if make_eager := getattr(asyncio, "create_eager_task_factory", None):
+        _expect("the code of an eager task factory", internals.is_eager(make_eager(Task)))
 
 
 async def _check_tasks() -> None:
@@ -57,7 +59,7 @@ async def _check_tasks() -> None:
     endless = loop.create_future()
     error = LookupError()
 
-    async def inner() -> AsyncIterator[None]:
+    async def inner() -> AsyncGenerator[None, None]:
         has_begun.set_result(None)
         yield await endless
 
@@ -67,7 +69,11 @@ async def _check_tasks() -> None:
         except LookupError:
             await anext(inner())
 
-    task = asyncio.Task(outer(), loop=loop)  # a task factory might wrap it, or report its error
+    _expect("the current task", asyncio.current_task() is not None)
+    closing = inner().aclose()
+    await closing
+    _expect("the closing of a generator", internals.closes_generator(closing))
+    task = Task(outer(), loop=loop)  # a task factory might wrap it, or report its error
     try:
         await has_begun
         _expect("the future that a task awaits", internals.waiter_of(task), endless)

@@ -237,7 +237,7 @@ class Activation(ABC):
     around_step: "Callable[[Activation, str], Around] | None" = None  # set if there are hooks
     stay: "Callable[[Activation, Store], Awaitable[SessionView | None]] | None" = None
     is_handed_back = False
-    own_park: Park | None = None  # if the worker parks the run, and not the function or a step
+    own_park: Park | None = None  # from `park`, unlike those that a step or a write has raised
 
     def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
         self.world = world

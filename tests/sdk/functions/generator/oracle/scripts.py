@@ -75,7 +75,7 @@ class _Author:
         depth = 1 if kind == "scope" else depth  # anyio would spin while tasks clean up
         parts = tuple(self._part(depth - 1, prefix) for _ in range(self.random.randint(2, 3)))
         time_ms = self.time_ms() + self.time_ms()
-        if kind == "until":  # see `execution.timers`
+        if kind == "until":  # see `event_loop.timers`
             time_ms = 100 + time_ms // 100 * 100
         return Part(kind, f"{prefix}{next(self._numbers)}", time_ms, parts=parts)
 
