@@ -23,6 +23,7 @@ ONE_TASK = {
     "steps": ("Three steps", 500),
     "blocking": ("Three steps, `ritornello.sync`", 500),
     "timeouts": ("Three steps, each in `asyncio.timeout`", 500),
+    "leaves": ("Two steps, and a replay after a sleep between them", 500),
 }
 LINEAR = {
     "after_steps": ("A wake-up after steps that take a `uuid4()`", 1_000, 9_000),

@@ -39,6 +39,14 @@ async def timeouts() -> None:
             await app.step(echo, number)
 
 
+async def leaves() -> object:
+    order = {"id": 7, "address": "1 Main Street", "items": ["tea", "cup"]}
+    label = await app.step(echo, order["id"])
+    await app.sleep(2)
+    await app.step(echo, label)
+    return order
+
+
 def blocking() -> None:
     for number in range(3):
         blocking_app.step(str, number)
@@ -110,7 +118,7 @@ async def main() -> None:
         await timed(until(lambda theme: theme.done == COUNT))
         threads.stop()
         return
-    is_many = LOAD in {"plain", "steps", "timeouts"}
+    is_many = LOAD in {"plain", "steps", "timeouts", "leaves"}
     runs = await function.start_many({str(one): () for one in range(COUNT if is_many else 1)})
     for _ in range(COUNT if LOAD == "after_messages" else 0):
         await function.send("0", "item")

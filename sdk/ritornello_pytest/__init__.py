@@ -1,7 +1,7 @@
 """The pytest plugin with the fixtures of `ritornello.testing`.
 
 pytest loads the plugin in every project of an environment. So the plugin adds no markers or
-settings and only one option, and imports `ritornello` only when a fixture is used. For the same
+settings and only two options, and imports `ritornello` only when a fixture is used. For the same
 reason, the plugin is a separate package, and must work with pytest 6 and pluggy 0.
 """
 
@@ -28,6 +28,11 @@ def pytest_addoption(parser: "pytest.Parser") -> None:
         "--ritornello-kill",
         action="store_true",
         help="kill durable functions after each step, to test that they continue",
+    )
+    parser.getgroup("ritornello").addoption(
+        "--ritornello-strict",
+        action="store_true",
+        help="fail a test if a durable function gets a warning about its replay",
     )
 
 
@@ -97,7 +102,7 @@ def ritornello_cluster(
 def pytest_runtest_makereport(
     item: pytest.Item, call: "pytest.CallInfo[None]"
 ) -> "Generator[None, pluggy.Result[pytest.TestReport], None]":
-    """Hide the client's frames in tracebacks, and add parked runs and the nodes' logs."""
+    """Hide the client's frames in tracebacks, and add warnings, parked runs and the nodes' logs."""
     if call.excinfo is not None and "ritornello.errors" in sys.modules:
         from ritornello.errors import RitornelloError  # noqa: PLC0415 - only if it is used
         from ritornello.tracebacks import hide_ours  # noqa: PLC0415
@@ -105,6 +110,7 @@ def pytest_runtest_makereport(
         if isinstance(call.excinfo.value, RitornelloError):
             hide_ours(call.excinfo.value)
     report = (yield).get_result()
+    _add_warnings(item, report)
     if call.when == "call" and _SERVER in vars(item):
         try:
             parked = vars(item).pop(_SERVER).unseen_parked()
@@ -119,6 +125,24 @@ def pytest_runtest_makereport(
             for name, log in cluster.logs.items():
                 if log:
                     report.sections.append((f"log of {name} of cluster {number}", log))
+
+
+def _add_warnings(item: pytest.Item, report: "pytest.TestReport") -> None:
+    """Show the warnings about replays in pytest's summary, or fail the test with them."""
+    shown = getattr(sys.modules.get("ritornello.functions.log"), "shown", [])
+    found = [shown.pop(0) for _ in range(len(shown))]  # a worker's thread may add more
+    if found and report.passed and item.config.getoption("--ritornello-strict"):
+        report.outcome = "failed"
+        report.longrepr = "\n".join(f"{one.filename}:{one.lineno}: {one.message}" for one in found)
+        return
+    for one in found:
+        fields = {
+            "warning_message": one,
+            "when": "runtest",
+            "nodeid": item.nodeid,
+            "location": None,
+        }
+        item.ihook.pytest_warning_recorded.call_historic(kwargs=fields)
 
 
 def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from typing import TYPE_CHECKING
+from uuid import uuid4
 
 import pytest
 
@@ -26,8 +27,9 @@ async def test_a_wrong_message_can_be_replaced(
 
     @app.function(attempts=1)
     async def collect() -> str:
+        receipt = uuid4()
         payment = await app.receive("paid")
-        return await app.step(book, payment)
+        return receipt and await app.step(book, payment)
 
     async with working(app):
         run = await collect.start(key="order-1")
@@ -38,6 +40,7 @@ async def test_a_wrong_message_can_be_replaced(
         failure = page.get_by_label("Last failure")
         await expect(failure).to_contain_text("Failed in the step book")
         await expect(failure.get_by_label("Traceback")).to_contain_text("payment['cents']")
+        await expect(page.get_by_text("the variable receipt of collect comes from")).to_be_visible()
 
         received = page.get_by_role("listitem").filter(has_text="Received the message paid")
         await received.locator("summary").click()

@@ -12,6 +12,7 @@ from django.utils.module_loading import import_string
 
 from ritornello.core.nodes import node_urls
 from ritornello.functions.base import AppBase
+from ritornello.functions.steps import is_on
 from ritornello.functions.values.secrets import Secrets
 from ritornello.limits import Options
 from ritornello.sync import App
@@ -26,6 +27,7 @@ _ARGUMENTS = {
     "OPTIONS": "options",
     "LARGE_VALUES": "large_values",
     "SECRETS": "secrets",
+    "GUARD": "guard",
 }
 _KEYS = (*_ARGUMENTS, "APP", "HOOKS", "IMPORTS", "OUTBOXES")
 
@@ -71,6 +73,8 @@ def project_app() -> App:
             arguments["OPTIONS"] = Options(**options)
     with _key("SECRETS"):
         Secrets(arguments.get("SECRETS"))
+    with _key("GUARD"):
+        is_on(arguments.get("GUARD"), "it", default=True)
     with _key("LARGE_VALUES"):
         return App(**{_ARGUMENTS[key]: value for key, value in arguments.items()})
 

@@ -59,6 +59,7 @@ class AppBase:
         thread_steps: bool | None = None,
         secrets: str | Iterable[str] | None = None,
         folder: str | os.PathLike[str] | None = None,
+        guard: bool = True,
     ) -> None:
         """Takes the same arguments as `Client`. The app connects when it is first used.
 
@@ -79,13 +80,16 @@ class AppBase:
 
         With `thread_steps`, `async def` functions do their `def` steps in threads, so that these
         block no other run. This is off by default in `ritornello.App`, and on in `sync.App`.
+
+        The `guard` warns of variables that have another value in a replay. `False` turns it off.
         """
         if folder is not None:
             urls = folder_url(folder, urls, token, tls)
         if large_values is None and urls is None:
             large_values = os.environ.get("RITORNELLO_LARGE_VALUES") or None
         store = None if large_values is None else store_at(large_values)
-        parts = AppParts(urls, token, tls, options or Options(), store, Secrets(secrets))
+        has_guard = is_on(guard, "guard", default=True)
+        parts = AppParts(urls, token, tls, options or Options(), store, Secrets(secrets), has_guard)
         views = {self.is_async: self, not self.is_async: object.__new__(_KINDS[not self.is_async])}
         for view in views.values():
             view.parts, view.hooks, view._views = parts, parts.hooks, views  # noqa: SLF001

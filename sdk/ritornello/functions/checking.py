@@ -120,6 +120,8 @@ class Checker:
             found = _obstacle(activation, await activation.execute(begin))
         except _Interrupted:
             return _SLOW
+        if found is None and activation.warnings:
+            return Obstacle("; ".join(activation.warnings.values()))
         if found is not None and found.is_certain and one.phase == "active":
             return Obstacle(f"it is running, and its worker may still finish it: {found.why}")
         return found
@@ -169,6 +171,7 @@ class _Replay(World):
     """A world that ends the activation before anything is read or changed."""
 
     pace = Pace(lone_timer_ms=1_000, child_ms=0, lock_ms=0, outside_ms=0)
+    is_check = True
     can_kill = True  # as the run's workers may
 
     def __init__(self, view: SessionView) -> None:

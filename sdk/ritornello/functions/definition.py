@@ -1,6 +1,7 @@
 """Definitions of functions: their options, and how to encode their calls."""
 
 import inspect
+from collections import Counter
 from collections.abc import Callable
 from functools import cached_property
 from typing import Any, Literal, get_args
@@ -77,6 +78,8 @@ class Definition:
             raise ValueError(f"attempts is {attempts!r}; it must be 1 or more")
         self.name = found
         self.call = call
+        self.package = str(getattr(call, "__module__", "")).partition(".")[0]
+        self.looks: Counter[str | None] = Counter()  # of the guard in this process, by step
         self.is_async = inspect.iscoroutinefunction(call)
         self.attempts = attempts
         self.has_own_attempts = False  # whether each run sets and checks them, as a task does

@@ -1,5 +1,31 @@
-"""The logger of durable functions. Programs configure it by its name."""
+"""The log of durable functions, and warnings about their code."""
 
 import logging
+import os
+import sys
+import warnings
+from collections.abc import Hashable
 
 log = logging.getLogger("ritornello.functions")
+
+shown: list[warnings.WarningMessage] = []
+"""The warnings of the current test. The pytest plugin takes them from here."""
+
+_warned: set[Hashable] = set()
+
+
+def warn_once(subject: Hashable, text: str, file: str, line: int, *, is_test: bool) -> None:
+    """Warn of a likely mistake in a line of code: once in each process, or in each test.
+
+    A test must still pass. So it gets no line in its log, and nothing for `-W error` or `recwarn`.
+    """
+    test = os.environ.get("PYTEST_CURRENT_TEST") if "ritornello_pytest" in sys.modules else None
+    if (subject, test) in _warned:
+        return
+    _warned.add((subject, test))
+    if test:
+        shown.append(warnings.WarningMessage(RuntimeWarning(text), RuntimeWarning, file, line))
+    elif is_test:
+        warnings.showwarning(RuntimeWarning(text), RuntimeWarning, file, line)
+    else:
+        log.warning("%s (%s, line %d)", text, file, line)

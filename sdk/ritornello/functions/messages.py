@@ -10,6 +10,7 @@ from ritornello.fields import Seconds
 from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import Task
+from ritornello.functions.execution.guard.watching import look
 from ritornello.functions.values.encoding import check_kind, decode
 from ritornello.functions.values.messages import read_message, too_deep
 from ritornello.runs.records import Record
@@ -54,6 +55,7 @@ async def _receive(
     activation = task.activation
     if timeout is not None:
         wait.length_ms = operations.length_ms(task, timeout, "timeout")
+    look(activation, wait)
     activation.ask(wait)
     await activation.wait(wait)
     number = operations.event_of(activation, wait).message

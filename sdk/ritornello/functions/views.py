@@ -87,6 +87,7 @@ class RunView(Struct, frozen=True, kw_only=True):
     failed_step: str = ""  # the step that raised the error, if any
     worker: str = ""  # the current or last worker, as far as known
     messages: tuple[SessionMessage, ...] = ()  # not received yet
+    warnings: tuple[str, ...] = ()  # of variables that have another value in a replay
 
 
 def _fields_of(answer: Run | Step, view: type[Struct]) -> dict[str, Any]:
@@ -106,6 +107,7 @@ def run_view(run: Run, steps: list[StepView], messages: tuple[SessionMessage, ..
     waits_for = tuple(one for one in steps if not one.is_over and not run.ended_ms)
     fields = _fields_of(run, RunView)
     fields.update(key=run.key or None, last=last, waits_for=waits_for, messages=messages)
+    fields["warnings"] = tuple(run.warnings or ())
     return RunView(**fields)
 
 

@@ -81,7 +81,7 @@ class Run(Struct, kw_only=True):
     `result_reference` for a large one. `failures` counts those in a row while the run is open, and
     then all. `step` has run since `step_ms`. Lists leave out the fields from `has_details` on,
     except short arguments of children. With `gaps`, the details or a newer run may be missing at
-    this node.
+    this node. `warnings` name variables of the function that have another value in a replay.
     """
 
     id: str
@@ -120,6 +120,7 @@ class Run(Struct, kw_only=True):
     steps: Number = UNSET
     messages: list[RunMessage] | UnsetType = UNSET
     unknown_records: Number = UNSET
+    warnings: list[str] | UnsetType = UNSET
     gaps: list[Gap] | UnsetType = UNSET
 
 

@@ -170,6 +170,8 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     deadlines: tuple[tuple[str, str, int, int], ...] = ()  # an `Alarm` and its time; 0: none
     threads: int = 0  # the number of the function's first thread that had not ended, from 1
     wait_for: str = ""  # "task" if `asyncio.wait_for` counts as one, as in Python 3.11; or "inline"
+    variables: str = ""  # a print of the guard, in hexadecimal digits
+    warnings: dict[str, str] = {}  # of the guard, by subject
     parked: str = ""  # the reason of a `Park`, in a sealed run
     sealed: str = ""  # the whole record: see `ritornello.functions.values.sealing`
     at: int = 0  # time of the record, in ms since 1970

@@ -17,6 +17,7 @@ from .values import shown
 
 _FOR_EVER_MS = 2 * 365 * 86_400_000  # a sleep takes a year at most
 _WAITS_MAX, _MESSAGES_MAX = 20, 100
+_WARNINGS_MAX = 20
 _VALUES_BYTES = 1 << 20
 
 
@@ -197,6 +198,7 @@ def add_details(run: Run, timeline: Timeline, note: Record | None) -> None:
     else:
         run.args, run.kwargs = call.args, call.kwargs
     run.steps = len(timeline.entries)
+    run.warnings = [*islice(timeline.warnings.values(), _WARNINGS_MAX)] or UNSET
     run.unknown_records = timeline.unknown_count or UNSET
     if note is not None and note.trouble is not None:
         run.trace = note.trouble.trace or UNSET

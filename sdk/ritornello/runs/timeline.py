@@ -43,6 +43,7 @@ class Timeline:
     awaits: str = ""  # the other runs that the function waits for
     line: str = ""  # where a task waits for something that is no event of the run
     anew: str = ""
+    warnings: dict[str, str] = field(default_factory=dict)
 
     def read(self, chunks: Sequence[bytes]) -> Iterator[int]:
         """Add the records of a journal. Yields the size of each piece, so a server can pause."""
@@ -67,6 +68,7 @@ class Timeline:
     def _take(self, places: dict[tuple[str, int], Entry], found: Entry) -> None:
         """Add a record that counts."""
         one = found.last
+        self.warnings |= one.warnings
         self.slow.pop(one.task, None)
         self.awaits = self.awaits if one.line else one.awaits
         self.line = "" if format_of(one) else one.line

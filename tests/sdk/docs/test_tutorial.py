@@ -67,3 +67,6 @@ def test_pages_can_be_followed_with_one_server(
     rest = others if README in pages else []
     rest += [block for page in pages if page != README for block in blocks_of(page)]
     run_shell([start, *rest], changes, timeout_s=200)
+    segments = [*tmp_path.rglob("journal/*")]
+    assert segments
+    assert not any(b'"warnings":{' in one.read_bytes() for one in segments), "the guard has warned"

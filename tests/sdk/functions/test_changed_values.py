@@ -4,7 +4,6 @@ import asyncio
 import copy
 import random
 import time
-import warnings
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -21,7 +20,6 @@ import ritornello
 import ritornello.sync
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
-from tests.sdk.functions.working import RunToEnd, working
 
 pytestmark = pytest.mark.live
 
@@ -185,6 +183,7 @@ COPIES: dict[str, Callable[[dict[str, Any]], object]] = {
 }
 
 
+@pytest.mark.usefixtures("shown")
 @pytest.mark.parametrize("how", COPIES)
 def test_a_copy_of_a_changed_value_keeps_its_key(ritornello_server: LocalServer, how: str) -> None:
     app, keys = ritornello.sync.App(), []
@@ -203,57 +202,12 @@ def test_a_copy_of_a_changed_value_keeps_its_key(ritornello_server: LocalServer,
                 app.step(tax_in_place, order)
         app.step(charge, COPIES[how](order))
 
-    with ritornello_server.run(app), warnings.catch_warnings(record=True):
+    with ritornello_server.run(app):
         pay.start({"id": 1, "total": 100}).result()
     assert keys[0] == keys[1]
 
 
-async def test_a_replay_that_loses_a_change_warns_once(
-    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
-) -> None:
-    app, tried = ritornello.App(ritornello_server.url), set()
-
-    @app.function
-    async def pay(order: dict[str, Any]) -> Any:
-        await app.step(tax_in_place, order)
-        if order["id"] not in tried:
-            tried.add(order["id"])
-            raise ritornello.Later(0)
-        return order["total"]
-
-    async with working(app):
-        for id in range(2):
-            await (await pay.start({"id": id, "total": 100})).result()
-    assert caplog.text.count("the step tax_in_place of pay changes the variable order") == 1
-    assert "Let the step return a changed copy" in caplog.text
-
-
-def test_a_changed_attribute_of_any_object_is_logged(
-    run_to_end_sync: RunToEnd, caplog: pytest.LogCaptureFixture
-) -> None:
-    app = ritornello.sync.App()
-
-    class Invoice:
-        total = 100
-
-    def add_tax(invoice: Invoice) -> None:
-        invoice.total += 19
-
-    @app.function
-    def bill() -> int:
-        invoice = Invoice()
-        app.step(getattr, invoice, "total")
-        app.step(add_tax, invoice)
-        return invoice.total
-
-    run_to_end_sync(app, bill)
-    assert caplog.text.count(" of bill changes ") == 1
-    assert "the step add_tax of bill changes the variable invoice" in caplog.text
-
-
-def test_a_test_without_a_replay_shows_the_changes_that_matter(
-    ritornello_server: LocalServer,
-) -> None:
+def test_a_test_without_a_replay_shows_the_changes_that_matter(ritornello_server, shown) -> None:
     app, shared = ritornello.sync.App(), list[int]()
 
     def helper(order: dict[str, Any]) -> None:
@@ -274,15 +228,15 @@ def test_a_test_without_a_replay_shows_the_changes_that_matter(
         return one, other, items
 
     order = {"total": 100}
-    with ritornello_server.run(app), warnings.catch_warnings(record=True) as shown:
+    with ritornello_server.run(app):
         harmless.start(order).result()
         harmful.start(order, order, []).result()
     changed = [str(one.message).split(" changes ")[1].split(".")[0] for one in shown]
-    assert changed == ["the variable order", "the variable other", "the variable items"]
+    assert changed == ["the variable one", "the variable other", "the variable items"]
     assert {one.filename for one in shown} == {__file__}
 
 
-async def test_changes_in_tasks_are_shown_too(ritornello_server: LocalServer) -> None:
+async def test_changes_in_tasks_are_shown_too(ritornello_server, shown) -> None:
     app = ritornello.App()
 
     @app.function
@@ -304,16 +258,15 @@ async def test_changes_in_tasks_are_shown_too(ritornello_server: LocalServer) ->
         return orders
 
     order = {"total": 100}
-    with warnings.catch_warnings(record=True) as shown:
-        async with ritornello_server.run(app):
-            await (await cured.start(order)).result()
-            await (await ignores.start(order)).result()
-            await (await spreads.start([order, order])).result()
+    async with ritornello_server.run(app):
+        await (await cured.start(order)).result()
+        await (await ignores.start(order)).result()
+        await (await spreads.start([order, order])).result()
     named = [str(one.message).split(" changes ")[0] for one in shown]
     assert named == ["the step add_tax of ignores", "the step tax_in_place of spreads"]
 
 
-@pytest.mark.usefixtures("recwarn")
+@pytest.mark.usefixtures("shown")
 @pytest.mark.parametrize("passed", [dict, lambda order: order])
 def test_a_changed_value_is_told_apart_after_a_rewind(
     ritornello_server: LocalServer,

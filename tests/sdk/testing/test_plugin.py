@@ -147,6 +147,16 @@ def test_an_option_kills_functions(pytester: pytest.Pytester) -> None:
     killed.stdout.fnmatch_lines(["FAILED *wrong-1* - assert 2 == 1"])
 
 
+@pytest.mark.dear
+def test_a_warning_fails_tests_only_in_the_strict_mode(pytester: pytest.Pytester) -> None:
+    fresh = "import os; id = os.getpid()\n    await app.step(paid.append, 1)\n    assert id"
+    pytester.makepyfile(test_functions=FUNCTIONS.replace('paid.append("outside a step")', fresh))
+    run(pytester).assert_outcomes(passed=2, warnings=1)
+    strict = run(pytester, "--ritornello-strict")
+    strict.assert_outcomes(passed=1, failed=1)
+    strict.stdout.fnmatch_lines(["*test_functions.py:15: the variable id of wrong comes from*"])
+
+
 def test_parked_runs_are_listed_unless_the_test_has_looked(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(PARKED)
     result = run(pytester)

@@ -55,6 +55,13 @@ export function Run({ run, reload }) {
       <${Actions} run=${run} reload=${reload} />
     </section>
     ${run.error && html`<${Trouble} run=${run} />`}
+    ${
+      run.warnings &&
+      html`<section>
+        <h2>A replay may go wrong</h2>
+        ${run.warnings.map((one) => html`<p class="warning">${one}</p>`)}
+      </section>`
+    }
     ${questions && html`<${Asked} key=${questions} id=${run.id} reload=${reload} />`}
     <${Values} run=${unwrapped(run)} />
     ${wasOpen && html`<${Output} id=${run.id} isParked=${run.phase === "parked"} />`}

@@ -155,6 +155,7 @@ class _Execution:
         retries = self._retries = Retries.of(backend | own)
         definition = self._activation.definition = self._definition = copy(self._definition)
         definition.attempts = retries.attempts or definition.attempts
+        definition.package = self._task.module_path.partition(".")[0]
         definition.final += retries.final
         definition.timeout_s = retries.timeout_s
         if "pause" in own or "pause_max" in own:  # otherwise, an operator can change the pauses

@@ -232,6 +232,10 @@ class Attempt:
         if activation.inbox and report.error is None:
             await asking.close_all(activation, but=activation.questions)
         await self._world.close_output()
+        is_last_chance = report.verdict is None and report.error is None  # no record will follow
+        if self._world.warnings and is_last_chance and activation.order.length < ROOM:
+            with suppress(RitornelloError):
+                await self._world.append([Record(0)])
         if report.error is not None and not arrival.has_cancel:
             report = replace(report, has_new_cancel=await facts.has_cancel(activation))
         if await facts.has_cancel(activation):

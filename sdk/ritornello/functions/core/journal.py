@@ -65,6 +65,8 @@ class Journal:
     claimed: set[Place] = set()  # noqa: RUF012 - recorded without a name, but now have one
     owners: dict[str, Place] = {}  # noqa: RUF012 - claimed in earlier attempts, by name
     outside: list[Entry] = []  # noqa: RUF012 - interrupted waits that are no operations
+    prints: dict[str, tuple[int, str]] = {}  # noqa: RUF012 - the last `n` and `variables`, by task
+    warned: set[str] = set()  # noqa: RUF012 - the subjects of `warnings`
     # Patches, and functions of named steps, that the code has not shown to have: see `fitting`
     unknown: dict[tuple[str, str | None], None] = {}  # noqa: RUF012
     _places: dict[Place, Entry] = {}  # noqa: RUF012
@@ -109,6 +111,7 @@ class Journal:
             self.timers, self.owners, self._places, self._named = {}, {}, {}, {}
             self.outside, self._ahead, self._unasked_named = [], [], {}
             self._mistaken, self._taken_over, self.unknown = set(), set(), {}
+            self.prints = {}
             for _, one in apply_rewinds(self._records):
                 self._read(one)
         self.unasked = len(self._places)  # recorded operations that the function has not called yet
@@ -147,6 +150,10 @@ class Journal:
             self.failing = ""
         if one.large:
             self.large.add(one.large)
+        if one.variables:
+            self.prints[one.task] = one.n or 0, one.variables
+        if one.warnings:
+            self.warned = self.warned | one.warnings.keys()
 
     def _read_note(self, kind: Kind, one: Record) -> None:
         place = one.task, one.of or 0

@@ -136,7 +136,7 @@ class Unwritten:
         for one in waits.unnoted:
             if one.alarm is None:
                 record = Record(one.record.n, one.record.task, wait=one.record.receive)
-                self.add(Item(replace(record, until=one.until_ms)))
+                self.add(Item(replace(record, until=one.until_ms, variables=one.record.variables)))
             else:
                 deadlines += self._note(one.alarm, one.until_ms or 0)
                 if one.origin is not None:

@@ -296,6 +296,14 @@ class TaskActivation(Activation):
     def frames(self) -> list[Iterable[FrameType]]:
         return [] if self._main is None else [frames_of(one) for one in (self._main, *self._tasks)]
 
+    def main_frames(self) -> Iterable[FrameType]:
+        if self._is_simple or self._main is None or self._main is asyncio.current_task():
+            return ()
+        return reversed([*frames_of(self._main)])
+
+    def has_other_tasks(self) -> bool:
+        return bool(self._tasks or self._waiting)  # also threads
+
     def unread(self) -> BaseException | None:
         if self._unread is None:
             return None

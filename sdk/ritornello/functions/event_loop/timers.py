@@ -7,7 +7,6 @@ timer, that is its *origin*. The journal has the time of the origin.
 """
 
 import asyncio
-import sys
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context, copy_context
@@ -20,9 +19,14 @@ from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.event_loop import internals
 from ritornello.functions.event_loop.numbering import enter_wait_for
 from ritornello.functions.execution.activation import Activation, Task
-from ritornello.functions.execution.frames import line_of, module_of
+from ritornello.functions.execution.frames import is_of_program, line_of, package_of
+from ritornello.functions.execution.guard.watching import warn
 from ritornello.runs.records import Alarm
 
+_BY_PATH = (
+    "the timers and deadlines of {} outlast a replay only while it is not installed as a package. "
+    "Use asyncio.sleep or asyncio.timeout, or move this code into {}"
+)
 _DELAY_MAX_S = 100 * 365 * 86_400.0  # as in `asyncio.sleep(inf)`
 _ORIGINS_MAX = 100
 _FRACTION_S, _FRACTIONS = 1e-7, 9_973  # together less than a millisecond
@@ -183,6 +187,7 @@ class Timers:
         own_s = real_s + self._readings % _FRACTIONS * _FRACTION_S
         self._last_s = max(own_s, self._last_s + _FRACTION_S)
         if not is_timeout:
+            self._activation.has_read_clock = True
             alarm = task.alarm("clock")
             self._add_origin(self._last_s, self._last_s, alarm)
             self._activation.order.read_clock(alarm, self._activation.world.now_ms)
@@ -218,12 +223,13 @@ class Timers:
         return None
 
     def _is_users(self, frame: FrameType) -> bool:
-        """Whether a frame is of the function's own package, or of code that is not installed."""
-        package = module_of(frame).partition(".")[0]
-        if package == "ritornello" or package in sys.stdlib_module_names:
+        """Whether a frame is the program's. Warns if only the path of its file says so."""
+        own = self._activation.definition.package
+        if not is_of_program(frame, own):
             return False
-        own = str(getattr(self._activation.definition.call, "__module__", "")).partition(".")[0]
-        return package == own or "-packages" not in line_of(frame).file
+        if (package := package_of(frame)) != own:
+            warn(self._activation, package, _BY_PATH.format(package, own), line_of(frame))
+        return True
 
 
 def _ms_of(seconds: float) -> int:

@@ -238,6 +238,8 @@ class Activation(ABC):
     stay: "Callable[[Activation, Store], Awaitable[SessionView | None]] | None" = None
     is_handed_back = False
     own_park: Park | None = None  # from `park`, unlike those that a step or a write has raised
+    looks = 0  # of the guard, at tasks and at starts of runs
+    has_read_clock = False  # whether the function has called `loop.time`
 
     def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
         self.world = world
@@ -253,6 +255,7 @@ class Activation(ABC):
         self._children: Children | None = None
         self.thread = threading.get_ident()
         self.known = Known()
+        self.warnings: dict[str, str] = {}  # of the guard, by subject
         self.inbox: dict[int, SessionMessage] = {}
         self.heard: set[str] = set()  # names of messages
         self.names: set[str] = set()  # names of steps
@@ -314,6 +317,13 @@ class Activation(ABC):
     def frames(self) -> Sequence[Iterable[FrameType]]:
         """The frames of each task that waits, the main one first."""
         return ()
+
+    def main_frames(self) -> Iterable[FrameType]:
+        """The frames of the main task from the innermost one, if the caller is another task."""
+        return ()
+
+    def has_other_tasks(self) -> bool:
+        return False
 
     def is_alone(self) -> bool:
         """Whether the caller is the function's only task, and nothing can interrupt it."""

@@ -15,7 +15,7 @@ _RUNTIME = ("asyncio.", "anyio.", "threading", "ritornello.")
 _HARMLESS = ("asyncio.timeout", "asyncio.TaskGroup")  # context managers that hold nothing
 _STARTED_S = time.time()
 # The source has gone or changed, or Python 3.11 parses in two threads.
-_UNREADABLE = (OSError, SyntaxError, ValueError, SystemError)
+UNREADABLE = (OSError, SyntaxError, ValueError, SystemError)
 
 
 def cleans_up(frame: FrameType) -> bool:
@@ -26,7 +26,7 @@ def cleans_up(frame: FrameType) -> bool:
     is_exit = name_of(frame) in {"__exit__", "__aexit__"}
     try:
         return is_exit or line in _lines(file, _finally)
-    except _UNREADABLE:
+    except UNREADABLE:
         return False
 
 
@@ -39,7 +39,7 @@ def is_guarded(frame: FrameType) -> bool:
         if Path(file).stat().st_ctime > _STARTED_S or not linecache.getlines(file):
             return True  # the file may not have the code that runs
         return _lines(file, _guarded).get(line, 0) > first_line_of(frame)
-    except _UNREADABLE:
+    except UNREADABLE:
         return True
 
 

@@ -5,16 +5,20 @@ So a worker tries those functions when it starts: see `event_loop.probe`.
 """
 
 import asyncio
+import dis
 import gc
+import os
 import sys
 from collections.abc import Iterator, Mapping
-from inspect import CO_COROUTINE, isasyncgen, iscoroutine
+from inspect import CO_OPTIMIZED, isasyncgen, iscoroutine
 from pathlib import Path
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
-_PACKAGE = str(Path(__file__).parents[2])
-_ASYNCIO = str(Path(asyncio.__file__).parent)
+from ritornello.front import running_loop
+
+_RUNTIME = f"{Path(__file__).parents[2]}{os.sep}", f"{Path(asyncio.__file__).parent}{os.sep}"
+_ENTRANCES = frozenset(("Activation.execute", "_call", "Handle._run"))
 
 
 class Line(NamedTuple):
@@ -55,10 +59,38 @@ def variables_of(frame: FrameType) -> Mapping[str, Any]:
     return frame.f_locals
 
 
-def own_variables_of(frame: FrameType) -> dict[str, Any]:
-    """The variables without those of an enclosing function, which may outlast the activation."""
-    shared = frame.f_code.co_freevars
-    return {name: value for name, value in frame.f_locals.copy().items() if name not in shared}
+def copy_of_variables(frame: FrameType) -> dict[str, Any]:
+    """The variables of a user's frame. Unless it `shares_variables`, it cannot notice this."""
+    snapshot = frame.f_locals
+    found = snapshot.copy()
+    if sys.version_info < (3, 13) and frame.f_trace is None:  # a debugger writes the dict back
+        snapshot.clear()  # or the frame would keep these values alive
+    return found
+
+
+def shares_variables(code: CodeType) -> bool:
+    """Whether code has the dict that `f_locals` fills. Before Python 3.13, `locals` returns it."""
+    if not code.co_flags & CO_OPTIMIZED:  # a module or class
+        return True
+    names = {one.argval for one in dis.get_instructions(code) if one.opname == "LOAD_GLOBAL"}
+    return sys.version_info < (3, 13) and not names.isdisjoint(("locals", "vars", "exec"))
+
+
+def place_of(frame: FrameType) -> tuple[CodeType, int]:
+    """The code, and the offset of its current instruction, to find out what can follow."""
+    return frame.f_code, frame.f_lasti
+
+
+def is_of_program(frame: FrameType, package: str) -> bool:
+    """Whether a frame is of this package, or of code that is not installed."""
+    own = package_of(frame)
+    if own == "ritornello" or own in sys.stdlib_module_names:
+        return False
+    return own == package or "-packages" not in frame.f_code.co_filename
+
+
+def package_of(frame: FrameType) -> str:
+    return module_of(frame).partition(".")[0]
 
 
 # The running task
@@ -74,15 +106,20 @@ def caller_of(frame: FrameType) -> FrameType | None:
 
 
 def callers() -> Iterator[FrameType]:
-    """Find the user's frames in the current task, from the innermost one."""
-    frame: FrameType | None = sys._getframe()  # noqa: SLF001 - as `traceback` does
+    """Find the user's frames in the current task, from the innermost one.
+
+    The stack goes on beyond the function and its task, into whatever has started the worker.
+    """
+    task = running_loop() and asyncio.current_task()
+    outermost = task and _frame_of(task.get_coro())
+    frame: FrameType | None = sys._getframe(1)  # noqa: SLF001 - as `traceback` does
     while frame is not None:
         code = frame.f_code
-        if not code.co_filename.startswith((_PACKAGE, _ASYNCIO)):
+        if not code.co_filename.startswith(_RUNTIME):
             yield frame
-        elif code.co_filename.startswith(_ASYNCIO) and not code.co_flags & CO_COROUTINE:
-            return  # the event loop
-        frame = frame.f_back
+        elif code.co_qualname in _ENTRANCES:
+            return
+        frame = None if frame is outermost else frame.f_back
 
 
 # Tasks that wait

@@ -25,7 +25,7 @@ from ritornello.functions.execution.frames import (
     callers,
     line_of,
 )
-from ritornello.functions.execution.lost_changes import warn_of_loss
+from ritornello.functions.execution.guard.watching import LOOKS_MAX, look, look_after
 from ritornello.functions.execution.results import not_stored
 from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.log import log
@@ -36,8 +36,6 @@ from ritornello.functions.values.final import error_of
 from ritornello.functions.values.kinds import fault_of
 from ritornello.functions.values.mutations import (
     Contents,
-    attributes_in,
-    changed_in,
     is_argument,
     reachable_by,
 )
@@ -82,28 +80,30 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
     work: Work = step.work
     activation = work.activation
     is_usable = work.kind is Any or fault_of(work.kind) is None
-    objects = attributes_in(work.call) if work.values and type(work.call) is partial else None
-    if is_usable and activation.begin_alone(step):
-        await activation.do_alone(step)
-    else:
-        activation.ask(step)
-        if step.state is State.NEW:
-            try:
-                check_kind(work.kind, f"the result of the step {step.record.step}")
-            except TypeError as error:
-                activation.park(f"the step {step.record.step} was not done: {error}")
-        await activation.wait(step)
-        activation.unused.clear()
+    is_known = activation.definition.looks[step.record.step] >= LOOKS_MAX
+    before = None if is_known and not activation.journal.unasked else look(activation, step)
+    try:
+        if is_usable and activation.begin_alone(step):
+            await activation.do_alone(step)
+        else:
+            activation.ask(step)
+            if step.state is State.NEW:
+                try:
+                    check_kind(work.kind, f"the result of the step {step.record.step}")
+                except TypeError as error:
+                    activation.park(f"the step {step.record.step} was not done: {error}")
+            await activation.wait(step)
+            activation.unused.clear()
+    finally:  # also if a test kills the function after the step
+        if before is not None and step.event is not None:
+            look_after(activation, step, before)
     if step.event is not None and step.event.changed and type(work.call) is partial:
         _note_changes(work, step.event, work.before or reachable_by(work.call))
-    if objects and step.event is not None:
-        for name in changed_in(objects):
-            warn_of_loss(activation, step.event, name, objects[name])
     return _result_of(activation, step, work.kind, activation.definition.final)
 
 
 def _note_changes(work: Work, event: Record, reachable: dict[str, Contents]) -> None:
-    """Keep what a step has changed out of later keys, and warn if a replay loses it."""
+    """Keep what a step has changed out of later keys."""
     activation, is_replayed = work.activation, work.before is None
     for name, was in event.changed.items():
         contents = reachable.get(name, [])
@@ -113,8 +113,6 @@ def _note_changes(work: Work, event: Record, reachable: dict[str, Contents]) -> 
         activation.known.add_changed(contents, call)
         if not is_replayed and is_argument(name):
             activation.known.edits += edits_in(contents, bytes(event.value))
-        if is_replayed or activation.world.is_test:
-            warn_of_loss(activation, event, name, contents)
 
 
 def event_of(activation: Activation, wait: Wait) -> Record:
@@ -186,6 +184,7 @@ def sleep(task: Task, time: Seconds) -> Coroutine[Any, Any, None]:
 
 async def _sleep(task: Task, wait: Wait, time: Seconds) -> None:
     wait.length_ms = length_ms(task, time, "time")
+    look(task.activation, wait)
     task.activation.ask(wait)
     await task.activation.wait(wait)
     event_of(task.activation, wait)

@@ -3,7 +3,6 @@
 A replay skips the step, so these values differ there. Keys of later steps must not depend on them.
 """
 
-import sys
 from collections.abc import Iterable, Iterator
 from functools import lru_cache, partial
 from itertools import chain, islice
@@ -75,35 +74,13 @@ def _fields_of(kind: Any) -> tuple[str, ...] | None:  # noqa: ANN401 - any type
 def reachable_by(step: "partial[Any]") -> dict[str, Contents]:
     """Find what a step may change: its arguments, its object, and the variables of its closure."""
     found = {}
-    for name, value in _values_of(step):
+    for name, value in values_of(step):
         if type(value) not in LEAVES and (contents := contents_of(value)):
             found[str(name)] = contents
     return found
 
 
-def attributes_in(step: "partial[Any]") -> dict[str, Contents]:
-    """Find the attributes of the arguments that are other objects, of the program's own classes.
-
-    They only serve a warning. If keys depended on them, a client with a counter would change keys.
-    """
-    found: dict[str, Contents] = {}
-    for name, value in chain(enumerate(step.args), step.keywords.items()):
-        kind: Any = type(value)
-        if kind not in LEAVES and _is_own(kind):
-            contents = contents_of(getattr(value, "__dict__", None))
-            found |= {str(name): contents} if contents else {}
-    return found
-
-
-@lru_cache(1024)
-def _is_own(kind: Any) -> bool:  # noqa: ANN401 - any type
-    """Whether a class is no data class, and comes neither from Python nor from a library."""
-    file = getattr(sys.modules.get(kind.__module__), "__file__", None) or ""
-    is_standard = kind.__module__.partition(".")[0] in sys.stdlib_module_names
-    return not is_standard and "-packages" not in file and _fields_of(kind) is None
-
-
-def _values_of(step: "partial[Any]") -> Iterator[tuple[object, Any]]:
+def values_of(step: "partial[Any]") -> Iterator[tuple[object, Any]]:
     yield from enumerate(step.args)
     yield from step.keywords.items()
     call: Any = step.func

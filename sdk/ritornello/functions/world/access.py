@@ -31,6 +31,7 @@ class Backend:
     options: Options
     store: Store | None
     secrets: Secrets
+    has_guard: bool = True
 
     def __post_init__(self) -> None:
         self.rehearsal: Rehearsal | None = None  # set while a test runs the app

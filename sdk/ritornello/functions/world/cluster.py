@@ -110,6 +110,9 @@ class ClusterWorld(World):
         return linked
 
     async def append(self, records: Sequence[Record]) -> Refusal | None:
+        if self.warnings and not format_of(records[-1]):
+            records = [*records[:-1], replace(records[-1], warnings=self.warnings)]
+            self.warnings = {}
         now_ms, chunks = self.now_ms, []
         for one in records if self.seal is None else map(self.seal.record, records):
             chunks.append(encoded(one, now_ms, self.worker))
@@ -131,7 +134,12 @@ class ClusterWorld(World):
             return None
         if error.retryable or not isinstance(error, BadRequest | LimitExceeded):
             raise error
-        return Refusal(count, error)
+        record, *rest = records[count:]
+        if not record.variables and not record.warnings:
+            return Refusal(count, error)
+        # The guard must not make a record too large.
+        again = await self.append([replace(record, variables="", warnings={}), *rest])
+        return again and Refusal(count + again.count, again.error)
 
     async def _reset_failures(self) -> None:
         try:

@@ -52,6 +52,8 @@ class World(ABC):
     can_kill = False  # whether a time limit stops even code that blocks
     is_stored = False  # whether the worker no longer holds the run after `stay`
     is_test = False  # whether time passes only between activations
+    is_check = False  # whether the run is only tried, by `ritornello check`
+    warnings: dict[str, str] = {}  # noqa: RUF012 - for the next record; replaced, never changed
     # The cluster had reached at least this level when the worker got the run. It can be rolled back
     # to any release with its level, so the run must get no record that such workers refuse.
     level: int = NEWEST_LEVEL

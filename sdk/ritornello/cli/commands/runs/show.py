@@ -77,6 +77,8 @@ def show(routes: Routes, *, name: str, end: str | None, is_json: bool) -> None:
     if more:
         values = ((field, _short(bytes(more[field]))) for field in more if field != "end")
         output.table(("field", "value"), values)
+    for one in status.warnings:
+        output.say(f"warning: {output.plain(one)}")
     for line in status.trace.splitlines():
         output.say(output.plain(line))
 

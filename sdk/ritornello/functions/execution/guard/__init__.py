@@ -1,0 +1,1 @@
+"""Warns of variables that have another value in a replay. `watching` has the rules."""

@@ -1,0 +1,151 @@
+"""Reads in a function's source where its variables get their values.
+
+A value is *fresh* if it comes from a new id, a clock, chance or the environment. Only the last
+assignment above a line counts. If that is the wrong one, a replay still finds the variable.
+"""
+
+import ast
+import builtins
+import linecache
+import re
+import sys
+from collections.abc import Iterator
+from functools import lru_cache
+from types import CodeType
+from typing import NamedTuple
+
+from ritornello.functions.execution.clean_ups import UNREADABLE
+
+# Full names, and what to write instead
+_FRESH = {
+    r"(.*\.)?uuid[1467]": "Use app.uuid()",
+    r"(.*\.)?(datetime|date|timezone|arrow|pendulum)\.(now|utcnow|today)": "Use app.now()",
+    r"time\.(time|monotonic|perf_counter)(_ns)?": "Use app.now()",
+    r"random\.(?!seed)[a-z_]+": "Use app.random(), or let a step return the value",
+    r"secrets\.(token_.*|choice|rand.*)|tempfile\.mk.*|os\.urandom": "Let a step return the value",
+    r"os\.(environ|environ\.get|getenv|getpid)|socket\.gethostname": "Read it in a step",
+}
+_FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
+_ASSIGNMENTS = (ast.Assign, ast.AnnAssign, ast.AugAssign, ast.NamedExpr)
+
+
+class Origin(NamedTuple):
+    line: int
+    source: str = ""  # of a fresh value, such as "uuid.uuid4"
+    cure: str = ""
+
+
+def origins_in(code: CodeType, line: int) -> dict[str, Origin]:
+    """The origin of each variable that is assigned above this line. Empty without the source."""
+    functions, imports = _parsed("".join(linecache.getlines(code.co_filename)))
+    function = functions.get((code.co_name, code.co_firstlineno))
+    if function is None:
+        return {}
+    reader = _Reader(imports)
+    for node in _own_nodes(function, line):
+        if getattr(node, "end_lineno", line) < line:
+            reader.read(node)
+    return reader.origins
+
+
+@lru_cache(8)
+def _parsed(text: str) -> tuple[dict[tuple[str, int], ast.AST], dict[str, str]]:
+    """The functions of a file by name and first line, and the full names of its imports."""
+    functions: dict[tuple[str, int], ast.AST] = {}
+    imports: dict[str, str] = {}
+    try:
+        tree = ast.parse(text)
+    except UNREADABLE:
+        return {}, {}
+    for node in ast.walk(tree):
+        if isinstance(node, _FUNCTIONS):
+            first = node.decorator_list[0] if node.decorator_list else node
+            functions[node.name, first.lineno] = node
+        elif isinstance(node, ast.Import | ast.ImportFrom):
+            package = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
+            imports |= {one.asname or one.name: package + one.name for one in node.names}
+    return functions, imports
+
+
+def _own_nodes(parent: ast.AST, line: int) -> Iterator[ast.AST]:
+    """The nodes of a function in their order, without the inside of assignments and functions."""
+    nodes = ast.iter_child_nodes(parent)
+    if isinstance(parent, ast.If) and (parent.body[-1].end_lineno or 0) < line:
+        is_in_else = line <= (parent.end_lineno or 0)
+        if is_in_else or isinstance(parent.body[-1], ast.Return | ast.Raise):
+            nodes = iter((parent.test, *parent.orelse))  # its body does not lead to the line
+    for node in nodes:
+        yield node
+        if not isinstance(node, (*_FUNCTIONS, *_ASSIGNMENTS, ast.Lambda, ast.ClassDef)):
+            yield from _own_nodes(node, line)
+
+
+class _Reader:
+    def __init__(self, imports: dict[str, str]) -> None:
+        self._imports = imports
+        self.origins: dict[str, Origin] = {}
+
+    def read(self, node: ast.AST) -> None:
+        match node:
+            case ast.arg(arg=name) | ast.Name(id=name, ctx=ast.Store()):  # as in `for` and `with`
+                self.origins[name] = Origin(node.lineno)
+            case ast.Assign(targets=targets, value=value):
+                for one in targets:
+                    self._assign(one, value)
+            case ast.AnnAssign(value=ast.expr() as value) | ast.NamedExpr(value=value):
+                self._assign(node.target, value)
+            case ast.AugAssign(value=value) if self._fresh_in(value):
+                self._assign(node.target, value)
+            case _:
+                pass
+
+    def _assign(self, target: ast.expr, value: ast.expr) -> None:
+        fresh = self._fresh_in(value)
+        match target:
+            case ast.Name(id=name):
+                self.origins[name] = fresh or Origin(target.lineno)
+            case ast.Tuple(elts=parts) | ast.List(elts=parts):
+                values = value.elts if isinstance(value, ast.Tuple) else [value] * len(parts)
+                for part, its_value in zip(parts, values, strict=False):
+                    self._assign(part, its_value)
+            case ast.Attribute(value=owner) | ast.Subscript(value=owner) if fresh:
+                self._assign(owner, value)
+            case _:
+                pass
+
+    def _fresh_in(self, node: ast.AST) -> Origin | None:
+        """The first fresh value that an expression is made of."""
+        match node:
+            case ast.Await() | ast.Lambda():
+                return None
+            case ast.Name(id=name) if name in self.origins and self.origins[name].source:
+                return self.origins[name]
+            case ast.Call(func=used) | ast.Subscript(value=used):
+                name = self._full_name(used)
+                for pattern, cure in _FRESH.items():
+                    if re.fullmatch(pattern, name):
+                        return Origin(node.lineno, name, cure)
+                if isinstance(node, ast.Call) and _may_do_steps(name):
+                    return self._fresh_in(used)
+            case _:
+                pass
+        return next(filter(None, map(self._fresh_in, ast.iter_child_nodes(node))), None)
+
+    def _full_name(self, node: ast.expr) -> str:
+        """Such as "datetime.date.today". A part that is not known is empty."""
+        match node:
+            case ast.Attribute(value=owner, attr=name):
+                return f"{self._full_name(owner)}.{name}"
+            case ast.Name(id=name) if name not in self.origins:
+                return self._imports.get(name, name)
+            case ast.Constant():
+                return "str"
+            case _:
+                return ""
+
+
+def _may_do_steps(function: str) -> bool:
+    """Whether a call may have a recorded result. Python's own functions and classes have none."""
+    parts = function.split(".")
+    is_standard = parts[0] in sys.stdlib_module_names or parts[0] in vars(builtins)
+    return not is_standard and not parts[-1][:1].isupper()

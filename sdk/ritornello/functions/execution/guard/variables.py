@@ -1,0 +1,87 @@
+"""Lists the live variables in the frames of a function."""
+
+from collections.abc import Iterable
+from types import CodeType, FrameType
+from typing import Any
+from zlib import crc32
+
+from msgspec import Struct
+
+from ritornello.functions.execution.frames import (
+    Line,
+    copy_of_variables,
+    is_of_program,
+    line_of,
+    place_of,
+    shares_variables,
+)
+from ritornello.functions.execution.guard.liveness import live_after
+from ritornello.functions.execution.guard.origins import Origin, origins_in
+
+_SITES_MAX = 10_000  # a program may compile code for ever
+
+
+class Site(Struct):
+    """A place in the code, with all that is the same each time. A library's has no variables."""
+
+    code: CodeType
+    line: Line
+    checksum: bytes = b""  # of the code, without its lines
+    live: list[str] = []  # its own variables
+    free: tuple[str, ...] = ()  # live variables of enclosing functions
+    cells: tuple[str, ...] = ()  # its own variables that inner functions use
+    origins: dict[str, Origin] = {}
+
+
+class Variable(Struct):
+    name: str
+    value: Any
+    site: Site
+
+
+_sites: dict[tuple[int, int, str], Site] = {}  # by the code's id, because its hash is slow
+
+
+def variables_in(frames: Iterable[FrameType], package: str) -> tuple[int, list[Variable]]:
+    """Return a checksum of the program's code, and its variables. The innermost frame is first.
+
+    A free variable counts only if one of the frames owns it. Others outlast the run, like globals.
+    """
+    checksum = 0
+    found = []
+    free: tuple[str, ...] = ()
+    for frame in frames:
+        code, offset = place_of(frame)
+        site = _sites.get((id(code), offset, package)) or _new_site(frame, package)
+        checksum = crc32(site.checksum, checksum)
+        names = site.live
+        if free:
+            names = sorted({*names, *(one for one in free if one in site.cells)})
+        free += site.free
+        if names:
+            values = copy_of_variables(frame)
+            found += [Variable(one, values.get(one), site) for one in names]
+    return checksum, found
+
+
+def _new_site(frame: FrameType, package: str) -> Site:
+    code, offset = place_of(frame)
+    site = Site(code, line_of(frame))
+    if is_of_program(frame, package) and not shares_variables(code):
+        live = sorted(one for one in live_after(code, offset) if one[0].isalpha())
+        site.checksum = crc32(repr((_text_of(code), live)).encode()).to_bytes(4)
+        site.live = [one for one in live if one not in code.co_freevars]
+        site.free = tuple(one for one in live if one in code.co_freevars)
+        site.cells = code.co_cellvars
+        if site.live or site.cells:
+            site.origins = origins_in(code, site.line.number)
+    if len(_sites) >= _SITES_MAX:
+        _sites.clear()
+    _sites[id(code), offset, package] = site
+    return site
+
+
+def _text_of(constant: object) -> str:
+    if isinstance(constant, CodeType):
+        return repr((constant.co_code, constant.co_names, *map(_text_of, constant.co_consts)))
+    return repr(sorted(map(repr, constant)) if isinstance(constant, frozenset) else constant)

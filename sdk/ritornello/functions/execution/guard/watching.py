@@ -1,0 +1,183 @@
+"""Looks at the variables that a function will still read after an operation.
+
+    A variable is    if                                                  This needs
+    fresh            it is assigned a new id, the time or the like       the source
+    lost             a step changes it, and a replay skips the step      a look after the step
+    other            it differs in a replay                              a *print* in the record
+
+A print is a checksum of the code, and one byte for each variable. More would betray a password.
+A replay compares the last print of each task, unless the code has changed.
+
+The guard only warns: it changes no key, and its own errors never reach the function.
+"""
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+from types import FrameType
+from typing import Protocol
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from ritornello.functions.core.journal import Journal
+from ritornello.functions.core.waits import For, Wait
+from ritornello.functions.definition import Definition
+from ritornello.functions.execution.frames import Line, callers
+from ritornello.functions.execution.guard.checksums import checksum_of, is_plain
+from ritornello.functions.execution.guard.variables import Variable, variables_in
+from ritornello.functions.log import log, warn_once
+from ritornello.functions.values.mutations import values_of
+from ritornello.functions.world.interface import World
+
+LOOKS_MAX = 20  # a look at each step would slow down a loop by a third
+_RECORDED_MAX = 5  # warnings in one run
+_CODE_BYTES = 4
+_NO_PRINT = 0, ""
+
+_FRESH = (
+    "the variable {name} of {function} comes from {source}, so a replay can give it another "
+    "value. {cure}"
+)
+_LOST = (
+    "{step} of {function} changes the variable {name}. A replay skips the step, so the function "
+    "goes on without the change. Let the step return a changed copy, and use its result"
+)
+_OTHER = (
+    "the variable {name} of {function} has another value in this replay than before. Let a step "
+    "return the value, and change it in no step"
+)
+_HARMLESS = ". If this does no harm, name the variable _{name}"
+
+
+class Watched(Protocol):
+    """The activation."""
+
+    world: World
+    definition: Definition
+    journal: Journal
+    warnings: dict[str, str]
+    looks: int
+    has_read_clock: bool
+
+    def main_frames(self) -> Iterable[FrameType]: ...
+    def has_other_tasks(self) -> bool: ...
+
+
+class Before(Struct):
+    """The checksums from before a step."""
+
+    of_variables: list[int]
+    of_given: list[tuple[object, int]] | None  # of what the step gets, if other tasks run too
+    with_floats: bool
+
+
+def look(run: Watched, wait: Wait) -> Before | None:
+    """Look before an operation, if that is due. Call this in the task that awaits it."""
+    if not _is_due(run, wait) or not run.definition.access.backend.has_guard:
+        return None
+    try:
+        return _look(run, wait, [*callers()])
+    except Exception:  # noqa: BLE001 - of any value, or any version of Python
+        log.debug("the guard cannot look before %s", wait.record, exc_info=True)
+        return None
+
+
+def look_after(run: Watched, step: Wait, before: Before) -> None:
+    """Look for lost variables, in the same task."""
+    try:
+        _, variables = variables_in([*callers(), *run.main_frames()], run.definition.package)
+        for one in _changed(variables, before):
+            _warn_of(run, one, _LOST, one.site.line.number, step=step.record)
+    except Exception:  # noqa: BLE001 - see `look`
+        log.debug("the guard cannot look after %s", step.record, exc_info=True)
+
+
+def _is_due(run: Watched, wait: Wait) -> bool:
+    record, journal = wait.record, run.journal
+    if journal.unasked:
+        has_print = journal.prints.get(record.task, _NO_PRINT)[0] == record.n
+        # A check also looks at the last operation, because earlier releases made no prints.
+        if not has_print and not (run.world.is_check and journal.unasked == 1):
+            return False
+    elif wait.kind is For.STEP and wait.work.starts is None and not run.world.is_test:
+        run.definition.looks[record.step] += 1
+        return run.definition.looks[record.step] <= LOOKS_MAX
+    if not record.task and (wait.kind is not For.STEP or run.world.is_test):
+        return True
+    run.looks += 1  # a function may have thousands of tasks or children
+    return run.looks <= LOOKS_MAX
+
+
+def _look(run: Watched, wait: Wait, frames: list[FrameType]) -> Before | None:
+    code, variables = variables_in([*frames, *run.main_frames()], run.definition.package)
+    if not variables:
+        return None
+    # A deadline such as `loop.time() + 5` is new in each replay, and still right.
+    with_floats = not run.has_read_clock
+    # After a wait for a shared lock, other tasks may have filled a list more or less far.
+    may_be_late = bool(frames and wait.record.task)
+    checksums = []
+    printed = bytearray(code.to_bytes(_CODE_BYTES))
+    for one in variables:
+        checksums.append(checksum_of(one.value, with_floats=with_floats))
+        printed.append(0 if may_be_late and not is_plain(one.value) else checksums[-1] % 251)
+        origin = one.site.origins.get(one.name)
+        if origin is not None and origin.source and one.value is not None:
+            _warn_of(run, one, _FRESH, origin.line, source=origin.source, cure=origin.cure)
+    if wait.record.name is None:  # named steps may come in any order
+        _add_or_compare(run, wait, variables, printed)
+    if wait.kind is not For.STEP:
+        return None
+    if not run.has_other_tasks():
+        return Before(checksums, None, with_floats)
+    values = values_of(wait.work.call) if type(wait.work.call) is partial else ()
+    given = [(one, checksum_of(one, with_floats=with_floats)) for _, one in values]
+    return Before(checksums, given, with_floats)
+
+
+def _add_or_compare(run: Watched, wait: Wait, variables: list[Variable], now: bytearray) -> None:
+    """Add a print to the record of a new operation, or compare it with the recorded one."""
+    number, text = run.journal.prints.get(wait.record.task, _NO_PRINT)
+    if number != wait.record.n:
+        wait.record = replace(wait.record, variables=now.hex())
+        return
+    was = bytes.fromhex(text)
+    if was != now and was[:_CODE_BYTES] == now[:_CODE_BYTES]:
+        for place, one in enumerate(variables, _CODE_BYTES):
+            if was[place] != now[place]:
+                origin = one.site.origins.get(one.name)
+                _warn_of(run, one, _OTHER, origin.line if origin else one.site.line.number)
+
+
+def _changed(variables: list[Variable], before: Before) -> Iterator[Variable]:
+    checksum = partial(checksum_of, with_floats=before.with_floats)
+    if before.of_given is None:
+        pairs = [*zip(variables, before.of_variables, strict=True)]
+        yield from (one for one, was in pairs if checksum(one.value) != was)
+        return
+    # Other tasks change variables too. So only those count that hold something of the step.
+    changed = {id(one) for one, was in before.of_given if checksum(one) != was}
+    for one in variables if changed else ():
+        held: set[int] = set()
+        checksum(one.value, ids=held)
+        if held & changed:
+            yield one
+
+
+def _warn_of(run: Watched, variable: Variable, text: str, line: int, **words: object) -> None:
+    name, function = variable.name, variable.site.code.co_name
+    text = (text + _HARMLESS).format(name=name, function=function, **words)
+    warn(run, f"{function}.{name}", text, Line(variable.site.line.file, line))
+
+
+def warn(run: Watched, subject: str, text: str, line: Line) -> None:
+    """Tell the developer once about a subject, and add the warning to the run."""
+    if subject in run.warnings or not run.definition.access.backend.has_guard:
+        return
+    whole = f"{text} ({line.file}, line {line.number})"
+    run.warnings[subject] = whole.encode(errors="backslashreplace").decode()
+    recorded = run.journal.warned
+    if subject not in recorded and len(recorded | run.warnings.keys()) <= _RECORDED_MAX:
+        run.world.warnings = run.world.warnings | {subject: run.warnings[subject]}
+    if not run.world.is_check:
+        warn_once((subject, line.file), text, *line, is_test=run.world.is_test)

@@ -1,0 +1,197 @@
+"""Where the guard warns, and that it never does more."""
+
+import asyncio
+import weakref
+from itertools import count
+from uuid import uuid4
+
+import pytest
+
+import ritornello
+from ritornello.functions.execution.guard import watching
+from tests.sdk.cli.commands import Shell
+from tests.sdk.functions.working import working
+
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
+
+checked = ritornello.App()
+
+
+def define(app, **options):
+    @app.function(**options)
+    async def ship(pin=""):
+        order = str(uuid4())
+        await app.step(len, order)
+        await app.receive("paid", timeout="1h")
+        return order, pin
+
+    return ship
+
+
+async def test_a_worker_logs_once_and_each_run_has_the_warning(app, caplog, monkeypatch):
+    monkeypatch.delenv("PYTEST_CURRENT_TEST")
+    ship = define(app)
+    async with working(app):
+        for key in "ab":
+            run = await ship.start(key=key)
+            await ship.send(key, "paid")
+            await run.result()
+            assert [*(await run.status()).warnings] == caplog.messages
+    assert caplog.messages == [
+        (
+            "the variable order of ship comes from uuid.uuid4, so a replay can give it another "
+            "value. Use app.uuid(). If this does no harm, name the variable _order "
+            f"({__file__}, line {define.__code__.co_firstlineno + 3})"
+        )
+    ]
+
+
+def test_the_commands_show_it(ritornello_server, caplog, recwarn):
+    ship, shell = define(checked), Shell(ritornello_server.url)
+    with ritornello_server.run(checked.sync) as running:
+        ship.sync.start(key="a")
+        running.advance(0)
+    assert not caplog.messages
+    assert RuntimeWarning not in [one.category for one in recwarn]
+    assert "warning: the variable order of ship" in shell("runs", "show", "ship/a").out
+    done = shell("check", f"{__name__}:checked")
+    assert done.status == 0
+    assert "a  unknown: the variable order of ship comes from uuid.uuid4" in done.out
+
+
+async def test_a_sealed_run_has_the_warning_but_hides_its_prints(ritornello_server):
+    app = ritornello.App(secrets="A" * 43)
+    ship = define(app, sealed=True)
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        run = await ship.start("1234")
+        await running.advance(0)
+        journal = b"".join((await client.get(run.id)).chunks)
+    assert b'"warnings"' in journal
+    assert b'"variables"' not in journal
+
+
+async def test_it_can_be_turned_off(run_to_end, shown):
+    app = ritornello.App(guard=False)
+    await run_to_end(app, define(app))
+    assert not shown
+
+
+@pytest.mark.parametrize("good_calls", [0, 2])
+async def test_its_own_error_fails_no_run(run_to_end, app, monkeypatch, good_calls):
+    checksums = [1] * good_calls
+    monkeypatch.setattr(watching, "checksum_of", lambda *_, **__: checksums.pop())
+    assert await run_to_end(app, define(app, attempts=1))
+
+
+async def test_a_result_that_fills_its_record_is_still_stored(ritornello_server, run_to_end, app):
+    @app.function(attempts=1)
+    async def export(size):
+        return len(await app.step(lambda: "x" * size)) - size
+
+    async def record_bytes(size):
+        async with ritornello_server.run(app), ritornello_server.client() as client:
+            run = await measure.start(size)
+            with pytest.raises(ritornello.errors.RunParked, match="look"):
+                await run.result()
+            return len((await client.get(run.id)).chunks[1])
+
+    @app.function
+    async def measure(size):
+        await app.step(lambda: "x" * size)
+        raise ritornello.Park("look")
+
+    size = 2**20 - (await record_bytes(1) - 1) - 15  # room for the duration, but not for a print
+    assert await run_to_end(app, export, size) == 0
+
+
+async def test_a_function_cannot_notice_the_guard(run_to_end, app):
+    async def helper(a):
+        given = locals()
+        await app.step(int, a)
+        return [*given]
+
+    @app.function
+    async def ship(a):
+        file = asyncio.Event()
+        is_open = weakref.ref(file)
+        await app.step(int)
+        del file
+        return is_open() is None, "given" in await helper(a)
+
+    assert await run_to_end(app, ship, 1) == [True, False]
+
+
+async def test_an_edited_function_and_a_name_with_underscore_get_no_warning(
+    ritornello_server, app, shown
+):
+    code = (
+        "async def ship():\n _id, fee = uuid4(), %d\n await app.sleep('1h')\n return fee, _id.hex"
+    )
+    names = {"app": app, "uuid4": uuid4, "__name__": __name__}
+    exec(code % 1, names)  # noqa: S102
+    first = names["ship"]
+    ship = app.function(first)
+    async with ritornello_server.run(app) as running:
+        run = await ship.start()
+        await running.advance(0)
+        exec(code % 2, names)  # noqa: S102
+        first.__code__ = names["ship"].__code__
+        assert (await run.result())[0] == 2
+    assert not shown
+
+
+async def test_variables_count_in_handlers_and_beside_tasks(run_to_end, app, shown):
+    numbers = count()
+
+    class Invoice:
+        def save(self):
+            self.pk = 1
+
+    @app.function(undo=True)
+    async def bill():
+        seat, invoices = next(numbers), [Invoice()]
+        try:
+            await asyncio.gather(app.step(invoices[0].save), app.sleep("1h"))
+        except ritornello.Cancelled:
+            return seat
+        return len(invoices)
+
+    await run_to_end(app, bill)
+    lost, other = (str(one.message) for one in shown)
+    assert lost.startswith("the step save of bill changes the variable invoices.")
+    assert other.startswith("the variable seat of bill has another value")
+
+
+async def test_targets_and_dead_branches_do_not_count_but_lambdas_do(run_to_end, app, shown):
+    numbers = count()
+
+    def taxed(order):
+        order["tax"] = 19
+        return order
+
+    @app.function
+    async def book(name):
+        if not name:
+            name = str(uuid4())
+            raise ValueError(name)
+        seat, orders = next(numbers), [{}]
+        undo = [lambda: seat]
+        orders[0] = await app.step(taxed, orders[0])
+        await app.sleep("1h")
+        return name, orders, undo[0]()
+
+    await run_to_end(app, book, "Ann")
+    assert [str(one.message).split(" of ")[0] for one in shown] == ["the variable undo"]
+
+
+@pytest.mark.parametrize(("folder", "warns"), [("src", True), ("site-packages", False)])
+async def test_a_timer_that_counts_only_by_its_path(run_to_end, app, shown, folder, warns):
+    names = {"__name__": "waiting"}
+    exec(compile("def soon(loop): loop.call_later(0, int)", f"/{folder}/w.py", "exec"), names)  # noqa: S102
+
+    @app.function
+    async def ship():
+        names["soon"](asyncio.get_running_loop())
+
+    await run_to_end(app, ship)
+    assert ["deadlines of waiting" in str(one.message) for one in shown] == [True] * warns
