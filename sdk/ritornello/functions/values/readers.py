@@ -33,8 +33,12 @@ _PLAIN: set[Any] = {bool, int, float, str, list, dict, Any, object}
 
 
 def _to_json(value: Any) -> Any:  # noqa: ANN401 - msgspec's
-    if hasattr(value, "model_dump"):  # Pydantic; `round_trip` leaves out computed fields
-        return value.model_dump(mode="json", round_trip=True)
+    is_mock = hasattr(type(value), "assert_called")  # it has every method, and records each call
+    if not is_mock and hasattr(value, "model_dump"):  # Pydantic
+        # `round_trip` leaves out computed fields.
+        found = value.model_dump(mode="json", round_trip=True)
+        if not hasattr(found, "model_dump"):  # such an object could lead to new ones for ever
+            return found
     raise TypeError(no_data(type(value)))
 
 

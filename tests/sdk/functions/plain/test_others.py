@@ -5,6 +5,7 @@ import inspect
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import anyio
 import pytest
@@ -161,3 +162,26 @@ def test_anyio_works_on_a_loop_with_eager_tasks(app, ritornello_server):
             return [await plain(), *await (await spread.start()).result()]
 
     assert asyncio.run(main()) == [["a", "b"]] * 3
+
+
+class Chain:
+    def __getattr__(self, name):
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return lambda **_: Chain()
+
+
+async def test_a_step_can_get_objects_that_have_every_method(app, run_to_end):
+    mocks = [Mock(), MagicMock(), AsyncMock()]
+
+    @app.function(attempts=1)
+    async def waiting() -> list[bool]:
+        return [await app.step(callable, one) for one in (*mocks, Chain())]
+
+    @app.sync.function(attempts=1)
+    def blocking() -> int:
+        return app.sync.step(len, [*mocks, Chain()])
+
+    assert await run_to_end(app, waiting, kills=True) == [True, True, True, False]
+    assert await run_to_end(app, blocking.aio) == 4
+    assert not any(one.method_calls for one in mocks)
