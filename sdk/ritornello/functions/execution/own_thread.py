@@ -57,6 +57,8 @@ def watch_threads() -> None:
         if current.get() is None:
             return submit(self, fn, *args, **kwargs)
         with within(None):  # the threads of the pool are not the function's
+            if any(one.__name__ == "InterpreterPoolExecutor" for one in type(self).__mro__):
+                return submit(self, fn, *args, **kwargs)  # a mark cannot leave this interpreter
             return submit(self, _marked, lambda: True, partial(fn, *args, **kwargs))
 
     threading.Thread.start = start_marked  # type: ignore[method-assign]

@@ -1,6 +1,7 @@
 """Threads of a function, and other code on a worker's event loop."""
 
 import asyncio
+import concurrent.futures
 import inspect
 import sys
 import threading
@@ -185,3 +186,17 @@ async def test_a_step_can_get_objects_that_have_every_method(app, run_to_end):
     assert await run_to_end(app, waiting, kills=True) == [True, True, True, False]
     assert await run_to_end(app, blocking.aio) == 4
     assert not any(one.method_calls for one in mocks)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="needs InterpreterPoolExecutor")
+async def test_a_function_can_use_other_interpreters(app, run_to_end):
+    @app.function(attempts=1)
+    async def waiting() -> int:
+        return await asyncio.get_running_loop().run_in_executor(pool, pow, 2, 3)
+
+    @app.sync.function(attempts=1)
+    def blocking() -> int:
+        return pool.submit(pow, 2, exp=3).result()
+
+    with concurrent.futures.InterpreterPoolExecutor(1) as pool:
+        assert await run_to_end(app, waiting) == await run_to_end(app, blocking.aio) == 8
