@@ -158,3 +158,28 @@ def test_wrong_options_are_refused(options: dict[str, Any], message: str) -> Non
     make: Callable[..., object] = ritornello.App().step.options
     with pytest.raises(ValueError, match=message):
         make(**options)
+
+
+@pytest.mark.parametrize("way", ["loop", "thread", "def"])
+async def test_a_step_reads_its_own_attempt(run_to_end: RunToEnd, way: str) -> None:
+    app = ritornello.App(thread_steps=way == "thread")
+    seen: list[tuple[int, int]] = []
+
+    def charge() -> None:
+        run = ritornello.current_run()
+        seen.append((run.attempt, run.step_attempt))
+        if run.step_attempt < 2:
+            raise ConnectionError
+
+    @app.function
+    async def waiting() -> None:
+        await app.step.options(attempts=2, pause=0)(charge)
+        await app.step(charge)
+
+    @app.sync.function
+    def blocking() -> None:
+        app.sync.step.options(attempts=2, pause=0)(charge)
+        app.sync.step(charge)
+
+    await run_to_end(app, blocking.aio if way == "def" else waiting)
+    assert seen == [(1, 1), (1, 2), (1, 1), (2, 2)]

@@ -163,6 +163,7 @@ class Work(msgspec.Struct, eq=False):
     starts: Callable[[str], tuple[Definition, list[str]]] | None = None
     before: dict[str, Contents] | None = None  # what the step may change, from when it began
     values: tuple[Any, ...] = ()  # from `Arguments`
+    attempt: int = 0  # only counted if the step has `attempts` of its own
     _is_doubtful: bool = False  # whether it keeps its key after a rewind, though values differ
     _key: str = ""
 
@@ -680,7 +681,12 @@ class Activation(ABC):
     def _try(self, step: Wait) -> Awaitable[Any]:
         """Call a step that has options or hooks, as often as its `attempts` allow."""
         tries: Tries = step.work.tries
-        once = partial(self._once, step)
+
+        def once(attempt: int) -> Awaitable[Any]:
+            if tries.attempts is not None:
+                step.work.attempt = attempt
+            return self._once(step)
+
         pause = partial(self._pause_between, step)
         return tries.call(once, _name_of(step), self.definition.final, pause)
 

@@ -51,6 +51,12 @@ class CurrentRun:
         return self._activation.world.failures
 
     @property
+    def step_attempt(self) -> int:
+        """In a step with its own `attempts`, the current one, from 1. Otherwise `attempt`."""
+        work = doing.get()
+        return work.attempt if work is not None and work.attempt else self.attempt
+
+    @property
     def scheduled(self) -> datetime | None:
         """The time for which a schedule has planned this run, in UTC. None for other runs."""
         at_ms = self._activation.journal.call.at

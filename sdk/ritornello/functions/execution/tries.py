@@ -29,7 +29,7 @@ class Tries(NamedTuple):
 
     async def call(
         self,
-        once: Callable[[], Awaitable[Any]],
+        once: Callable[[int], Awaitable[Any]],
         name: str,
         final: tuple[type[Exception], ...],
         pause: Callable[[float], Awaitable[None]],
@@ -41,7 +41,7 @@ class Tries(NamedTuple):
         pause_s = self.pause_s
         for attempt in count(1):
             try:
-                return await once()
+                return await once(attempt)
             except Exception as error:
                 if self.attempts is None or isinstance(error, (Park, Later, PutOff, *final)):
                     raise
