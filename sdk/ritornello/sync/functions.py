@@ -56,6 +56,7 @@ class Run(RunBase, Generic[R]):
 
     result = blocking(waiting.Run[R].result)
     value = operation(waiting.Run.value)
+    send = operation(waiting.Run.send)
     follow = front.iterating(waiting.Run.follow)
     cancel = operation(waiting.Run.cancel)
     status = operation(waiting.Run.status)

@@ -442,3 +442,25 @@ def test_a_child_that_has_ended_before_its_start_is_recorded_is_started_once(
         running.advance(1)
         assert not [*client.list("child")]
     assert sorted(done) == [1, 2, 3]
+
+
+async def test_a_parent_sends_to_children_without_keys(app, run_to_end):
+    @app.function
+    async def child() -> list[int | None]:
+        return [await app.receive("go"), await app.receive("go", timeout="1h")]
+
+    @app.function
+    async def waiting() -> list[list[int | None]]:
+        children = await child.start_many([(), ()])
+        for one in children:
+            await one.send("go", 7)
+        return [await one.result() for one in children]
+
+    @app.sync.function
+    def blocking() -> list[int | None]:
+        one = child.sync.start()
+        one.send("go", 8)
+        return one.result()
+
+    assert await run_to_end(app, waiting, kills=True) == [[7, None], [7, None]]
+    assert await run_to_end(app, blocking.aio, kills=True) == [8, None]

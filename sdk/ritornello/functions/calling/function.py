@@ -1,11 +1,8 @@
 """Starts, finds and cancels runs of durable functions, and sends them messages."""
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack, cast
 
-from ritornello import fields as say
-from ritornello.errors import IdempotencyMismatch, WrongPhase
 from ritornello.fields import Seconds
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
 from ritornello.functions.calling.lists import RunFilter, RunSummary, list_runs
@@ -21,11 +18,7 @@ from ritornello.functions.calling.run import (
 )
 from ritornello.functions.calling.starter import StartBase, Starter
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution.activation import current, doing
-from ritornello.functions.execution.own_thread import refuse_elsewhere
-from ritornello.functions.hooks import carried_by
-from ritornello.functions.values.messages import write_message
-from ritornello.functions.values.sealing import Seal
+from ritornello.functions.execution.activation import current
 from ritornello.functions.world.access import Access
 from ritornello.functions.world.others import cancel_these
 from ritornello.functions.world.routes import Routes
@@ -38,8 +31,6 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
-# How long the cluster remembers a message, to drop repeated ones. It remembers up to a million.
-_REPEATED_S = 3_600
 _PAGE_CANCELLED = 500
 
 
@@ -245,57 +236,10 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         `IdempotencyMismatch`. A run that such a call starts gets no context from `Hooks.carry`.
         """
         definition = self._definition
-        refuse_plain_caller(definition)
         if start is not None:
             check_group(definition, None)
-        json = write_message(data, f"the message {name}")
         call = None if start is None else definition.call_with(start, {})
-
-        is_step = current.get() is not None
-        if not is_step and idempotency_key is None:
-            refuse_elsewhere()
-
-        async def send() -> None:
-            seal = definition.seal
-            if seal is None or idempotency_key is None:
-                return await send_with(seal)
-            # A repeat must have the same bytes, and the first call may have had another secret.
-            *others, last = self.access.backend.secrets.all
-            for secret in others:
-                with suppress(IdempotencyMismatch):
-                    return await send_with(seal._replace(secret=secret, once=idempotency_key))
-            return await send_with(seal._replace(secret=last, once=idempotency_key))
-
-        async def send_with(seal: Seal | None) -> None:
-            work = doing.get()
-            # The cluster would take a repeat with another context for another message.
-            carries = call is not None and idempotency_key is None
-            context = carried_by(definition.hooks) if carries else {}
-            client = self.access.client
-            target = definition.theme, key
-            large = self.access.large_of(definition.name)
-            message = await large.fitted(json, "message", seal)
-            first = None if call is None else await large.chunk_of(call.with_context(context), seal)
-            with if_missing(f"there is no run {key} of {definition.name}"):
-                try:
-                    if is_step and work is not None and idempotency_key is None:
-                        fields = say.send(target, name, message, first)
-                        # An earlier attempt may have sent it with another id or time in its data.
-                        with suppress(IdempotencyMismatch):
-                            await client.once({**fields, "remember_for": _REPEATED_S}, work.key)
-                        return
-                    await client.send(
-                        target,
-                        name,
-                        message,
-                        start=first,
-                        idempotency_key=idempotency_key,
-                    )
-                except WrongPhase as error:
-                    error.detail = f"the run {key} of {definition.name} has returned already"
-                    raise
-
-        await as_step(self.access, f"{self.__name__}.send", send, (key, name, data))
+        await self._send((definition.theme, key), name, data, call, idempotency_key)
 
 
 KINDS[True] = Function

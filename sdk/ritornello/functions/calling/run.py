@@ -14,10 +14,17 @@ from typing import Any, Generic, ParamSpec, TypeVar, cast
 import msgspec
 from msgspec import Raw
 
+from ritornello import fields as say
 from ritornello import limits
 from ritornello.calls import session_of
 from ritornello.core.frames import Linked, Message
-from ritornello.errors import DeadlineExceeded, RunNotFound, SessionNotFound, WrongPhase
+from ritornello.errors import (
+    DeadlineExceeded,
+    IdempotencyMismatch,
+    RunNotFound,
+    SessionNotFound,
+    WrongPhase,
+)
 from ritornello.fields import Seconds
 from ritornello.functions.calling.repairs import Plan, repair
 from ritornello.functions.core.waits import Wait
@@ -25,9 +32,13 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Task, current, doing
 from ritornello.functions.execution.awaited import One
 from ritornello.functions.execution.operations import await_runs, do, length_ms, step_of
+from ritornello.functions.execution.own_thread import refuse_elsewhere
+from ritornello.functions.hooks import carried_by
 from ritornello.functions.log import log
 from ritornello.functions.values.arguments import arguments_of
 from ritornello.functions.values.encoding import decode
+from ritornello.functions.values.messages import write_message
+from ritornello.functions.values.sealing import Seal
 from ritornello.functions.views import RunView, StepView, parked_error, status_of
 from ritornello.functions.world.access import Access
 from ritornello.functions.world.kept_steps import forget_steps, theme_of_steps
@@ -37,6 +48,7 @@ from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.functions.world.routes import Routes, path_of, status_in
 from ritornello.models import SessionView
 from ritornello.runs.lines import one_line
+from ritornello.runs.records import Call
 from ritornello.runs.repairs import forget, rewind
 from ritornello.times import seconds_of
 
@@ -47,6 +59,8 @@ T = TypeVar("T")
 WAIT_S = 5.0  # timeout of the first request that waits for a run, to report a missing worker early
 _NAME_CHARS = 100  # the cluster's limit
 _LATE_S = 1.0  # added to the timeout of a request, so that its answer can arrive
+# How long the cluster remembers a message, to drop repeated ones. It remembers up to a million.
+_REPEATED_S = 3_600
 
 
 class CallerBase:
@@ -66,6 +80,64 @@ class CallerBase:
         """Park the run unless it awaits the call. In a `def`, only calls to its own app count."""
         is_checked = task.activation.definition.is_async or self.is_of_app(task)
         return task.activation.awaitable(call, name) if is_checked else call
+
+    async def _send(
+        self,
+        target: say.Target,
+        name: str,
+        data: object,
+        call: Call | None,
+        idempotency_key: str | None,
+    ) -> None:
+        """Send a message to a run. With a `call`, a missing run is started."""
+        definition = self._definition
+        refuse_plain_caller(definition)
+        which = target if isinstance(target, str) else target[1]
+        json = write_message(data, f"the message {name}")
+        is_step = current.get() is not None
+        if not is_step and idempotency_key is None:
+            refuse_elsewhere()
+
+        async def send() -> None:
+            seal = definition.seal
+            if seal is None or idempotency_key is None:
+                return await send_with(seal)
+            # A repeat must have the same bytes, and the first call may have had another secret.
+            *others, last = self.access.backend.secrets.all
+            for secret in others:
+                with suppress(IdempotencyMismatch):
+                    return await send_with(seal._replace(secret=secret, once=idempotency_key))
+            return await send_with(seal._replace(secret=last, once=idempotency_key))
+
+        async def send_with(seal: Seal | None) -> None:
+            work = doing.get()
+            # The cluster would take a repeat with another context for another message.
+            carries = call is not None and idempotency_key is None
+            context = carried_by(definition.hooks) if carries else {}
+            client = self.access.client
+            large = self.access.large_of(definition.name)
+            message = await large.fitted(json, "message", seal)
+            first = None if call is None else await large.chunk_of(call.with_context(context), seal)
+            with if_missing(f"there is no run {which} of {definition.name}"):
+                try:
+                    if is_step and work is not None and idempotency_key is None:
+                        fields = say.send(target, name, message, first)
+                        # An earlier attempt may have sent it with another id or time in its data.
+                        with suppress(IdempotencyMismatch):
+                            await client.once({**fields, "remember_for": _REPEATED_S}, work.key)
+                        return
+                    await client.send(
+                        target,
+                        name,
+                        message,
+                        start=first,
+                        idempotency_key=idempotency_key,
+                    )
+                except WrongPhase as error:
+                    error.detail = f"the run {which} of {definition.name} has returned already"
+                    raise
+
+        await as_step(self.access, f"{definition.name}.send", send, (which, name, data))
 
 
 def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
@@ -250,6 +322,17 @@ class Run(RunBase, Generic[R]):
         args = arguments_of((self.id, name), {}, task.activation.known)
         awaited = One(task.activation.children, self, until_ms_of(task, timeout), name)
         return await await_runs(task, f"{self._definition.name}.value", args, awaited)
+
+    @awaited
+    async def send(
+        self,
+        name: str,
+        data: Any = True,  # noqa: ANN401, FBT002 - any JSON
+        *,
+        idempotency_key: str | None = None,
+    ) -> None:
+        """Send a message to this run, as `Function.send` does. The run needs no key."""
+        await self._send(self.id, name, data, None, idempotency_key)
 
     async def follow(self, *, ended: bool = False) -> AsyncIterator[Any]:
         """Yield what the run passes to `App.emit`, until it returns, or is parked or cancelled.
