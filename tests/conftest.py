@@ -94,3 +94,11 @@ def no_collector():
     yield
     gc.enable()
     gc.unfreeze()
+
+
+@pytest.fixture
+def shown(monkeypatch: pytest.MonkeyPatch) -> list:
+    """The warnings about replays, which then stay out of pytest's summary."""
+    monkeypatch.setattr("ritornello_pytest._add_warnings", lambda *_: None)
+    monkeypatch.setattr("ritornello.functions.log.shown", found := [])
+    return found

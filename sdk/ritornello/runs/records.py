@@ -100,6 +100,7 @@ class Raised(msgspec.Struct, frozen=True, omit_defaults=True):
     text: str
     args: list[Any] = []
     vars: dict[str, Any] = {}
+    shapes: dict[str, Any] = {}  # the types in `args` and in attributes that are not plain JSON
 
 
 class Kind(Choices):
@@ -147,6 +148,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     cancelled: int | Literal["run"] | None = None
     caught: bool = False  # whether the step has ended although the function had cancelled it
     outside: bool = False  # whether it stands for a wait that is no operation
+    quiet: bool = False  # whether that wait was for a `Condition`, which must wake no other task
     overlooked: bool = False
     sleep: int | None = None  # end of the sleep, in ms since 1970
     wait: str | None = None  # name of a message that the run waits for; several as "a or b"

@@ -37,11 +37,3 @@ def run_to_end_sync(ritornello_server: LocalServer) -> RunToEnd:
             return function.start(*args).result()
 
     return run
-
-
-@pytest.fixture
-def shown(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
-    """The warnings about replays, which then stay out of pytest's summary."""
-    monkeypatch.setattr("ritornello_pytest._add_warnings", lambda *_: None)
-    monkeypatch.setattr("ritornello.functions.log.shown", found := [])
-    return found

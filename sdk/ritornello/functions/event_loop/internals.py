@@ -47,6 +47,10 @@ if sys.version_info >= (3, 13):  # see `_HELPERS`
     EXPECTED_NAMES["tasks.as_completed"].add("_AsCompletedIterator")
     EXPECTED_NAMES["tasks._AsCompletedIterator.__init__"] = {"ensure_future"}
 
+_CONDITION_WAKES_NEXT = sys.version_info >= (3, 13) or hasattr(asyncio.Condition, "_notify")
+if _CONDITION_WAKES_NEXT:
+    EXPECTED_NAMES["locks.Condition.wait"] = {"self", "_waiters", "_notify"}
+
 
 # Fields of tasks and futures
 
@@ -135,6 +139,30 @@ def _wake_with(wake: Any, error: BaseException, instead: asyncio.Future[Any]) ->
     failed = instead.get_loop().create_future()
     failed.set_exception(error)
     wake(failed)
+
+
+def shared_condition_of(task: Task) -> object:
+    """The `Condition` that would wake another task if this one got an error. Otherwise None."""
+    *_, frame = frames_of(task)
+    if not _CONDITION_WAKES_NEXT or name_of_wait(frame) != "asyncio.Condition.wait":
+        return None
+    condition = variables_of(frame)["self"]
+    return condition if len(condition._waiters) > 1 else None
+
+
+def wake_nobody(task: Task, error: BaseException) -> None:
+    """Keep a `Condition` from waking its next task when this one leaves `wait` with the error.
+
+    It does that in case this task has used up a notification. But this task has got none.
+    """
+    if (condition := shared_condition_of(task)) is not None:
+        vars(error)["_wakes_nobody"] = True
+        vars(condition)["_notify"] = partial(_notify, condition)
+
+
+def _notify(condition: Any, count: int) -> None:  # noqa: ANN401 - private fields
+    if not getattr(sys.exception(), "__dict__", {}).pop("_wakes_nobody", False):
+        type(condition)._notify(condition, count)
 
 
 def unwrap_in(group: Any) -> None:  # noqa: ANN401 - private fields

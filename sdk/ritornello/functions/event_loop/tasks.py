@@ -290,7 +290,8 @@ class TaskActivation(Activation):
             # As with steps and messages: a clean-up is spared if its wait has an end.
             is_spared = cleans_up and _ends_by_itself(name)
             is_spared |= self._cancellation is not None and task in self._cancellation.told
-            record = Record(branch.asked + 1, branch.path, name, outside=True)
+            is_quiet = internals.shared_condition_of(task) is not None
+            record = Record(branch.asked + 1, branch.path, name, outside=True, quiet=is_quiet)
             yield Wait(For.OUTSIDE, branch, record, None, is_spared, work=task)
 
     def frames(self) -> list[Iterable[FrameType]]:
@@ -332,6 +333,8 @@ class TaskActivation(Activation):
             self._timers.fire(wait)
         elif wait.kind is For.OUTSIDE:
             self.raises(error := Cancelled(), wait.work)
+            if wait.event is not None and wait.event.quiet:
+                internals.wake_nobody(wait.work, error)
             internals.raise_in(wait.work, error)
         elif self._waiting.pop(wait, True):  # its task drives, or was cancelled during a write
             return

@@ -53,7 +53,7 @@ from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
 from ritornello.functions.values.arguments import Known
 from ritornello.functions.values.exact import exact_checksums
-from ritornello.functions.values.final import raised_of
+from ritornello.functions.values.final import raised_of, with_shapes
 from ritornello.functions.values.mutations import (
     Contents,
     changed_in,
@@ -642,7 +642,8 @@ class Activation(ABC):
                 raise
             except self.definition.final as error:
                 step.error = error
-                event = replace(work.record, error=raised_of(error), took=_ms_since(begun_s))
+                raised = with_shapes(raised_of(error), error)
+                event = replace(work.record, error=raised, took=_ms_since(begun_s))
             else:
                 event = with_value(work.record, found, work.kind, _ms_since(begun_s))
                 if self._results.is_large(event):

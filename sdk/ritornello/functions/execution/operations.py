@@ -22,17 +22,19 @@ from ritornello.functions.execution.activation import Activation, Task, Work
 from ritornello.functions.execution.children import Awaited
 from ritornello.functions.execution.clean_ups import cleans_up
 from ritornello.functions.execution.frames import (
+    Line,
     callers,
     line_of,
+    place_of,
 )
-from ritornello.functions.execution.guard.watching import LOOKS_MAX, look, look_after
+from ritornello.functions.execution.guard.watching import LOOKS_MAX, look, look_after, warn
 from ritornello.functions.execution.results import not_stored
 from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.log import log
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.copies import edits_in
 from ritornello.functions.values.encoding import check_kind, decode, type_of_answer
-from ritornello.functions.values.final import error_of
+from ritornello.functions.values.final import error_of, lost_in
 from ritornello.functions.values.kinds import fault_of
 from ritornello.functions.values.mutations import (
     Contents,
@@ -48,6 +50,10 @@ OF_RUNS = (RunParked, SessionNotFound, DeadlineExceeded)  # errors of a wait for
 _SKIPPED = (
     "%s of run %s raises Cancelled in a clean-up (%s, line %d). For steps that must be done in any "
     "case, write app.step.options(always=True)"
+)
+_LOST = (
+    "the attribute {} is missing or has another type after {}. Raise an error with plain values, "
+    "enums that the worker imports at its start, or dataclasses that the error's class annotates"
 )
 
 
@@ -140,6 +146,23 @@ def _warn_if_clean_up(activation: Activation, operation: Record) -> None:
         log.warning(_SKIPPED, operation, activation.world.view.id, *line_of(frame))
 
 
+def _warn_of_attributes(
+    activation: Activation, step: Record, error: Exception, lost: list[str]
+) -> None:
+    """A library's error often has a response. That is only missed if the function reads it."""
+    frames = chain(callers(), activation.main_frames()) if lost else ()
+    used = {name for one in frames for name in place_of(one)[0].co_names}
+    for name in lost:
+        if name in used or name in vars(error):
+            subject = f"{type(error).__name__}.{name}"
+            warn(activation, subject, _LOST.format(subject, step), calling_line())
+
+
+def calling_line() -> Line:
+    """The user's line that awaits the current call. A task such as in `gather` may have none."""
+    return next(map(line_of, callers()), Line("<task>", 0))
+
+
 def _result_of(
     activation: Activation,
     wait: Wait,
@@ -163,6 +186,7 @@ def _result_of(
             why = f"raised {record.error.types[0]}, which `final` no longer includes"
             activation.park(f"the step {record.step} {why}")
         if wait.kind is For.STEP:
+            _warn_of_attributes(activation, record, error, lost_in(error, record.error, wait.error))
             activation.raises(error)
         raise error.with_traceback(None if wait.error is None else wait.error.__traceback__)
     activation.known.add(value)

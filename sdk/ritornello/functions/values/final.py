@@ -11,7 +11,9 @@ from inspect import ismemberdescriptor
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
+from ritornello.functions.values.shapes import Restorer, Shape, full_name, shape_of
 from ritornello.runs.lines import error_line
 from ritornello.runs.records import Raised
 
@@ -30,9 +32,7 @@ def raised_of(error: Exception) -> Raised:
     with suppress(*_NO_JSON):
         args = _plain([*error.args])
     size = len(msgspec.json.encode((text, args)))
-    members = {name: getattr(error, name, None) for name in _members(type(error))}
-    found = {name: one for name, one in members.items() if one is not None}
-    for name, one in {**vars(error), **found}.items():
+    for name, one in _attributes(error).items():
         with suppress(*_NO_JSON):
             plain = _plain({name: one})
             size += len(msgspec.json.encode(plain))
@@ -41,13 +41,36 @@ def raised_of(error: Exception) -> Raised:
     return Raised(_names(type(error)), text, args, kept)
 
 
+def with_shapes(raised: Raised, error: Exception) -> Raised:
+    """Add the types of those attributes that are the same when they are read back."""
+    shapes = {name: one for name, one in _shapes(error).items() if one}
+    values = _values(error)
+    back = _restored(replace(raised, shapes=shapes), type(error))
+    kept: dict[str, Shape] = {}
+    for name, shape in shapes.items():
+        with suppress(Exception):  # it is missing, cannot be compared, or has too large a shape
+            if shape_of(back[name]) == shape and back[name] == values[name]:
+                kept = _plain(kept | {name: shape})
+    return replace(raised, shapes=kept)
+
+
+def lost_in(error: Exception, raised: Raised, original: BaseException | None) -> list[str]:
+    """Name the public attributes that a recreated error lacks, or has with another type."""
+    expected = raised.shapes if original is None else _shapes(original)
+    found = _shapes(error)
+    lost = [name for name, one in expected.items() if found.get(name) != one]
+    if len(lost) > 1 and "args" in lost:  # they usually repeat the attributes
+        lost.remove("args")
+    return [name for name in lost if not name.startswith("_")]
+
+
 def error_of(raised: Raised, final: Final) -> Exception:
     """Recreate the error. Raises LookupError if `final` does not include its type."""
     known: dict[str, type[Exception]] = {}
     types = [*checked(final)]
     while types:
         found = types.pop()
-        name = _name(found)
+        name = full_name(found)
         # A subclass can have the name of its base class, as those that `_made` creates.
         if name not in known or _names(found) == raised.types != _names(known[name]):
             known[name] = found
@@ -69,11 +92,13 @@ def _made(raised: Raised, kind: type[Exception]) -> Exception:
 
 
 def _filled(raised: Raised, kind: type[Exception]) -> Exception:
-    error = kind.__new__(kind, *raised.args)
+    values = _restored(raised, kind)
+    args = values.pop("args")
+    error = kind.__new__(kind, *args)
     # `OSError.__new__` does not set `args`. A frozen dataclass refuses a plain assignment.
-    BaseException.__setattr__(error, "args", tuple(raised.args))
+    BaseException.__setattr__(error, "args", tuple(args))
     members = _members(kind)
-    for name, one in raised.vars.items():
+    for name, one in values.items():
         if name in members:
             with suppress(AttributeError, TypeError):  # the attribute refuses this value
                 BaseException.__setattr__(error, name, one)
@@ -114,12 +139,38 @@ def summary_of(error: Exception) -> str:
     return error_line(type(error).__qualname__, _text(error))
 
 
-def _name(kind: type) -> str:
-    return f"{kind.__module__}.{kind.__qualname__}"
+def _attributes(error: BaseException) -> dict[str, Any]:
+    members = {name: getattr(error, name, None) for name in _members(type(error))}
+    return vars(error) | {name: one for name, one in members.items() if one is not None}
+
+
+def _values(error: BaseException) -> dict[str, Any]:
+    return {**_attributes(error), "args": [*error.args]}
+
+
+def _shapes(error: BaseException) -> dict[str, Shape]:
+    found = {}
+    for name, one in _values(error).items():
+        try:
+            found[name] = shape_of(one)
+        except (RuntimeError, TypeError):  # for example, it contains itself
+            found[name] = "?"
+    return found
+
+
+def _restored(raised: Raised, kind: type[Exception]) -> dict[str, Any]:
+    """The attributes and `args`. A value stays plain JSON if its type cannot be restored."""
+    values = {**raised.vars, "args": raised.args}
+    if raised.shapes:
+        restorer = Restorer(kind)
+        for name, shape in raised.shapes.items():
+            with suppress(Exception):  # of any class
+                values[name] = restorer.restore(values[name], shape)
+    return values
 
 
 def _names(kind: type) -> list[str]:
-    return [_name(one) for one in kind.__mro__ if issubclass(one, Exception)]
+    return [full_name(one) for one in kind.__mro__ if issubclass(one, Exception)]
 
 
 def _members(kind: type) -> set[str]:

@@ -116,11 +116,11 @@ def _replaced(kind: Any) -> Any:  # noqa: ANN401
         kinds.sort(key=lambda one: getattr(one, "__origin__", one) not in _PLAIN)
         return _stand_in(_read_one_of, kinds)
     if origin is Literal:
-        return _stand_in(_read_member, args)
+        return _stand_in(read_member, args)
     if origin is not None:
         return origin[tuple(one if one is ... else _readable(one) for one in args)]
     if isinstance(kind, type) and issubclass(kind, Enum):
-        return _stand_in(_read_member, kind)
+        return _stand_in(read_member, kind)
     if is_typeddict(kind) or hasattr(kind, "_fields") or fields_of(kind):
         return _stand_in(_read_object, kind)
     return None
@@ -150,7 +150,7 @@ def _read_one_of(kinds: Iterable[Any], value: Any) -> Any:  # noqa: ANN401
     return max(found, key=lambda one: one[0])[1]
 
 
-def _read_member(members: Iterable[Any], value: Any) -> Any:  # noqa: ANN401
+def read_member(members: Iterable[Any], value: Any) -> Any:  # noqa: ANN401
     text = msgspec.json.encode(value)
     for one in members:
         if write(one) == text:

@@ -37,7 +37,7 @@ HIDDEN = "(sealed)"  # stands for a text or value that needs a secret
 _READABLE = (
     *("n", "task", "step", "name", "cluster", "large", "took", "cancelled", "caught", "outside"),
     *("sleep", "wait", "until", "receive", "message", "timers", "deadlines", "threads", "wait_for"),
-    *("of", "failed", "failures", "patch", "unpatched", "overlooked", "anew"),
+    *("of", "failed", "failures", "patch", "unpatched", "overlooked", "quiet", "anew"),
     *("begun", "line", "awaits", "warnings"),
 )
 _OWN_REASON = re.compile(

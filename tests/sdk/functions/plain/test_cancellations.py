@@ -317,3 +317,28 @@ async def test_a_clean_up_after_the_last_step_is_done_or_logged(
             await run.result()
     assert done == ["delete vm"] * always
     assert caplog.text.count("write app.step.options(always=True)") == (not always)
+
+
+async def test_a_cancellation_reaches_each_task_in_a_condition(app, ritornello_server):
+    undone = []
+
+    async def wait(condition, number):
+        try:
+            async with condition:
+                await condition.wait()
+        except Cancelled:
+            await app.sleep("1m")
+            await app.step(undone.append, number)
+            raise
+
+    @app.function(undo=True, attempts=1)
+    async def book() -> None:
+        condition = asyncio.Condition()
+        await listening(app, in_group(*(wait(condition, one) for one in range(3))))
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance("30m")
+        await run.cancel()
+        await running.advance("30m")
+    assert sorted(undone) == [0, 1, 2]
