@@ -121,6 +121,7 @@ class Definition:
         self.hooks = hooks
         self.on_give_up = None if on_give_up is None else self._handler(on_give_up)
         self.has_warned = False  # whether the log already says that no worker takes its runs
+        self.repeats = 0  # starts in this process that have got an existing run
         self.origin = Origin(call)
         self.successor: Definition | None = None  # a newer definition of the function
         self.signature = inspect.signature(call)

@@ -62,3 +62,32 @@ async def test_a_start_is_refused_without_a_cluster() -> None:
     for name, value in {"key": "", "group": "", "priority": -1, "after": "2h"}.items():
         with pytest.raises(ValueError, match=name):
             invite.options(**{name: value}).prepare("admins")
+
+
+@pytest.mark.live
+@pytest.mark.parametrize("way", ["open", "ended", "async def", "def"])
+async def test_a_repeated_start_warns_of_other_arguments(ritornello_server, shown, way):
+    app = ritornello.App()
+
+    @app.function
+    async def pay(cents: int, currency: str = "EUR") -> int:
+        await app.sleep("1h")
+        return cents if currency == "EUR" else 0
+
+    async def twice(cents: int) -> int:
+        first = await pay.start(1, key=f"k{cents}")
+        if way != "open":
+            await first.result()
+        return await (await pay.start(cents=cents, currency="EUR", key=first.key)).result()
+
+    @app.sync.function
+    def blocking(cents: int) -> int:
+        pay.sync.start(1, key=f"k{cents}")
+        return pay.sync.start(cents, key=f"k{cents}").result()
+
+    parent = {"async def": app.function(twice), "def": blocking.aio}.get(way)
+    async with ritornello_server.run(app):
+        for cents, expected in ((1, []), (2, [__file__])):
+            assert await ((await parent.start(cents)).result() if parent else twice(cents)) == 1
+            files = [one.filename for one in shown if "other arguments" in str(one.message)]
+            assert files == expected

@@ -10,9 +10,10 @@ from msgspec.structs import replace
 from ritornello.client import Client
 from ritornello.errors import BadRequest, Forbidden, LimitExceeded, SessionNotFound, TxnAborted
 from ritornello.fields import Seconds
+from ritornello.functions.calling.repeats import has_other_arguments, warn_of_other_arguments
 from ritornello.functions.calling.run import RunBase, refuse_plain_caller, step_for
 from ritornello.functions.definition import Definition, time_text
-from ritornello.functions.execution.activation import Task, Work, current
+from ritornello.functions.execution.activation import Task, Work, current, doing
 from ritornello.functions.execution.operations import do
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
@@ -68,6 +69,7 @@ class Start:
     _priority: int | None
     is_one: bool
     _parent: str = ""  # the id of the run that the new runs are linked to
+    _differs: bool = False  # whether an existing run has other arguments
 
     async def runs(
         self,
@@ -79,12 +81,7 @@ class Start:
         """Start the runs. A function recognises the step by `args` and `kwargs`."""
         task = current.get()
         if task is None:
-            if any(one.key is None for one in firsts):  # with a key, a replay finds the run
-                refuse_elsewhere()
-            found = await self._create(firsts)
-            return [
-                make(id, one.key, created=it) for one, (id, it) in zip(firsts, found, strict=True)
-            ]
+            return await self._without_parent(firsts, make)
         refuse_plain_caller(self._definition)
 
         def keys_of(own: str) -> tuple[Definition, list[str]]:
@@ -103,6 +100,10 @@ class Start:
                 id for one, (id, it) in zip(firsts, found, strict=True) if one.key and not it
             ]
             work.record = replace(work.record, existed=tuple(_packed(existed)))
+            for one, (id, it) in zip(firsts, found, strict=True):
+                if one.key and (not it or make(id, one.key) in task.activation.children.started):
+                    self._differs = await self._compare(id, one)
+                    break
             return found[0][0] if self.is_one else _packed([id for id, _ in found])
 
         name = "start" if self.is_one else "start_many"
@@ -116,6 +117,8 @@ class Start:
             value = await do(step)
         finally:
             event, step = step.event, None  # type: ignore[assignment] # breaks a reference cycle
+            if self._differs:
+                warn_of_other_arguments(self._access, self._definition.name)
         existed = {*_unpacked(event.existed if event else ())}
         ids = [value] if self.is_one else _unpacked(value)
         runs = [
@@ -124,6 +127,21 @@ class Start:
         ]
         self._adopt(task, runs)
         return runs
+
+    async def _without_parent(self, firsts: list[First], make: Callable[..., R]) -> list[R]:
+        if any(one.key is None for one in firsts):  # with a key, a replay finds the run
+            refuse_elsewhere()
+        found = [*zip(firsts, await self._create(firsts), strict=True)]
+        for one, (id, is_created) in found:
+            if not is_created:
+                # A step that is repeated may pass a new id or time, and that is no mistake.
+                if doing.get() is None and await self._compare(id, one):
+                    warn_of_other_arguments(self._access, self._definition.name)
+                break
+        return [make(id, one.key, created=is_created) for one, (id, is_created) in found]
+
+    async def _compare(self, id: str, first: First) -> bool:
+        return await has_other_arguments(self._access, self._definition, id, first.call)
 
     async def _free_keys(self, task: Task, firsts: list[First]) -> None:
         """Delete the results of cancelled children whose keys the function uses again."""

@@ -1,0 +1,66 @@
+"""Finds out whether a start has got an existing run with other arguments.
+
+The answer to a start lacks the arguments, so they must be read. Programs may repeat starts all the
+time. Therefore a process compares only the first few of each function.
+"""
+
+from contextlib import suppress
+from inspect import BoundArguments
+
+from ritornello.core.rest import Ask
+from ritornello.functions.definition import Definition
+from ritornello.functions.execution.activation import current
+from ritornello.functions.execution.guard.watching import LOOKS_MAX, warn
+from ritornello.functions.execution.operations import calling_line
+from ritornello.functions.log import warn_once
+from ritornello.functions.world.access import Access
+from ritornello.functions.world.opening import Opener
+from ritornello.functions.world.routes import Answer, path_of
+from ritornello.runs.records import Call, call_of
+
+_READ_S = 1.0  # the start has succeeded, so it must not wait for the end of an outage
+_OTHER = (
+    "{} already has a run with this key and other arguments. The start returns that run, and "
+    "ignores the new arguments. Give different work a different key"
+)
+
+
+async def has_other_arguments(access: Access, definition: Definition, id: str, call: Call) -> bool:
+    """Compare a call with that of a run. False if the run's arguments are unknown."""
+    definition.repeats += 1
+    is_due = definition.repeats <= LOOKS_MAX or access.backend.rehearsal is not None
+    if is_due and access.backend.has_guard:
+        with suppress(Exception):  # of the cluster, or of any class among the arguments
+            first = await _first_call(access, definition.name, id)
+            if first is not None and (first.args, first.kwargs) != (call.args, call.kwargs):
+                return _bound(definition, first) != _bound(definition, call)
+    return False
+
+
+def warn_of_other_arguments(access: Access, function: str) -> None:
+    subject = f"{function}.start"
+    text = _OTHER.format(function)
+    line = calling_line()
+    if (task := current.get()) is not None:
+        warn(task.activation, subject, text, line)
+    else:
+        warn_once((subject, line), text, *line, is_test=access.backend.rehearsal is not None)
+
+
+async def _first_call(access: Access, function: str, id: str) -> Call | None:
+    client = access.client
+    opener = Opener(access.backend.secrets, function)
+    view = await client.get(id, timeout=_READ_S)
+    if view.phase != "done":
+        call = call_of(opener.session(view).chunks[0])
+        return None if call is None or call.restarted else call
+    ask = Ask("GET", path_of(id), is_json=True)
+    ended = opener.answer(await client.front.wait(client.core.rest(ask, Answer, _READ_S)))
+    return Call(function, ended.args, ended.kwargs or {}) if isinstance(ended.args, list) else None
+
+
+def _bound(definition: Definition, call: Call) -> BoundArguments:
+    args, kwargs = definition.arguments(call)
+    bound = definition.signature.bind(*args, **kwargs)
+    bound.apply_defaults()
+    return bound
