@@ -10,7 +10,7 @@ import ritornello
 from ritornello.testing import LocalServer
 from tests.formats.runs import MESSAGES, Shop, set_clock
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
 
 
 SAVED = {

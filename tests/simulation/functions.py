@@ -78,7 +78,7 @@ class Program(Client):
     def __init__(self, cluster: "Cluster", name: str) -> None:
         super().__init__(cluster, name)
         self.runs = cluster.runs
-        self.app = ritornello.App()
+        self.app = ritornello.App(guard=False)
         self.app.function(name=NAME, attempts=1000, keep=0.3)(self.walk)
         (self.definition,) = self.app.definitions
         play(self.main())

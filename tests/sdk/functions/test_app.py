@@ -29,7 +29,7 @@ from tests.sdk.functions.working import (
     working,
 )
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
 
 
 @dataclass

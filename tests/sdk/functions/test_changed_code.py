@@ -7,7 +7,7 @@ from ritornello import Cancelled
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
 
 
 @pytest.mark.parametrize("way", ["return", "restart"])

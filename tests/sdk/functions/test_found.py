@@ -11,7 +11,7 @@ from ritornello import Cancelled
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import RunToEnd
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
 
 
 @pytest.mark.parametrize("first", ["timeout", "task"])

@@ -32,6 +32,8 @@ from tests.sdk.functions.generator.changed.programs import Part
 from tests.sdk.functions.generator.clock import Wrong
 from tests.sdk.functions.generator.oracle import trials as oracle
 
+pytestmark = pytest.mark.usefixtures("shown")
+
 Check = Callable[[int], object]
 
 

@@ -22,7 +22,7 @@ from ritornello.functions.world.stores import Folder
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import RunToEnd, ended, parked, until, working
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
 
 
 @dataclass

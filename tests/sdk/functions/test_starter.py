@@ -8,7 +8,7 @@ from ritornello import current_run
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import RunToEnd
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
 
 
 def test_options_and_arguments_can_have_the_same_names(ritornello_server: LocalServer) -> None:

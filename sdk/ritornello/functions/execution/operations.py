@@ -149,7 +149,7 @@ def _warn_if_clean_up(activation: Activation, operation: Record) -> None:
 def _warn_of_attributes(
     activation: Activation, step: Record, error: Exception, lost: list[str]
 ) -> None:
-    """A library's error often has a response. That is only missed if the function reads it."""
+    """A library's error often has a response. Warn of it only if the function reads it."""
     frames = chain(callers(), activation.main_frames()) if lost else ()
     used = {name for one in frames for name in place_of(one)[0].co_names}
     for name in lost:

@@ -115,7 +115,9 @@ class Stage:
         self.clock = Clock()
         self.cluster = Cluster(self.clock, self.on_due, weather.retry_ms, is_old=weather.is_old)
         front: Any = ritornello.sync if is_blocking else ritornello
-        self.app = front.App(_URL)
+        self.app = front.App(
+            _URL, guard=0.4 < copy(random).random() < 0.6
+        )  # it must change nothing
         client = self.app.parts.client(is_async=not is_blocking)
         vars(client)["_front"] = Front()
         self.activate = ThreadActivation if is_blocking else TaskActivation
