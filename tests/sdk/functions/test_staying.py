@@ -279,7 +279,9 @@ async def test_a_clean_up_is_not_delayed(app: ritornello.App, block: str, *, in_
         assert not lock.locked()
 
 
-@pytest.mark.parametrize("source", ["pass", "half a ("])
+@pytest.mark.parametrize(
+    "source", ["pass", "half a (", "async def one():\n if lock:\n  await app.receive('never')\n"]
+)
 async def test_a_clean_up_is_not_delayed_if_its_file_is_replaced(app, tmp_path, source) -> None:
     lock, file = asyncio.Lock(), tmp_path / "deployed.py"
     file.write_text("async def one():\n async with lock:\n  await app.receive('never')\n")
@@ -288,6 +290,16 @@ async def test_a_clean_up_is_not_delayed_if_its_file_is_replaced(app, tmp_path, 
     async with working(app):
         await stored(app, await one.start())
         assert not lock.locked()
+
+
+async def test_it_stays_if_its_file_is_newer_than_the_worker(app, tmp_path) -> None:
+    begun, file = [], tmp_path / "installed.py"
+    file.write_text("async def one():\n begun.append(1)\n await app.receive('go')\n")
+    one = app.function(runpy.run_path(str(file), {"app": app, "begun": begun})["one"])
+    async with stored_run(app, one, key="a") as run:
+        await one.send("a", "go")
+        await ended(app, run)
+    assert begun == [1]
 
 
 async def test_a_block_around_the_definition_does_not_count(app: ritornello.App) -> None:
