@@ -54,7 +54,7 @@ class Options:
     timeout_s: float = TIMEOUT_S  # default timeout of calls
     connect_s: float = 5.0  # timeout for connecting to a node, including the WebSocket handshake
     close_s: float = 5.0  # timeout for pending requests when the client closes
-    prefer: Preference = "any"  # the node to connect to
+    prefer: Preference = "leader"  # the node to connect to, if there are several addresses
     follow_s: float = 15.0  # how often to look for a new leader, with `prefer="leader"`
     retries: bool = True  # False: raise errors without retrying
     backoff_min_s: float = 0.05

@@ -14,6 +14,7 @@ class Proxy:
         self._writers: set[asyncio.StreamWriter] = set()
         self._pumps: set[asyncio.Task[None]] = set()
         self._server: asyncio.Server | None = None
+        self.is_silent = False  # lose all data, like a machine that has failed
 
     @property
     def port(self) -> int:
@@ -51,6 +52,8 @@ class Proxy:
         self._writers.add(writer)
         with contextlib.suppress(OSError):
             while data := await reader.read(65536):
+                if self.is_silent:
+                    continue
                 writer.write(data)
                 await writer.drain()
         self._writers.discard(writer)

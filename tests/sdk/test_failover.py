@@ -96,7 +96,8 @@ async def test_a_fleet_survives_faults(cluster: LocalCluster, faults: tuple[Faul
             await asyncio.sleep(HEALTHY_S)
             await fault(client, fleet, cluster)
 
-        async with Client(cluster.urls, options=Options(silence_s=2.0)) as client:
+        options = Options(prefer="any", silence_s=2.0)  # the workers are at the leader
+        async with Client(cluster.urls, options=options) as client:
             await fleet.run(client, asyncio.ensure_future(inject(client)))
         assert fleet.attempts >= SESSIONS
         if fault is restart_nodes_one_by_one:

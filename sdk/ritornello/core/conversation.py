@@ -294,9 +294,11 @@ class Conversation:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether no answer is pending, except to requests that wait for sessions."""
+        """Whether no answer is pending, except to requests that wait for a change."""
         sent = self._sent.values()
-        return self.credit.is_settled and all(one.until_s > 0 or one.is_own for one in sent)
+        return self.credit.is_settled and all(
+            one.until_s > 0 or one.is_own or one.fields.get("wait") for one in sent
+        )
 
     @property
     def why_no_pushes(self) -> str:

@@ -30,6 +30,8 @@ from ritornello.runs.lines import one_line
 _log = logging.getLogger("ritornello")
 
 _TICK_S = 0.5  # maximum time between two checks of deadlines and leases
+_PING_S = 1.0  # a client that follows the leader pings its node after this time without a frame
+_PONG_S = 0.5  # without an answer in this time, it asks all nodes who leads
 _QUIET_S = 3.0  # how long to wait for pending answers before changing nodes
 _QUIET_LOOK_S = 0.02  # time between two checks for pending answers
 _RESUMED_S = 5.0  # how long the next connection may take to resume the sessions
@@ -46,7 +48,7 @@ _LEFT = 4000  # close code after which the server keeps the sessions for this cl
 class Socket:
     """An open WebSocket to a node."""
 
-    __slots__ = ("_is_tls", "_transport", "is_sending", "url", "ws")
+    __slots__ = ("_is_tls", "_transport", "heard_s", "is_sending", "is_silent", "url", "ws")
 
     def __init__(self, url: str, ws: ClientWebSocketResponse) -> None:
         self.url = url
@@ -56,6 +58,23 @@ class Socket:
         self._transport = ws._writer.transport  # noqa: SLF001
         self._is_tls = ws.get_extra_info("sslcontext") is not None
         self.is_sending = False
+        self.heard_s = clock.now_s()  # when the last frame arrived
+        self.is_silent = False  # whether the answer to a ping is overdue
+
+    async def until_silent(self) -> None:
+        """Return when the node does not answer a ping in time."""
+        while True:
+            heard_s = self.heard_s
+            await asyncio.sleep(heard_s + _PING_S - clock.now_s())
+            if self.heard_s != heard_s:
+                continue
+            if not self.is_sending:  # otherwise the ping would wait for buffer space
+                with contextlib.suppress(aiohttp.ClientError, OSError):
+                    await self.ws.ping()
+            await asyncio.sleep(_PONG_S)
+            if self.heard_s == heard_s:
+                self.is_silent = True
+                return
 
     def break_off(self) -> None:
         """Abort the connection, and wake a task that waits for buffer space."""
@@ -174,7 +193,7 @@ class Link:
         self._outage.begun(self, f"{', '.join(self._nodes.urls)}: no answer yet")
         while not self._is_closing:  # an awaited call may swallow a cancellation
             if socket is None:
-                socket = await self._try_to_connect(self._nodes)
+                socket = await self._try_to_connect(self._nodes, failures)
             if socket is not None:
                 begun_s = self._loop.time()
                 self._outage.over(self, socket.url)
@@ -195,13 +214,13 @@ class Link:
         if socket is not None:
             self._in_background(socket.leave(WSCloseCode.OK))
 
-    async def _try_to_connect(self, nodes: Nodes) -> Socket | None:
+    async def _try_to_connect(self, nodes: Nodes, failures: int) -> Socket | None:
         """Connect to the preferred node. Returns None if that fails."""
         try:
             if self._prefer == "nearest":
                 return await self._race(nodes)
-            if self._prefer == "leader":
-                leader = await self._rest.leader()
+            if self._prefer == "leader" and not failures:  # the leader may refuse connections
+                leader = await self._rest.leader(nodes)
                 if leader is None:
                     _log.debug("none of the configured nodes is the leader")
                 elif leader != self.url:
@@ -227,6 +246,7 @@ class Link:
                     protocols=(frames.SUBPROTOCOL,),
                     headers=headers,
                     heartbeat=silence_s / 1.5,  # aiohttp waits half this time for a pong
+                    autoping=False,  # so that `_read` sees pongs
                     timeout=aiohttp.ClientWSTimeout(ws_close=_LEAVE_S),
                     max_msg_size=0,
                     compress=0,
@@ -291,8 +311,8 @@ class Link:
         # The task that connects to the next node. This is the leader if `prefer` says so, or any
         # other node if the current one is about to stop.
         moving: asyncio.Task[Socket | None] | None = None
-        if self._prefer == "leader":
-            moving = self._moving(self._follow_leader())
+        if self._prefer == "leader" and self._options.retries:  # a move repeats waiting requests
+            moving = self._moving(self._follow_leader(socket))
         is_draining = False
         reading.add_done_callback(lambda _: self._interrupt(socket))
         code, why = _LEFT, "the connection broke"
@@ -361,6 +381,8 @@ class Link:
         ws, conversation = socket.ws, self.conversation
         while True:
             message = await ws.receive()
+            socket.heard_s = clock.now_s()
+            socket.is_silent = False
             match message.type:
                 case WSMsgType.BINARY:
                     try:
@@ -368,6 +390,10 @@ class Link:
                     except ProtocolError as error:
                         _log.error("%s: %s", socket.url, error)
                         return error.detail
+                case WSMsgType.PING:
+                    await ws.pong(message.data)
+                case WSMsgType.PONG:
+                    pass
                 case WSMsgType.CLOSE:
                     return f"the node closed it with code {message.data}: {message.extra or ''}"
                 case WSMsgType.ERROR:
@@ -383,11 +409,15 @@ class Link:
         task.add_done_callback(lambda _: self._changed.set())
         return task
 
-    async def _follow_leader(self) -> Socket | None:
+    async def _follow_leader(self, socket: Socket) -> Socket | None:
         """Wait until another node is the leader, and connect to it."""
         while True:
-            await asyncio.sleep(self._rest.chance.uniform(0.5, 1.5) * self._options.follow_s)
-            leader = await self._rest.leader(self.url)
+            pause_s = self._rest.chance.uniform(0.5, 1.5) * self._options.follow_s
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(pause_s):
+                    # If the leader's machine fails, all clients would wait for `silence_s`.
+                    await socket.until_silent()
+            leader = await self._rest.leader(self._nodes, "" if socket.is_silent else self.url)
             if leader is not None and leader != self.url:
                 with contextlib.suppress(RitornelloError):
                     return await self._connect(leader)
@@ -411,7 +441,7 @@ class Link:
         self.conversation.is_awaited = True
         with contextlib.suppress(aiohttp.ClientError, OSError):  # includes TimeoutError
             async with asyncio.timeout(_QUIET_S):
-                while not (self.conversation.is_quiet or reading.done()):
+                while not (self.conversation.is_quiet or reading.done() or socket.is_silent):
                     self._changed.clear()
                     await self._send(socket, is_own=True)
                     with contextlib.suppress(TimeoutError):

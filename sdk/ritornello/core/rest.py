@@ -38,6 +38,7 @@ T = TypeVar("T")
 _JSON, _MSGPACK = "application/json", "application/msgpack"
 _ERROR, _TOO_MANY, _BROKEN = 400, 429, 500
 _SILENCE_S = 60.0  # an event stream without data for this time counts as broken
+_STRAGGLER_S = 0.5  # how long a node that hangs may delay the search for the leader
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,31 +174,40 @@ class Rest:
         except (aiohttp.ClientError, OSError, ValueError) as error:
             raise NotConnected(f"{url}: {cause_of(error)}", outcome=ask.outcome) from error
 
-    async def leader(self, near: str = "") -> str | None:
+    async def leader(self, nodes: Nodes, near: str = "") -> str | None:
         """The address of the leader; None if no node that answers is the leader.
 
-        The node `near` is asked first.
+        The node `near` is asked first. Never waits for an election. Without a leader, the nodes
+        that have answered come first in `nodes`.
         """
         ask = Ask("GET", "/v1/cluster")
+        answered: set[str] = set()
 
         async def if_leader(url: str) -> str | None:
             with contextlib.suppress(RitornelloError):
                 found = _decoded(await self._once(url, ask), _Leading, ask)
+                answered.add(url)
                 return url if found.node == found.leader else None
             return None
 
-        if near and await if_leader(near):
-            return near
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_STRAGGLER_S):
+                if near and await if_leader(near):
+                    return near
         tasks = [asyncio.ensure_future(if_leader(url)) for url in self.nodes.urls]
         try:
-            for done in asyncio.as_completed(tasks, timeout=self.options.connect_s):
-                if url := await done:
-                    return url
+            async with asyncio.timeout(self.options.connect_s) as limit:
+                for done in asyncio.as_completed(tasks):
+                    if url := await done:
+                        return url
+                    if answered:
+                        limit.reschedule(asyncio.get_running_loop().time() + _STRAGGLER_S)
         except TimeoutError:
             pass
         finally:
             for task in tasks:
                 task.cancel()
+        nodes.order.sort(key=lambda url: url not in answered)
         return None
 
 

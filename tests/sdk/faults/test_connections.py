@@ -91,7 +91,7 @@ async def test_a_client_leaves_a_node_that_does_not_renew_leases(
 async def test_a_client_leaves_a_node_that_stops_reading(
     local: LocalServer, proxy: DeafProxy
 ) -> None:
-    options = Options(silence_s=1.5, close_s=0.5, backoff_max_s=0.2)
+    options = Options(prefer="any", silence_s=1.5, close_s=0.5, backoff_max_s=0.2)
     async with Client([proxy.url, local.url], options=options) as client:
         try_first(client, proxy.url)
         await client.new(122, after=3600)
@@ -106,7 +106,8 @@ async def test_a_client_leaves_a_node_that_stops_reading_but_still_sends(
     local: LocalServer, proxy: DeafProxy
 ) -> None:
     theme = 123
-    async with Client([proxy.url, local.url], options=Options(close_s=0.5)) as client:
+    options = Options(prefer="any", close_s=0.5)
+    async with Client([proxy.url, local.url], options=options) as client:
         try_first(client, proxy.url)
         await client.set_policy(theme, lease_ms=10_000)
         async with client.new(theme) as session:
@@ -119,7 +120,7 @@ async def test_a_client_leaves_a_node_that_stops_reading_but_still_sends(
 async def test_a_client_closes_in_time_while_its_node_reads_nothing(
     local: LocalServer, proxy: DeafProxy
 ) -> None:
-    client = Client([proxy.url, local.url], options=Options(close_s=0.5))
+    client = Client([proxy.url, local.url], options=Options(prefer="any", close_s=0.5))
     async with client:
         try_first(client, proxy.url)
         await client.new(122, after=3600)

@@ -117,7 +117,7 @@ async def _work(
     loop = asyncio.get_running_loop()
     # `_say` reports failures.
     logging.getLogger("ritornello.worker").setLevel(logging.CRITICAL)
-    async with given.async_client() as client:
+    async with given.async_client("leader") as client:
         await client.theme(theme)  # fails if no node answers; a worker would wait
         worker = watch.worker = Worker(client, options=options)
         done = 0
