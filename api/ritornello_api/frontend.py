@@ -86,6 +86,11 @@ class FrontEnd:
         self.tracing: Tracing | None = None  # None: off
         self.owner_token = ""  # for requests over the Unix socket of a folder
         self.login: Login | None = None  # None: off; otherwise it is also `tokens`
+        gateway.has_clients = self._has_clients
+
+    def _has_clients(self) -> bool:
+        """Whether there is a WebSocket, an event stream, or a request that waits for a change."""
+        return any((self.connections, self.waiters, self.endings, self.following))
 
     def move_all(self) -> None:
         """Tell all clients to use other nodes, because this one cannot serve them."""

@@ -36,6 +36,7 @@ class Condition(NamedTuple):
     # the nodes connect.
     notes: bytes | None = None
     connected: tuple[str, ...] | None = None  # the peers that the node is connected to
+    has_clients: bool | None = None  # that may wait for changes. Sent only in `Report` messages
 
     def without_moment(self) -> "Condition":
         """Return a copy without short-lived values, for a node that is not connected."""
@@ -68,6 +69,7 @@ def unpack(data: bytes) -> Condition:
         return UNKNOWN
     known: dict[str, Any] = values if isinstance(values, dict) else {}
     ready = known.get("is_ready")
+    has_clients = known.get("has_clients")
     return Condition(
         version=_text(known.get("version")),
         started_ms=_number(known.get("started_ms"), TIME_MAX_MS),
@@ -80,6 +82,7 @@ def unpack(data: bytes) -> Condition:
         shortage=_number(known.get("shortage"), 2),
         notes=_data(known.get("notes")),
         connected=_names(known.get("connected")),
+        has_clients=has_clients if isinstance(has_clients, bool) else None,
     )
 
 

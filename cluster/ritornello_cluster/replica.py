@@ -251,6 +251,8 @@ class Replica:
         self.on_relayed: Callable[[bytes], object] = lambda _: None  # must not raise
         self._logged_index = 0  # last entry that `on_logged` has seen
         self.describe: Callable[[], Condition] = lambda: UNKNOWN  # set by `Node`
+        self.has_clients: Callable[[], bool] = lambda: False  # that may wait for changes
+        self._had_clients = False  # at the last pulse
         self.conditions: dict[str, Condition] = {}  # by peer, if the peer sends its condition
         self.startup = Startup(self.member, self.conditions, host)
         self._was_removed = False
@@ -345,7 +347,7 @@ class Replica:
         if introduction.condition:
             self.conditions[peer] = unpack(introduction.condition)
             # Before any entries, so that the peer knows whom to wait for when it has caught up.
-            self.member.send(peer, messages.Report(self.member.term, pack(self.describe())))
+            self._report_to([peer])
         self.member.connected(
             peer, incarnation, introduction.disk, has_new_disk=introduction.is_new
         )
@@ -453,6 +455,9 @@ class Replica:
                 self.clock.add_reading(peer, message.wall_ms)
             case messages.Report():
                 self.conditions[peer] = unpack(message.data)
+                # An earlier release does not tell, so it may have clients.
+                has_clients = self.conditions[peer].has_clients is not False
+                self.member.replication.reported(peer, has_clients=has_clients)
             case messages.Relay():
                 self.on_relayed(message.data)
             case messages.MemberChange():
@@ -795,6 +800,9 @@ class Replica:
         if self._history is not None and self._copying is not None:
             self._history.check()
             self._copying.check()
+        if self.has_clients() != self._had_clients:
+            self._had_clients = not self._had_clients
+            self._report_to(list(self.conditions))
         self.on_pulse()
         if self.checkpoints.pending_bytes or self.queue.no_room is not None:
             self._check_room()  # more often than every `COMPARE_S`, because the disk fills
@@ -813,16 +821,20 @@ class Replica:
             reading = messages.Reading(member.term, self.clock.wall_ms())
             for peer in member.others:
                 member.send(peer, reading)
-        if self.conditions:
-            report = messages.Report(member.term, pack(self.describe()))
-            for peer in list(self.conditions):
-                member.send(peer, report)
+        self._report_to(list(self.conditions))
         self._check_room()
         if self.is_leader:
             step_ms = self.clock.step()
             if step_ms:
                 # The clock has jumped forward, so leases could expire before the next heartbeats.
                 self.reaper.give_grace(step_ms)
+
+    def _report_to(self, peers: list[str]) -> None:
+        if peers:
+            condition = self.describe()._replace(has_clients=self._had_clients)
+            report = messages.Report(self.member.term, pack(condition))
+            for peer in peers:
+                self.member.send(peer, report)
 
     def _check_room(self) -> None:
         """Refuse new data while fewer than a majority of the voters have room for it."""

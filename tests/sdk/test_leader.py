@@ -79,3 +79,13 @@ async def test_a_silent_leader_holds_up_no_client(nodes, monkeypatch) -> None:
             await creating
             assert client.node == successor.node_id
             way.drop()
+
+
+async def test_the_leader_learns_which_followers_have_clients(nodes) -> None:
+    leader, follower, _ = nodes
+    replica = leader.front.gateway._node.replica  # noqa: SLF001 - clients only notice a delay
+    progress = replica.member.replication.progress[follower.node_id]
+    async with Client(follower.url) as client:
+        await client.new(7, after=60)
+        await until(lambda: progress.has_clients)
+    await until(lambda: not progress.has_clients)

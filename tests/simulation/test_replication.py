@@ -6,7 +6,14 @@ from functools import partial
 
 import pytest
 
-from ritornello_cluster.consensus.replication import CALLERS_S, COMMIT_DELAY_S, SPARE_PERIOD_S
+from ritornello_cluster.condition import UNKNOWN, pack
+from ritornello_cluster.consensus.messages import Report
+from ritornello_cluster.consensus.replication import (
+    CALLERS_S,
+    COMMIT_DELAY_S,
+    RACE_PERIODS,
+    SPARE_PERIOD_S,
+)
 from ritornello_state import Created, Operation, Result, encode
 from ritornello_state.operations import New, Remove
 from tests.simulation.cluster import Cluster, Plan, simulated
@@ -72,6 +79,12 @@ class Quiet:
             self.cluster.run(0.001)
         return took_s
 
+    def set_clients(self, *, are_waiting: bool) -> None:
+        """Let clients wait at all followers, or leave them."""
+        for node in self.followers:
+            node.replica.conditions[self.leader.name] = UNKNOWN  # simulated nodes send none
+            node.replica.has_clients = lambda: are_waiting
+
     def lags(self) -> dict[SimNode, int]:
         """How many of the leader's entries each follower lacks."""
         last_index = self.leader.replica.member.log.last_index
@@ -130,6 +143,7 @@ def test_followers_with_callers_get_each_entry_at_once() -> None:
 
 def test_a_follower_learns_of_the_last_write_soon() -> None:
     with quiet_cluster() as quiet:
+        quiet.set_clients(are_waiting=True)
         _, later_s = quiet.write(quiet.leader, STORED)
         for node in quiet.followers:
             assert later_s[node.name] == pytest.approx(COMMIT_DELAY_S + NETWORK_S, abs=1e-5)
@@ -137,6 +151,7 @@ def test_a_follower_learns_of_the_last_write_soon() -> None:
 
 def test_a_follower_whose_caller_waits_learns_of_its_write_at_once() -> None:
     with quiet_cluster() as quiet:
+        quiet.set_clients(are_waiting=True)
         asked, other = quiet.followers
         _, later_s = quiet.write(asked, STORED)
         assert later_s[asked.name] == pytest.approx(NETWORK_S, abs=1e-5)
@@ -145,6 +160,7 @@ def test_a_follower_whose_caller_waits_learns_of_its_write_at_once() -> None:
 
 def test_followers_learn_at_once_of_what_their_clients_may_wait_for() -> None:
     with quiet_cluster() as quiet:
+        quiet.set_clients(are_waiting=True)
         created, later_s = quiet.write(quiet.leader, DUE)  # a worker may wait for a session
         assert isinstance(created, Created)
         removed = Remove(created.session_id, None)
@@ -152,3 +168,24 @@ def test_followers_learn_at_once_of_what_their_clients_may_wait_for() -> None:
         for node in quiet.followers:
             assert later_s[node.name] == pytest.approx(NETWORK_S, abs=1e-5)
             assert also_later_s[node.name] == pytest.approx(NETWORK_S, abs=1e-5)
+
+
+def test_a_follower_without_clients_waits_after_a_pause_but_can_race_again() -> None:
+    with quiet_cluster() as quiet:
+        for are_waiting in (True, False):
+            quiet.set_clients(are_waiting=are_waiting)
+            quiet.write(quiet.leader, DUE)
+        writes = [quiet.write(quiet.leader, DUE)[1] for _ in range(RACE_PERIODS + 1)]
+        raced_s, *waited_s = sorted(max(one.values()) for one in writes)
+        assert raced_s == pytest.approx(NETWORK_S, abs=1e-5)
+        assert waited_s == pytest.approx([SPARE_PERIOD_S] * RACE_PERIODS, abs=10 * NETWORK_S)
+
+
+def test_a_follower_of_an_earlier_release_is_never_spare() -> None:
+    with quiet_cluster() as quiet:
+        for node in quiet.followers:
+            member = node.replica.member
+            member.send(quiet.leader.name, Report(member.term, pack(UNKNOWN)))
+        for _ in range(3):
+            _, later_s = quiet.write(quiet.leader, DUE)
+            assert max(later_s.values()) == pytest.approx(NETWORK_S, abs=1e-5)

@@ -479,7 +479,7 @@ def test_a_refused_transfer_does_not_end_another_one() -> None:
 def test_operations_continue_after_a_transfer_to_a_node_whose_disk_hangs() -> None:
     with healthy_cluster() as cluster:
         leader, hanging = leader_of(cluster), follower_of(cluster)
-        hanging.hang(12)
+        hang(cluster, hanging, 12)
         cluster.run(0.1)
         went: list[bool] = []
         ask_for_transfer(leader, hanging, went.append)
@@ -720,8 +720,10 @@ def cut_off(cluster: Cluster, node: SimNode) -> None:
     cluster.network.isolate(node.name)
 
 
-def hang(_: Cluster, node: SimNode) -> None:
-    node.hang(8)
+def hang(_: Cluster, node: SimNode, hang_s: float = 8) -> None:
+    """Let a disk hang with a write at once, because the random clients may pause just now."""
+    node.hang(hang_s)
+    replica_of(node).queue.read(lambda _: None, 30.0)
 
 
 @pytest.mark.slow

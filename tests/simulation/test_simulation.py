@@ -30,8 +30,8 @@ QUICK = {
     "retries_are_recognised": 3,
     "batches_stay_in_order": 9,
     "reads_wait_for_barrier": 0,
-    "disks_are_known": 42,
-    "leases_get_grace": 38,
+    "disks_are_known": 50,
+    "leases_get_grace": 62,
 }
 QUICK_MORE = 200
 SLOW = {

@@ -135,6 +135,8 @@ class Gateway:
         self.work_watchers: list[Watcher] = []  # not called for batches with only `_WRITES`
         self.stays = Stays()
         self.relay_watchers: list[Callable[[bytes], object]] = [self.stays.add]  # must not raise
+        # While this is true, the leader sends each change to this node at once.
+        self.has_clients: Callable[[], bool] = lambda: False
 
     async def start(self) -> None:
         """Start the node. Raises what `Node.start` raises."""
@@ -147,6 +149,7 @@ class Gateway:
 
     def _listen(self) -> None:
         self._node.replica.on_relayed = self.on_relayed
+        self._node.replica.has_clients = self.has_clients
 
     # Operations
 

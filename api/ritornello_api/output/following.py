@@ -80,6 +80,9 @@ class Following:
         gateway.work_watchers.append(self)
         gateway.relay_watchers.append(self._relayed)
 
+    def __len__(self) -> int:
+        return self._count
+
     # Writing
 
     def emit(self, target: Target, first: Place, values: Sequence[Any], *, has_more: bool) -> None:

@@ -7,11 +7,11 @@ knows where the logs agree. Then it *pipelines* entries: it sends the next entri
 for an answer, within a window. If the next entry is no longer in the log, the follower needs a
 *snapshot*.
 
-A commit needs only a majority. A follower that answers after the majority, and has no callers, is
-*spare*: it gets new entries at most once in `SPARE_PERIOD_S`. So it needs one message and one fsync
-for many batches. If a faster follower becomes slow or fails, the spare one answers first at the end
-of the period, and takes its place. The switch delays one commit. A client that only waits at a
-spare follower also hears of changes up to a period later.
+A commit needs only a majority. A follower that answers after the majority, and has no clients, is
+*spare*: its entries wait for `SPARE_PERIOD_S`, and bring the commit index with them. So it needs
+one message and one fsync for many batches, and the leader serves the majority first. If a faster
+follower fails, the spare one answers first at the end of the period, and takes its place. The
+switch delays one commit.
 """
 
 from collections import deque
@@ -26,6 +26,9 @@ from ritornello_cluster.consensus.messages import Append, encode
 # caller that sends one write after the other needs less time than this between two writes.
 COMMIT_DELAY_S: Final = 0.002
 SPARE_PERIOD_S: Final = 0.02
+# After this many periods, spare followers get one entry at once. Otherwise a fast follower that was
+# late once could never overtake a slow one again.
+RACE_PERIODS: Final = 10
 # A follower counts as having callers for this long after it has forwarded a batch.
 CALLERS_S: Final = 1.0
 
@@ -35,6 +38,7 @@ class Progress:
 
     def __init__(self) -> None:
         self.is_connected = False
+        self.has_clients = False  # as the follower has last reported
         self.begin(1)
 
     def begin(self, next_index: int) -> None:
@@ -86,6 +90,7 @@ class Replication:
         self._is_leading = False
         self._commit_is_due = False  # whether `_commit_due` is scheduled
         self._spares_wait = False  # whether `_end_period` is scheduled
+        self._periods = 0  # since spare followers last got an entry at once
         self._encoded: tuple[tuple[int, int, int, int], bytes] = ((0, 0, 0, 0), b"")
 
     def progress_of(self, peer: str) -> Progress:
@@ -135,6 +140,13 @@ class Replication:
         progress.forwarded_s = self._host.time()
         progress.is_spare = False
 
+    def reported(self, peer: str, *, has_clients: bool) -> None:
+        """Record whether a peer has clients that may wait for changes."""
+        progress = self.progress_of(peer)
+        progress.has_clients = has_clients
+        if has_clients:
+            progress.is_spare = False
+
     def acknowledged(self, peer: str, match_index: int, voters: Collection[str]) -> None:
         """Record that a follower's disk has our log up to `match_index`.
 
@@ -147,7 +159,8 @@ class Replication:
                 if self.progress[voter].match_index >= match_index:
                     copies += 1
             is_late = 2 * copies > 1 + len(voters)
-            progress.is_spare = is_late and self._host.time() >= progress.forwarded_s + CALLERS_S
+            may_wait = is_late and not progress.has_clients
+            progress.is_spare = may_wait and self._host.time() >= progress.forwarded_s + CALLERS_S
             progress.match_index = match_index
         if progress.next_index <= progress.match_index:
             progress.next_index = progress.match_index + 1
@@ -187,21 +200,28 @@ class Replication:
             return
         self._commit_index = commit_index
         last_index = self._log.last_index
-        spares_wait = self._spares_wait
+        is_race = self._periods >= RACE_PERIODS
         for peer, progress in self.progress.items():
             if progress.next_index > last_index or not progress.is_connected:
                 continue
-            if progress.is_spare:
-                if spares_wait:
-                    continue
-                if not self._spares_wait:
-                    self._spares_wait = True
-                    self._host.call_later(SPARE_PERIOD_S, self._end_period)
-            self._pump(peer, progress)
+            if not progress.is_spare:
+                self._pump(peer, progress)
+            elif is_race:
+                self._periods = 0
+                self._pump(peer, progress)
+            elif not self._spares_wait:
+                self._spares_wait = True
+                self._host.call_later(SPARE_PERIOD_S, self._end_period)
 
     def _end_period(self) -> None:
         self._spares_wait = False
-        self.pump(self._commit_index)
+        if not self._is_leading:
+            return
+        self._periods += 1
+        for peer, progress in self.progress.items():
+            if progress.is_connected:
+                self._pump(peer, progress)
+        self.pump(self._commit_index)  # begins the next period, if a window was too small
 
     @property
     def has_unsent(self) -> bool:

@@ -119,7 +119,8 @@ def _find(call: Call, node_id: str) -> MemberStatus:
 
 def _answer(member: MemberStatus) -> ListedMember:
     condition = member.condition._asdict()
-    del condition["shortage"], condition["notes"], condition["connected"]  # only for other nodes
+    for name in ("shortage", "notes", "connected", "has_clients"):  # only for other nodes
+        del condition[name]
     return ListedMember(
         id=member.node_id,
         address=member.address,
