@@ -787,6 +787,8 @@ class Service:
 
         self._hold_and_answer(handed_out(result), push)
         self._front.websockets.pushed += len(result)
+        if not self.in_flight:  # no answer could share the frame, so the worker need not wait
+            self._out.flush()
 
     @staticmethod
     def handlers() -> dict[type, Callable[[Any, Any], None]]:
