@@ -19,6 +19,7 @@ NAME = f"{LOAD}-{os.getpid()}"  # a theme of its own
 app = ritornello.App(URL)
 blocking_app = ritornello.sync.App(URL)
 replies: asyncio.Queue[int] = asyncio.Queue()
+begun: list[None] = []  # one for each time that a function with messages begins from the top
 
 
 async def echo(value: object) -> str:
@@ -53,12 +54,14 @@ def blocking() -> None:
 
 
 async def after_steps() -> None:
+    begun.append(None)
     for _ in range(COUNT):
         await app.step(bool, uuid4())
     await app.receive("wake")
 
 
 async def after_messages() -> None:
+    begun.append(None)
     for _ in range(COUNT):
         await app.receive("item")
     await app.receive("wake")
@@ -69,6 +72,7 @@ async def reply(number: int) -> None:
 
 
 async def conversation() -> None:
+    begun.append(None)
     for _ in range(COUNT):
         await app.step(reply, await app.receive("item"))
 
@@ -128,13 +132,18 @@ async def main() -> None:
         await timed(until(lambda theme: theme.done == COUNT))
     elif LOAD == "conversation":
         await timed(asyncio.gather(talk(function), runs[0].result()))
+        if len(begun) != 1:
+            raise RuntimeError(f"the function did not stay: it had {len(begun) - 1} replays")
     elif LOAD.startswith("after"):
         await until(lambda theme: theme.stored)
         worker.stop()  # a new worker must replay the function, which stays on this one
         await working
+        begun.clear()
         worker = app.worker()
         working = asyncio.create_task(worker.run())
         await timed(asyncio.gather(function.send("0", "wake"), runs[0].result()))
+        if len(begun) != 1:
+            raise RuntimeError(f"the wake-up must be one replay, but had {len(begun)}")
     else:
         await timed(runs[0].result())
     worker.stop()

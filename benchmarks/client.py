@@ -12,6 +12,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from benchmarks.function_peers.serve_ritornello import check_at_the_leader
 from benchmarks.machine import describe
 from benchmarks.markdown import head, row
 from ritornello_api.dev import LocalCluster
@@ -24,8 +25,9 @@ async def run(directory: Path, seconds: float) -> None:
         command += ["--json", "bench", "--prefer", "leader", "--seconds", str(seconds)]
         process = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
         output, _ = await process.communicate()
-    if process.returncode:
-        sys.exit("`ritornello bench` failed")
+        if process.returncode:
+            sys.exit("`ritornello bench` failed")
+        check_at_the_leader([one.http_port for one in cluster.nodes.values()])
     print(head("Sessions in flight", "Operations/s", "p50, p99 in ms", "CPU of the client, µs"))
     for one in map(json.loads, output.splitlines()):
         print(

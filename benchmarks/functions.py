@@ -2,14 +2,15 @@
 
 A program (the *starter*) starts functions, and workers run them. Functions and steps do nothing.
 Each system is configured for speed, but so that it loses no work. All have the same number of
-worker processes and of concurrent starts. All but Restate, which pushes work to its workers, run
-that many functions at a time in each worker. The systems run in turns, each time with new servers
-and workers.
+worker processes and of concurrent starts, and may have that many runs open in each worker. Restate
+is also measured without that limit. The systems run in turns, each time with new servers and
+workers.
 
 The first table has the functions per second if one core did all the work of the workers, the
 servers and the starter. The second has those of the whole machine, and the third the times of
 single runs in an idle system. They have medians of all rounds, and a dash if a system is not
-measured with a load. The last table has the goals.
+measured with a load. The fourth shows how many functions were between their first and last line, on
+average. The last table has the goals.
 
 Each round is also printed, to standard error, with its CPU times. Temporal has only one round.
 

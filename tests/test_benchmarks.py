@@ -12,7 +12,7 @@ import pytest
 from benchmarks import run_costs
 from benchmarks.function_peers import loads, report
 from benchmarks.function_peers.measuring import Plan, started
-from benchmarks.function_peers.serve_ritornello import AT_THE_LEADER, ritornello
+from benchmarks.function_peers.serve_ritornello import ritornello
 from benchmarks.peers.__main__ import LOADS, compile_load, main, measure
 from benchmarks.peers.ritornello import Ritornello
 from benchmarks.programs import SystemFailed
@@ -56,7 +56,8 @@ def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
     assert done.returncode == 0, done.stderr
     figures = re.findall(r"\| [\d,.]+ (?:m?s )?(?=\|)", done.stdout)
-    assert len(figures) == sum(2 if one.is_rate else 1 for one in loads.LOADS), done.stdout
+    tables = {"plain": 2, "stepped": 3}
+    assert len(figures) == sum(tables.get(one.command, 1) for one in loads.LOADS), done.stdout
 
 
 @pytest.mark.needs("cc")
@@ -74,7 +75,7 @@ def test_a_system_that_cannot_start_fails_the_comparison(monkeypatch, capsys) ->
 async def test_the_costs_of_a_run_are_counted(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.chdir(ROOT)
     monkeypatch.setattr(run_costs, "WARM_UP_S", 0.05)
-    system, plan = ritornello("1 node", 1, AT_THE_LEADER), Plan(tmp_path, 1, 0.05, limit_s=0)
+    system, plan = ritornello("1 node", 1), Plan(tmp_path, 1, 0.05, limit_s=0)
     async with started(system, plan, 0, run_costs.AT_A_TIME) as bench:
         (counts,) = await run_costs.measure(bench, "plain")
     assert all(counts[one] > 0 for one in ("Commits", "Fsyncs", "Frames of clients", "Wake-ups"))
@@ -90,17 +91,17 @@ async def test_the_benchmark_of_results_fills_a_node(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "theirs", "said"),
     [
-        ("plain", loads.Rate(1, loads.Cpu(2, 2, 2), 0), "| 6.00 | 3 | met |"),
-        ("plain", loads.Rate(1, loads.Cpu(1, 1, 0), 0), "| 2.00 | 3 | missed |"),
-        ("plain", loads.Rate(2, loads.Cpu(2, 2, 2), 0), "at a time | 0.50 | 1 | missed |"),
-        ("long", loads.Time(4), "| 2.00 | 1 | met |"),
-        ("long", loads.Time(1), "| 0.50 | 1 | missed |"),
-        ("wake-up", loads.Unfinished("slow"), "| - | 1 | unknown |"),
+        ("plain", loads.Rate(2, loads.Cpu(1, 1, 0), 0), "| 2.00 | 2 | met |"),
+        ("plain", loads.Rate(2, loads.Cpu(1, 0.9, 0), 0), "| 1.90 | 2 | missed |"),
+        ("steps-64", loads.Rate(3, loads.Cpu(2, 2, 2), 0), "at a time | 1.00 | 1.5 | missed |"),
+        ("message", loads.Time(1.8), "| 0.90 | 0.87 | met |"),
+        ("message", loads.Time(1.7), "| 0.85 | 0.87 | missed |"),
+        ("message", loads.Unfinished("slow"), "| - | 0.87 | unknown |"),
     ],
 )
 def test_a_goal_needs_a_higher_rate_or_a_shorter_time(name, theirs, said, capsys) -> None:
     (load,) = (one for one in loads.LOADS if one.name == name)
-    ours = loads.Rate(1, loads.Cpu(1, 0, 0), 0) if load.is_rate else loads.Time(2)
+    ours = loads.Rate(3, loads.Cpu(1, 0, 0), 0) if load.is_rate else loads.Time(2)
     results = {report.OURS: {load: [ours]}, "Restate, 3 nodes": {load: [theirs]}}
     assert report.print_goals(results) == ("missed" not in said)
     assert said in capsys.readouterr().out

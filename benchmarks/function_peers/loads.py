@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-FEW, MANY = 10, 200
+FEW, MANY = 10, 64
 
 
 class Load(NamedTuple):
@@ -27,13 +27,13 @@ LOADS = (
     Load("plain", f"Plain, {FEW} at a time", "plain", FEW),
     Load("steps", f"Three steps, {FEW} at a time", "stepped", FEW),
     Load("start", "Start to begin", "starts", FEW, 10),
-    Load("message", "Message to function", "messages", FEW, 10),
+    Load("message", "Message to function", "messages", FEW, 30),
     Load("long", "A run of {} steps", "long", FEW, 1_000),
     # A run of Ritornello holds 10,000 records, and its call and its wait need some of them.
     Load("wake-up", "Wake-up after {} steps", "wake_up", FEW, 9_990),
-    Load("plain-200", f"Plain, {MANY} at a time", "plain", MANY),
-    Load("steps-200", f"Three steps, {MANY} at a time", "stepped", MANY),
-    Load("fan-out", "Fan-out of {} children", "fan_out", MANY, 10_000),
+    Load("plain-64", f"Plain, {MANY} at a time", "plain", MANY),
+    Load("steps-64", f"Three steps, {MANY} at a time", "stepped", MANY),
+    Load("fan-out", "Fan-out of {} children", "fan_out", 200, 10_000),
 )
 
 
@@ -52,6 +52,7 @@ class Rate(NamedTuple):
     per_second: float
     cpu: Cpu  # for 1,000 runs
     repeated: int  # functions that ran more than once
+    open_runs: float = 0.0  # the average number of functions in progress; 0 if not measured
 
     @property
     def figure(self) -> float:
@@ -60,6 +61,8 @@ class Rate(NamedTuple):
 
     def __str__(self) -> str:
         said = f"{self.figure:,.0f}/s per core, {self.per_second:,.0f}/s; CPU s/1,000: {self.cpu}"
+        if self.open_runs:
+            said += f"; open runs: {self.open_runs:.0f}"
         return f"{said}; repeated: {self.repeated}" if self.repeated else said
 
 

@@ -82,7 +82,10 @@ class Bench(NamedTuple):
         answer, cpu = await self._with_cpu(load.command, seconds=seconds, at_a_time=load.at_a_time)
         done = answer["done"]
         each = Cpu(*(one / done * 1000 for one in cpu))
-        return Rate(done / answer["took_s"], each, answer["repeated"])
+        open_runs = answer["open_s"] / answer["took_s"]
+        if self.system.limits_runs and open_runs > load.at_a_time * self.plan.processes:
+            raise SystemFailed(f"{open_runs:.1f} runs were open, which is above the limit")
+        return Rate(done / answer["took_s"], each, answer["repeated"], open_runs)
 
     async def _single_run(self, load: Load) -> Time | Unfinished:
         limit_s = None if self.system.is_ours else self.plan.limit_s
@@ -109,7 +112,8 @@ async def started(
         directory = Path(stack.enter_context(TemporaryDirectory(dir=plan.directory)))
         directory.chmod(0o711)  # noqa: ASYNC240 - for PostgreSQL, which may run as another user
         log = directory / "programs.log"
-        server = await stack.enter_async_context(system.server(directory, round_number))
+        serving = system.server(directory, round_number, at_a_time * plan.processes)
+        server = await stack.enter_async_context(serving)
         environment = {**server.environment, "FUNCTION_MARKS": str(directory / "marks")}
         workers = [
             (await stack.enter_async_context(running(command, log, environment))).pid

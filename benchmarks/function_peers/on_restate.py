@@ -11,6 +11,7 @@ Granian serves `app`. As a program, this module serves the sleeper with Hypercor
 
 import gc
 import os
+import time
 from datetime import timedelta
 from functools import cache
 from pathlib import Path
@@ -39,9 +40,10 @@ async def plain(_context: restate.Context, number: int) -> None:
 
 @service.handler()
 async def stepped(context: restate.Context, number: int) -> None:
+    begun_s = time.monotonic()
     for _ in range(3):
         number = await context.run_typed("step", step, number=number)
-    leave(number)
+    leave(number, begun_s)
 
 
 @service.handler()

@@ -1,5 +1,6 @@
 """Functions of Ritornello."""
 
+import time
 from uuid import uuid4
 
 import ritornello
@@ -15,9 +16,10 @@ async def plain(number: int) -> None:
 
 @app.function
 async def stepped(number: int) -> None:
+    begun_s = time.monotonic()
     for _ in range(3):
         number = await app.step(step, number)
-    leave(number)
+    leave(number, begun_s)
 
 
 @app.function

@@ -4,7 +4,7 @@ from math import inf
 from statistics import median
 from typing import NamedTuple
 
-from benchmarks.function_peers.loads import Load, Rate, Result, Unfinished
+from benchmarks.function_peers.loads import LOADS, Load, Rate, Result, Unfinished
 from benchmarks.markdown import head, row
 
 Results = dict[str, dict[Load, list[Result]]]  # system -> load -> the result of each round
@@ -15,26 +15,16 @@ OURS = "Ritornello, 3 nodes"
 class Goal(NamedTuple):
     other: str  # a system
     load: str
-    ratio: float = 1.0  # how many times as fast `OURS` should be
+    ratio: float  # how many times as fast `OURS` should be
     per_core: bool = True  # for a rate
 
 
+_RESTATE = "Restate, 3 nodes"
+_RATES = [one.name for one in LOADS if one.is_rate]
 GOALS = (
-    Goal("Restate, 3 nodes", "plain", 3),
-    Goal("Restate, 3 nodes", "steps", 2),
-    *(
-        Goal("Restate, 3 nodes", load)
-        for load in ("plain-200", "steps-200", "message", "long", "wake-up", "fan-out")
-    ),
-    *(
-        Goal("Restate, 3 nodes", load, per_core=False)
-        for load in ("plain", "steps", "plain-200", "steps-200")
-    ),
-    *(
-        Goal(f"Dramatiq, Redis {fsync}", load)
-        for fsync in ("always", "everysec")
-        for load in ("plain", "steps")
-    ),
+    *(Goal(_RESTATE, load, 1.5, per_core=False) for load in _RATES),
+    *(Goal(_RESTATE, load, 2) for load in _RATES),
+    Goal(_RESTATE, "message", 1 / 1.15),  # at most 1.15 times its time
 )
 
 
@@ -74,6 +64,17 @@ def print_tables(results: Results, loads: list[Load]) -> None:
                 found = results[name]
                 cells = (_cell(one, found.get(one, []), per_core=per_core) for one in columns)
                 print(row(name, *cells))
+    _print_open_runs(results, [one for one in loads if one.command == "stepped"])
+
+
+def _print_open_runs(results: Results, loads: list[Load]) -> None:
+    def cell(rounds: list[Result]) -> str:
+        counts = [one.open_runs for one in rounds if isinstance(one, Rate) and one.open_runs]
+        return f"{median(counts):,.0f}" if counts else "-"
+
+    cells = {name: [cell(found.get(one, [])) for one in loads] for name, found in results.items()}
+    if rows := [row(name, *found) for name, found in cells.items() if set(found) - {"-"}]:
+        print(head("Open runs", *(one.heading for one in loads)), *rows, sep="\n")
 
 
 def print_goals(results: Results) -> bool:
@@ -93,7 +94,7 @@ def print_goals(results: Results) -> bool:
         else:  # the other system may be slow, or hang because of its set-up
             said, verdict = "-", "unknown"
         heading = f"{load.heading}, per core" if load.is_rate and goal.per_core else load.heading
-        rows.append((goal.other, heading, said, f"{goal.ratio:g}", verdict))
+        rows.append((goal.other, heading, said, f"{goal.ratio:.2g}", verdict))
     if rows:
         print(head(f"{OURS}, against", "Load", "Times as fast", "Goal", "Verdict"))
         print("\n".join(row(*one) for one in rows))

@@ -24,7 +24,7 @@ async def _done(command: list[str], log: Path) -> None:
 
 def _redis(fsync: str) -> Serve:
     @asynccontextmanager
-    async def serve(directory: Path, _round: int) -> AsyncIterator[Server]:
+    async def serve(directory: Path, _round: int, _open_runs: int) -> AsyncIterator[Server]:
         (port,), log = free_ports(1), directory / "redis.log"
         command = f"redis-server --bind {HOST} --port {port} --appendonly yes --appendfsync {fsync}"
         async with running([*command.split(), "--dir", str(directory)], log) as process:
@@ -35,7 +35,7 @@ def _redis(fsync: str) -> Serve:
 
 
 @asynccontextmanager
-async def _postgres(directory: Path, _round: int) -> AsyncIterator[Server]:
+async def _postgres(directory: Path, _round: int, _open_runs: int) -> AsyncIterator[Server]:
     server = Postgres(directory)
     try:
         server.start()

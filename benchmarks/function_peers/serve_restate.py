@@ -10,8 +10,9 @@ These choices were the fastest on two cores:
 - One thread in the default pool, larger batches, and no compression, metrics or logging.
 - Granian with uvloop serves the handlers: Hypercorn needs up to twice its CPU time. For a long
   replay it is the other way round, so Hypercorn serves the handler of the wake-up.
-- Only the number of concurrent starts is limited. Restate pushes each run to a worker at once, and
-  is slower with a `concurrent-invocations-limit` of 10.
+
+By default, Restate pushes each run to a worker at once. `concurrent-invocations-limit` gives it as
+many open runs as the other systems have.
 
 Journals are kept for a day, which is the default. Without that, Restate is no faster.
 """
@@ -41,7 +42,7 @@ class _Ports(NamedTuple):
     ingress: int
 
 
-def _settings(directory: Path, number: int, nodes: list[_Ports]) -> str:
+def _settings(directory: Path, number: int, nodes: list[_Ports], open_runs: int | None) -> str:
     """The configuration file of a node."""
     settings: dict[str, object] = {
         "node-name": f"node-{number + 1}",
@@ -67,6 +68,8 @@ def _settings(directory: Path, number: int, nodes: list[_Ports]) -> str:
         "rocksdb-perf-level": "disable",
         "networking.disable-compression": True,
     }
+    if open_runs is not None:
+        settings["worker.invoker.concurrent-invocations-limit"] = open_runs
     for prefix, port in zip(("", "admin.", "ingress."), nodes[number], strict=True):
         settings[f"{prefix}bind-address"] = f"{HOST}:{port}"
         settings[f"{prefix}advertised-address"] = f"http://{HOST}:{port}"
@@ -89,9 +92,10 @@ def _workers(processes: int, _concurrency: int) -> list[list[str]]:
     return [[sys.executable, *serve.split()], [sys.executable, "-m", f"{PEERS}.on_restate"]]
 
 
-def restate(name: str, count: int) -> System:
+def restate(name: str, count: int, *, limits_runs: bool = True) -> System:
     @asynccontextmanager
-    async def serve(directory: Path, round_number: int) -> AsyncIterator[Server]:
+    async def serve(directory: Path, round_number: int, open_runs: int) -> AsyncIterator[Server]:
+        limit = open_runs if limits_runs else None
         granian, hypercorn, *ports = free_ports(2 + 3 * count)
         nodes = [_Ports(*ports[one::count]) for one in range(count)]
         log = directory / "restate.log"
@@ -99,7 +103,7 @@ def restate(name: str, count: int) -> System:
             processes = []
             for number in range(count):
                 file = directory / f"node-{number + 1}.toml"
-                file.write_text(_settings(directory, number, nodes), encoding="utf-8")
+                file.write_text(_settings(directory, number, nodes, limit), encoding="utf-8")
                 command = ["restate-server", "--no-logo", "--config-file", str(file)]
                 processes.append(await stack.enter_async_context(running(command, log)))
             ingress = nodes[round_number % count].ingress
@@ -121,4 +125,12 @@ def restate(name: str, count: int) -> System:
             yield Server([one.pid for one in processes], environment, before_loads=register)
 
     module, packages = f"{PEERS}.on_restate", ("restate", "granian", "hypercorn")
-    return System(f"Restate, {name}", module, serve, _workers, packages, ("restate-server",))
+    return System(
+        f"Restate, {name}",
+        module,
+        serve,
+        _workers,
+        packages,
+        ("restate-server",),
+        limits_runs=limits_runs,
+    )

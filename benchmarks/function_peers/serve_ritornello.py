@@ -1,15 +1,18 @@
 """Nodes and workers of Ritornello, with default settings, which include the history.
 
-By default, a client picks a random node, and a follower forwards each write to the leader. Random
-picks would make the rounds vary much. So the rounds go through placements with the same odds: in
-three rounds, the workers are at the leader once, the starter is once, and they share a node once.
+A client with all addresses connects to the leader. Behind a load balancer it gets a random node,
+and a follower forwards each write to the leader. Random picks would make the rounds vary much. So
+the rounds of `ANYWHERE` go through placements with the same odds: in three rounds, the workers are
+at the leader once, the starter is once, and they share a node once.
 """
 
 import asyncio
+import re
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from urllib.request import urlopen
 
 from benchmarks.function_peers.system import PEERS, Server, System
 from benchmarks.peers.peer import ask
@@ -18,7 +21,6 @@ from ritornello_api.dev import HOST, LocalCluster
 
 # The nodes of the workers and of the starter in each round. Node 0 is the leader.
 ANYWHERE = ((0, 1), (1, 0), (1, 1))
-AT_THE_LEADER = ((0, 0),)
 
 
 async def _check_history(ports: list[int]) -> None:
@@ -29,26 +31,43 @@ async def _check_history(ports: list[int]) -> None:
     raise SystemFailed("a node has not kept a history")
 
 
+def check_at_the_leader(ports: list[int]) -> None:
+    """Raise `SystemFailed` unless the leader is the only node that has served WebSockets."""
+    for port in ports:
+        with urlopen(f"http://{HOST}:{port}/metrics") as answer:
+            has_frames = re.search(rb"\nritornello_websocket_frames_total\S* [1-9]", answer.read())
+        status = ask(port, "/v1/cluster")
+        if bool(has_frames) != (status["node"] == status["leader"]):
+            raise SystemFailed("the clients have not used only the leader")
+
+
 def _workers(processes: int, concurrency: int) -> list[list[str]]:
     run = [sys.executable, "-m", "ritornello.cli", "run", f"{PEERS}.on_ritornello:app"]
     return [[*run, "--processes", str(processes), "--concurrency", str(concurrency)]]
 
 
-def ritornello(name: str, nodes: int, placements: tuple[tuple[int, int], ...]) -> System:
+def ritornello(name: str, nodes: int, placements: tuple[tuple[int, int], ...] = ()) -> System:
+    """Without `placements`, each client has the addresses of all nodes."""
+
     @asynccontextmanager
-    async def serve(directory: Path, round_number: int) -> AsyncIterator[Server]:
+    async def serve(directory: Path, round_number: int, _open_runs: int) -> AsyncIterator[Server]:
         async with LocalCluster(directory, nodes=nodes, http_port=0, restarts=False) as cluster:
             await cluster.wait_until_ready()
             leader = ask(cluster.nodes["node-1"].http_port, "/v1/cluster")["leader"]
             ordered = sorted(cluster.nodes.values(), key=lambda one: one.name != leader)
             ports = [one.http_port for one in ordered]
-            workers, starter = (
-                {"RITORNELLO_URL": f"http://{HOST}:{ports[one]}"}
-                for one in placements[round_number % len(placements)]
-            )
+            urls = [f"http://{HOST}:{one}" for one in ports]
+            workers = starter = {"RITORNELLO_URL": ",".join(urls)}
+            if placements:
+                placement = placements[round_number % len(placements)]
+                workers, starter = ({"RITORNELLO_URL": urls[one]} for one in placement)
+
+            async def check() -> None:
+                await _check_history(ports)
+                if not placements:
+                    check_at_the_leader(ports)
+
             processes = [one.process.pid for one in ordered if one.process]
-            yield Server(
-                processes, workers, starter, after_loads=lambda: _check_history(ports), ports=ports
-            )
+            yield Server(processes, workers, starter, after_loads=check, ports=ports)
 
     return System(f"Ritornello, {name}", f"{PEERS}.on_ritornello", serve, _workers)

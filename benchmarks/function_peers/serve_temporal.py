@@ -45,7 +45,7 @@ def _workers(processes: int, concurrency: int) -> list[list[str]]:
 
 def _temporal(name: str, **environment: str) -> System:
     @asynccontextmanager
-    async def serve(directory: Path, _round: int) -> AsyncIterator[Server]:
+    async def serve(directory: Path, _round: int, _open_runs: int) -> AsyncIterator[Server]:
         (port,), log = free_ports(1), directory / "temporal.log"
         flags = f"--ip {HOST} --port {port} --headless --log-level error"
         command = [

@@ -97,6 +97,7 @@ class Starter:
             "done": started,
             "repeated": len(found) - started,
             "took_s": max(time_s for _, time_s in found) - begin_s,
+            "open_s": marks.open_s(before),
             "cpu_s": cpu_s,
         }
 
@@ -125,7 +126,10 @@ class Starter:
         found = []
         for _ in range(count):
             self._runner.run(self._let_wait("waiter", 0, _WAITER_S))
+            before = marks.count()
             found.append(self._timed(self._system.send(self._key, _MESSAGE), _MESSAGE)["took_s"])
+            if marks.ENTERED in dict(marks.read(before)):
+                raise Wrong("the function did not stay on its worker, so it was replayed")
         return found
 
     def fall_asleep(self, *, count: int) -> None:

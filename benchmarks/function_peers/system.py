@@ -39,7 +39,8 @@ class Server(NamedTuple):
     ports: Sequence[int] = ()  # of the nodes of Ritornello, in the order of `processes`
 
 
-Serve = Callable[[Path, int], AbstractAsyncContextManager[Server]]  # (empty directory, round)
+# Takes an empty directory, the round, and the limit for the open runs of all workers.
+Serve = Callable[[Path, int, int], AbstractAsyncContextManager[Server]]
 Workers = Callable[[int, int], list[list[str]]]  # (processes, concurrency) -> commands
 
 
@@ -53,6 +54,7 @@ class System(NamedTuple):
     packages: tuple[str, ...] = ()  # required Python packages
     programs: tuple[str, ...] = ()  # required programs
     loads: tuple[str, ...] = _ALL_LOADS
+    limits_runs: bool = True  # False: only its starts are limited
     polls: bool = False  # whether an idle worker looks for work at intervals
     is_slow: bool = False  # a round takes minutes, so it has only one
 

@@ -2,17 +2,18 @@
 
 from benchmarks.function_peers.serve_queues import QUEUES
 from benchmarks.function_peers.serve_restate import restate
-from benchmarks.function_peers.serve_ritornello import ANYWHERE, AT_THE_LEADER, ritornello
+from benchmarks.function_peers.serve_ritornello import ANYWHERE, ritornello
 from benchmarks.function_peers.serve_temporal import TEMPORAL
 
+_RATES = ("plain", "steps", "plain-64", "steps-64")
+
 SYSTEMS = (
-    ritornello("1 node", 1, AT_THE_LEADER),
-    ritornello("3 nodes", 3, ANYWHERE),
-    ritornello("3 nodes, at the leader", 3, AT_THE_LEADER)._replace(
-        loads=("plain", "steps", "start")
-    ),
+    ritornello("1 node", 1),
+    ritornello("3 nodes", 3),
+    ritornello("3 nodes, one address", 3, ANYWHERE)._replace(loads=(*_RATES, "start", "message")),
     restate("1 node", 1),
     restate("3 nodes", 3),
+    restate("3 nodes, no limit", 3, limits_runs=False)._replace(loads=(*_RATES, "fan-out")),
     *TEMPORAL,
     *QUEUES,
 )
