@@ -30,7 +30,7 @@ _MIXED = (
     "if the function loops over a set, sort the set, or name its steps with "
     "app.step.options(name=...)"
 )
-
+_OTHER_VALUE = f"a random number, or anything else that can differ, must come from a step; {_MIXED}"
 _MOVED = (
     "the function must use the same cluster as before. If the cluster has new addresses, name an "
     "old one too"
@@ -260,7 +260,8 @@ class Journal:
             change = _change(entry.record, asked)
             if change:
                 is_same = str(entry.record) == str(asked)
-                raise Diverged(f"{_place(entry.record)} {change}", _MIXED if is_same else _CHANGED)
+                advice = _OTHER_VALUE if is_same else _CHANGED
+                raise Diverged(f"{_place(entry.record)} {change}", advice)
             check_cluster(entry.record, asked.cluster)
             self._compare(entry.record, asked)
             self._ask(entry)
