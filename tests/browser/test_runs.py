@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.needs("chromium")
 
 
+@pytest.mark.usefixtures("shown")
 async def test_a_wrong_message_can_be_replaced(
     page: "Page", running: Running, app: ritornello.App
 ) -> None:

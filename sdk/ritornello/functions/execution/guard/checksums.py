@@ -35,6 +35,8 @@ _IGNORED = {
     "unittest",
     "pydantic_ai",
 }
+# So do sessions, queries and the contexts of tasks. But subclasses count, such as models.
+_IGNORED_MODULES = ("sqlalchemy.", "django.tasks.", "django_tasks.")
 _MARKS_OF_DATA = ("__dataclass_fields__", "__attrs_attrs__", "__struct_fields__", "model_fields")
 
 
@@ -159,7 +161,7 @@ def _new_reader(kind: Any) -> _Reader:  # noqa: ANN401 - any class
     bases = kind.__mro__[-2::-1]  # without `object`
     of_class = {name: one for base in bases for name, one in vars(base).items()}
     is_ignored = any(base.__module__.partition(".")[0] in _IGNORED for base in bases)
-    is_ignored |= kind.__module__.startswith("sqlalchemy.")  # a session or query, but no model
+    is_ignored |= kind.__module__.startswith(_IGNORED_MODULES)
     is_proxy = "__class__" in of_class
     if is_ignored or is_proxy:
         return _Reader(is_data=False)
