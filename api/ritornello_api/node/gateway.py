@@ -477,7 +477,7 @@ class Gateway:
         return 0 if theme is None else theme.available_count
 
     def ready_by_turn(self, theme_ids: Iterable[int]) -> list[int]:
-        """Those themes in which an Acquire would find sessions, least recently served first."""
+        """The themes in which an Acquire would find sessions, least recently served first."""
         known = filter(None, map(self.state.theme, theme_ids))
         turns = sorted((one.served, one.theme_id) for one in known if one.can_serve)
         return [theme_id for _, theme_id in turns]

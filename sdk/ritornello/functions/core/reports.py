@@ -23,7 +23,7 @@ class Misfit(Choices):
 
 
 class Report(Struct, frozen=True):
-    """How an attempt has gone. With none of these, the function has returned."""
+    """How an attempt has gone. An empty report means that the function has returned."""
 
     error: Exception | None = None  # of the function, of a step, or of the worker
     misfit: Misfit | None = None
@@ -33,7 +33,7 @@ class Report(Struct, frozen=True):
     is_told: bool = False  # an operation has raised `Cancelled`
     is_cancelled: bool = False  # the function has let `Cancelled` pass
     has_new_cancel: bool = False  # the run was cancelled while the function failed
-    overdue: str = ""  # why the function got `Cancelled`, if nobody has cancelled the run
+    overdue: str = ""  # the reason, if a deadline has caused `Cancelled`
 
 
 RETURNED = Report()

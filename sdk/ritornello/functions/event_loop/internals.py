@@ -71,7 +71,7 @@ def error_in(future: object) -> BaseException | None:
 
 
 def is_unread(task: Task) -> bool:
-    """Whether asyncio would log that nobody has retrieved the task's error."""
+    """Whether asyncio would log the task's error as never retrieved."""
     return getattr(task, "_log_traceback", False)
 
 

@@ -37,7 +37,7 @@ def _expect(what: str, found: object, expected: object = True) -> None:  # noqa:
 def _check_names() -> None:
     for name, expected in internals.EXPECTED_NAMES.items():
         function = reduce(getattr, name.split("."), asyncio)
-        # A tracer or a mock may have replaced the function. That says nothing about this Python.
+        # Skip a function that a tracer or a mock has replaced.
         if getattr(function, "__globals__", {}).get("__name__", "").startswith("asyncio."):
             code = function.__code__
             missing = expected - {*code.co_varnames, *code.co_names}

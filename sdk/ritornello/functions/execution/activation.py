@@ -238,7 +238,7 @@ class Activation(ABC):
     around_step: "Callable[[Activation, str], Around] | None" = None  # set if there are hooks
     stay: "Callable[[Activation, Store], Awaitable[SessionView | None]] | None" = None
     is_handed_back = False
-    own_park: Park | None = None  # from `park`, unlike those that a step or a write has raised
+    own_park: Park | None = None  # set by `park`, but not if a step or a write raises `Park`
     looks = 0  # of the guard, at tasks and at starts of runs
     has_read_clock = False  # whether the function has called `loop.time`
 

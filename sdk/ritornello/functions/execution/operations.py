@@ -86,8 +86,9 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
     work: Work = step.work
     activation = work.activation
     is_usable = work.kind is Any or fault_of(work.kind) is None
-    is_known = activation.definition.looks[step.record.step] >= LOOKS_MAX
-    before = None if is_known and not activation.journal.unasked else look(activation, step)
+    # `look` decides the same, but most steps can save that call.
+    is_checked = activation.definition.looks[step.record.step] >= LOOKS_MAX
+    before = None if is_checked and not activation.journal.unasked else look(activation, step)
     try:
         if is_usable and activation.begin_alone(step):
             await activation.do_alone(step)

@@ -50,7 +50,7 @@ class _Reader(NamedTuple):
 
 
 def checksum_of(value: object, *, with_floats: bool, ids: set[int] | None = None) -> int:
-    """Sum up the first items of a value. Adds the ids of its containers and objects to `ids`."""
+    """A checksum of a value's first items. Adds the ids of its containers to `ids`."""
     if type(value) is str:
         return crc32(dumps(value[_BEGINNING], _VERSION))
     parts: list[object] = []

@@ -1,4 +1,4 @@
-"""Finds the *live* variables of a function: those that it may still read.
+"""Finds the variables that a function may still read. They are called *live*.
 
 This reads the bytecode, which has all paths, also those through `except` and `finally`.
 """
@@ -16,7 +16,7 @@ _ENDS = (
     "JUMP_FORWARD",
     "JUMP_BACKWARD",
 )
-# What may come between a call and the assignment of its result
+# Instructions that may come between a call and the assignment of its result
 _PASSES_RESULT = (
     "CALL",
     "YIELD_VALUE",
@@ -88,7 +88,7 @@ def _sources_of(code: CodeType, instructions: list[dis.Instruction]) -> dict[int
 
 
 def _uses_of(instruction: dis.Instruction) -> tuple[set[str], set[str]]:
-    """The variables that an instruction reads, and those that it writes."""
+    """An instruction's reads and writes, as names of variables."""
     name, argument = instruction.opname, instruction.argval
     if instruction.opcode not in _OF_VARIABLES or name in {"MAKE_CELL", "LOAD_FAST_AND_CLEAR"}:
         return set(), set()
