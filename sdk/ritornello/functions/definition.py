@@ -79,7 +79,7 @@ class Definition:
         self.name = found
         self.call = call
         self.package = str(getattr(call, "__module__", "")).partition(".")[0]
-        self.looks: Counter[str | None] = Counter()  # of the guard in this process, by step
+        self.looks: Counter[object] = Counter()  # of the guard in this process, by step
         self.is_async = inspect.iscoroutinefunction(call)
         self.attempts = attempts
         self.has_own_attempts = False  # whether each run sets and checks them, as a task does

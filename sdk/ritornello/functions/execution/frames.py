@@ -10,7 +10,7 @@ import gc
 import os
 import sys
 from collections.abc import Iterator, Mapping
-from inspect import CO_OPTIMIZED, isasyncgen, iscoroutine
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_OPTIMIZED, isasyncgen, iscoroutine
 from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any, NamedTuple
@@ -19,6 +19,8 @@ from ritornello.front import running_loop
 
 _RUNTIME = f"{Path(__file__).parents[2]}{os.sep}", f"{Path(asyncio.__file__).parent}{os.sep}"
 _ENTRANCES = frozenset(("Activation.execute", "_call", "Handle._run"))
+_HAS_SNAPSHOTS = sys.version_info < (3, 13)  # whether `f_locals` fills a dict of the frame
+_AWAITS = CO_COROUTINE | CO_ASYNC_GENERATOR
 
 
 class Line(NamedTuple):
@@ -59,13 +61,14 @@ def variables_of(frame: FrameType) -> Mapping[str, Any]:
     return frame.f_locals
 
 
-def copy_of_variables(frame: FrameType) -> dict[str, Any]:
+def peek_at_variables(frame: FrameType) -> Mapping[str, Any]:
     """The variables of a user's frame. Unless it `shares_variables`, it cannot notice this."""
-    snapshot = frame.f_locals
-    found = snapshot.copy()
-    if sys.version_info < (3, 13) and frame.f_trace is None:  # a debugger writes the dict back
-        snapshot.clear()  # or the frame would keep these values alive
-    return found
+    found = frame.f_locals
+    if not _HAS_SNAPSHOTS or frame.f_trace is not None:  # a debugger writes the dict back
+        return found
+    copy = found.copy()
+    found.clear()  # or the frame would keep these values alive
+    return copy
 
 
 def shares_variables(code: CodeType) -> bool:
@@ -73,7 +76,7 @@ def shares_variables(code: CodeType) -> bool:
     if not code.co_flags & CO_OPTIMIZED:  # a module or class
         return True
     names = {one.argval for one in dis.get_instructions(code) if one.opname == "LOAD_GLOBAL"}
-    return sys.version_info < (3, 13) and not names.isdisjoint(("locals", "vars", "exec"))
+    return _HAS_SNAPSHOTS and not names.isdisjoint(("locals", "vars", "exec"))
 
 
 def place_of(frame: FrameType) -> tuple[CodeType, int]:
@@ -105,21 +108,29 @@ def caller_of(frame: FrameType) -> FrameType | None:
     return frame.f_back
 
 
-def callers() -> Iterator[FrameType]:
+def callers() -> list[FrameType]:
     """Find the user's frames in the current task, from the innermost one.
 
     The stack goes on beyond the function and its task, into whatever has started the worker.
     """
-    task = running_loop() and asyncio.current_task()
-    outermost = task and _frame_of(task.get_coro())
+    found = []
     frame: FrameType | None = sys._getframe(1)  # noqa: SLF001 - as `traceback` does
     while frame is not None:
         code = frame.f_code
         if not code.co_filename.startswith(_RUNTIME):
-            yield frame
+            found.append(frame)
         elif code.co_qualname in _ENTRANCES:
-            return
-        frame = None if frame is outermost else frame.f_back
+            break
+        back = frame.f_back
+        # Finding the task is slow, and only a coroutine that no other one awaits can begin it.
+        may_begin = code.co_flags & _AWAITS and not (back and back.f_code.co_flags & _AWAITS)
+        frame = None if may_begin and _begins_task(frame) else back
+    return found
+
+
+def _begins_task(frame: FrameType) -> bool:
+    task = None if running_loop() is None else asyncio.current_task()
+    return task is not None and _frame_of(task.get_coro()) is frame
 
 
 # Tasks that wait

@@ -27,7 +27,7 @@ from ritornello.functions.execution.frames import (
     line_of,
     place_of,
 )
-from ritornello.functions.execution.guard.watching import LOOKS_MAX, look, look_after, warn
+from ritornello.functions.execution.guard.watching import look, look_after, warn
 from ritornello.functions.execution.results import not_stored
 from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.log import log
@@ -86,9 +86,7 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - of any function
     work: Work = step.work
     activation = work.activation
     is_usable = work.kind is Any or fault_of(work.kind) is None
-    # `look` decides the same, but most steps can save that call.
-    is_checked = activation.definition.looks[step.record.step] >= LOOKS_MAX
-    before = None if is_checked and not activation.journal.unasked else look(activation, step)
+    before = look(activation, step)
     try:
         if is_usable and activation.begin_alone(step):
             await activation.do_alone(step)

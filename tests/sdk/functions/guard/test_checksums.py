@@ -1,3 +1,4 @@
+from collections import OrderedDict, deque
 from dataclasses import dataclass
 from datetime import UTC, datetime, tzinfo
 from decimal import Decimal
@@ -32,6 +33,15 @@ def test_no_code_of_a_value_is_called(base, properties):
     calls.clear()
     checksum_of(held)
     assert not calls
+
+
+@pytest.mark.parametrize("size", [0, 3, 200, 201])
+@pytest.mark.parametrize("key", [str, int])
+def test_subclasses_of_list_and_dict_have_the_checksum_of_their_items(size, key):
+    items = {key(one): [one] for one in reversed(range(size))}
+    assert checksum_of(items) == checksum_of(OrderedDict(items))
+    assert checksum_of([items]) == checksum_of([OrderedDict(items)])
+    assert checksum_of([*items]) == checksum_of(deque(items))
 
 
 def test_a_checksum_is_the_same_in_each_process_and_release():

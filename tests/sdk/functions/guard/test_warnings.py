@@ -46,6 +46,35 @@ async def test_a_worker_logs_once_and_each_run_has_the_warning(app, caplog, monk
     ]
 
 
+async def test_a_worker_looks_at_20_calls_of_each_step_although_names_repeat(app):
+    class Note:
+        def save(self): ...
+
+    class Invoice:
+        def save(self):
+            self.pk = 1
+
+    def add(items, number):
+        items += [number] * (number >= 20)
+
+    @app.function
+    async def bill():
+        late, cart, invoice = [], [], Invoice()
+        for number in range(21):
+            await app.step(add, late, number)
+            await app.step(lambda: None)
+            await app.step(Note().save)
+        await app.step(lambda: cart.append(1))
+        await app.step(invoice.save)
+        return late, cart, invoice.pk
+
+    async with working(app):
+        run = await bill.start()
+        await run.result()
+        warnings = (await run.status()).warnings
+    assert [one.split("variable ")[1].split(".")[0] for one in warnings] == ["cart", "invoice"]
+
+
 def test_the_commands_show_it(ritornello_server, caplog, recwarn):
     ship, shell = define(checked), Shell(ritornello_server.url)
     with ritornello_server.run(checked.sync) as running:

@@ -5,7 +5,7 @@ read with the methods of their built-in base classes. What cannot be read counts
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -54,7 +54,8 @@ def checksum_of(value: object, *, with_floats: bool, ids: set[int] | None = None
     if type(value) is str:
         return crc32(dumps(value[_BEGINNING], _VERSION))
     parts: list[object] = []
-    left: list[tuple[Callable[[Any], list[Any]], object, bool]] = [(list, (value,), False)]
+    left: list[tuple[Callable[[Any], Iterable[Any]], object, bool]]
+    left = [(_in_plain_dict, value, False) if type(value) is dict else (tuple, (value,), False)]
     for items_of, container, is_in_object in left:
         for one in items_of(container):
             kind = type(one)
@@ -62,6 +63,10 @@ def checksum_of(value: object, *, with_floats: bool, ids: set[int] | None = None
                 parts.append(one[_BEGINNING])
             elif kind is int:
                 parts.append(one)
+            elif kind is list:
+                left.append((_in_plain_list, one, is_in_object))
+            elif kind is dict:
+                left.append((_in_plain_dict, one, is_in_object))
             elif (reader := _reader_of(kind)).plain is not None:
                 parts.append(reader.plain(one) if with_floats or kind is not float else 0)
             elif reader.items is not None and (reader.is_data or not is_in_object):
@@ -91,6 +96,10 @@ def _in_order(base: Any, value: object) -> list[object]:  # noqa: ANN401 - a bui
     return [base.__len__(value), *islice(base.__iter__(value), _ITEMS_MAX)]
 
 
+def _in_plain_list(value: list[Any]) -> list[object]:
+    return [len(value), *value[:_ITEMS_MAX]]
+
+
 def _in_set(base: Any, value: object) -> list[object]:  # noqa: ANN401 - a built-in class
     if (length := base.__len__(value)) > _ITEMS_MAX:  # each process would begin with other items
         return [length]
@@ -105,6 +114,19 @@ def _in_dict(value: dict[Any, Any]) -> list[object]:
     else:
         pairs = sorted(dict.items(value), key=lambda pair: _label_of(pair[0]))
     return [length, *chain.from_iterable(pairs)]
+
+
+def _in_plain_dict(value: dict[Any, Any]) -> list[object]:
+    """The same as `_in_dict`, but quicker for the usual dict."""
+    if len(value) > _ITEMS_MAX:
+        return [len(value)]
+    for key in value:
+        if type(key) is not str:
+            return _in_dict(value)
+    items: list[object] = [len(value)]
+    for key in sorted(value):
+        items += key, value[key]
+    return items
 
 
 def _in_lambda(value: FunctionType) -> list[object]:

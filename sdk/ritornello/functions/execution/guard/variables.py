@@ -9,9 +9,9 @@ from msgspec import Struct
 
 from ritornello.functions.execution.frames import (
     Line,
-    copy_of_variables,
     is_of_program,
     line_of,
+    peek_at_variables,
     place_of,
     shares_variables,
 )
@@ -31,6 +31,7 @@ class Site(Struct):
     free: tuple[str, ...] = ()  # live variables of enclosing functions
     cells: tuple[str, ...] = ()  # its own variables that inner functions use
     origins: dict[str, Origin] = {}
+    fresh: frozenset[str] = frozenset()  # variables whose origin is a new id, the time or the like
 
 
 class Variable(Struct):
@@ -59,8 +60,9 @@ def variables_in(frames: Iterable[FrameType], package: str) -> tuple[int, list[V
             names = sorted({*names, *(one for one in free if one in site.cells)})
         free += site.free
         if names:
-            values = copy_of_variables(frame)
-            found += [Variable(one, values.get(one), site) for one in names]
+            values = peek_at_variables(frame)
+            for one in names:
+                found.append(Variable(one, values.get(one), site))  # noqa: PERF401 - slower on 3.11
     return checksum, found
 
 
@@ -75,6 +77,7 @@ def _new_site(frame: FrameType, package: str) -> Site:
         site.cells = code.co_cellvars
         if site.live or site.cells:
             site.origins = origins_in(code, site.line.number)
+            site.fresh = frozenset(name for name, one in site.origins.items() if one.source)
     if len(_sites) >= _SITES_MAX:
         _sites.clear()
     _sites[id(code), offset, package] = site

@@ -13,7 +13,7 @@ The guard only warns: it changes no key, and its own errors never reach the func
 
 from collections.abc import Iterable, Iterator
 from functools import partial
-from types import FrameType
+from types import FrameType, FunctionType, MethodType
 from typing import Protocol
 
 from msgspec import Struct
@@ -73,10 +73,10 @@ class Before(Struct):
 
 def look(run: Watched, wait: Wait) -> Before | None:
     """Look before an operation, if that is due. Call this in the task that awaits it."""
-    if not _is_due(run, wait) or not run.definition.access.backend.has_guard:
+    if not run.definition.access.backend.has_guard or not _is_due(run, wait):
         return None
     try:
-        return _look(run, wait, [*callers()])
+        return _look(run, wait, callers())
     except Exception:  # noqa: BLE001 - of any value, or any version of Python
         log.debug("the guard cannot look before %s", wait.record, exc_info=True)
         return None
@@ -100,12 +100,26 @@ def _is_due(run: Watched, wait: Wait) -> bool:
         if not has_print and not (run.world.is_check and journal.unasked == 1):
             return False
     elif wait.kind is For.STEP and wait.work.starts is None and not run.world.is_test:
-        run.definition.looks[record.step] += 1
-        return run.definition.looks[record.step] <= LOOKS_MAX
+        step = record.step, _owner_of(wait.work.call)
+        if run.definition.looks[step] >= LOOKS_MAX:
+            return False
+        run.definition.looks[step] += 1
+        return True
     if not record.task and (wait.kind is not For.STEP or run.world.is_test):
         return True
     run.looks += 1  # a function may have thousands of tasks or children
     return run.looks <= LOOKS_MAX
+
+
+def _owner_of(call: object) -> object:
+    """What tells steps with one name apart: the class of `save`, or the line of a lambda.
+
+    The line of the call would be more exact, but finding it is slow.
+    """
+    function = call.func if type(call) is partial else None
+    if type(function) is FunctionType:
+        return function.__code__.co_firstlineno
+    return type(function.__self__).__name__ if type(function) is MethodType else None
 
 
 def _look(run: Watched, wait: Wait, frames: list[FrameType]) -> Before | None:
@@ -119,10 +133,11 @@ def _look(run: Watched, wait: Wait, frames: list[FrameType]) -> Before | None:
     checksums = []
     printed = bytearray(code.to_bytes(_CODE_BYTES))
     for one in variables:
-        checksums.append(checksum_of(one.value, with_floats=with_floats))
-        printed.append(0 if may_be_late and not is_plain(one.value) else checksums[-1] % 251)
-        origin = one.site.origins.get(one.name)
-        if origin is not None and origin.source and one.value is not None:
+        checksum = checksum_of(one.value, with_floats=with_floats)
+        checksums.append(checksum)
+        printed.append(0 if may_be_late and not is_plain(one.value) else checksum % 251)
+        if one.name in one.site.fresh and one.value is not None:
+            origin = one.site.origins[one.name]
             _warn_of(run, one, _FRESH, origin.line, source=origin.source, cure=origin.cure)
     if wait.record.name is None:  # named steps may come in any order
         _add_or_compare(run, wait, variables, printed)
@@ -137,16 +152,21 @@ def _look(run: Watched, wait: Wait, frames: list[FrameType]) -> Before | None:
 
 def _add_or_compare(run: Watched, wait: Wait, variables: list[Variable], now: bytearray) -> None:
     """Add a print to the record of a new operation, or compare it with the recorded one."""
-    number, text = run.journal.prints.get(wait.record.task, _NO_PRINT)
+    number, was = run.journal.prints.get(wait.record.task, _NO_PRINT)
+    text = now.hex()
     if number != wait.record.n:
-        wait.record = replace(wait.record, variables=now.hex())
+        wait.record = replace(wait.record, variables=text)
+    elif was != text:
+        _warn_of_others(run, variables, bytes.fromhex(was), now)
+
+
+def _warn_of_others(run: Watched, variables: list[Variable], was: bytes, now: bytearray) -> None:
+    if was[:_CODE_BYTES] != now[:_CODE_BYTES]:
         return
-    was = bytes.fromhex(text)
-    if was != now and was[:_CODE_BYTES] == now[:_CODE_BYTES]:
-        for place, one in enumerate(variables, _CODE_BYTES):
-            if was[place] != now[place]:
-                origin = one.site.origins.get(one.name)
-                _warn_of(run, one, _OTHER, origin.line if origin else one.site.line.number)
+    for place, one in enumerate(variables, _CODE_BYTES):
+        if was[place] != now[place]:
+            origin = one.site.origins.get(one.name)
+            _warn_of(run, one, _OTHER, origin.line if origin else one.site.line.number)
 
 
 def _changed(variables: list[Variable], before: Before) -> Iterator[Variable]:
