@@ -21,6 +21,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ritornello_cluster.history import schema
+from ritornello_cluster.history.calls import ArgumentSearch, Unread, calls_of
 from ritornello_cluster.history.rows import (
     END_MAX,
     SLOT_MS,
@@ -48,12 +49,14 @@ from ritornello_cluster.storage.state_file import (
 )
 from ritornello_cluster.storage.state_reading import connect, sqlite_errors
 from ritornello_cluster.storage.state_schema import signed
+from ritornello_runs.calls import Argument
 
 _SCRUBBED = ".scrubbed"  # ends the name of the next file
 _PAGE_BYTES = 4096
 _LOG_BYTES = 4 << 20  # SQLite moves its log into the file at this size
 _STEP_ROWS = 2048  # the most that `tidy` deletes or `copy` reads at a time
 _STEP_BYTES = 2 << 20
+_READ_S = 0.25  # then other jobs get their turn
 _PURGE_MS = 60_000  # something expires all the time, and emptying the log needs two syncs
 
 _SETTINGS = (
@@ -223,10 +226,26 @@ class HistoryFile:
 
     # Reading
 
-    def search(self, query: Query, limit_s: float = 0.25) -> Page:
+    def search(self, query: Query, limit_s: float = _READ_S) -> Page:
         with self._using("read") as connection:
             search = Search(connection, self._blocks, self._classes, query)
             return Page(*search.page(self._contents.dropped.stop, limit_s))
+
+    def search_calls(
+        self, query: Query, argument: Argument, now_ms: int, limit_s: float = _READ_S
+    ) -> tuple[Page, list[Unread]]:
+        """A page of the runs with an argument, and the runs in it that could not be searched.
+
+        The argument is no part of `Query`: a peer of an earlier release would ignore it there.
+        """
+        with self._using("read") as connection:
+            search = ArgumentSearch(connection, self._blocks, self._classes, query)
+            return search.scan(argument, now_ms, self._contents.dropped.stop, limit_s)
+
+    def calls(self, ends: Sequence[int], now_ms: int) -> dict[int, bytes]:
+        """The first chunks of at least one of these rows, by end; empty without details."""
+        with self._using("read") as connection:
+            return calls_of(connection, ends, now_ms, _READ_S)
 
     def read(self, id: int, end: int | None = None, *, now_ms: int) -> Run | None:
         """The newest row of a session, or the one with this end."""

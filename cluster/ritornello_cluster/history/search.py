@@ -51,12 +51,7 @@ class Search:
         """Search the rows from the end `bottom` on. Returns the runs, and the cursor."""
         query, deadline_s = self._query, time.monotonic() + limit_s
         found: list[Summary] = []
-        if not self._classes:
-            return found, None
-        bottom = max(bottom, first_end_at(self._connection, self._blocks, query.since_ms or 0))
-        top = END_MAX if query.before is None else min(max(query.before, 0), END_MAX)
-        if query.until_ms is not None:
-            top = min(top, first_end_at(self._connection, self._blocks, query.until_ms))
+        bottom, top = self._range(bottom)
         is_cheap = all(one[0][0] == "id" for one in self._conditions)  # a seek for each class
         count = len(self._blocks) if is_cheap else _FIRST_BLOCKS
         try:
@@ -65,7 +60,7 @@ class Search:
                 low = max(self._blocks[place].start, bottom) if place > 0 else bottom
                 wanted = query.limit - len(found)
                 some = self._summaries(low, top, wanted)
-                found += [one for one in some if _is_exact(one, query)]
+                found += [one for one in some if is_exact(one, query)]
                 top = some[-1].end if len(some) == wanted else low
                 if time.monotonic() > deadline_s:
                     break
@@ -78,12 +73,20 @@ class Search:
             self._connection.set_progress_handler(None, 0)
         return found, top if top > bottom else None
 
+    def _range(self, bottom: int) -> tuple[int, int]:
+        """The lowest end that may pass the query, and the end after the highest one."""
+        query = self._query
+        if not self._classes:
+            return bottom, bottom
+        bottom = max(bottom, first_end_at(self._connection, self._blocks, query.since_ms or 0))
+        top = END_MAX if query.before is None else min(max(query.before, 0), END_MAX)
+        if query.until_ms is not None:
+            top = min(top, first_end_at(self._connection, self._blocks, query.until_ms))
+        return bottom, top
+
     def _summaries(self, low: int, top: int, limit: int) -> list[Summary]:
         """The newest rows between two ends."""
-        rest = f"ending >= {low} AND ending < {top}" + "".join(
-            " AND (" + " OR ".join(f"+runs.{column} IN ({value})" for column, value in one) + ")"
-            for one in self._conditions[1:]
-        )
+        rest = f"ending >= {low} AND ending < {top}{clauses_of(self._conditions[1:])}"
         classes = f"class IN ({listed(self._classes)}) AND {rest} ORDER BY ending DESC"
         if not self._conditions:
             statements = [f"SELECT ending FROM runs INDEXED BY by_class WHERE {classes}"]
@@ -121,6 +124,14 @@ class Search:
             SELECT ending FROM present CROSS JOIN {rows}
             AND {is_wanted}{_exist(others, " AND class = one")} AND class = +one AND {rest}
             ORDER BY ending DESC"""
+
+
+def clauses_of(conditions: Sequence[_Condition]) -> str:
+    """Clauses that check a row of `runs`, without an index."""
+    return "".join(
+        " AND (" + " OR ".join(f"+runs.{column} IN ({value})" for column, value in one) + ")"
+        for one in conditions
+    )
 
 
 def _exist(conditions: Sequence[_Condition], more: str) -> str:
@@ -208,7 +219,7 @@ def _is_wanted(class_: int, query: Query) -> bool:
     )
 
 
-def _is_exact(run: Summary, query: Query) -> bool:
+def is_exact(run: Summary, query: Query) -> bool:
     """Whether a row from an index really fits. Hashes collide, and an index may be damaged."""
     return (
         (query.themes is None or run.theme in query.themes)

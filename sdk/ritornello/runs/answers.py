@@ -1,5 +1,6 @@
 """A run and its steps, as the server sends them. A field that has nothing to say is absent."""
 
+from collections.abc import Iterable
 from typing import Literal
 
 from msgspec import UNSET, Raw, Struct, UnsetType
@@ -10,6 +11,7 @@ RunPhase = Literal[OpenPhase, EndedPhase]
 RunAction = Literal[
     "unpark", "bring_forward", "cancel", "rewind", "start_again", "erase", "shorten_keep"
 ]
+UnsearchedReason = Literal["sealed", "large", "not_kept"]
 FOR_ENDED = ("start_again", "shorten_keep")  # actions that take no open runs
 Effects = dict[str, dict[str, int]]  # for each kind of effect: names, and how often
 
@@ -23,6 +25,29 @@ class Gap(Struct, kw_only=True):
 
     from_ms: int
     to_ms: int
+
+
+class Unsearched(Struct):
+    """Runs of a function that may have the `argument`, but whose arguments could not be read.
+
+    They are `sealed`, too `large`, or `not_kept` by the history. The newest of them has ended at
+    `until_ms`, unless they are open.
+    """
+
+    function: str
+    reason: UnsearchedReason
+    count: int
+    until_ms: Number = UNSET
+
+
+def summed(parts: Iterable[Unsearched]) -> list[Unsearched]:
+    """Add up the parts with the same function and reason."""
+    sums: dict[tuple[str, str], Unsearched] = {}
+    for one in parts:
+        total = sums.setdefault((one.function, one.reason), Unsearched(one.function, one.reason, 0))
+        total.count += one.count
+        total.until_ms = max(total.until_ms or 0, one.until_ms or 0) or UNSET
+    return [sums[one] for one in sorted(sums)]
 
 
 class StepQuestion(Struct, kw_only=True):
@@ -80,12 +105,14 @@ class Run(Struct, kw_only=True):
     It has ended if it has `ended_ms`. Only a run that has returned has a `result`, or a
     `result_reference` for a large one. `failures` counts those in a row while the run is open, and
     then all. `step` has run since `step_ms`. Lists leave out the fields from `has_details` on,
-    except short arguments of children. With `gaps`, the details or a newer run may be missing at
-    this node. `warnings` name variables of the function that have another value in a replay.
+    except short arguments. Only they have `call`, a text for people such as `invoice(541)`. With
+    `gaps`, the details or a newer run may be missing at this node. `warnings` name variables of the
+    function that have another value in a replay.
     """
 
     id: str
     function: str
+    call: Text = UNSET
     key: Text = UNSET
     group: Text = UNSET
     parent: Text = UNSET
@@ -152,6 +179,7 @@ class RunCounts(Struct):
     counts: list[RunCount]
     is_complete: bool
     gaps: list[Gap]
+    unsearched: list[Unsearched] | UnsetType = UNSET
 
 
 class RunChanges(Struct):

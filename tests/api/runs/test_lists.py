@@ -95,7 +95,6 @@ async def test_children_have_their_short_arguments(
     assert (parked["args"], parked["error"]) == (["glass"], "it is broken")
     ended = (await http.get(f"/v1/runs?parent={parent.id}&ended=true")).json["runs"]
     assert sorted(one.get("args", []) for one in ended) == [[], ["tea"]]
-    assert "args" not in (await http.get("/v1/runs")).json["runs"][0]
 
 
 def test_times_are_read_as_people_type_them() -> None:

@@ -35,6 +35,7 @@ from ritornello_cluster.storage.errors import (
     DiskFullError,
     OtherVersionError,
 )
+from ritornello_runs.calls import Argument
 
 STEP_MS = 60_000  # between two entries of the log
 NO_LIMIT = 2**60
@@ -367,3 +368,38 @@ def test_a_scrub_that_fails_leaves_the_file_usable(file, path, monkeypatch):
     before = ids(file)
     file.scrub()
     assert (ids(file), len(before)) == (before, 12)
+
+
+@pytest.mark.parametrize(("limit", "limit_s"), [(50, 60), (2, 60), (50, -1)])
+def test_a_search_of_calls_has_each_run_on_one_page(file, limit, limit_s):
+    chance, wanted = random.Random(limit), {}
+    kinds = {
+        "found": [b"[541]", b'["%s","541"]' % (b"x" * 300)],
+        "absent": [b"[5410]", b'["\\n"]', b"[]"],
+        "sealed": [b'"ritornello:sealed:0"'],
+        "large": [b'["%s",541]' % (b"x" * 70_000)],
+    }
+    for index in range(1, 81):
+        kind = chance.choice([*kinds, "found", "not_kept"])
+        call = b'{"function":"f","args":%s}' % chance.choice(kinds.get(kind, [b"[541]"]))
+        journal = chance.choice([[], [b"541" * 20_000], [b"541" * 1000] * 20])
+        details, until_ms = packed(Details((call, *journal))), END_MAX
+        if kind == "not_kept":
+            details, until_ms = chance.choice([(None, 0), (details, 5)])
+        summary = row(index, theme=chance.choice([7, 7, 8])).summary
+        file.write([Row(summary, details, until_ms)], span(index, index))
+        if summary.theme == 7 and index < 78:
+            wanted.setdefault(kind, []).insert(0, summary)
+    query = Query(themes=frozenset([7]), until_ms=78 * STEP_MS, limit=limit, before=END_MAX)
+    found, counts, newest = [], Counter(), Counter()
+    while query.before is not None:
+        page, unread = file.search_calls(query, Argument("541"), 5, limit_s)
+        found += page.runs
+        for one in unread:
+            counts[one.reason] += one.count
+            newest[one.reason] = max(newest[one.reason], one.ended_ms)
+        query = replace(query, before=page.cursor)
+    assert found == wanted["found"]
+    for reason in ("sealed", "large", "not_kept"):
+        assert (counts[reason], newest[reason]) == (len(wanted[reason]), wanted[reason][0].ended_ms)
+    assert file.calls([wanted["not_kept"][0].end], 5) == {wanted["not_kept"][0].end: b""}

@@ -26,6 +26,7 @@ from ritornello_api.words.identifiers import key_text
 from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_runs import records, repairs
 from ritornello_runs.answers import FOR_ENDED, Effects, EndedPhase, Run, RunChanges
+from ritornello_runs.calls import NO_ACTION_BY_ARGUMENT
 from ritornello_runs.records import CANCEL, SCHEDULE, call_of
 from ritornello_runs.repairs import RefusedError
 from ritornello_runs.status import OpenRun
@@ -43,6 +44,8 @@ async def act(call: Call) -> web.Response:
     Begin with a `dry_run`, which changes nothing and gives you an `id`. Send that id with each
     later request. A request that you repeat with the same id changes no run twice.
     """
+    if "argument" in call.query:
+        raise bad_request(NO_ACTION_BY_ARGUMENT)
     options = (*lists.FILTERS, "limit", "cursor")
     fields, given = await fields_of(call, ActionFields, *options), call.options(*options)
     wanted = {name: given[name] for name in lists.FILTERS if name in given}

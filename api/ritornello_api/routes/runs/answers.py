@@ -2,7 +2,7 @@
 
 from msgspec import UNSET, Struct, UnsetType
 
-from ritornello_runs.answers import Gap, Number, Run, Step, Text
+from ritornello_runs.answers import Gap, Number, Run, Step, Text, Unsearched
 
 
 class StartedRun(Run, kw_only=True):
@@ -19,13 +19,15 @@ class StartedRun(Run, kw_only=True):
 class RunsAnswer(Struct, kw_only=True):
     """A page of runs, newest first. Only the last page has no `cursor`; others may be empty.
 
-    A gap that ends at `kept_since_ms` stays: those runs were dropped.
+    A gap that ends at `kept_since_ms` stays: those runs were dropped. `unsearched` counts only the
+    runs between this page's cursors, so add it up over all pages.
     """
 
     runs: list[Run]
     cursor: str | None
     gaps: list[Gap]
     kept_since_ms: Number = UNSET
+    unsearched: list[Unsearched] | UnsetType = UNSET
     note: Text = UNSET
 
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 from heapq import nlargest
 
 from aiohttp import web
+from msgspec import UNSET
 
 from ritornello_api.http.calls import Call, flag_in
 from ritornello_api.node.readonly import Session
@@ -17,7 +18,7 @@ from ritornello_api.runs.journals import Pacer
 from ritornello_api.sessions import listing
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import bad_request
-from ritornello_runs.answers import Gap, RunCount, RunCounts
+from ritornello_runs.answers import Gap, RunCount, RunCounts, Unsearched, summed
 from ritornello_runs.causes import cause_in
 from ritornello_runs.tasks import task_of
 from ritornello_state.limits import THEME_MAX
@@ -31,7 +32,7 @@ _NOTED = {"function", "phase", "cause", "step", "ended", "by"}  # options that a
 
 async def count(call: Call) -> web.Response:
     """Count runs, by function and cause, or by function and group."""
-    given = call.options(*lists.FILTERS, "by")
+    given = call.options(*lists.READ_FILTERS, "by")
     by, is_ended = given.get("by", "cause"), bool(flag_in(given, "ended"))
     if by not in {"cause", "group"}:
         raise bad_request(f"by is {by[:40]!a}; write cause or group")
@@ -43,7 +44,8 @@ async def count(call: Call) -> web.Response:
     rows = counts.rows.values()
     largest = nlargest(PAGE_MAX, rows, key=lambda one: one.count)
     total = sum(one.count for one in rows)
-    return call.answer(RunCounts(total, largest, is_complete, counts.gaps))
+    unsearched = summed(counts.unsearched) or UNSET
+    return call.answer(RunCounts(total, largest, is_complete, counts.gaps, unsearched))
 
 
 class _Counts:
@@ -52,6 +54,7 @@ class _Counts:
     def __init__(self, call: Call, filters: lists.Filters, *, is_by_group: bool) -> None:
         self.rows: dict[tuple[str, str, str], RunCount] = {}
         self.gaps: list[Gap] = []
+        self.unsearched: list[Unsearched] = []
         self._call, self._filters, self._is_by_group = call, filters, is_by_group
         self._end_s = time.monotonic() + _COUNT_S
 
@@ -60,6 +63,7 @@ class _Counts:
         while time.monotonic() < self._end_s:
             page, before = await lists.ended_page(self._call, self._filters, before)
             self.gaps = page.gaps
+            self.unsearched += page.unsearched or ()
             for one in page.runs:
                 error = one.error or ""
                 value = (one.group or "") if self._is_by_group else cause_in(error)
@@ -88,10 +92,12 @@ class _Counts:
                     if uses_notes:
                         causes.note(front.activity.notes, session, gateway.state.theme_name)
                     if query.matches(session) and (
-                        not filters.needs_journal or await lists.passing(call, filters, id, pacer)
+                        not filters.needs_journal
+                        or await lists.passing(call, filters, id, pacer, self.unsearched)
                     ):
                         self._add(function, session)
                     await pacer.spend(_READ_BYTES)
+                self.unsearched = summed(self.unsearched)
                 await pacer.spend(_ID_BYTES * len(ids))
         return True
 

@@ -12,7 +12,8 @@ from ritornello_api.words.problems import Refusal, refusal
 from ritornello_cluster.history import keeper, rows
 from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.keeper import Found, HistoryUnavailableError
-from ritornello_runs.answers import Gap
+from ritornello_runs.answers import Gap, Unsearched, summed
+from ritornello_runs.calls import Argument
 from ritornello_state.operations import Target
 
 T = TypeVar("T")
@@ -110,6 +111,22 @@ async def _newest(
 async def search(call: Call, query: rows.Query) -> Found[rows.Page]:
     """A page of rows. Raises `Refusal`."""
     return _own(call, await read(call, lambda file: file.search(query)))
+
+
+async def search_calls(
+    call: Call, query: rows.Query, argument: Argument
+) -> tuple[Found[rows.Page], list[Unsearched]]:
+    """Like `search`, for the runs with an argument. Also says which could not be searched."""
+    gateway = call.front.gateway
+    now_ms = gateway.time_ms
+    found = await read(call, lambda file: file.search_calls(query, argument, now_ms))
+    page, unread = found.value
+    unsearched = summed(
+        Unsearched(str(gateway.theme_label(one.theme)), one.reason, one.count, one.ended_ms)
+        for one in unread
+        if call.principal.may_theme(one.theme)
+    )
+    return _own(call, Found(page, found.gaps)), unsearched
 
 
 async def search_all(

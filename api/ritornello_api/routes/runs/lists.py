@@ -1,6 +1,5 @@
 """Lists runs, newest first."""
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import get_args
@@ -14,7 +13,7 @@ from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.node.readonly import Session
 from ritornello_api.node.views import phases_of
-from ritornello_api.routes.runs import history
+from ritornello_api.routes.runs import history, listed_calls
 from ritornello_api.routes.runs.answers import RunsAnswer
 from ritornello_api.routes.runs.finding import session_of, theme_of
 from ritornello_api.routes.runs.reading import PAGE, PAGE_MAX
@@ -29,22 +28,25 @@ from ritornello_api.words.requests import key_of
 from ritornello_api.words.requests import session_of as id_of
 from ritornello_api.words.times import duration_ms
 from ritornello_cluster.history import rows
-from ritornello_runs.answers import EndedPhase, OpenPhase, Run
+from ritornello_runs.answers import EndedPhase, OpenPhase, Run, Unsearched, summed
+from ritornello_runs.calls import SEARCHED_BYTES_MAX, Argument, Finding
 from ritornello_runs.causes import cause_in, is_cause
 from ritornello_runs.failures import FAILURES
-from ritornello_runs.records import call_of
 from ritornello_runs.status import OpenRun
 from ritornello_state import Phase
 from ritornello_state.limits import MIB
 from ritornello_state.operations import CAUSE_NAMES
 
 _TEXTS = ("id", "function", "key", "group", "search", "parent", "cause", "step", "reason")
+# The filters that actions allow. `is_kept` and the peers' histories must know each of them, or an
+# erasure takes runs that do not pass it.
 FILTERS = ("ended", *_TEXTS, "phase", "failed", "since", "until", "older_than")
+READ_FILTERS = (*FILTERS, "argument")  # of lists and counts
 ONLY_OPEN = frozenset(("step", "reason", "older_than"))
 _TEXT_CHARS_MAX = 4096
 _CANDIDATES = 2000  # sessions whose journals a page reads at most
 _READ_BYTES = 8 * MIB  # and their size
-_CALL_BYTES_MAX = 4096  # lists leave out the arguments of a longer call
+_SEARCH_COST = 16  # of a byte of a call, compared with a byte of a journal
 _SESSION_PHASES = {"running": "active", "ready": "ready", "parked": "parked"}
 _STORED = phases_of("stored")
 
@@ -68,12 +70,13 @@ class Filters:
     step: str | None
     reason: str  # after `str.casefold`
     updated_ms: int | None  # only runs that have not changed since then
+    argument: Argument | None
 
     @property
     def needs_journal(self) -> bool:
         """Whether `may_pass` is not enough to know that an open run passes."""
         is_stored = self.phase in {"planned", "sleeping", "waiting"}
-        return is_stored or self.failed is not None or self.parent is not None
+        return is_stored or {self.failed, self.parent, self.argument} != {None}
 
     def allows(self, cause: str, step: str) -> bool:
         """Whether a failure with this cause and step passes."""
@@ -83,10 +86,10 @@ class Filters:
 async def show_all(call: Call) -> web.Response:
     """List the open runs, or the ended ones.
 
-    Open runs are sorted by id, and ended ones by their end, both newest first. With `parent`,
-    runs have their arguments, unless these are long.
+    Open runs are sorted by id, and ended ones by their end, both newest first. Runs have their
+    arguments, unless these are long, sealed, or no longer kept.
     """
-    given = call.options(*FILTERS, "limit", "cursor")
+    given = call.options(*READ_FILTERS, "limit", "cursor")
     is_ended = bool(flag_in(given, "ended"))
     filters = filters_in(call, given, is_ended=is_ended)
     # The cursors of the two lists differ in length, so that a mix-up is refused.
@@ -94,42 +97,28 @@ async def show_all(call: Call) -> web.Response:
     await call.catch_up()
     if is_ended:
         page, _ = await ended_page(call, filters, before)
-        if filters.parent:
-            await _add_ended_arguments(call, page.runs)
+        await listed_calls.add_ended(call, page.runs)
         return call.answer(page)
-    found, before = await open_page(call, filters, before)
+    unsearched: list[Unsearched] = []
+    found, before = await open_page(call, filters, before, unsearched)
     runs = [one.view(with_details=False) for one in found]
-    if filters.parent:
-        for run, one in zip(runs, found, strict=True):
-            _add_arguments(run, one.session.chunks or ())
+    await listed_calls.add(runs, [(one.session.chunks or [b""])[0] for one in found])
+    cursor = cursor_text(before) if before else None
     return call.answer(
-        RunsAnswer(runs=runs, cursor=cursor_text(before) if before else None, gaps=[])
+        RunsAnswer(runs=runs, cursor=cursor, gaps=[], unsearched=summed(unsearched) or UNSET)
     )
-
-
-def _add_arguments(run: Run, chunks: Sequence[bytes]) -> None:
-    first = call_of(chunks[0]) if chunks and len(chunks[0]) <= _CALL_BYTES_MAX else None
-    if first is not None and not isinstance(first.args, str):
-        run.args, run.kwargs = first.args, first.kwargs
-
-
-async def _add_ended_arguments(call: Call, runs: list[Run]) -> None:
-    room_bytes = _READ_BYTES
-    for run in runs:
-        row = (await history.row_of(call, id_of(run.id), int(run.end or 0))).value
-        if row and row.details:
-            _add_arguments(run, row.details.chunks)
-            room_bytes -= sum(map(len, row.details.chunks)) + len(row.details.result or b"")
-            if room_bytes < 0:
-                return
 
 
 def filters_in(call: Call, given: dict[str, str], *, is_ended: bool, now_ms: int = 0) -> Filters:
     """Parse the filters in a query, by default at the current time. Raises `Refusal`."""
     now_ms = now_ms or call.front.gateway.time_ms
-    for name in _TEXTS:
+    for name in (*_TEXTS, "argument"):
         if name in given and not 0 < len(given[name]) <= _TEXT_CHARS_MAX:
             raise bad_request(f"{name} must have 1 to {_TEXT_CHARS_MAX} characters")
+    if given.get("argument", "").isspace():
+        raise bad_request("argument has only spaces; write a value such as 541")
+    if given.keys() >= {"argument", "search"}:
+        raise bad_request("argument cannot be combined with search; use id, key or group")
     phase, phases = given.get("phase"), get_args(EndedPhase if is_ended else OpenPhase)
     if phase is not None and phase not in phases:
         which = "ended runs" if is_ended else "open runs (for others, add ended=true)"
@@ -156,6 +145,7 @@ def filters_in(call: Call, given: dict[str, str], *, is_ended: bool, now_ms: int
         step=given.get("step"),
         reason=given.get("reason", "").casefold(),
         updated_ms=now_ms - age_ms if age_ms else None,
+        argument=Argument(given["argument"]) if "argument" in given else None,
     )
 
 
@@ -180,7 +170,11 @@ async def ended_page(
         before=min(before, rows.END_MAX) or None,
         limit=filters.limit,
     )
-    found = await search(call, replace(query, text=filters.search))
+    unsearched: list[Unsearched] = []
+    if filters.argument is None:
+        found = await search(call, replace(query, text=filters.search))
+    else:
+        found, unsearched = await history.search_calls(call, query, filters.argument)
     pages = [found.value]
     run_id = session_number(filters.search or "")
     if run_id and filters.id in {None, run_id} and not gateway.is_unused_id(run_id):
@@ -195,12 +189,15 @@ async def ended_page(
         cursor=cursor_text(cursor, 0) if cursor else None,
         gaps=history.gaps_of(found.gaps, filters.since_ms, filters.until_ms),
         kept_since_ms=next((one.to_ms for one in found.gaps if one.cause != "missed"), UNSET),
+        unsearched=unsearched or UNSET,
         note=history.note_on(call, filters.theme),
     ), cursor
 
 
-async def open_page(call: Call, filters: Filters, before: int) -> tuple[list[OpenRun], int]:
-    """A page of open runs, and the `before` of the next page; 0 at the end."""
+async def open_page(
+    call: Call, filters: Filters, before: int, unsearched: list[Unsearched] | None = None
+) -> tuple[list[OpenRun], int]:
+    """A page of open runs, and the `before` of the next page; 0 at the end. See `passing`."""
     gateway, may_theme = call.front.gateway, call.principal.may_theme
     query = query_of(filters, before)
     if filters.theme is not None:
@@ -214,7 +211,7 @@ async def open_page(call: Call, filters: Filters, before: int) -> tuple[list[Ope
     for one in page.sessions:
         if len(runs) == filters.limit or pacer.spent_bytes > _READ_BYTES:
             return runs, id_of(one.id) + 1
-        if run := await passing(call, filters, id_of(one.id), pacer):
+        if run := await passing(call, filters, id_of(one.id), pacer, unsearched):
             runs.append(run)
     return runs, page.place.after if page.place else 0
 
@@ -273,6 +270,8 @@ def may_pass(filters: Filters, session: Session) -> bool:
         return False
     if filters.parent and b'"%x"' % filters.parent not in session.chunks[0]:
         return False
+    if filters.argument and not filters.argument.may_be_in(session.chunks[0]):
+        return False
     if filters.group is not None and session.group != filters.group:
         return False
     if filters.since_ms is not None and session.updated_ms < filters.since_ms:
@@ -306,14 +305,31 @@ def is_failing(session: Session) -> bool:
     return has_failed and session.phase in _STORED
 
 
-async def passing(call: Call, filters: Filters, id: int, pacer: Pacer) -> OpenRun | None:
-    """Read an open run that `may_pass`. None unless it passes the other filters, too."""
+async def passing(
+    call: Call, filters: Filters, id: int, pacer: Pacer, unsearched: list[Unsearched] | None
+) -> OpenRun | None:
+    """Read an open run that `may_pass`. None unless it passes the other filters, too.
+
+    If only its arguments cannot be checked, the run is added to `unsearched`.
+    """
     session = await session_of(call, id)
     if session is None or session.phase == "done":
         return None
     await pacer.spend(2048)  # for its view
+    finding: Finding = "found"
+    if filters.argument and session.chunks:
+        finding = filters.argument.look_in(session.chunks[0])
+        await pacer.spend(_SEARCH_COST * min(len(session.chunks[0]), SEARCHED_BYTES_MAX))
+    if finding == "absent":
+        return None
     run = await open_run(session, pacer)
     if run is None or (filters.phase is not None and filters.phase != run.phase):
         return None
     has_parent = filters.parent in {None, session_number(run.timeline.call.parent) or 0}
-    return run if has_parent and filters.failed in {None, run.has_failed} else None
+    if not has_parent or filters.failed not in {None, run.has_failed}:
+        return None
+    if finding == "found":
+        return run
+    if unsearched is not None:
+        unsearched.append(Unsearched(session.theme_name or str(session.theme), finding, 1))
+    return None

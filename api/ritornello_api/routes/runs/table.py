@@ -64,6 +64,12 @@ _FILTERS = (
     Option("reason", str, "Only open runs whose last reason has this text, in any case."),
     Option("older_than", ask.Duration, "Only open runs that have not changed for this time."),
 )
+_ARGUMENT = Option(
+    "argument",
+    str,
+    "Only runs with this whole text, number or key in their arguments, at any depth. The answer "
+    "counts the runs that stay `unsearched`. It cannot be combined with `search`.",
+)
 _RUN = Reply(200, Run, "The run.")
 
 
@@ -158,6 +164,7 @@ RUN_ROUTES = (
         lists.show_all,
         Reply(200, answers.RunsAnswer, "A page."),
         *_FILTERS,
+        _ARGUMENT,
         LIMIT,
         CURSOR,
     ),
@@ -167,6 +174,7 @@ RUN_ROUTES = (
         counts.count,
         Reply(200, RunCounts, "The counts."),
         *_FILTERS,
+        _ARGUMENT,
         Option("by", Literal["cause", "group"], "What to count by. Default: `cause`."),
     ),
     replace(

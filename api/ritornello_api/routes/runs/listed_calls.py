@@ -1,0 +1,39 @@
+"""Adds their calls to the runs of a list."""
+
+from collections.abc import Sequence
+from functools import partial
+
+from ritornello_api.http.calls import Call
+from ritornello_api.routes.runs import history
+from ritornello_api.runs.journals import Pacer
+from ritornello_cluster.history.file import HistoryFile
+from ritornello_runs.answers import Run
+from ritornello_runs.calls import call_text
+from ritornello_runs.records import call_of
+from ritornello_runs.tasks import task_of
+from ritornello_runs.values import is_too_deep
+
+_CALL_BYTES_MAX = 4096  # lists leave out the arguments of a longer call
+
+
+async def add(runs: Sequence[Run], first_chunks: Sequence[bytes]) -> None:
+    """Add `call` to each run, and `args` and `kwargs` if they are short and readable."""
+    pacer = Pacer()
+    for run, chunk in zip(runs, first_chunks, strict=True):
+        is_short = len(chunk) <= _CALL_BYTES_MAX and not is_too_deep(chunk)
+        first = call_of(chunk) if is_short else None
+        if first is None or isinstance(first.args, str):
+            run.call = f"{task_of(run.function, run.group or '') or run.function}(…)"
+        else:
+            run.call, run.args, run.kwargs = call_text(first), first.args, first.kwargs
+        await pacer.spend(min(len(chunk), _CALL_BYTES_MAX) + 1024)
+
+
+async def add_ended(call: Call, runs: Sequence[Run]) -> None:
+    """Like `add`, with the calls that the history still has. Raises `Refusal`."""
+    ends, now_ms = [int(one.end or 0) for one in runs], call.front.gateway.time_ms
+    chunks: dict[int, bytes] = {}
+    while left := [one for one in ends if one not in chunks]:
+        found = await history.read(call, partial(HistoryFile.calls, ends=left, now_ms=now_ms))
+        chunks |= found.value
+    await add(runs, [chunks[one] for one in ends])

@@ -1,0 +1,61 @@
+"""The text of a call, and the search in it."""
+
+import json
+from itertools import product
+from unicodedata import normalize
+
+import pytest
+
+from ritornello.runs.calls import Argument, call_text
+from ritornello.runs.records import call_of
+
+UUID = "f47ac10b-58cc-4372-a567-0e02b2c3d479"
+
+
+@pytest.mark.parametrize(
+    ("typed", "same", "others"),
+    [
+        ("541", [541, "541", " 541\n", {"541": 0}, [[{"a": [541]}]]], [5410, -541, "0541", "x541"]),
+        (" 541\t", [541], [541.5]),
+        ("0541", [541, "0541"], ["541", "00541"]),
+        ("0", [0], [False, None, 10]),
+        ("-7", [-7], [7]),
+        ("19.99", [19.99, "19.99"], [19]),
+        (str(2**80), [2**80], [2**80 + 1]),
+        ("Köln", ["Köln", "Ko\u0308ln"], ["Koln", "köln", "Köln 1"]),
+        ("Ko\u0308ln", ["Köln", "Ko\u0308ln"], ["Koln"]),
+        ("Việt", ["Vi\u00ea\u0323t", normalize("NFD", "Việt")], ["Viêt"]),
+        ("서울", ["서울", normalize("NFD", "서울")], ["서"]),
+        ("東京", ["東京"], ["東京都"]),
+        (UUID.upper(), [UUID, UUID.upper()], [UUID[:-1]]),
+        (UUID, [UUID.upper(), UUID.title()], []),
+        ("o'neil \"%\\", ["o'neil \"%\\"], ["o'neil"]),
+    ],
+)
+def test_an_argument_is_found_as_people_type_it(typed, same, others):
+    for wanted, values in (("found", same), ("absent", others)):
+        for value, escapes in product(values, (False, True)):
+            call = json.dumps({"function": "f", "kwargs": {"x": value}}, ensure_ascii=escapes)
+            assert Argument(typed).look_in(call.encode()) == wanted, call
+
+
+def test_no_data_makes_a_search_fail():
+    # The history would take an error for damage, and discard its file.
+    for args in (b"[" * 900 + b"7" + b"]" * 900, b"[" * 9000 + b"7", b"[7" + b"0" * 9000 + b"]"):
+        assert Argument("7").look_in(b'{"function":"tasks.a","args":%s}' % args)
+    for chunk in (b"", b"7", b"\xff7", b'{"function":"f","args":["\\ud800",1e7777]}'):
+        assert Argument("7\ud800").look_in(chunk) == "absent"
+
+
+@pytest.mark.parametrize(
+    ("args", "text"),
+    [
+        ('[\n 1.10,\n {"a":\n[2]}]', 'f(1.10, {"a": [2]})'),
+        (r'["K\u00f6ln\n\u001b\u202e", "\\u00f6"]', r'f("Köln\n\u001b�", "\\u00f6")'),
+        (f'["{"x" * 300}"]', f'f("{"x" * 199}…)'),
+        ('[{"task":"a.b","args":[],"kwargs":{}}]', 'f({"task": "a.b", "args": [], "kwargs": {}})'),
+    ],
+    ids=["spaces", "escapes", "long", "no task"],
+)
+def test_a_call_is_shown_in_one_short_line(args, text):
+    assert call_text(call_of(f'{{"function":"f","args":{args}}}'.encode())) == text
