@@ -7,14 +7,16 @@ from collections.abc import Callable
 from functools import lru_cache
 
 from ritornello_api.node.readonly import Session
-from ritornello_runs.causes import cause_of
+from ritornello_runs.causes import cause_in, cause_of
 from ritornello_runs.records import call_of
 from ritornello_runs.tasks import task_of
 from ritornello_state import Phase
+from ritornello_state.limits import MINUTE_MS
 from ritornello_state.operations import CAUSE_NAMES
 from ritornello_state.shards import Shards
 
-Notes = Shards[int, tuple[str, str, str]]  # the cause, the step and the task of parked runs, by id
+Note = tuple[str, str, str, int]  # the cause, the step, the task, and `first_failure_ms`
+Notes = Shards[int, Note]  # of parked runs, by id
 _shared = lru_cache(256)(tuple)  # returns one object for equal notes, to save memory
 
 
@@ -32,9 +34,22 @@ def cause_of_session(session: Session) -> tuple[str, str, str]:
     return "", "", ""
 
 
+def first_failure_ms(session: Session) -> int:
+    """Since when a run has failed with the type of its last error.
+
+    It is rounded down to a minute, so that many runs share a note.
+    """
+    endings = [one for one in session.history if CAUSE_NAMES[one.cause] != "shutdown"]
+    first = endings.pop()
+    while endings and cause_in(endings[-1].reason) == cause_in(first.reason):
+        first = endings.pop()
+    return first.first_ms - first.first_ms % MINUTE_MS
+
+
 def note(notes: Notes, session: Session | None, name_of: Callable[[int], str]) -> None:
     """Add a note if the session is a parked run."""
     if session is not None and session.phase is Phase.PARKED and is_run(session):
         cause, _, step = cause_of_session(session)
         task = task_of(name_of(session.theme.theme_id), session.group)
-        notes.put(session.session_id, _shared((cause, step, task)))
+        first_ms = first_failure_ms(session) if cause else 0
+        notes.put(session.session_id, _shared((cause, step, task, first_ms)))

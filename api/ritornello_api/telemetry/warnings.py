@@ -339,12 +339,18 @@ def of_theme(one: ThemeView, now_ms: int, *, is_stuck: bool, is_function: bool =
     """Check a theme. `is_stuck`: its oldest due session has been the same for seconds."""
     name, noun = one.name or str(one.theme), "run" if is_function else "session"
     if one.parked:
+        cure = (
+            f"`ritornello runs count {name}` shows the causes. When one is fixed, run "
+            f"`ritornello runs unpark --function {name} --cause CAUSE`."
+            if is_function
+            else f"`ritornello sessions list {name} --phase parked` shows why. When the cause is "
+            f"fixed, run `ritornello sessions unpark --parked {name}`."
+        )
         yield ClusterWarning(
             "sessions_parked",
             "warn",
             f"{_many(one.parked, noun)} of {name} {'is' if one.parked == 1 else 'are'} parked",
-            f"`ritornello {noun}s list {name} --phase parked` shows why. When the cause is fixed, "
-            f"run `ritornello {noun}s unpark --parked {name}`.",
+            cure,
             theme=name,
         )
     if one.paused:

@@ -53,6 +53,7 @@ class StepView(Struct, frozen=True, kw_only=True):
     until_ms: int | None = None  # end of the sleep or of the wait for a message
     message: int | None = None  # number of the received message
     is_left_out: bool = False  # whether `keep_steps` had no room for `value`
+    cluster: str = ""  # its addresses, if the step uses runs of another cluster
 
 
 class RunView(Struct, frozen=True, kw_only=True):

@@ -65,7 +65,7 @@ class Step(Struct, kw_only=True):
 
     `value` is the result of a step, the data of a message, or an unknown record. A large one is
     `value_reference`, and one that is not text is `value_base64`. `children` has the first runs
-    that the step has started.
+    that the step has started. If it uses runs of another cluster, `cluster` has its addresses.
     """
 
     number: int  # from 1
@@ -85,6 +85,7 @@ class Step(Struct, kw_only=True):
     message: Number = UNSET
     children: list[str] | UnsetType = UNSET
     child_count: Number = UNSET
+    cluster: Text = UNSET
     question: StepQuestion | UnsetType = UNSET
 
 
@@ -156,6 +157,8 @@ class RunCount(Struct, gc=False):
 
     `example` is the id of one of them. `error` and `step` are those of its last failure.
     Django's tasks are counted apart, and `task` is then their path and group.
+    `first_failure_ms` is the minute since which the first of them has failed with its present
+    error. It is 0 if none has failed, and for ended runs.
     """
 
     function: str
@@ -167,6 +170,9 @@ class RunCount(Struct, gc=False):
     parked: int = 0
     failing: int = 0
     task: str = ""
+    ready: int = 0
+    running: int = 0
+    first_failure_ms: int = 0
 
 
 class RunCounts(Struct):

@@ -111,6 +111,7 @@ class Steps:
             "error": error,
             "question": self._question(asked_by(last)),
             **(shown(bytes(last.value)) if last.value else {"value_reference": reference}),
+            "cluster": last.cluster,
             **_children(last),
         }
 

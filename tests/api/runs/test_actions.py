@@ -279,3 +279,26 @@ async def test_a_child_is_not_started_again_beside_its_parent(
         for query, function in (("phase=cancelled", "ship"), ("function=pack", "pack")):
             plan = await act(http, query, "start_again", dry_run=True)
             assert plan["effects"] == {"new runs that do all steps again": {function: 1}}
+
+
+async def test_a_cause_says_since_when_its_runs_have_failed(
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
+) -> None:
+    errors = [OSError("down"), KeyError(1), KeyError(2), KeyError(3), KeyError(4), KeyError(5)]
+
+    @app.function(attempts=3, pause="1h", pause_max="1h")
+    async def ship() -> None:
+        raise errors.pop(0)
+
+    async with ritornello_server.run(app) as running:
+        first = await ship.start()
+        await running.advance("1d")
+        second = await ship.start()
+        await running.advance("1d")
+        assert {(await one.status()).phase for one in (first, second)} == {"parked"}
+    history = (await http.get(f"/v1/sessions/{first.id}")).json["history"]
+    second_attempt_ms = history[1]["first_ms"]
+    for query in ("", "?older_than=0"):  # from notes, and from the runs
+        (found,) = (await http.get(f"/v1/run_counts{query}")).json["counts"]
+        assert found["parked"] == 2
+        assert 0 <= second_attempt_ms - found["first_failure_ms"] < 60_000

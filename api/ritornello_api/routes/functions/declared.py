@@ -16,7 +16,6 @@ from ritornello_api.functions.declarations import (
 )
 from ritornello_api.functions.schedules import RemovedBy, plan_of
 from ritornello_api.http.calls import Call, number_in
-from ritornello_api.node.gateway import Gateway
 from ritornello_api.routes.functions.workers import (
     PAGE,
     PAGE_MAX,
@@ -26,6 +25,7 @@ from ritornello_api.routes.functions.workers import (
 )
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import Refusal, refusal
+from ritornello_runs.tasks import is_queue
 from ritornello_state import encode
 from ritornello_state.operations import ForgetFunction
 
@@ -75,6 +75,7 @@ class FunctionAnswer(Struct, kw_only=True):
 
     `history` follows the theme's policy, or else the declaration. Lists have no `declarations`, no
     `workers` and no schemas. `declarations` are newest first, and `workers` are the first 100.
+    A queue of Django has `tasks`: the paths of those that this node has seen since its start.
     """
 
     name: str
@@ -87,6 +88,7 @@ class FunctionAnswer(Struct, kw_only=True):
     counts: SessionCounts
     oldest_due_ms: int | None
     schedule: ScheduleView | None
+    tasks: list[str] | UnsetType = UNSET
     declarations: list[DeclarationView] | UnsetType = UNSET
     workers: list[WorkerView] | UnsetType = UNSET
 
@@ -102,7 +104,8 @@ class ForgottenAnswer(Struct):
     """The function is no longer declared."""
 
 
-def _answer(gateway: Gateway, theme: int) -> FunctionAnswer | None:
+def _answer(call: Call, theme: int) -> FunctionAnswer | None:
+    gateway = call.front.gateway
     function, found = gateway.function(theme), declared(gateway, theme)
     if function is None or found is None:
         return None
@@ -134,7 +137,12 @@ def _answer(gateway: Gateway, theme: int) -> FunctionAnswer | None:
         ),
         oldest_due_ms=view.oldest_due_ms,
         schedule=schedule if times is not None or is_planned else None,
+        tasks=_tasks_of(call, view.name) if is_queue(view.name) else UNSET,
     )
+
+
+def _tasks_of(call: Call, queue: str) -> list[str]:
+    return sorted(task for name, task in call.front.metrics.functions.tasks if name == queue)
 
 
 async def show_all(call: Call) -> web.Response:
@@ -149,7 +157,7 @@ async def show_all(call: Call) -> web.Response:
     found: list[FunctionAnswer] = []
     for start in range(0, min(limit, len(page)), _AT_ONCE):
         some = page[start : min(start + _AT_ONCE, limit)]
-        found += filter(None, [_answer(gateway, theme) for _, theme in some])
+        found += filter(None, [_answer(call, theme) for _, theme in some])
         await asyncio.sleep(0)
     cursor = page[limit - 1][0] if len(page) > limit else None
     return call.answer(FunctionsAnswer(functions=found, cursor=cursor))
@@ -161,7 +169,7 @@ async def show(call: Call) -> web.Response:
     await call.catch_up_unless_stale()
     gateway, theme = call.front.gateway, function_theme(call, call.parameters["function"])
     workers = await workers_of(call, theme, "", PAGE)
-    answer, function = _answer(gateway, theme), gateway.function(theme)
+    answer, function = _answer(call, theme), gateway.function(theme)
     if answer is None or function is None:
         raise _not_found(call)
     answer.workers = workers.workers

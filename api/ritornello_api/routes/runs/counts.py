@@ -22,7 +22,7 @@ from ritornello_runs.answers import Gap, RunCount, RunCounts, Unsearched, summed
 from ritornello_runs.causes import cause_in
 from ritornello_runs.tasks import task_of
 from ritornello_state.limits import THEME_MAX
-from ritornello_state.transitions import PARKED
+from ritornello_state.transitions import ACTIVE, PARKED, READY
 
 _PAUSE_S = 0.001  # after each turn. A busy event loop would keep the GIL from the journal's thread
 _COUNT_S = 10.0  # then the answer is incomplete
@@ -104,14 +104,16 @@ class _Counts:
     def _add_noted(self, function: str, ids: Sequence[int]) -> list[int]:
         """Count parked runs by their notes. Returns the ids whose sessions must be read instead."""
         notes = [*map(self._call.front.activity.notes.get, ids)]
-        left: set[tuple[str, str, str] | None] = {None}
-        for (cause, step, task), number in Counter(filter(None, notes)).items():
+        left: set[causes.Note | None] = {None}
+        for note, number in Counter(filter(None, notes)).items():
+            cause, step, task, first_ms = note
             if self._filters.allows(cause, step):
                 if (row := self.rows.get((function, task, cause))) is None:
-                    left.add((cause, step, task))  # a new row needs an example
+                    left.add(note)  # a new row needs an example
                 else:
                     row.count += number
                     row.parked += number
+                    _add_failure(row, first_ms)
         return [id for id, note in zip(ids, notes, strict=True) if note in left]
 
     def _add(self, function: str, session: Session) -> None:
@@ -124,7 +126,17 @@ class _Counts:
             row = RunCount(function, value, example, error, step, task=task)
             self.rows[function, task, value] = row
         row.count += 1
+        if cause:
+            _add_failure(row, causes.first_failure_ms(session))
         if session.phase is PARKED:
             row.parked += 1
+        elif session.phase is ACTIVE:
+            row.running += 1
+        elif session.phase is READY:
+            row.ready += 1
         elif lists.is_failing(session):
             row.failing += 1
+
+
+def _add_failure(row: RunCount, first_ms: int) -> None:
+    row.first_failure_ms = min(row.first_failure_ms or first_ms, first_ms)

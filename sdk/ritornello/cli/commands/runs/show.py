@@ -67,8 +67,7 @@ def show(routes: Routes, *, name: str, end: str | None, is_json: bool) -> None:
         ],
     )
     if steps:
-        columns = ("step", "kind", "name", "began", "took", "worker", "result")
-        output.table(columns, map(_row, steps))
+        _print_steps(steps)
     if status.messages:
         rows = [(one.number, one.name, _short(one.data)) for one in status.messages]
         output.table(("message", "name", "not received yet"), rows)
@@ -139,6 +138,14 @@ def follow(routes: Routes, *, name: str, is_json: bool) -> None:
                 output.write(text)
                 is_mid_line = not text.endswith("\n")
     output.write("\n" * is_mid_line)
+
+
+def _print_steps(steps: list[StepView]) -> None:
+    columns = ("step", "kind", "name", "began", "took", "worker", "result")
+    if any(one.cluster for one in steps):
+        output.table((*columns, "cluster"), ((*_row(one), one.cluster or None) for one in steps))
+    else:
+        output.table(columns, map(_row, steps))
 
 
 def _row(one: StepView) -> tuple[object, ...]:
