@@ -223,9 +223,11 @@ class Conversation:
         for held in self._claimed_by(request):
             self.give_back_unused(held)
 
-    def _end_it(self, held: Held, cause: str, reason: str) -> None:
+    def _end_it(self, held: Held, cause: str, reason: str, *, at_once: bool = False) -> None:
         """Give the client's own verdict for a session."""
         fields = {"op": "store", "id": held.id, "epoch": held.epoch, "cause": cause}
+        if at_once:
+            fields["repeat_after"] = 0
         if reason:
             fields["reason"] = reason
         self.ask(Request(fields, held=(held,), is_verdict=True, is_unconditional=True))
@@ -259,11 +261,12 @@ class Conversation:
         self._bounding_s = next_s
 
     def _overdue(self, held: Held) -> None:
-        if held.begun_s + held.total_s <= self.now():
+        is_late = held.begun_s + held.total_s <= self.now()
+        if is_late:
             reason = f"not done within {held.total_s:g} s"
         else:
             reason = f"no progress for {held.progress_s:g} s"
-        self._end_it(held, "failed", reason)
+        self._end_it(held, "failed", reason, at_once=is_late and "timeout" in held.last_ones)
         held.loss = held.lost("overdue", reason)  # the error for later requests
         held.tell_loss(held.loss)
 

@@ -192,6 +192,8 @@ class Held:
     moved_s: float = 0.0  # when the user made the last request
     progress_s: float = FOREVER  # maximum time between two requests for the session
     total_s: float = FOREVER  # time limit for the work on it
+    # The kinds of failures after which a worker gives up, so that no pause is needed
+    last_ones: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         self.expires_s = self.since_s

@@ -18,7 +18,7 @@ from typing import Any, NoReturn
 
 from ritornello.errors import SealBroken, SecretMissing
 from ritornello.front import run
-from ritornello.functions.attempts.attempt import Activate, function_of
+from ritornello.functions.attempts.attempt import Activate, NoTask, function_of
 from ritornello.functions.core.journal import Diverged
 from ritornello.functions.core.reports import Report
 from ritornello.functions.core.waits import Asleep, Pace, Wait
@@ -108,7 +108,8 @@ class Checker:
             activation = activate(world, definition, journal)
             function = await function_of(activation)
         except Exception as error:  # noqa: BLE001 - also of any store for large values
-            return Obstacle(str(error), isinstance(error, TypeError | SealBroken | SecretMissing))
+            is_certain = isinstance(error, TypeError | NoTask | SealBroken | SecretMissing)
+            return Obstacle(str(error), is_certain)
         end_s = time.monotonic() + _LIMIT_S
 
         def begin() -> Any:  # noqa: ANN401 - of any function

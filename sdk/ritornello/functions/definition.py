@@ -2,12 +2,13 @@
 
 import inspect
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import cached_property
 from typing import Any, Literal, get_args
 
 from ritornello.errors import InvalidMessage, StepFailed
 from ritornello.fields import Seconds
+from ritornello.functions.core.allowance import Allowance
 from ritornello.functions.hooks import Hooks
 from ritornello.functions.options import defaults_of, timeout_of
 from ritornello.functions.schedules.times import Schedule
@@ -16,6 +17,7 @@ from ritornello.functions.values.final import Final, checked
 from ritornello.functions.values.sealing import Seal
 from ritornello.functions.views import GivenUp
 from ritornello.functions.world.access import Access
+from ritornello.functions.world.interface import World
 from ritornello.functions.world.kept_steps import theme_of_steps
 from ritornello.functions.world.large import LargeValues
 from ritornello.names import theme_number
@@ -82,7 +84,9 @@ class Definition:
         self.looks: Counter[object] = Counter()  # of the guard in this process, by step
         self.is_async = inspect.iscoroutinefunction(call)
         self.attempts = attempts
-        self.has_own_attempts = False  # whether each run sets and checks them, as a task does
+        self.allowance = Allowance(attempts, attempts, attempts)
+        # For a queue of tasks. It gets a run's arguments, and returns the definition of that task.
+        self.for_run: Callable[..., Awaitable[Definition]] | None = None
         self.keep_s = duration_of(keep, "keep")
         self.schedule = schedule
         self.is_scheduled = False  # whether the cluster says that a live worker has a schedule
@@ -121,6 +125,7 @@ class Definition:
         self.hooks = hooks
         self.on_give_up = None if on_give_up is None else self._handler(on_give_up)
         self.has_warned = False  # whether the log already says that no worker takes its runs
+        self.lacks: set[str] = set()  # the reasons in the log why tasks do not fit this code
         self.repeats = 0  # starts in this process that have got an existing run
         self.origin = Origin(call)
         self.successor: Definition | None = None  # a newer definition of the function
@@ -167,6 +172,13 @@ class Definition:
                 "stop the worker first"
             )
         before.successor = self
+
+    def pause_s(self, failures: int) -> float | None:  # noqa: ARG002 - for tasks
+        """The pause after this many failures in a row. None if the theme's policy decides."""
+        return None
+
+    async def timed_out(self, world: World, reason: str) -> None:
+        """Called before a run is given up after a timeout. For tasks."""
 
     @property
     def newest(self) -> "Definition":

@@ -53,7 +53,7 @@ async def step_limited(how, seconds):
         block(how, seconds)
     await app.aio.step.options(timeout=0.5)(ask)
 
-@function(attempts=1)
+@function(attempts=1, pause='1h')
 def def_limited(how, seconds):
     app.step.options(timeout=0.5)(say, "in time")
     time.sleep(0.7)

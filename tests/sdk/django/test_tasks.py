@@ -15,6 +15,7 @@ import pytest
 
 from ritornello import App
 from ritornello.errors import RunParked
+from tests.sdk.cli.commands import Shell
 from tests.sdk.django.projects import MANAGE, environment, in_this_process, manage, sqlite
 
 BACKEND = "ritornello.django.tasks.Backend"
@@ -315,19 +316,52 @@ def test_in_a_durable_function_enqueue_is_a_step(shop, tasks, ritornello_server)
 
 
 def test_a_worker_with_other_code_leaves_a_task_to_later_workers(
-    tasks, worker, ritornello_server, monkeypatch
+    shop, tasks, ritornello_server, monkeypatch, caplog
 ):
-    task = tasks.record.using(run_after=soon(ritornello_server, seconds=1))
-    result = task.enqueue("tea")
-    with monkeypatch.context() as old:
-        old.delattr(tasks, "record")
-        worker.advance("1m")
-    with monkeypatch.context() as old:
-        old.setattr(task.func, "__code__", (lambda: None).__code__)
-        worker.advance("5m")
-    assert after(worker, result).status == "READY"
-    assert after(worker, result, "1h").return_value == "tea"
+    task = tasks.record.using(run_after=soon(ritornello_server, minutes=1))
+    with with_options(attempts=1), ritornello_server.run(shop.app) as worker:
+        result = task.enqueue("tea")
+        with monkeypatch.context() as old:
+            old.delattr(tasks, "record")
+            worker.advance("3m")
+        with monkeypatch.context() as old:
+            old.setattr(task.func, "__code__", (lambda: None).__code__)
+            worker.advance("5m")
+        assert after(worker, result).status == "READY"
+        assert after(worker, result, "2m").return_value == "tea"
     assert (result.attempts, result.errors) == (1, [])
+    assert caplog.text.count("no live worker has code that fits") == 2  # once for each reason
+
+
+@pytest.mark.parametrize("code", ["", "raise SystemExit(3)"])
+def test_a_task_that_fits_no_worker_fails_after_ten_minutes(
+    code, shop, mails, ritornello_server, monkeypatch
+):
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    source = "from django.tasks import task\n%s\n@task\ndef send(%s): ..."
+    mails(source % ("", ""))
+    task = import_module("mails").send
+    with with_options(attempts=1), ritornello_server.run(shop.app) as worker:
+        result = task.using(run_after=soon(ritornello_server, minutes=1)).enqueue()
+        del sys.modules["mails"]
+        mails(source % (code, "to"))
+        with ritornello_server.sync_client() as client:
+            worker.advance("10m")
+            assert client.get(("tasks.default", result.id)).phase == "stored"
+            worker.advance("4m")
+            waits, end = client.get(("tasks.default", result.id)).history[-2:]
+    assert (waits.cause, end.cause) == ("shutdown", "parked")
+    assert waits.times < 25
+    assert ("must not call exit" if code else "missing a required argument") in end.reason
+
+
+def test_a_hand_back_after_a_sleep_is_no_attempt(tasks, worker, monkeypatch):
+    result = after(worker, tasks.with_steps.enqueue())
+    with monkeypatch.context() as old:
+        old.delattr(tasks, "with_steps")
+        worker.advance("61m")
+    assert after(worker, result).status == "RUNNING"
+    assert after(worker, result, "1m").return_value == ["first", "second", 1, result.id]
 
 
 def test_only_modules_with_the_task_are_imported(tasks, tmp_path, monkeypatch):  # noqa: ARG001
@@ -436,8 +470,10 @@ def test_the_settings_have_options_for_all_tasks_and_for_one(shop, tasks, ritorn
 
 @pytest.mark.parametrize("attempts", [None, 2])
 def test_a_task_fails_at_its_time_limit(attempts, shop, tasks, signals, ritornello_server):
-    with with_options(attempts=attempts), ritornello_server.run(shop.app) as worker:
-        result = after(worker, tasks.dawdle.enqueue(), "1h")
+    with with_options(attempts=attempts, pause="1h"), ritornello_server.run(shop.app) as worker:
+        result = after(worker, tasks.dawdle.enqueue(), "70m" if attempts else 0)
+        (cause,) = shop.app.count_runs().counts
+    assert cause.value.startswith("not done within")
     assert (result.status, tasks.done) == ("FAILED", ["begun"] * (attempts or 1))
     assert result.errors[-1].exception_class is TimeoutError
     assert signals[-1] == ("task_finished", "FAILED")
@@ -579,6 +615,20 @@ def test_a_check_of_open_runs_causes_no_effects(shop, tasks, worker, ritornello_
     assert tasks.done == ["first"]
 
 
+@pytest.mark.usefixtures("worker")
+def test_a_check_fails_for_a_task_that_the_code_lacks(tasks, ritornello_server, monkeypatch):
+    at = soon(ritornello_server, hours=1)
+    renamed = tasks.write.using(run_after=at).enqueue("tea")
+    for one in "ab":
+        tasks.record.using(run_after=at).enqueue(one)
+    monkeypatch.delattr(tasks, "write")
+    command = "check", "ritornello.django:app", "--function", "tasks.default", "--most", "1"
+    done = Shell(ritornello_server.url)(*command)
+    assert done.status == 1, done.err
+    assert "2 open runs, 1 goes on, 1 does not" in done.out
+    assert f"{renamed.id}  InvalidTask: this program has no task" in done.out
+
+
 def test_a_task_survives_a_killed_worker(ritornello_cluster, tmp_path):
     settings = {
         "TASKS": backend(OPTIONS={"pause": 0}),
@@ -652,10 +702,10 @@ print(other.status, result.status, result.attempts, result.errors[-1].exception_
             worker.terminate()
 
 
-def ends_of(calls, options, cluster, folder):
+def ends_of(calls, options, cluster, folder, pause=0):
     """Enqueue tasks, and keep a worker running until all have ended. Returns how they did."""
     settings = {
-        "TASKS": backend(OPTIONS={"pause": 0}),
+        "TASKS": backend(OPTIONS={"pause": pause}),
         "RITORNELLO": {"URL": cluster.urls[0], "OUTBOXES": []},
         "DATABASES": {"default": sqlite(folder / "shop.db")},
     }
@@ -685,7 +735,9 @@ for one in results:
 
 @pytest.mark.dear
 def test_a_task_whose_process_is_killed_uses_up_its_attempts(ritornello_cluster, tmp_path):
-    ends = ends_of(["crash", "block_in_a_step"], ["--isolate"], ritornello_cluster(1), tmp_path)
+    """The first death and the last attempt have no pause."""
+    calls = ["crash", "block_in_a_step"]
+    ends = ends_of(calls, ["--isolate"], ritornello_cluster(1), tmp_path, pause="1h")
     assert ends == ["FAILED 2", "FAILED 1"]
 
 

@@ -220,3 +220,42 @@ def test_functions_that_could_not_work_are_refused() -> None:
     for name, handler in (("ship", chained), ("notify", notify)):
         with pytest.raises(ValueError, match="so it cannot have that option"):
             app.function(name=name, on_give_up=handler)(pay)
+
+
+@pytest.mark.parametrize("hangs", [True, False])
+async def test_a_run_is_given_up_at_once_after_its_last_timeout(
+    ritornello_server: LocalServer, *, hangs: bool
+) -> None:
+    app = ritornello.App()
+    notify, heard = listening(app)
+
+    @app.function(timeout=0.1, attempts=1, pause="1h", on_give_up=notify)
+    async def pay() -> None:
+        while True:
+            await app.step(asyncio.sleep, 60 if hangs else 0.04)
+
+    async with ritornello_server.run(app) as running:
+        run = await pay.start()
+        await running.advance(0)
+        assert (await run.status()).phase == "parked"
+    assert [one.failures for one in heard] == [1]
+
+
+async def test_a_timeout_after_progress_is_not_the_last(ritornello_server: LocalServer) -> None:
+    app = ritornello.App()
+
+    def fail_once() -> None:
+        if ritornello.current_run().attempt == 1:
+            raise KeyError
+
+    @app.function(timeout=0.5, attempts=2, pause="1h")
+    async def pay() -> None:
+        await app.step(fail_once)
+        await app.step(asyncio.sleep, 60)
+
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        run = await pay.start()
+        await running.advance("70m")
+        view = await client.get(run.id)
+    assert view.history[-1].reason.startswith("not done within")
+    assert view.due_ms > view.updated_ms + 1_800_000

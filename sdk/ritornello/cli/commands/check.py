@@ -2,9 +2,9 @@
 
 import contextlib
 import sys
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from heapq import nlargest
 from typing import NamedTuple
 
 import click
@@ -24,6 +24,7 @@ from ritornello.limits import pages_of
 from ritornello.models import Phase, SessionView, ThemeView
 from ritornello.names import theme_number
 from ritornello.runs.records import Call
+from ritornello.runs.tasks import task_of
 
 _OPEN: tuple[Phase, ...] = ("stored", "ready", "active")
 _PARKED: tuple[Phase, ...] = ("parked",)
@@ -65,7 +66,7 @@ class Checked(msgspec.Struct, frozen=True, kw_only=True):
     "--most",
     type=click.IntRange(min=1),
     default=1000,
-    help="Check at most this number of runs of each function, the newest first.",
+    help="Check at most this number of runs of each function or task, the newest first.",
 )
 @click.pass_obj
 def check(given: Given, *, name: str, functions: tuple[str, ...], most: int) -> int:
@@ -130,6 +131,7 @@ class _Listed(NamedTuple):
     created_ms: int
     id: str
     size_bytes: int
+    task: str  # empty for other runs
 
 
 def _open_function(client: sync.Client, theme: ThemeView) -> str | None:
@@ -152,11 +154,11 @@ def _check_runs(
         output.errors.status(f"{function}: listing its runs", spinner="line") as status,
     ):
         listed = {
-            _Listed(one.created_ms, one.id, one.size_bytes)
+            _Listed(one.created_ms, one.id, one.size_bytes, task_of(function, one.group))
             for phase in phases
             for one in client.list(function, phase=phase)
         }
-        newest = nlargest(most, listed)
+        newest = _newest(listed, most)
         count = 0
         problems: list[Problem] = []
         for page in pages_of(newest, lambda one: one.size_bytes, _PAGE_RUNS, _PAGE_BYTES):
@@ -174,6 +176,17 @@ def _check_runs(
         left_out=len(listed) - len(newest),
         problems=problems,
     )
+
+
+def _newest(listed: Iterable[_Listed], most: int) -> list[_Listed]:
+    """The newest runs of each task. Otherwise a busy task would hide one that was renamed."""
+    counts: Counter[str] = Counter()
+    found = []
+    for one in sorted(listed, reverse=True):
+        counts[one.task] += 1
+        if counts[one.task] <= most:
+            found.append(one)
+    return found
 
 
 def _read(client: sync.Client, ids: Sequence[str]) -> list[SessionView]:

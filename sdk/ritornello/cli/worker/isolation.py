@@ -133,7 +133,7 @@ class Isolation:
             kill = min(Kill(held.expires_s, _LEASE_ENDS), stop, *limits.values())
         else:  # the function has ended, and only its verdict is left
             kill = Kill(now_s() + held.lease_s, _LEASE_ENDS)
-        self.tell({"busy": Busy(session.id, label, kill)})
+        self.tell({"busy": Busy(session.id, label, kill), "last_ones": held.last_ones})
         if kill.at_s <= now_s():
             time.sleep(SPARE_S)
             os.killpg(0, signal.SIGKILL)

@@ -18,6 +18,7 @@ from ritornello import rest
 from ritornello.cli.worker.isolation import CANCELLED, LOOK_S, Busy, Kill
 from ritornello.core.clock import now_s
 from ritornello.errors import RitornelloError, SessionNotFound
+from ritornello.functions.core.allowance import kind_of
 from ritornello.functions.working.dead_workers import Loss, store_loss
 from ritornello.functions.working.witness import backend_of
 from ritornello.held import TOLD_TO_STOP
@@ -105,6 +106,8 @@ class Killer:
             return None
         if self.busy is not None and self.is_killed:
             loss = Loss(loss.consumers, self.busy.kill.reason, self.busy.id, self.busy.kill.cause)
+        if self.busy is not None:
+            loss.is_last = kind_of(loss.cause, loss.reason) in self._known.get("last_ones", ())
         backend = backend_of(self._known)
         try:
             async with asyncio.timeout(_CLUSTER_S), backend.new_client() as client:

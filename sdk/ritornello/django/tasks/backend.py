@@ -46,6 +46,7 @@ from ritornello.django.tasks.records import Enqueued, Progress, as_json, result_
 from ritornello.django.tasks.running import (
     check_arguments,
     enqueued_here,
+    make_queue,
     run_async_task,
     run_task,
 )
@@ -186,7 +187,7 @@ class Backend(BaseTaskBackend):
                 with _about(self._place):
                     call = run_async_task if is_async else run_task
                     found = _add(name, call, function_options(self.options))
-                found.has_own_attempts = True
+                make_queue(found)
                 shorten_failures()
                 _options_of[found] = self.options
             return found

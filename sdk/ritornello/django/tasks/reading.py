@@ -19,6 +19,7 @@ from ritornello.django.tasks.records import (
 )
 from ritornello.errors import SessionNotFound
 from ritornello.front import run
+from ritornello.functions.core.ending import last_end
 from ritornello.functions.definition import Definition
 from ritornello.functions.views import status_of
 from ritornello.functions.world.access import Access
@@ -40,7 +41,8 @@ async def read_progress(access: Access, function: str, id: str) -> Progress:
 
 def has_paused(view: SessionView) -> bool:
     """Whether a run has last left its worker to wait, which does not end an attempt."""
-    return bool(view.history) and view.history[-1].cause == "requested"
+    last = last_end(view)
+    return last is not None and last.cause == "requested"
 
 
 def read_task(definition: Definition, id: str) -> TaskResult:

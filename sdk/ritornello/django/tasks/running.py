@@ -5,15 +5,14 @@ makes the run begin again, unless the task asks for it or loses its worker.
 """
 
 import inspect
-import re
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import ContextVar
-from copy import copy
+from functools import partial
 from traceback import format_exception
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 from asgiref.sync import sync_to_async
@@ -41,19 +40,18 @@ from ritornello.django.tasks.records import (
 )
 from ritornello.errors import RitornelloError
 from ritornello.front import run
-from ritornello.functions.core.admission import KEEP_APART
-from ritornello.functions.core.ending import last_end
+from ritornello.functions.core.allowance import Allowance
 from ritornello.functions.core.interruptions import Later, found_in
-from ritornello.functions.execution.activation import current, within
+from ritornello.functions.definition import Definition
+from ritornello.functions.execution.activation import Activation, current, within
 from ritornello.functions.values.final import is_final, mark_final
 from ritornello.functions.world.cluster import ClusterWorld
-from ritornello.functions.world.suspects import is_death
-from ritornello.runs.failures import LOSS, LOST
-from ritornello.runs.records import in_a_row
+from ritornello.functions.world.interface import World
 from ritornello.verdicts import Park
 
-_OVERDUE = re.compile("(the step .+ was )?not done within")  # how the reason of a timeout begins
-_LOSSES_MAX = 20
+T = TypeVar("T")
+
+_DEATHS_MAX = 20
 _FAILURES_MAX = 10
 _TRACE_CHARS = 16_000  # so that all failures fit into a published value
 
@@ -61,18 +59,26 @@ enqueued_here: ContextVar[Counter[bytes] | None] = ContextVar("ritornello_enqueu
 """In a task: how often it has made each call of `enqueue` since it began from the top."""
 
 
-def run_task(enqueued: Enqueued) -> Success | None:
+def run_task(enqueued: Enqueued) -> Success | None:  # noqa: ARG001 - for `for_run`
     """Run a task of django.tasks."""
 
     async def call(task: Task, /, *args: Any, **kwargs: Any) -> Any:  # noqa: ANN401 - of any task
         return task.call(*args, **kwargs)
 
-    return run(_Execution(enqueued).work(call))
+    return run(_work(call))
 
 
-async def run_async_task(enqueued: Enqueued) -> Success | None:
+async def run_async_task(enqueued: Enqueued) -> Success | None:  # noqa: ARG001 - for `for_run`
     """Run an async task of django.tasks."""
-    return await _Execution(enqueued).work(Task.acall)
+    return await _work(Task.acall)
+
+
+async def _work(call: Callable[..., Awaitable[Any]]) -> Success | None:
+    caller = current.get()
+    assert caller is not None  # noqa: S101 - only workers call these functions
+    activation = caller.activation
+    assert isinstance(activation.definition, _OfTask)  # noqa: S101 - likewise
+    return await _Execution(activation.definition, activation.world).work(activation, call)
 
 
 def check_arguments(task: Task, args: list[Any], kwargs: dict[str, Any]) -> None:
@@ -84,35 +90,68 @@ def check_arguments(task: Task, args: list[Any], kwargs: dict[str, Any]) -> None
         raise TypeError(f"{task.module_path}: {error}") from None
 
 
+def make_queue(definition: Definition) -> None:
+    """Let each run of a function have the options of its task."""
+
+    async def for_run(enqueued: Enqueued) -> Definition:
+        return await _aside(definition, partial(_OfTask, definition, enqueued))
+
+    definition.for_run = for_run
+    # This counts before the task's module is imported, because that may be what kills workers.
+    definition.allowance = Allowance(same_death=_DEATHS_MAX)
+
+
+class _OfTask(Definition):
+    """The definition of a queue, with the options of one task."""
+
+    def __init__(self, queue: Definition, enqueued: Enqueued) -> None:
+        """Raises `InvalidTask`, TypeError for wrong arguments, and errors of the task's module."""
+        vars(self).update(vars(queue))
+        self.enqueued = enqueued
+        self.task = find_task(enqueued.task)
+        check_arguments(self.task, enqueued.args, enqueued.kwargs)
+        backend = task_backends[enqueued.backend].options
+        own = own_options(self.task, backend)
+        self.retries = retries = Retries.of(backend | own)
+        self.attempts = retries.attempts or queue.attempts
+        self.allowance = Allowance(retries.attempts or 1, self.attempts, same_death=_DEATHS_MAX)
+        self.package = self.task.module_path.partition(".")[0]
+        self.final += retries.final
+        self.timeout_s = retries.timeout_s
+        self._has_pauses = "pause" in own or "pause_max" in own  # or an operator can change them
+
+    def pause_s(self, failures: int) -> float | None:
+        return self.retries.pause_s(failures) if self._has_pauses else None
+
+    async def timed_out(self, world: World, reason: str) -> None:
+        await _Execution(self, world).time_out(reason)
+
+
 class _Execution:
     """One activation of a task's run."""
 
-    def __init__(self, enqueued: Enqueued) -> None:
-        caller = current.get()
-        assert caller is not None  # noqa: S101 - only workers call these functions
-        self._activation = caller.activation
-        self._world = caller.activation.world
-        self._definition = caller.activation.definition
-        self._enqueued = enqueued
+    def __init__(self, definition: _OfTask, world: World) -> None:
+        self._world = world
+        self._definition = definition
+        self._enqueued = definition.enqueued
+        self._task = definition.task
+        self._retries = definition.retries
         self._progress = Progress()
-        self._task: Task
-        self._retries: Retries
 
-    async def work(self, call: Callable[..., Awaitable[Any]]) -> Success | None:
+    async def time_out(self, reason: str) -> None:
+        """Tell Django that the last attempt has timed out."""
+        await self._read_progress()
+        await self._fail(TimeoutError(reason), is_last=True)
+
+    async def work(
+        self, activation: Activation, call: Callable[..., Awaitable[Any]]
+    ) -> Success | None:
         world, enqueued = self._world, self._enqueued
         # After a long `asyncio.sleep`, the run would begin again, and repeat the task's effects.
         world.pace = world.pace._replace(lone_timer_ms=sys.maxsize)
-        # Errors up to the call are retried: in a deployment, another worker may have fitting code.
-        self._check_losses()
-        await self._aside(self._find)
-        with within(None):  # again, because the task's own attempts are known only now
-            is_admitted = await world.admit(self._definition.attempts, is_task=True)
-        if not is_admitted:
-            self._activation.order.stop(KEEP_APART, at_once=True)
-            return None
         if isinstance(world, ClusterWorld):
             await self._begin(world)
-        elif not self._activation.journal.unasked:
+        elif not activation.journal.unasked:
             return None  # `ritornello check` has nothing to replay, and must not cause effects
         result = self._result(TaskResultStatus.RUNNING)
         context = [TaskContext(task_result=result)] * self._task.takes_context
@@ -124,7 +163,7 @@ class _Execution:
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:
-            if self._has_left() or found_in(error, Later):
+            if self._has_left(activation) or found_in(error, Later):
                 raise
             failure = error if isinstance(error, Exception) else RuntimeError(repr(error))
             if self._retries.attempts is None:
@@ -136,42 +175,9 @@ class _Execution:
         finally:
             enqueued_here.reset(token)
         self._progress = replace(self._progress, finished=self._definition.now_ms)
-        if not self._has_left():
+        if not self._has_left(activation):
             await self._send("task_finished", TaskResultStatus.SUCCESSFUL, value)
         return Success(value, enqueued, self._progress)
-
-    def _check_losses(self) -> None:
-        """Give up before the task's module is imported, because that may be what kills workers."""
-        last = last_end(self._world.view)
-        if last and is_death(last) and min(last.times, self._world.failures - 1) >= _LOSSES_MAX:
-            raise Park(in_a_row(self._world.failures - 1, LOSS))
-
-    def _find(self) -> None:
-        """Find the task, and give its options to this attempt."""
-        self._task = find_task(self._enqueued.task)
-        check_arguments(self._task, self._enqueued.args, self._enqueued.kwargs)
-        backend = task_backends[self._enqueued.backend].options
-        own = own_options(self._task, backend)
-        retries = self._retries = Retries.of(backend | own)
-        definition = self._activation.definition = self._definition = copy(self._definition)
-        definition.attempts = retries.attempts or definition.attempts
-        definition.package = self._task.module_path.partition(".")[0]
-        definition.final += retries.final
-        definition.timeout_s = retries.timeout_s
-        if "pause" in own or "pause_max" in own:  # otherwise, an operator can change the pauses
-            self._world.pause_s = retries.pause_s(self._world.failures)
-
-    async def _check_attempts(self) -> None:
-        """Give up if a timeout or the death of a worker has used up the attempts."""
-        last, failures = last_end(self._world.view), self._world.failures - 1
-        if last is None or not failures:
-            return
-        if last.cause == "failed" and _OVERDUE.match(last.reason):
-            if failures >= (self._retries.attempts or 1):
-                await self._fail(TimeoutError(last.reason), is_last=True)
-                raise Park(in_a_row(failures, last.reason))
-        elif is_death(last) and failures >= self._definition.attempts:
-            raise Park(in_a_row(failures, LOSS if last.cause in LOST else last.reason))
 
     def _is_last(self, error: Exception) -> bool:
         """Whether no attempt follows this error."""
@@ -179,22 +185,23 @@ class _Execution:
         is_fatal = found_in(error, Park) is not None or is_final(error, definition.final)
         return is_fatal or self._world.failures >= definition.attempts
 
+    async def _read_progress(self) -> None:
+        definition, view = self._definition, self._world.view
+        if view.history:
+            with within(None):
+                self._progress = await read_progress(definition.access, definition.name, view.id)
+
     async def _begin(self, world: ClusterWorld) -> None:
         """Count an attempt, unless the run only continues after a wait."""
-        if world.view.history:
-            access = self._definition.access
-            with within(None):
-                self._progress = await read_progress(access, self._definition.name, world.view.id)
-        await self._check_attempts()
+        await self._read_progress()
         was, now_ms = self._progress, self._definition.now_ms
         if not (was.workers and has_paused(world.view)):
             workers = (*was.workers, world.worker)
             await self._publish(Progress(workers, was.failures, was.started or now_ms, now_ms))
             await self._send("task_started", TaskResultStatus.RUNNING)
 
-    def _has_left(self) -> bool:
+    def _has_left(self, activation: Activation) -> bool:
         """Whether the activation is over, whatever the task returns or raises."""
-        activation = self._activation
         end, step = activation.order.end, activation.order.failure
         has_gone_on = step is not None and end is step.error  # after a failed step
         if isinstance(end, Exception) and has_gone_on and self._retries.attempts is None:
@@ -233,13 +240,14 @@ class _Execution:
                 one.send_robust(type(result.task.get_backend()), task_result=result)
 
         if isinstance(self._world, ClusterWorld):
-            await self._aside(send)
+            await _aside(self._definition, send)
 
     def _result(self, status: TaskResultStatus, value: Any = None) -> TaskResult:  # noqa: ANN401 - any JSON
         id = self._world.view.key or self._world.view.id
         return result_of(self._task, id, self._enqueued, status, self._progress, value)
 
-    async def _aside(self, call: Callable[[], Any]) -> Any:  # noqa: ANN401 - of any function
-        """Make a call that may block, and is no event of the run."""
-        with within(None):
-            return await sync_to_async(call)() if self._definition.is_async else call()
+
+async def _aside(definition: Definition, call: Callable[[], T]) -> T:
+    """Make a call that may block, and is no event of the run."""
+    with within(None):
+        return await sync_to_async(call)() if definition.is_async else call()

@@ -21,6 +21,7 @@ from ritornello.functions.attempts.giving_up import give_up
 from ritornello.functions.attempts.rounds import Rounds
 from ritornello.functions.attempts.staying import stay
 from ritornello.functions.core.admission import Arrival, may_stay, refusal_of, turned_away
+from ritornello.functions.core.allowance import TIMEOUT, kind_of
 from ritornello.functions.core.ending import (
     HAND_BACK_S,
     STORED,
@@ -31,14 +32,16 @@ from ritornello.functions.core.ending import (
     after_round,
     ending_of,
     hand_back_of,
+    last_end,
     store_until,
+    waited_for_code_s,
 )
 from ritornello.functions.core.interruptions import is_cancel_in
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.order import ROOM
 from ritornello.functions.core.reports import Misfit, Report, unreadable
 from ritornello.functions.definition import Definition, time_text
-from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.activation import Activation, exit_error
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
@@ -60,6 +63,7 @@ _TRACE_CHARS = 8_000
 _NOT_SEALED = "%s is not sealed, because it was started by code without sealed=True"
 _ABANDONED = "%s was cancelled without undoing its steps, because it stops before its next one: %s"
 _NO_SCHEDULE = "ended the schedule of %s, because no worker has had it for %s"
+_NO_TASK = "no live worker has code that fits %s. Such tasks wait %s for one, and then fail"
 _AFTER_FAILURE = {
     Next.RETRY: "will be retried",
     Next.PARK: "is parked",
@@ -74,13 +78,31 @@ attempting: ContextVar[tuple[str, str, str | None, int] | None] = ContextVar(
 """For logs: the name of the current run's function, the run's id and key, and the attempt."""
 
 
+class NoTask(Exception):
+    """This code cannot run the task of a run."""
+
+    def __init__(self, error: Exception) -> None:
+        super().__init__(summary_of(error))
+        self.error = error
+
+
 async def function_of(activation: Activation) -> Callable[[], Any]:
-    """Bind the arguments of a run to its function. Raises TypeError for wrong arguments."""
+    """Bind the arguments of a run to its function, and give a task its own definition.
+
+    Raises TypeError for wrong arguments, and `NoTask`.
+    """
     definition, call = activation.definition, activation.journal.call
     if isinstance(call.args, str):
         call = await definition.large.with_arguments(call)
         activation.know(call)
     args, kwargs = definition.arguments(call)
+    if definition.for_run is not None:
+        try:
+            activation.adopt(await definition.for_run(*args, **kwargs))
+        except Exception as error:  # noqa: BLE001 - of any import
+            raise NoTask(error) from None
+        except SystemExit as error:
+            raise NoTask(exit_error(error)) from None
     return partial(definition.call, *args, **kwargs)
 
 
@@ -149,6 +171,7 @@ class Attempt:
         except (TypeError, SecretMissing) as error:
             return await self._refuse(unreadable(error, None))
         may_share_process = await world.admit(definition.attempts)
+        world.allow(definition.allowance)
         activation = self.activation = self._activate(world, definition, journal)
         times = None
         if may_share_process and definition.timeout_s is not None:
@@ -159,11 +182,12 @@ class Attempt:
         arrival = Arrival(
             world.view,
             world.failures,
-            None if definition.has_own_attempts else definition.attempts,
+            definition.allowance,
             definition.can_undo,
             may_share_process,
             has_cancel=bool(messages) and is_cancel_in(messages, journal.taken),
             times=times,
+            is_task=definition.for_run is not None,
         )
         if (ending := turned_away(arrival, journal)) is not None:
             if ending.next is not Next.CATCH_UP:
@@ -213,18 +237,39 @@ class Attempt:
             function = await function_of(activation)
         except TypeError as error:
             return await self._refuse(unreadable(error, activation.journal))
+        except NoTask as lack:
+            return await self._refuse(Report(lack.error, Misfit.TASK))
+        if arrival.is_task and (ending := await self._admit_task(activation, arrival)):
+            return ending
         if may_stay(arrival) and not (world.is_test or world.can_kill):
             activation.stay = stay
         report = await activation.execute(function)
         if world.is_stored:
             return STORED
-        self._definition = activation.definition  # a task gives it options of its own
         # If the last wait for a message has timed out, the run must not end if one has come since.
         if not activation.is_blank and activation.order.needs_all_messages:
             self._seen = activation.order.seen
-        if report.misfit and (ending := hand_back_of(report, await self._others_for(report))):
+        if report.misfit and (ending := self._hand_back(report, await self._others_for(report))):
             return ending
         return await self._decide(await self._clean_up(activation, arrival, report))
+
+    async def _admit_task(self, activation: Activation, arrival: Arrival) -> Ending | None:
+        """Pass `admission` again, with the task's own options."""
+        definition = self._definition = activation.definition
+        world = self._world
+        may_share_process = await world.admit(definition.attempts, is_task=True)
+        world.allow(definition.allowance)
+        arrival = replace(
+            arrival, allowance=definition.allowance, may_share_process=may_share_process
+        )
+        if (ending := turned_away(arrival, activation.journal)) is not None:
+            return ending
+        if (refusal := refusal_of(arrival)) is None:
+            return None
+        last = last_end(world.view)
+        if last is not None and kind_of(last.cause, last.reason) == TIMEOUT:
+            await definition.timed_out(world, last.reason)
+        return await self._refuse(refusal)
 
     async def _clean_up(self, activation: Activation, arrival: Arrival, report: Report) -> Report:
         """Close what the function has left open, and complete its report."""
@@ -250,7 +295,18 @@ class Attempt:
     async def _refuse(self, report: Report) -> Ending:
         """End an attempt whose function is not called."""
         others = await self._others_for(report) if report.misfit else None
-        return hand_back_of(report, others) or await self._decide(report, others)
+        return self._hand_back(report, others) or await self._decide(report, others)
+
+    def _hand_back(self, report: Report, others: int | None) -> Ending | None:
+        world = self._world
+        waited_s = waited_for_code_s(world.view, world.failures, world.now_ms)
+        ending = hand_back_of(report, others, waited_s)
+        if ending and not others and report.misfit is Misfit.TASK and report.error:
+            lack = summary_of(report.error)
+            if lack not in self._definition.lacks:
+                self._definition.lacks.add(lack)
+                log.warning(_NO_TASK, self._run, time_text(HAND_BACK_S), exc_info=report.error)
+        return ending
 
     async def _others_for(self, report: Report) -> int | None:
         error, ends = report.error, self._world.view.history
@@ -283,7 +339,7 @@ class Attempt:
             world.failures,
             self._definition.attempts,
             self._definition.final,
-            world.pause_s,
+            self._definition.pause_s(world.failures),
             # The successor of a worker that stops may not have started yet.
             fits_nobody=others == 0 and not world.is_stopping,
         )

@@ -12,16 +12,17 @@
         has missed its time, with `missed="skip"`              ends the round
         has missed the next time too                           goes on below, with a new round
 
-    has used up its attempts                                   gives it up
+    has used up its attempts: see `allowance`                  gives it up
     is cancelled, and this code cannot undo                    reports a misfit
     is anything else                                           calls the function
 
 In the upper rows there is no attempt, so hooks see nothing. The lower rows are attempts, and
-`ending` decides what becomes of the run.
+`ending` decides what becomes of the run. A task passes the table again when its options are known.
 """
 
 from msgspec import Struct
 
+from ritornello.functions.core.allowance import Allowance
 from ritornello.functions.core.ending import (
     Ending,
     Next,
@@ -52,11 +53,12 @@ class Arrival(Struct, frozen=True):
 
     view: SessionView
     failures: int  # in a row, if this attempt counts as one
-    attempts: int | None  # None if each run sets and checks its own, as a task of Django does
+    allowance: Allowance
     can_undo: bool
     may_share_process: bool
     has_cancel: bool
     times: Timetable | None  # for a round of a schedule
+    is_task: bool = False
 
 
 def turned_away(run: Arrival, journal: Journal) -> Ending | None:
@@ -95,8 +97,9 @@ def _if_late(run: Arrival, journal: Journal, times: Timetable, plan: Times) -> E
 
 def refusal_of(run: Arrival) -> Report | None:
     """Decide by the lower rows. None means that the function is called."""
-    if run.attempts is not None and run.failures > run.attempts:  # it may kill its workers
-        return Report(spent=in_a_row(run.failures - 1, _last_failure(run.view)))
+    failed = run.failures - 1
+    if failed and run.allowance.is_spent(last_end(run.view), failed):  # it may kill its workers
+        return Report(spent=in_a_row(failed, _last_failure(run.view)))
     if run.has_cancel and not run.can_undo:
         return Report(TypeError(_CANNOT_UNDO), Misfit.CODE)
     return None
@@ -104,7 +107,7 @@ def refusal_of(run: Arrival) -> Report | None:
 
 def may_stay(run: Arrival) -> bool:
     """Whether the function may go on after a wait without passing this table again."""
-    return run.failures == 1 and run.times is None and run.attempts is not None
+    return run.failures == 1 and run.times is None and not run.is_task
 
 
 def _last_failure(view: SessionView) -> str:

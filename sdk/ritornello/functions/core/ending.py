@@ -3,6 +3,7 @@
     The attempt                   and                             The run
     lacks a secret                                                is handed back
     has code that does not fit    another worker may fit          is handed back
+    lacks its task                has not failed, for 10 minutes  is handed back
 
     has any error                 was cancelled meanwhile         comes back at once, to undo
     has raised `Park`                                             is parked
@@ -31,6 +32,7 @@ Some facts cost a request, so the table returns a `Need` when it gets to them.
 """
 
 from enum import auto
+from itertools import takewhile
 from typing import NamedTuple, Protocol
 
 from msgspec import Struct
@@ -46,7 +48,8 @@ from ritornello.runs.records import HANDED_BACK, NEEDS_SECRET, in_a_row, own_rea
 from ritornello.times import seconds_of
 from ritornello.verdicts import Park, Remove, Store, Verdict
 
-HAND_BACK_S = 600  # so long does a schedule outlast the last worker that has it
+HAND_BACK_S = 600  # so long does a schedule or a task wait, if no worker has it
+_HAND_BACK_MIN_S = 5
 _LATER_MAX_S = 10 * 365 * 86_400  # the cluster's default limit
 _NO_VERDICT = (
     "it returned {}(), which only handlers may do: return the result or nothing, and raise Park() "
@@ -120,12 +123,30 @@ _FINISH = Ending(Next.FINISH)
 _REMOVE = Ending(Next.REMOVE, Remove())
 
 
-def hand_back_of(report: Report, others: int | None) -> Ending | None:
-    """Decide by the first two rows. `others` counts the live workers that may fit."""
+def hand_back_of(report: Report, others: int | None, waited_s: float | None) -> Ending | None:
+    """Decide by the first three rows. `others` counts the live workers that may fit.
+
+    `waited_s` comes from `waited_for_code_s`. A website is often deployed before its workers.
+    """
     if report.misfit is Misfit.SECRET and isinstance(report.error, SecretMissing):
         reason = NEEDS_SECRET + report.error.secret_id  # however long until a worker has it
         return Ending(Next.VERDICT, Store(HAND_BACK.after, reason, "shutdown"))
-    return Ending(Next.VERDICT, HAND_BACK) if others else None
+    if others:
+        return Ending(Next.VERDICT, HAND_BACK)
+    if report.misfit is Misfit.TASK and waited_s is not None and waited_s < HAND_BACK_S:
+        after_s = max(waited_s / 4, _HAND_BACK_MIN_S)
+        return Ending(Next.VERDICT, Store(after_s, HAND_BACK.reason, "shutdown"))
+    return None
+
+
+def waited_for_code_s(view: SessionView, failures: int, now_ms: int) -> float | None:
+    """How long workers have handed a run back. None if it has failed before this attempt."""
+    if failures > 1:
+        return None
+    # A worker that stops may have returned the run in between.
+    since = takewhile(lambda one: one.cause == "shutdown", reversed(view.history))
+    times_ms = (one.first_ms for one in since if one.reason == HAND_BACK.reason)
+    return (now_ms - min(times_ms, default=now_ms)) / 1000
 
 
 def ending_of(report: Report, run: Circumstances) -> Ending | Need:

@@ -17,6 +17,7 @@ class Misfit(Choices):
 
     SECRET = auto()  # this worker lacks a secret
     CODE = auto()  # its code cannot begin the run, or takes another path than the journal
+    TASK = auto()  # its code lacks the run's task, or the task does not take the arguments
     TYPES = auto()  # the run is new, and an argument has the wrong type
     EARLY_ERROR = auto()  # the function fails where other code has come further
     UNKNOWN_NAME = auto()  # the run has a patch or a named step that the code has not asked for

@@ -24,6 +24,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ritornello.errors import RitornelloError
+from ritornello.functions.core.allowance import TIMEOUT
 from ritornello.functions.core.fitting import HAND_BACK
 from ritornello.functions.core.interruptions import Later, follows_cancel
 from ritornello.functions.core.journal import Diverged, Journal
@@ -405,6 +406,11 @@ class Activation(ABC):
             after_s = min(max(asleep.due_ms - self.world.now_ms, 0), _SLEEP_MAX_MS) / 1000
         return Store(after_s, SLEEPS, seen=asleep.seen)
 
+    def adopt(self, definition: Definition) -> None:
+        """Go on with the definition for this run. Its `timeout` begins now."""
+        self.definition = definition
+        self._begun_ms = self.world.now_ms
+
     def know(self, call: Call) -> None:
         """Tell steps apart by the ids and times in a call, but not by those in its context."""
         self.known.add(msgspec.json.encode(call.with_context({})))
@@ -531,7 +537,8 @@ class Activation(ABC):
         if self.world.is_stopping:
             self.order.must_leave(_STOPPING)
         elif timeout_s is not None and self.clock_ms - self._begun_ms >= 1000 * timeout_s:
-            self.order.must_leave(Store(None, f"not done within {timeout_s:g} s", "failed"))
+            after = 0 if TIMEOUT in self.world.allowance.last_ones(self.world.failures) else None
+            self.order.must_leave(Store(after, f"not done within {timeout_s:g} s", "failed"))
 
     async def _perform(self, decision: Decision) -> None:
         try:

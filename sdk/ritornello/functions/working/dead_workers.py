@@ -41,6 +41,7 @@ class Loss(msgspec.Struct):
     reason: str
     run: str = ""  # the run for which it was killed, if any. Then no other session has failed
     cause: StoreCause = "failed"
+    is_last: bool = False  # whether its run has no attempt left, so that a worker must give it up
 
 
 def take_over(backend: Backend, loss: Loss, timeout_s: float = TIMEOUT_S) -> None:
@@ -93,7 +94,7 @@ async def _store(client: Client, view: SessionView, consumer: str, loss: Loss) -
         if loss.cause == "shutdown" or loss.run not in {"", view.id}:
             await session.store(0, cause="shutdown", reason=TOLD_TO_STOP)
         else:
-            after = 0 if is_first and not loss.run else None
+            after = 0 if loss.is_last or (is_first and not loss.run) else None
             await session.store(after, cause="failed", reason=loss.reason)
     except RitornelloError:  # another worker holds it, or it comes back when its lease expires
         return False

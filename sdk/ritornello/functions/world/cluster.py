@@ -13,6 +13,7 @@ from ritornello.core.frames import Linked
 from ritornello.core.requests import Request, Stay
 from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
+from ritornello.functions.core.allowance import DEATH, Allowance, kind_of
 from ritornello.functions.core.ending import last_end
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.log import log
@@ -148,6 +149,7 @@ class ClusterWorld(World):
             self._can_reset = not isinstance(error, BadRequest)  # the cluster is older
         else:
             self.failures = 1
+            self.allow(self.allowance)
 
     async def replace(self, call: bytes, taken: Collection[int]) -> None:
         await self.session.change("replace", call, taken=taken)
@@ -231,9 +233,18 @@ class ClusterWorld(World):
             else:  # C code has held the GIL
                 look()
 
+    def allow(self, allowance: Allowance) -> None:
+        self.allowance = allowance
+        last_ones = allowance.last_ones(self.failures)
+        if last_ones != self._held.last_ones:
+            self._held.last_ones = last_ones
+            if self.session.limiter is not None:
+                self.session.limiter(self, None, "")  # changes no limit, but tells the parent now
+
     async def admit(self, attempts: int, *, is_task: bool = False) -> bool:
         last = last_end(self.view) if self.view.history else None
-        if last is None or not suspects.is_death(last) or self.is_test or self.failures > attempts:
+        has_died = last is not None and kind_of(last.cause, last.reason) == DEATH
+        if not has_died or self.is_test or self.failures > attempts:
             return True
         is_suspect = self.failures >= min(suspects.SUSPECT_ATTEMPT, attempts)
         if not suspects.enter(self, is_suspect=is_suspect):

@@ -12,6 +12,7 @@ from ritornello.core.frames import Linked
 from ritornello.core.levels import NEWEST_LEVEL
 from ritornello.errors import BadRequest, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
+from ritornello.functions.core.allowance import Allowance
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import Pace, Wait
 from ritornello.functions.values.sealing import Seal, opened_journal, readable_reason, sealed_call
@@ -48,7 +49,6 @@ class World(ABC):
 
     pace = Pace()
     worker = ""  # the worker's name, for records
-    pause_s: float | None = None  # before a retry; by default, the theme's policy decides
     can_kill = False  # whether a time limit stops even code that blocks
     is_stored = False  # whether the worker no longer holds the run after `stay`
     is_test = False  # whether time passes only between activations
@@ -58,6 +58,7 @@ class World(ABC):
     # to any release with its level, so the run must get no record that such workers refuse.
     level: int = NEWEST_LEVEL
     seal: Seal | None = None  # set by `read_journal` if the run is sealed
+    allowance = Allowance()  # see `allow`
     _error = ""  # the summary of this attempt's failure
 
     def __init__(self, view: SessionView) -> None:
@@ -184,6 +185,13 @@ class World(ABC):
 
     def limit_step(self, step: Wait, seconds: float | None, spare_s: float = 0) -> None:  # noqa: B027 - optional
         """If `can_kill`, kill a step `spare_s` after its timeout. None ends the limit."""
+
+    def allow(self, allowance: Allowance) -> None:
+        """Say how many attempts may fail. After the last one, the run comes back at once.
+
+        Only a worker can give up, because that may need the function's options and secrets.
+        """
+        self.allowance = allowance
 
     async def admit(self, attempts: int, *, is_task: bool = False) -> bool:  # noqa: ARG002
         """Whether the run may begin in this process now: see `suspects`."""

@@ -9,22 +9,13 @@ other run whose worker has died.
 import threading
 from collections.abc import Hashable
 
-from ritornello.models import Cause
-from ritornello.runs.failures import LOST
-
 # A suspect waits before it begins. If it kills the process, the others are handed back by then.
 PAUSE_S = 0.25
 
-# The reasons with which `ritornello run` stores the runs of a dead worker
-_DEATHS = ("the worker was killed", "the worker exited", "the worker's process", "its lease has")
 SUSPECT_ATTEMPT = 3
 
 _here: dict[Hashable, bool] = {}  # the runs whose last worker died, and whether each is a suspect
 _lock = threading.Lock()
-
-
-def is_death(end: Cause) -> bool:
-    return end.cause in LOST or (end.cause == "failed" and end.reason.startswith(_DEATHS))
 
 
 def enter(run: Hashable, *, is_suspect: bool) -> bool:

@@ -76,6 +76,8 @@ class AttemptScript(ritornello.Hooks):
         app, say = ritornello.sync.App("http://cluster.invalid", hooks=[self]), self.output.append
         world = _World(given, say)
         app.function(attempts=3, final=KeyError, **options)(_function(app, world, body))
+        (definition,) = app.definitions
+        definition.pause_s = lambda _: given.pause_s
 
         async def theme(*_):
             say("read the policy")
@@ -89,7 +91,7 @@ class AttemptScript(ritornello.Hooks):
         logged = patch.multiple(log, _log=note, isEnabledFor=bool)
         with logged, patch.object(Client, "theme", theme):
             try:
-                verdict = run(Attempt(*app.definitions, world, ThreadActivation).work())
+                verdict = run(Attempt(definition, world, ThreadActivation).work())
             except Exception as error:  # noqa: BLE001 - as a worker does
                 say(f"the worker counts a failure: {error!r}")
             else:
@@ -175,7 +177,6 @@ class _World(World):
         super().__init__(_view_of(given))
         self.given = given
         self.is_stopping = given.stopping
-        self.pause_s = given.pause_s
         self._say = say
 
     async def admit(self, _):

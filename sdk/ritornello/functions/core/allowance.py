@@ -1,0 +1,54 @@
+"""How many attempts may fail in a row? That depends on how the last one has ended.
+
+                               a timeout          a death             anything else
+    a function                 `attempts`         `attempts`          `attempts`
+    a task before its import   no limit           20 of this kind     no limit
+    a task                     `attempts`, or 1   `attempts`, or 20   no limit
+
+This is for the failures after which no worker could give up at once. A task has no limit for the
+others, because a worker without its code may have failed it without running it.
+"""
+
+import re
+from math import inf
+
+from msgspec import Struct
+
+from ritornello.models import Cause
+from ritornello.runs.failures import LOST
+
+TIMEOUT, DEATH, OTHER = "timeout", "death", "other"
+
+_TIMEOUT = re.compile("(the step .+ was )?not done within")
+# The reasons with which `ritornello run` stores the runs of a dead worker
+_DEATHS = ("the worker was killed", "the worker exited", "the worker's process", "its lease has")
+
+
+class Allowance(Struct, frozen=True):
+    """A row of the table."""
+
+    timeout: float = inf
+    death: float = inf
+    other: float = inf
+    same_death: float = inf
+
+    def is_spent(self, last: Cause | None, failures: int) -> bool:
+        """Whether a run is given up after this many failures in a row, and their last one."""
+        kind = OTHER if last is None else kind_of(last.cause, last.reason)
+        if last is not None and kind == DEATH and min(last.times, failures) >= self.same_death:
+            return True
+        return kind in self.last_ones(failures)
+
+    def last_ones(self, failures: int) -> tuple[str, ...]:
+        """The kinds of failures that use it up, if they are the last of this many."""
+        if failures < min(self.timeout, self.death, self.other):
+            return ()
+        limits = {TIMEOUT: self.timeout, DEATH: self.death, OTHER: self.other}
+        return tuple(kind for kind, limit in limits.items() if failures >= limit)
+
+
+def kind_of(cause: str, reason: str) -> str:
+    """The column of the table for an attempt that has ended like this."""
+    if cause in LOST or (cause == "failed" and reason.startswith(_DEATHS)):
+        return DEATH
+    return TIMEOUT if cause == "failed" and _TIMEOUT.match(reason) else OTHER
