@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import lru_cache
 
 from ritornello_api.node.readonly import Session
-from ritornello_runs.causes import cause_in, cause_of
+from ritornello_runs.causes import Failure, cause_in, cause_of
 from ritornello_runs.records import call_of
 from ritornello_runs.tasks import task_of
 from ritornello_state import Phase
@@ -15,7 +15,7 @@ from ritornello_state.limits import MINUTE_MS
 from ritornello_state.operations import CAUSE_NAMES
 from ritornello_state.shards import Shards
 
-Note = tuple[str, str, str, int]  # the cause, the step, the task, and `first_failure_ms`
+Note = tuple[str, str, str, str, int]  # cause, old name, step, task, and `first_failure_ms`
 Notes = Shards[int, Note]  # of parked runs, by id
 _shared = lru_cache(256)(tuple)  # returns one object for equal notes, to save memory
 
@@ -26,12 +26,12 @@ def is_run(session: Session) -> bool:
     return first.startswith(b'{"function":') or call_of(first) is not None
 
 
-def cause_of_session(session: Session) -> tuple[str, str, str]:
-    """The cause, the error and the step of the run in a session."""
+def cause_of_session(session: Session) -> Failure:
+    """The last failure of the run in a session."""
     for one in reversed(session.history):
         if (ending := CAUSE_NAMES[one.cause]) != "shutdown":
             return cause_of(ending, one.reason, session.chunks)
-    return "", "", ""
+    return Failure()
 
 
 def first_failure_ms(session: Session) -> int:
@@ -49,7 +49,7 @@ def first_failure_ms(session: Session) -> int:
 def note(notes: Notes, session: Session | None, name_of: Callable[[int], str]) -> None:
     """Add a note if the session is a parked run."""
     if session is not None and session.phase is Phase.PARKED and is_run(session):
-        cause, _, step = cause_of_session(session)
+        cause, _, step, old_name = cause_of_session(session)
         task = task_of(name_of(session.theme.theme_id), session.group)
         first_ms = first_failure_ms(session) if cause else 0
-        notes.put(session.session_id, _shared((cause, step, task, first_ms)))
+        notes.put(session.session_id, _shared((cause, old_name, step, task, first_ms)))

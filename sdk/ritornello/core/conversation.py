@@ -264,6 +264,8 @@ class Conversation:
         is_late = held.begun_s + held.total_s <= self.now()
         if is_late:
             reason = f"not done within {held.total_s:g} s"
+            if (explain := held.explain) is not None:
+                reason = explain(reason, None)
         else:
             reason = f"no progress for {held.progress_s:g} s"
         self._end_it(held, "failed", reason, at_once=is_late and "timeout" in held.last_ones)

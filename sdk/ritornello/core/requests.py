@@ -194,6 +194,8 @@ class Held:
     total_s: float = FOREVER  # time limit for the work on it
     # The kinds of failures after which a worker gives up, so that no pause is needed
     last_ones: tuple[str, ...] = ()
+    # Completes the reason when a time limit is exceeded. Also gets the limit's key, if it has one.
+    explain: Callable[[str, Any], str] | None = None
 
     def __post_init__(self) -> None:
         self.expires_s = self.since_s

@@ -1,12 +1,16 @@
 """Names the cause of a run's failure, so that runs with the same problem are counted together.
 
-The same type of error at the same place is one cause. A failure without a traceback, such as a
-timeout or a `Park`, is named by its text without ids.
+The same type of error at the same place is one cause. The place is the innermost line of the
+program's own code. Only workers know which code that is, so they write it into the texts of
+tracebacks and timeouts. A failure without a traceback is named by its text without ids.
+
+Filters also accept the *old name* of a cause, which release 0.7.0 shows and scripts may have.
 """
 
 import re
 from collections.abc import Sequence
 from functools import lru_cache
+from typing import NamedTuple
 
 import msgspec
 
@@ -19,6 +23,17 @@ _COMPARED_CHARS = 100  # the cluster may have shortened a reason
 _TYPE = re.compile(r"(?:[\w<>]+\.)*_?[A-Z]\w*(?=: |$)")
 _FRAME = re.compile(r'(?:.*[/\\])?(.*)", line ([0-9]+)')
 _IDS = re.compile(r"""(?<!\S)(?:'[^']*'|"[^"]*"|[^\s0-9@]*[0-9@]\S*)""")
+_TIMEOUT = re.compile(r"((?:the step .+ was )?not done within \S+ s) at (.+?:[0-9]+)(?:, from .*)?")
+_OWN_PLACE = "In your code at "  # begins a traceback that ends somewhere else
+
+
+class Failure(NamedTuple):
+    """Why an open run has failed. All fields are empty if it has not."""
+
+    cause: str = ""
+    error: str = ""
+    step: str = ""
+    old_name: str = ""  # with the last line of the traceback as its place
 
 
 class _Note(msgspec.Struct, gc=False):
@@ -28,45 +43,77 @@ class _Note(msgspec.Struct, gc=False):
 _notes = msgspec.json.Decoder(_Note)
 
 
-def cause_of(ending: str, reason: str, chunks: Sequence[bytes]) -> tuple[str, str, str]:
-    """The cause, the error and the step of an open run. All are empty if it has not failed.
+def with_places(timeout: str, places: Sequence[str]) -> str:
+    """Add lines of code to the reason of a timeout, from the innermost one."""
+    return one_line(f"{timeout} at {', from '.join(places)}") if places else timeout
+
+
+def with_own_place(trace: str, place: str) -> str:
+    """Name the program's own line in a traceback, unless that is its last line anyway."""
+    if place in {"", _last_place(trace)}:
+        return trace
+    return f"{_OWN_PLACE}{one_line(place)}\n{trace}"
+
+
+def cause_of(ending: str, reason: str, chunks: Sequence[bytes]) -> Failure:
+    """The failure of an open run.
 
     `ending` and `reason` are those of the last attempt in the history of its session.
     """
     if ending in LOST:
-        return LOSS, LOSS, ""
+        return Failure(LOSS, LOSS)
     if ending != "parked" and ending not in FAILURES:
-        return "", "", ""
+        return Failure()
     error = error_in(reason) or "no reason was given"
     for chunk in chunks[:-_RECORDS_MAX:-1]:
         note = read_as(_notes, chunk) if chunk.startswith(b'{"n":0,') else None
         # A note with another error belongs to an earlier failure.
         if note and (found := note.trouble) and found.error.startswith(error[:_COMPARED_CHARS]):
-            kind = found.error.partition(":")[0]
-            frame = found.trace.rpartition('  File "')[2].partition("\n")[0]
-            return _placed(kind, found.step, frame), found.error, found.step
+            return _failure_in(found)
     is_park = ending == "parked" and error == reason
-    return _without_ids(error) if is_park else cause_in(error), error, ""
+    return Failure(_without_ids(error) if is_park else cause_in(error), error)
 
 
 def cause_in(error: str) -> str:
     """The cause of a failure of which only the error's line is known, as for an ended run."""
     error = error_in(error)
+    if timeout := _TIMEOUT.fullmatch(error):
+        return f"{_without_ids(timeout[1])} at {one_line(timeout[2])}"
     kind = _TYPE.match(error)
     return _without_ids(error) if kind is None else _placed(kind[0], "", "")
 
 
-def is_cause(wanted: str, cause: str) -> bool:
-    """Whether a filter selects a cause. It has the whole cause, or only the type of the error."""
-    return wanted == cause or (
-        " " not in wanted and cause.startswith((f"{wanted} at ", f"{wanted} in the step "))
-    )
+def is_cause(wanted: str, cause: str, old_name: str = "") -> bool:
+    """Whether a filter selects a cause. It has either name, or only the type of the error."""
+    if wanted in {cause, old_name}:
+        return True
+    if " " not in wanted:
+        return cause.startswith((f"{wanted} at ", f"{wanted} in the step "))
+    timeout = _TIMEOUT.fullmatch(cause)
+    return timeout is not None and wanted == timeout[1]  # its old name has no place
+
+
+def _failure_in(trouble: Trouble) -> Failure:
+    kind, step = trouble.error.partition(":")[0], trouble.step
+    cause = old_name = _placed(kind, step, _last_place(trouble.trace))
+    if trouble.trace.startswith(_OWN_PLACE):
+        cause = _placed(kind, step, trouble.trace.partition("\n")[0].removeprefix(_OWN_PLACE))
+    return Failure(cause, trouble.error, step, old_name)
+
+
+def _last_place(trace: str) -> str:
+    return _place_in(trace.rpartition('  File "')[2].partition("\n")[0])
 
 
 @lru_cache(256)
-def _placed(kind: str, step: str, frame: str) -> str:
+def _place_in(frame: str) -> str:
     found = _FRAME.match(frame)
-    place = "an unknown place" if found is None else f"{found[1]}:{found[2]}"
+    return "" if found is None else f"{found[1]}:{found[2]}"
+
+
+@lru_cache(256)
+def _placed(kind: str, step: str, place: str) -> str:
+    place = place or "an unknown place"
     return one_line(f"{kind}{f' in the step {step}' if step else ''} at {place}"[:500])
 
 

@@ -208,6 +208,29 @@ def test_a_step_that_blocks_beyond_its_own_timeout_is_killed(shop: Shop, functio
     assert re.search("(ask|block) was not done within 0.5 s$", view.history[0].reason)
 
 
+@pytest.mark.parametrize(
+    ("function", "caller"),
+    [
+        ("limited", "    block(how, seconds)"),
+        pytest.param("step_limited", "        block(how, seconds)", marks=pytest.mark.dear),
+        pytest.param("def_limited", "    app.step.options(timeout=0.5)(b", marks=pytest.mark.dear),
+        pytest.param(
+            "thread_limited", "    await app.aio.step.options(timeout=0.5,", marks=pytest.mark.dear
+        ),
+    ],
+)
+def test_a_killed_run_says_where_it_hung(shop: Shop, function: str, caller: str) -> None:
+    lines = [*enumerate(PROGRAM.splitlines(), 1)]
+    sleeps = next(number for number, line in lines if "else time.sleep(seconds)" in line)
+    calls = next(number for number, line in lines if line.startswith(caller))
+    run = shop.start(function, "sleep", 20)
+    with shop.run("--isolate") as process:
+        reason = shop.when(run, lambda view: view.history).history[0].reason
+        output = rest_of(process)
+    assert f" s at shop.py:{sleeps}, from shop.py:{calls}" in reason
+    assert f'shop.py", line {sleeps}, in block' in output
+
+
 def test_the_limit_of_a_run_does_not_count_for_the_next_one(shop: Shop) -> None:
     with shop.run("--isolate", "--max-runs", 2) as process:
         calls = [("quick",), ("slow", "gil", 1), ("quick",)]

@@ -559,6 +559,52 @@ def test_failures_go_by_task_and_cause(shop, tasks, mails, worker, caplog):
     assert tasks.record.get_result(other.id).status == "FAILED"
 
 
+REPORTS = """
+import asyncio, threading
+from django.db import connection
+from django.tasks import task
+
+release = threading.Event()
+
+@task
+def report(table):
+    with connection.cursor() as cursor:
+        cursor.execute(f"select * from {table}")
+        cursor.execute("select nothing from shop_entry")
+
+@task(timeout=1)
+def blocks():
+    release.wait(60)
+
+@task(timeout=1)
+async def waits():
+    await asyncio.Event().wait()
+"""
+
+
+def test_causes_name_the_lines_of_an_installed_task(shop, worker, tmp_path, monkeypatch, caplog):
+    (tmp_path / "site-packages").mkdir()
+    (tmp_path / "site-packages" / "reports.py").write_text(REPORTS)
+    monkeypatch.syspath_prepend(tmp_path / "site-packages")
+    reports = import_module("reports")
+    try:
+        reports.report.enqueue("missing")
+        reports.report.enqueue("shop_entry")
+        reports.blocks.enqueue()
+        reports.waits.enqueue()
+        worker.advance(0)
+    finally:
+        reports.release.set()
+        del sys.modules["reports"]
+    assert {one.value for one in shop.app.count_runs().counts} == {
+        "OperationalError at reports.py:11",
+        "OperationalError at reports.py:12",
+        "not done within … s at reports.py:16",
+        "not done within … s at reports.py:20",
+    }
+    assert "2 times" not in caplog.text  # each has its traceback
+
+
 def test_what_users_of_celery_are_told_to_write(shop, tasks, ritornello_server):
     from django.tasks.exceptions import TaskResultDoesNotExist
 

@@ -78,9 +78,10 @@ class Filters:
         is_stored = self.phase in {"planned", "sleeping", "waiting"}
         return is_stored or {self.failed, self.parent, self.argument} != {None}
 
-    def allows(self, cause: str, step: str) -> bool:
+    def allows(self, cause: str, old_name: str, step: str) -> bool:
         """Whether a failure with this cause and step passes."""
-        return self.step in {None, step} and (not self.cause or is_cause(self.cause, cause))
+        has_cause = not self.cause or is_cause(self.cause, cause, old_name)
+        return has_cause and self.step in {None, step}
 
 
 async def show_all(call: Call) -> web.Response:
@@ -287,8 +288,8 @@ def may_pass(filters: Filters, session: Session) -> bool:
     if filters.reason and filters.reason not in session.last_reason.casefold():
         return False
     if filters.cause or filters.step:
-        cause, _, step = cause_of_session(session)
-        if not filters.allows(cause, step):
+        cause, _, step, old_name = cause_of_session(session)
+        if not filters.allows(cause, old_name, step):
             return False
     search = filters.search and filters.search.casefold()
     return (

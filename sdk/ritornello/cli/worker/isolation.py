@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ritornello.core.clock import now_s
-from ritornello.core.requests import Stage
+from ritornello.core.requests import Held, Stage
 from ritornello.fields import StoreCause
 from ritornello.handlers import AnyWorker
 from ritornello.held import TOLD_TO_STOP, HeldSession
@@ -29,6 +29,7 @@ from ritornello.runs.lines import one_line
 VARIABLE = "RITORNELLO_ISOLATION"  # the descriptor of the socket to the parent
 LOOK_S = 0.1
 SPARE_S = 1.0  # if the parent has not killed the worker this long after its time, it is gone
+_EXPLAIN_S = 0.5  # after a time limit, the parent waits so long to hear where the run hangs
 _LEASE_ENDS = "its lease has ended, because its process was blocked or cut off from the cluster"
 
 
@@ -130,7 +131,8 @@ class Isolation:
             kill = CANCELLED if held.loss.cause == "removed" else Kill(0, _LEASE_ENDS)
         elif held.stage is Stage.HELD:
             stop = Kill(self.stop_s, TOLD_TO_STOP, "shutdown")
-            kill = min(Kill(held.expires_s, _LEASE_ENDS), stop, *limits.values())
+            timeouts = [_explained(held, key, one) for key, one in limits.items()]
+            kill = min(Kill(held.expires_s, _LEASE_ENDS), stop, *timeouts)
         else:  # the function has ended, and only its verdict is left
             kill = Kill(now_s() + held.lease_s, _LEASE_ENDS)
         self.tell({"busy": Busy(session.id, label, kill), "last_ones": held.last_ones})
@@ -142,3 +144,11 @@ class Isolation:
         """Change what the parent knows."""
         with self._lock, suppress(OSError):  # the parent has gone
             self._parent.sendall(msgspec.json.encode(fields) + b"\n")
+
+
+def _explained(held: Held, key: Hashable, kill: Kill) -> Kill:
+    """The kill for a time limit. Only a process that is blocked as a whole needs the extra time."""
+    if now_s() < kill.at_s:
+        return kill._replace(at_s=kill.at_s + _EXPLAIN_S)
+    explain = held.explain
+    return kill._replace(at_s=0, reason=explain(kill.reason, key) if explain else kill.reason)

@@ -37,7 +37,7 @@ class _OneTraceback(logging.Filter):
 
     def _count(self, task: str, error: Exception) -> int:
         places = [(frame.f_code, line) for frame, line in walk_tb(error.__traceback__)]
-        cause = task, type(error), *places[-1:]
+        cause = task, type(error), *places  # all errors of a library may share the last one
         with self._counting:
             if time.monotonic() >= self._until_s:
                 self._counts.clear()

@@ -43,10 +43,12 @@ from ritornello.functions.core.reports import Misfit, Report, unreadable
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Activation, exit_error
 from ritornello.functions.execution.current import CurrentRun
+from ritornello.functions.execution.places import place_of_error
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.world.interface import World
+from ritornello.runs.causes import with_own_place
 from ritornello.runs.failures import failures_in_a_row
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import (
@@ -469,6 +471,7 @@ class Attempt:
         failure = activation.order.failure
         step = "" if failure is None else failure.record.step or ""
         trace = "".join(format_exception(error))[-_TRACE_CHARS:]
+        trace = with_own_place(trace, place_of_error(error, activation.definition.package))
         trace = trace.encode(errors="backslashreplace").decode()  # as in the name of a file
         key = None if failure is None else failure.work.used_key
         published = () if failure is None else failure.work.record.published

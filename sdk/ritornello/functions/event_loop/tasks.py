@@ -44,7 +44,7 @@ from ritornello.functions.execution.activation import (
     current,
     exit_error,
 )
-from ritornello.functions.execution.frames import frames_of
+from ritornello.functions.execution.frames import frames_of, stack_of_task, stack_of_thread
 from ritornello.functions.log import log
 from ritornello.functions.world.interface import World
 from ritornello.runs.records import IO, Record
@@ -93,6 +93,7 @@ class TaskActivation(Activation):
         self._gets_cancelled = definition.can_undo or self.deadline_ms is not None
         self._tasks: dict[asyncio.Task[Any], Context] = {}  # of the function, besides `_main`
         self._steps: dict[Wait, asyncio.Task[None]] = {}
+        self._in_threads: dict[object, InThread] = {}  # tries of steps, by the task that waits
         self._waiting: dict[Wait, None] = {}  # waits with a future
         self._alarms: list[asyncio.Future[None]] = []  # of drivers that are idle
         self._reporting: set[asyncio.Task[None]] = set()  # they record slow steps
@@ -301,6 +302,24 @@ class TaskActivation(Activation):
         if self._is_simple or self._main is None or self._main is asyncio.current_task():
             return ()
         return reversed([*frames_of(self._main)])
+
+    def _stacks(self, step: Wait | None) -> list[list[FrameType]]:
+        """Begin with this step, or with the task that blocks the loop, or with the oldest step."""
+        tasks = [one for one in (self._main, *self._tasks) if one is not None]
+        steps = self._steps.copy()
+        stacks = {task: self._stack_of(task) for task in (*steps.values(), *tasks)}
+        callers = {internals.waiter_of(one): one for one in tasks}
+        for wait, task in steps.items():  # a step's stack goes on in the task that waits for it
+            if wait.future in callers:
+                stacks[task] += stacks.pop(callers[wait.future])
+        first = steps[step] if step in steps else asyncio.current_task(self._loop)
+        return [stacks[task] for task in sorted(stacks, key=lambda task: task is not first)]
+
+    def _stack_of(self, task: asyncio.Task[Any]) -> list[FrameType]:
+        in_thread = self._in_threads.get(task)
+        thread = None if in_thread is None else in_thread.thread
+        inner = [] if thread is None else stack_of_thread(thread)
+        return inner + stack_of_task(task, self.thread)
 
     def has_other_tasks(self) -> bool:
         return bool(self._tasks or self._waiting)  # also threads
@@ -539,8 +558,13 @@ class TaskActivation(Activation):
             if is_late:
                 await self._pause_between(step, 0)  # the run may have to leave by now
             thread = InThread(work.call, self._hooks_of(step))
-            with self._limited(step):
-                return await thread.result(self._identity, partial(self._log_thread, step))
+            task = asyncio.current_task()
+            self._in_threads[task] = thread
+            try:
+                with self._limited(step):
+                    return await thread.result(self._identity, partial(self._log_thread, step))
+            finally:
+                del self._in_threads[task]
 
     @property
     def _identity(self) -> tuple[str, int]:

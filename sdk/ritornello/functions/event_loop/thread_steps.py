@@ -9,6 +9,7 @@ import asyncio
 import inspect
 import os
 import sys
+import threading
 from collections.abc import Awaitable, Callable, Hashable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager
@@ -56,6 +57,7 @@ class InThread:
     """One try of a step in a thread."""
 
     def __init__(self, call: Callable[[], Any], hooks: AbstractContextManager[None]) -> None:
+        self.thread: int | None = None  # while it does the step
         self._call = call
         self._hooks = hooks
         self._loop = asyncio.get_running_loop()
@@ -96,6 +98,7 @@ class InThread:
     def _work(self, job: Future[None]) -> None:
         if not job.set_running_or_notify_cancel():
             return
+        self.thread = threading.get_ident()
         try:
             with self._hooks:
                 found = self._call()
@@ -107,6 +110,7 @@ class InThread:
             self._ended = found, None
         except BaseException as error:  # noqa: BLE001 - of any step
             self._ended = None, error
+        self.thread = None
         job.set_result(None)
 
     async def _await(self, found: Awaitable[Any]) -> _Ended:

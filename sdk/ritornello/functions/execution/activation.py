@@ -47,7 +47,8 @@ from ritornello.functions.core.waits import (
 )
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.children import Children
-from ritornello.functions.execution.frames import callers, line_of
+from ritornello.functions.execution.frames import callers, line_of, stack_of_thread
+from ritornello.functions.execution.places import hang_in
 from ritornello.functions.execution.results import Results, with_value
 from ritornello.functions.execution.tries import ONCE, PutOff, Tries
 from ritornello.functions.hooks import Around
@@ -61,7 +62,7 @@ from ritornello.functions.values.mutations import (
     reachable_by,
     surroundings_in,
 )
-from ritornello.functions.world.interface import CANCEL_S, Interrupted, World
+from ritornello.functions.world.interface import CANCEL_S, Hang, Interrupted, World
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs import questions
 from ritornello.runs.checksums import call_key
@@ -242,6 +243,7 @@ class Activation(ABC):
     own_park: Park | None = None  # set by `park`, but not if a step or a write raises `Park`
     looks = 0  # of the guard, at tasks and at starts of runs
     has_read_clock = False  # whether the function has called `loop.time`
+    _hang: Hang | None = None  # where the function was when it was first seen over its `timeout`
 
     def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
         self.world = world
@@ -324,6 +326,10 @@ class Activation(ABC):
         """The frames of the main task from the innermost one, if the caller is another task."""
         return ()
 
+    def _stacks(self, step: Wait | None) -> list[list[FrameType]]:  # noqa: ARG002 - for event loops
+        """The stack of each task, from its innermost frame. The first is the likeliest to hang."""
+        return [stack_of_thread(self.thread)]
+
     def has_other_tasks(self) -> bool:
         return False
 
@@ -388,7 +394,11 @@ class Activation(ABC):
         if journal.call.restarted and not journal.anew:  # restarted by an old release
             journal.anew = os.urandom(8).hex()
             self.order.note(Record(0, anew=journal.anew))
-        raised = await self._run(function)
+        self.world.find_hang = self._find_hang
+        try:
+            raised = await self._run(function)
+        finally:
+            self.world.find_hang = None
         if raised is None and self.is_blank:
             return RETURNED
         order = self.order
@@ -399,6 +409,9 @@ class Activation(ABC):
         leaves = end if isinstance(end, Store) else None
         report = report_of(order, raised, leaves, restarts=self.anew is not None)
         return replace(report, misfit=Misfit.UNKNOWN_NAME) if self.is_handed_back else report
+
+    def _find_hang(self, step: Wait | None) -> Hang:
+        return hang_in(self._stacks(step), self.definition.package)
 
     def _store_until(self, asleep: Asleep) -> Store:
         after_s = None
@@ -538,7 +551,9 @@ class Activation(ABC):
             self.order.must_leave(_STOPPING)
         elif timeout_s is not None and self.clock_ms - self._begun_ms >= 1000 * timeout_s:
             after = 0 if TIMEOUT in self.world.allowance.last_ones(self.world.failures) else None
-            self.order.must_leave(Store(after, f"not done within {timeout_s:g} s", "failed"))
+            self._hang = self._hang or self._find_hang(None)
+            reason = self.world.placed(f"not done within {timeout_s:g} s", self._hang)
+            self.order.must_leave(Store(after, reason, "failed"))
 
     async def _perform(self, decision: Decision) -> None:
         try:

@@ -133,6 +133,27 @@ def _begins_task(frame: FrameType) -> bool:
     return task is not None and _frame_of(task.get_coro()) is frame
 
 
+# Other threads
+
+
+def stack_of_thread(thread: int) -> list[FrameType]:
+    """The frames of a thread from the innermost one, up to the worker's call of a function."""
+    found = []
+    frame = sys._current_frames().get(thread)  # noqa: SLF001 - as `faulthandler` does
+    while frame is not None and frame.f_code.co_qualname != "Activation.execute":
+        found.append(frame)
+        frame = frame.f_back
+    return found
+
+
+def stack_of_task(task: asyncio.Task[Any], thread: int) -> list[FrameType]:
+    """The frames of a task from the innermost one, also if it blocks its event loop's thread."""
+    waiting, running = [*frames_of(task)], stack_of_thread(thread)
+    if waiting and waiting[0] in running:
+        return running[: running.index(waiting[0]) + 1]
+    return waiting[::-1]
+
+
 # Tasks that wait
 
 

@@ -33,6 +33,7 @@ from ritornello.verdicts import Park, Store, Verdict
 _RECORD_S = 86_400.0
 _STAY_S = 3.0  # long enough for a program to answer; for a person, a replay is quick
 _LONG_CHUNKS = 20  # a shorter journal is not worth a request, nor a way over another node
+_HANGS = "the stack of %s at its timeout (most recent call last):\n%s"
 _UNSTOPPED = (
     "run %s of %s is over its time limit, but blocks and cannot be stopped. It may still have its "
     "effects, even beside its next attempt. To stop such runs, use `ritornello run --isolate`"
@@ -207,6 +208,7 @@ class ClusterWorld(World):
     step_ends = staticmethod(slow_steps.end)
 
     def limit(self, seconds: float) -> None:
+        self._held.explain = self._explain
         if self.session.limiter is not None:
             self.session.limiter(None, seconds, f"not done within {seconds:g} s")
         else:
@@ -215,9 +217,25 @@ class ClusterWorld(World):
 
     def limit_step(self, step: Wait, seconds: float | None, spare_s: float = 0) -> None:
         if self.session.limiter is not None:
+            self._held.explain = self._explain
             name = step.record.name or step.record.step
             reason = f"the step {name} was not done within {seconds or 0:g} s"
             self.session.limiter(step, seconds and seconds + spare_s, reason)
+
+    def _explain(self, reason: str, step: Wait | None) -> str:
+        """Log where the run hangs, and add that to the reason. Called in any thread."""
+        find_hang = self.find_hang
+        if find_hang is None:
+            return reason
+        run = f"run {one_line(self.view.key or self.view.id)} of {self.session.theme_name}"
+        try:
+            hang = find_hang(step)
+        except Exception:  # noqa: BLE001 - the code goes on meanwhile, and the limit must hold
+            log.exception("cannot find out where %s hangs", run)
+            return reason
+        if hang.stack:
+            log.warning(_HANGS, run, hang.stack)
+        return self.placed(reason, hang)
 
     def _watch_overdue(self, loss: LeaseLost) -> None:
         """Say so if the run goes on after its time limit. Called in the core's thread."""
@@ -255,6 +273,7 @@ class ClusterWorld(World):
         return True
 
     def leave(self) -> None:
+        self._held.explain = None
         self._held.unwatch(self._watch_overdue)
         suspects.leave(self)
 

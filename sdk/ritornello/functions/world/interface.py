@@ -19,6 +19,7 @@ from ritornello.functions.values.sealing import Seal, opened_journal, readable_r
 from ritornello.functions.values.secrets import Secrets
 from ritornello.functions.world.others import cancel_descendants, cancel_open
 from ritornello.models import SessionMessage, SessionView
+from ritornello.runs.causes import with_places
 from ritornello.runs.failures import failures_in_a_row
 from ritornello.runs.records import Record
 from ritornello.verdicts import Park, Store, Verdict
@@ -31,6 +32,13 @@ class Refusal(NamedTuple):
 
     count: int  # type: ignore[assignment] # hides a method of tuples
     error: BadRequest | LimitExceeded
+
+
+class Hang(NamedTuple):
+    """What the code of a run is doing when its time is over."""
+
+    places: list[str]  # such as `shop.py:9`, from the innermost one
+    stack: str
 
 
 class Interrupted(Exception):
@@ -59,6 +67,8 @@ class World(ABC):
     level: int = NEWEST_LEVEL
     seal: Seal | None = None  # set by `read_journal` if the run is sealed
     allowance = Allowance()  # see `allow`
+    # Set while the function runs. Takes the step to look at, if any. Any thread can call it.
+    find_hang: Callable[[Wait | None], Hang] | None = None
     _error = ""  # the summary of this attempt's failure
 
     def __init__(self, view: SessionView) -> None:
@@ -95,6 +105,10 @@ class World(ABC):
         reason = self.readable(verdict.reason)
         is_stored = isinstance(verdict, Store)
         return dataclasses.replace(verdict, reason=reason) if is_stored else Park(reason)
+
+    def placed(self, reason: str, hang: Hang) -> str:
+        """Add the places to the reason of a timeout, unless the run is sealed."""
+        return with_places(reason, hang.places) if self.seal is None else reason
 
     # The clock
 
