@@ -138,7 +138,7 @@ class Worker(WorkerBase[Handle, Middleware]):
                     await asyncio.shield(asyncio.wrap_future(intake.close(core.options.close_s)))
 
     def _open(self, given: OnSession, refused: Callable[[RitornelloError], None]) -> Intake:
-        return self._client.core.intake(given, refused, self.worker_id)
+        return self._client.core.intake(given, refused, self.worker_id, lambda: self.is_stopping)
 
     async def _finish(self) -> None:
         """Let handlers finish, and cancel them after `grace_s`."""

@@ -431,14 +431,16 @@ class Core:
         on_session: OnSession,
         on_refused: Callable[[RitornelloError], None],
         worker_id: str = "",
+        is_stopping: Callable[[], bool] = lambda: False,
     ) -> Intake:
-        """Open a separate connection for a worker. The core's thread calls both callbacks."""
+        """Open a separate connection for a worker. The core's thread calls the callbacks."""
 
         async def begin() -> Intake:
             link = self._new_link()
             link.conversation.worker_id = worker_id
             link.conversation.on_session = on_session
             link.conversation.credit.on_refused = on_refused
+            link.conversation.credit.is_stopping = is_stopping
             link.start()
             return Intake(self, link)
 

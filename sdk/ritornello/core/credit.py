@@ -19,6 +19,9 @@ class Credit:
         self._try_later = try_later
         # Called if the server permanently refuses to push sessions
         self.on_refused: Callable[[RitornelloError], None] | None = None
+        # Asked here, because a worker that stops needs a moment to unsubscribe. A session that it
+        # took meanwhile would go back, and lose its place in the queue and its group's turn.
+        self.is_stopping: Callable[[], bool] = lambda: False
         self._is_on = False
         self._themes: tuple[int, ...] = ()
         self._wants_messages = False
@@ -110,7 +113,7 @@ class Credit:
         self.is_settled = True
 
     def _give(self) -> None:
-        if not self._is_on:
+        if not self._is_on or (self._themes and self.is_stopping()):
             return
         slots = min(self.free, limits.COUNT_MAX)
         is_new = self._themes != self._told

@@ -127,7 +127,9 @@ class Worker(WorkerBase[Handle, Middleware]):
 
     def _work(self) -> None:
         core = self._client.core
-        intake = self.intake = core.intake(self._queue_session, self._refused, self.worker_id)
+        intake = self.intake = core.intake(
+            self._queue_session, self._refused, self.worker_id, lambda: self.is_stopping
+        )
         try:
             self.add_slots(self._options.concurrency)
             self._watch()
