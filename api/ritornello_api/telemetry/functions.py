@@ -9,8 +9,9 @@ from typing import NamedTuple
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_cluster.histogram import Histogram
-from ritornello_cluster.history.ends import row_of
+from ritornello_cluster.history.ends import causes_of, row_of
 from ritornello_cluster.history.rows import FinalPhase
+from ritornello_runs.failures import is_parked_afterwards
 from ritornello_runs.records import RESTARTS
 from ritornello_runs.tasks import task_of
 from ritornello_state import Applied, Cause
@@ -23,7 +24,13 @@ TASKS_MAX = 200  # likewise for tasks; each adds 34 lines
 _OTHERS = "(others)"
 _BUCKETS_S = (0.01, 0.05, 0.25, 1, 5, 15, 60, 300, 1800, 7200, 86_400)
 _FAILURES = ("failed", "lost", "parked")
-_CAUSES: dict[int, str] = {Cause.FAILED: "failed", Cause.DISCONNECTED: "lost", Cause.STALE: "lost"}
+_NO_ATTEMPT = ""  # the worker has given the run back, or has only parked it for earlier failures
+_CAUSES: dict[int, str] = {
+    Cause.FAILED: "failed",
+    Cause.DISCONNECTED: "lost",
+    Cause.STALE: "lost",
+    Cause.SHUTDOWN: _NO_ATTEMPT,
+}
 
 
 class FunctionMeter:
@@ -90,8 +97,15 @@ class FunctionMeters:
                 for meter in counters.meters:
                     meter.queue_s.observe(waited_ms / 1000)
             else:
-                how = "parked" if phase is PARKED else _CAUSES.get(cause, "suspended")
+                how = (
+                    self._parked(session_id) if phase is PARKED else _CAUSES.get(cause, "suspended")
+                )
                 self._end_attempt(session_id, how, now_ms, counters)
+
+    def _parked(self, run: int) -> str:
+        session = self._gateway.state.session_in(run, None)
+        is_counted = session is not None and is_parked_afterwards(causes_of(session.history))
+        return _NO_ATTEMPT if is_counted else "parked"
 
     def _counters(self, theme: int, group: str, *, is_own: bool) -> _Counters:
         """A task gets its label on all nodes, with its first event."""
@@ -118,11 +132,13 @@ class FunctionMeters:
 
     def _end_attempt(self, run: int, how: str, at_ms: int, counters: _Counters) -> None:
         how, begun_ms = self._rounds.pop(run, how), self._begun_ms.pop(run, None)
+        if begun_ms is not None:
+            self._add(counters, "worked_ms", at_ms - begun_ms)
+        if how == _NO_ATTEMPT:
+            return
         self._add(counters, "ended_attempts", 1)
         if how in _FAILURES:
             self._add(counters, "failed_attempts", 1)
-        if begun_ms is not None:
-            self._add(counters, "worked_ms", at_ms - begun_ms)
         for meter in counters.meters:
             meter.attempts[how] += 1
             if begun_ms is not None:

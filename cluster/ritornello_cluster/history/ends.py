@@ -5,7 +5,7 @@ somebody asks for it. Any client can write a session, so no data may make this f
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from ritornello_cluster.history.rows import END_MAX, Details, FinalPhase, Row, Summary, packed
@@ -15,6 +15,7 @@ from ritornello_state.ended import End, Ended
 from ritornello_state.limits import TIME_MAX_MS
 from ritornello_state.operations import CAUSE_NAMES
 from ritornello_state.policy import History
+from ritornello_state.records import HistoryEntry
 from ritornello_state.transitions import ACTIVE
 
 _ERROR_CHARS = 256
@@ -34,6 +35,11 @@ class _Cause(NamedTuple):
     reason: str
     times: int
     last_ms: int
+
+
+def causes_of(history: Iterable[HistoryEntry]) -> list[_Cause]:
+    """A session's history as `ritornello_runs` reads it."""
+    return [_Cause(CAUSE_NAMES[one.cause], one.reason, one.times, one.last_ms) for one in history]
 
 
 def row_of(ended: Ended, end: int) -> Row | None:
@@ -63,11 +69,7 @@ def row_of(ended: Ended, end: int) -> Row | None:
             parent = int(call.parent, 16)
     started_ms, failures, error = ended.created_ms, 0, ""
     if ended.history or next_call or planned_ms:
-        history = (
-            _Cause(CAUSE_NAMES[one.cause], one.reason, one.times, one.last_ms)
-            for one in ended.history
-        )
-        begun_ms, causes = last_round(history, planned_ms)
+        begun_ms, causes = last_round(causes_of(ended.history), planned_ms)
         started_ms, note = max(started_ms, begun_ms), _trouble_in(ended.chunks)
         failures, error = all_failures(causes), last_error(causes, note)
         if last.outcome == "failed":  # the session's history does not have the last attempt yet

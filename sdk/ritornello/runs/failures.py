@@ -1,8 +1,9 @@
 """Counts and names the failures of a run, from the history of its session."""
 
 from collections.abc import Iterable, Sequence
+from itertools import takewhile
 
-from .records import RESTARTS, SLEEPS, Record
+from .records import RESTARTS, SLEEPS, Record, count_in
 from .sessions import Cause
 
 PAUSES = frozenset(("requested", "parked"))  # causes that end a series of failures
@@ -31,9 +32,27 @@ def failures_in_a_row(
     return attempts  # the history may be truncated, so count all attempts
 
 
-def all_failures(causes: Iterable[Cause]) -> int:
+def is_parked_afterwards(history: Sequence[Cause]) -> bool:
+    """Whether the last entry has parked a run for its earlier failures, without an attempt.
+
+    A worker that dies or hangs cannot park its run, so the next one does. Its reason then counts
+    no more failures than the history already has.
+    """
+    if not history or history[-1].cause != "parked":
+        return False
+    earlier = takewhile(lambda one: one.cause not in PAUSES, reversed(history[:-1]))
+    count = count_in(history[-1].reason)
+    return count is not None and count <= sum(one.times for one in earlier if one.cause in FAILURES)
+
+
+def all_failures(causes: Sequence[Cause]) -> int:
     """Count all failed attempts. One that has parked its run counts too."""
-    return sum(one.times for one in causes if one.cause in FAILURES or one.cause == "parked")
+    return sum(
+        one.times
+        for end, one in enumerate(causes, 1)
+        if one.cause in FAILURES
+        or (one.cause == "parked" and not is_parked_afterwards(causes[:end]))
+    )
 
 
 def last_round(history: Iterable[Cause], planned_ms: int | None) -> tuple[int, list[Cause]]:

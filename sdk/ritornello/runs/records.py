@@ -37,7 +37,7 @@ NEEDS_SECRET = "it waits for a worker that has the secret "  # noqa: S105 - its 
 _HAND_BACK = re.compile(
     f"{HANDED_BACK}|{NEEDS_OTHER_CODE}|{KEPT_APART}|{NEEDS_SECRET}[0-9a-f]{{8}}"
 )
-_IN_A_ROW = re.compile("[0-9]+ failures? in a row, the last with ")
+_IN_A_ROW = re.compile("([0-9]{1,9}) failures? in a row, the last with ")
 
 Place = tuple[str, int]  # an operation's task and number
 Alarm = tuple[str, str, int]  # a timer's task and label, and its number among those timers
@@ -314,6 +314,12 @@ def error_in(reason: str) -> str:
     """The last error in a reason of `in_a_row`. Any other reason is returned as it is."""
     found = _IN_A_ROW.match(reason)
     return reason if found is None else reason[found.end() :]
+
+
+def count_in(reason: str) -> int | None:
+    """The number of failures in a reason of `in_a_row`."""
+    found = _IN_A_ROW.match(reason)
+    return None if found is None else int(found[1])
 
 
 def is_hand_back(reason: str) -> bool:

@@ -6,7 +6,7 @@ from itertools import islice
 from msgspec import UNSET
 
 from .answers import NO_VALUE, OpenPhase, Run, RunMessage, Step
-from .failures import FAILURES, failures_in_a_row, last_failure, last_round
+from .failures import FAILURES, failures_in_a_row, is_parked_afterwards, last_failure, last_round
 from .lines import one_line, utc
 from .questions import belongs_to_question
 from .records import ENDED, NO_RUN, Record, call_of, error_in, is_hand_back
@@ -89,7 +89,8 @@ class OpenRun:
         session, noted = self.session, self.timeline.failures
         history = session.history
         if session.phase == "parked" and history and history[-1].cause == "parked":
-            return failures_in_a_row(history[:-1], session.attempts, noted)
+            holds = failures_in_a_row(history[:-1], session.attempts, noted)
+            return holds - is_parked_afterwards(history)
         return failures_in_a_row(history, session.attempts + (session.phase != "active"), noted) - 1
 
     @property

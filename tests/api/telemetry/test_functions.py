@@ -6,12 +6,14 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import msgspec
 import pytest
 
 import ritornello
 from ritornello_api.telemetry import activity, functions, warning_list
+from ritornello_runs.records import in_a_row
 from tests.api.http.client import Client, client
 from tests.api.http.test_activity import _no_automatic_steps  # noqa: F401 - a fixture
 from tests.api.in_memory import Node, in_memory
@@ -113,6 +115,33 @@ async def test_each_way_to_end_has_its_outcome(memory: Node, http: Client) -> No
         + [f"runs {one}" for one in ("cancelled", "failed", "restarted")],
         1,
     )
+
+
+async def test_a_run_that_is_given_back_counts_no_attempt(http: Client) -> None:
+    await declare(http, "ship")
+    run = await start(http)
+    for verdict in ("store?cause=shutdown", "finish"):
+        await attempt(http, run, verdict)
+    found = {name: count for name, count in (await counts(http)).items() if "attempt" in name}
+    found.pop("attempt_seconds_sum", None)
+    assert found == {"attempts returned": 1, "attempt_seconds_count": 1}
+
+
+@pytest.mark.parametrize("failures", [2, 3])
+async def test_parking_counts_only_with_a_failure_of_its_own(http: Client, failures: int) -> None:
+    await declare(http, "ship")
+    run = await start(http)
+    for cause in ("failed", "failed", "shutdown"):
+        await attempt(http, run, f"store?cause={cause}&repeat_after=0")
+    await attempt(http, run, f"park?reason={quote(in_a_row(failures, 'a timeout'))}")
+    found = await counts(http)
+    assert (found["attempts failed"], found.get("attempts parked", 0)) == (2, failures - 2)
+    status = run.replace("sessions", "runs")
+    assert (await http.get(status)).json["failures"] == failures
+    await http.post(f"{run}/unpark")
+    epoch = (await http.post(f"{run}/acquire")).json["epoch"]
+    await http.post(f"{run}/finish?keep=60", epoch=epoch)
+    assert (await http.get(status)).json["failures"] == failures
 
 
 async def test_a_refused_transaction_counts_nothing(http: Client) -> None:

@@ -47,6 +47,7 @@ from ritornello.functions.execution.activation import Activation, current, withi
 from ritornello.functions.values.final import is_final, mark_final
 from ritornello.functions.world.cluster import ClusterWorld
 from ritornello.functions.world.interface import World
+from ritornello.runs.failures import all_failures
 from ritornello.verdicts import Park
 
 T = TypeVar("T")
@@ -192,13 +193,19 @@ class _Execution:
                 self._progress = await read_progress(definition.access, definition.name, view.id)
 
     async def _begin(self, world: ClusterWorld) -> None:
-        """Count an attempt, unless the run only continues after a wait."""
+        """Count an attempt, unless the run only continues after a wait or the stop of a worker."""
         await self._read_progress()
         was, now_ms = self._progress, self._definition.now_ms
-        if not (was.workers and has_paused(world.view)):
+        if not (was.workers and (has_paused(world.view) or self._was_returned())):
             workers = (*was.workers, world.worker)
             await self._publish(Progress(workers, was.failures, was.started or now_ms, now_ms))
             await self._send("task_started", TaskResultStatus.RUNNING)
+
+    def _was_returned(self) -> bool:
+        """Whether a worker has given the run back in an attempt that is counted already."""
+        history = self._world.view.history
+        ended = max(all_failures(history), self._world.failures - 1)
+        return history[-1].cause == "shutdown" and len(self._progress.workers) > ended
 
     def _has_left(self, activation: Activation) -> bool:
         """Whether the activation is over, whatever the task returns or raises."""
