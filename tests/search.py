@@ -27,6 +27,7 @@ SEARCHES = {
     "kills": "{python} -m tests.crash --seed {seed} --steps 50",
     "models": f"{_TESTS} --tier=long tests/state tests/cluster/storage tests/api/holding",
     "undo": f"{_TESTS} --tier=long tests/sdk/functions/test_undo.py",
+    "workers": f"{_TESTS} --tier=long tests/sdk/cli/test_crossing.py",
     "disks": f"{_TESTS} -n0 --tier=long tests/crash -k 'power or disks'",
     "outbox": "{python} -m tests.sdk.outbox.generator --first {seed} --seeds 10",
 }
