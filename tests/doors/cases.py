@@ -79,6 +79,10 @@ CASES = (
     Case("racing", "bring_forward", Then("returned")),
     Case("undoable", "cancel", Then("returned", ("refund",))),
     Case("undoable", "erase", GONE),
+    # Only the worker's code has `undo=True` in these three.
+    Case("undoable_by_worker", "cancel", Then("returned", ("refund",))),
+    Case("undoable_parked", "cancel", Then("returned", ("refund",))),
+    Case("undoable_returned", "cancel", ENDED, unless={"python": Then("returned")}),
     Case("failing", "show", Shown("failing", 1, ERROR)),
     Case("failing", "unpark", WRONG_PHASE),
     Case("failing", "bring_forward", Then("returned", CHARGE)),

@@ -28,6 +28,7 @@ class State(NamedTuple):
     phase: str
     options: dict[str, Any] = {}  # noqa: RUF012 - never changed
     errors: tuple[Exception, ...] = ()  # of the first attempts to charge
+    of_workers: dict[str, Any] = {}  # noqa: RUF012 - options that the callers' copies lack
 
 
 STATES = {
@@ -37,6 +38,9 @@ STATES = {
     "waiting": State("waiting"),
     "racing": State("waiting"),  # for a message, and for the end of a sleep
     "undoable": State("waiting", {"undo": True}),
+    "undoable_by_worker": State("waiting", of_workers={"undo": True}),
+    "undoable_parked": State("parked", {"attempts": 1}, (_CLOSED,), {"undo": True}),
+    "undoable_returned": State("returned", of_workers={"undo": True}),
     "failing": State("failing", {"pause": "1h"}, (_CLOSED,)),
     "parked": State("parked", {"attempts": 1}, (_CLOSED,)),
     "returned": State("returned"),
@@ -115,10 +119,14 @@ class Stage:
                 await self._ending.wait()
             self._done[key].append("charge")
 
-        @app.function(name=state, **STATES[state].options)
+        @app.function(name=state, **STATES[state].options, **STATES[state].of_workers)
         async def order(key: str, has_restarted: bool = False) -> None:  # noqa: FBT002
             await app.step(reserve, key)
-            await app.step(charge, key)
+            try:
+                await app.step(charge, key)
+            except Cancelled:
+                await app.step(refund, key)
+                return
             if state == "sleeping":
                 await app.sleep("1h")
             elif state == "racing":

@@ -13,6 +13,7 @@ RunAction = Literal[
 ]
 UnsearchedReason = Literal["sealed", "large", "not_kept"]
 FOR_ENDED = ("start_again", "shorten_keep")  # actions that take no open runs
+NO_LONGER_PASSES = "the run has ended, or no longer passes the filter"  # why it is skipped
 Effects = dict[str, dict[str, int]]  # for each kind of effect: names, and how often
 
 Text = str | UnsetType

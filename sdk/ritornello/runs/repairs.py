@@ -17,7 +17,7 @@ from .checksums import amounts_of, variants_of
 from .failures import FAILURES
 from .lines import one_line
 from .questions import question_of
-from .records import SCHEDULE, SLEEPS, Record
+from .records import CANCEL, SCHEDULE, SLEEPS, Record
 from .sessions import Session
 from .status import OpenRun
 from .steps import asked_by
@@ -208,11 +208,24 @@ def waking(session: Session) -> Operation:
     return {"op": "store", **on, "repeat_after": 0.0}
 
 
-def removal(session: Session) -> Operation:
-    """Remove an open run. The conditions protect the result of a run that has just returned."""
+def cancellation(session: Session, *, undoes: bool) -> list[Operation]:
+    """Ask an open run to undo its steps, or else remove it.
+
+    The request has no condition unless the run `is_at_rest`. So the run may fail or be parked just
+    before it arrives: read the run again afterwards, and wake it if it is at rest by then.
+    """
+    if undoes:
+        request = {"op": "send", "id": session.id, "name": CANCEL}
+        return [waking(session), request] if is_at_rest(session) else [request]
+    # The conditions protect the result of a run that has just returned.
     if session.phase == "active":
-        return {"op": "remove", "id": session.id, "epoch": session.epoch}
-    return {"op": "remove", "id": session.id, "if_revision": session.revision}
+        return [{"op": "remove", "id": session.id, "epoch": session.epoch}]
+    return [{"op": "remove", "id": session.id, "if_revision": session.revision}]
+
+
+def is_at_rest(session: Session) -> bool:
+    """Whether a run is neither due nor with a worker. A message alone may not wake it."""
+    return session.phase in {"parked", "stored"}
 
 
 def bring_forward(run: OpenRun, now_ms: int) -> list[Operation]:

@@ -11,6 +11,7 @@ from aiohttp import ClientSession
 
 import ritornello
 from ritornello.testing import LocalServer
+from ritornello_api.routes.runs import changing
 from tests.api.http.client import Client, token_holders
 from tests.api.servers import REPLICA, server
 
@@ -302,3 +303,52 @@ async def test_a_cause_says_since_when_its_runs_have_failed(
         (found,) = (await http.get(f"/v1/run_counts{query}")).json["counts"]
         assert found["parked"] == 2
         assert 0 <= second_attempt_ms - found["first_failure_ms"] < 60_000
+
+
+@pytest.mark.parametrize(
+    ("query", "skipped"),
+    [
+        ("function=ship", {}),
+        ("phase=planned", {"the run has ended, or no longer passes the filter": 1}),
+    ],
+)
+async def test_after_a_conflict_a_run_is_cancelled_if_it_still_passes_the_filter(
+    http: Client, monkeypatch: pytest.MonkeyPatch, query: str, skipped: dict[str, int]
+) -> None:
+    id = (await http.post("/v1/functions/ship/runs", json={"after": "1d"})).json["id"]
+    submit = changing.submit
+
+    async def after_another_change(call: Any, *args: Any, **kwargs: Any) -> bool:
+        monkeypatch.undo()
+        assert await submit(call, [{"op": "store", "id": id, "repeat_after": 0.0}], None)
+        return await submit(call, *args, **kwargs)
+
+    monkeypatch.setattr(changing, "submit", after_another_change)
+    done = await act(http, query, "cancel", force=True)
+    assert (done["count"], done["skipped"]) == (0 if skipped else 1, skipped)
+    assert (await http.get(f"/v1/sessions/{id}")).status == (200 if skipped else 404)
+
+
+async def test_a_cancellation_says_why_it_leaves_runs_out(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    await http.post("/v1/functions/ship/runs")
+    plan = await act(http, "function=ship", "cancel", dry_run=True)
+    ritornello_server.clock.advance(1)
+    await http.post("/v1/functions/ship/runs")
+    assert (await act(http, "function=ship", "cancel", id=plan["id"]))["skipped"] == {
+        "no worker has declared the function, so the action needs `undo` or `force`": 1,
+        "the run is newer than this action": 1,
+    }
+
+
+async def test_a_dry_run_counts_the_runs_that_match_a_search_only_in_part(http: Client) -> None:
+    for key in ("customer-7", "customer-70", "Customer-7"):
+        await parked(http, key=key)
+    await parked(http, "bill", group="customer-71")
+    await parked(http, "bill", group="customer-7", key="customer-7-march")
+    partial = "runs whose key or group matches the search only in part"
+    for action in ("erase", "unpark"):
+        plan = await act(http, "search=customer-7", action, dry_run=True)
+        assert (plan["count"], plan["effects"][partial]) == (5, {"ship": 2, "bill": 1})
+        assert partial not in (await act(http, "key=customer-7", action, dry_run=True))["effects"]

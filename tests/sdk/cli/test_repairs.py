@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 import ritornello.sync
+from ritornello.cli.commands.runs import many
 from ritornello.sync import App, Function
 from ritornello_api.routes.table import ROUTES
 from tests.api.servers import Running, in_a_thread, server
@@ -199,3 +200,13 @@ def test_impossible_repairs_are_refused(shell: Shell, pay: Function[[str], int])
     run.result(timeout=60)
     result = shell("runs", "rewind", name, "--to", 0)
     assert (result.status, "has returned already" in result.errors) == (4, True)
+
+
+def test_an_action_says_that_a_run_has_left_its_filter_since_the_question(
+    shell: Shell, pay: Function[[str], int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, _ = parked(pay, "order-1"), parked(pay, "order-2")
+    monkeypatch.setattr(many, "confirm", lambda *_, **__: first.cancel())
+    done = shell.good("runs", "cancel", "--parked", pay.__name__)
+    assert done.out.startswith("1 of 2 parked runs")
+    assert "because the run has ended, or no longer passes the filter: 1" in done.errors

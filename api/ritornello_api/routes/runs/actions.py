@@ -7,6 +7,7 @@ repeated page changes no run twice, although no node remembers the action.
 
 import asyncio
 import secrets
+import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from hashlib import sha256
@@ -18,22 +19,30 @@ from aiohttp import web
 from ritornello_api.http.calls import Call, flag_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.routes.runs import changing, history, lists, shortening
-from ritornello_api.routes.runs.erasing import Erasure
+from ritornello_api.routes.runs.erasing import IS_NEWER, Erasure, partial_match
 from ritornello_api.routes.runs.requests import ActionFields, fields_of
+from ritornello_api.runs.journals import Pacer
 from ritornello_api.telemetry.audit import DONE
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import key_text
 from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_runs import records, repairs
-from ritornello_runs.answers import FOR_ENDED, Effects, EndedPhase, Run, RunChanges
+from ritornello_runs.answers import (
+    FOR_ENDED,
+    NO_LONGER_PASSES,
+    Effects,
+    EndedPhase,
+    Run,
+    RunChanges,
+)
 from ritornello_runs.calls import NO_ACTION_BY_ARGUMENT
 from ritornello_runs.records import CANCEL, SCHEDULE, call_of
 from ritornello_runs.repairs import RefusedError
 from ritornello_runs.status import OpenRun
 
-Change = tuple[Callable[[], Awaitable[bool]], Effects]  # the call returns whether it was done
+Change = tuple[Callable[[], Awaitable[object]], Effects]  # the call may raise `RefusedError`
 
-_CHANGED = "the run has changed since this action began"
+_UNDO_UNKNOWN = "no worker has declared the function, so the action needs `undo` or `force`"
 _PERSONAL = ("key", "group", "search", "cause", "reason")  # an erasure does not log these filters
 _REMEMBERED_S = 7 * 86_400  # the maximum
 
@@ -129,16 +138,20 @@ async def _erase(
         await erasure.submit()
 
 
-async def _do(change: Callable[[], Awaitable[bool]], *, dry_run: bool) -> str:
+async def _do(change: Callable[[], Awaitable[object]], *, dry_run: bool) -> str:
     """Change a run. Returns why that was not possible, or nothing."""
     try:
-        return "" if dry_run or await change() else _CHANGED
+        if not dry_run:
+            await change()
+    except RefusedError as error:
+        return str(error)
     except Refusal as error:
         problem = error.problem
         if not problem.retryable and problem.outcome != "unknown":
             return problem.detail
         detail = f"some runs may be changed; repeat the request: {problem.detail}"
         raise refusal("timed_out", detail, outcome="unknown") from error
+    return ""
 
 
 async def _log_once(call: Call, fields: ActionFields, wanted: dict[str, str]) -> None:
@@ -155,12 +168,46 @@ async def _log_once(call: Call, fields: ActionFields, wanted: dict[str, str]) ->
 def _repairing(
     call: Call, fields: ActionFields, filters: lists.Filters, run: OpenRun, began_ms: int
 ) -> Change:
-    """Plan the change of an open run. Raises `RefusedError`."""
+    """Plan the change of an open run, and again after each conflict. Raises `RefusedError`."""
+    plan = partial(_plan, call, fields, filters, began_ms)
+    first, effects = plan(run)
+
+    async def repair() -> None:
+        end_s = time.monotonic() + call.timeout_ms / 1000
+        id = ask.session_of(run.session.id)
+        latest, operations = run, first
+        while not await changing.submit(call, operations, None, is_logged=False):
+            changing.check_time(end_s)
+            latest = await _read_again(call, filters, id)
+            operations, _ = plan(latest)
+        if fields.action == "cancel":
+            await changing.wake_cancelled(call, id, latest, is_logged=False)
+
+    if filters.search:
+        effects = partial_match(filters, run.view(with_details=False)) | effects
+    return repair, effects
+
+
+async def _read_again(call: Call, filters: lists.Filters, id: int) -> OpenRun:
+    """Read a run after a conflict. Raises `RefusedError`."""
+    session = call.front.gateway.open_session(id)
+    is_wanted = session is not None and lists.may_pass(filters, session)
+    run = await lists.passing(call, filters, id, Pacer(), None) if is_wanted else None
+    if run is None:
+        raise RefusedError(NO_LONGER_PASSES)
+    return run
+
+
+def _plan(
+    call: Call, fields: ActionFields, filters: lists.Filters, began_ms: int, run: OpenRun
+) -> tuple[list[repairs.Operation], Effects]:
     session, effects = run.session, Effects()
+    if session.created_ms > began_ms:
+        raise RefusedError(IS_NEWER)
     # A busy run changes all the time, and its cancellation cannot be done twice.
     is_busy = fields.action == "cancel" and session.phase != "parked"
-    if (session.created_ms if is_busy else session.updated_ms) > began_ms:
-        raise RefusedError(_CHANGED)
+    if session.updated_ms > began_ms and not is_busy:
+        raise RefusedError("the run has changed since this action began")
     if fields.action == "unpark":
         operations = repairs.unpark(run)
     elif fields.action == "bring_forward":
@@ -176,7 +223,7 @@ def _repairing(
         if session.key == SCHEDULE and run.timeline.call.at is not None and filters.key is None:
             raise RefusedError("the run is a schedule, which is cancelled only by its key")
         operations, effects = _cancelling(call, fields, run)
-    return partial(changing.submit, call, operations, None, is_logged=False), effects
+    return operations, effects
 
 
 def _cancelling(
@@ -186,16 +233,17 @@ def _cancelling(
     try:
         undoes = changing.undoes_steps(call, run, fields)
     except Refusal as error:
-        raise RefusedError(error.problem.detail) from error
+        is_unknown = error.problem.code == "undo_unknown"  # its detail is only for HTTP
+        raise RefusedError(_UNDO_UNKNOWN if is_unknown else error.problem.detail) from error
+    operations = repairs.cancellation(session, undoes=undoes)
     if not undoes:
-        return [repairs.removal(session)], {"runs that end at once, without undo steps": function}
+        return operations, {"runs that end at once, without undo steps": function}
     asked = {one.number for one in session.messages or () if one.name == CANCEL}
-    is_asked = bool(asked - run.timeline.received)  # a cancellation can be forgotten
-    if is_asked and session.phase != "parked":
-        raise RefusedError("the run is cancelled already")
-    waking = [repairs.waking(session)] if session.phase in {"parked", "stored"} else []
-    asking = [] if is_asked else changing.asking(run)
-    return [*waking, *asking], {"runs that undo their steps": function}
+    if asked - run.timeline.received:  # a cancellation can be forgotten
+        if session.phase != "parked":
+            raise RefusedError("the run is cancelled already")
+        operations = repairs.unpark(run)
+    return operations, {"runs that undo their steps": function}
 
 
 async def _starting(call: Call, filters: lists.Filters, run: Run, began_ms: int) -> Change:
@@ -231,8 +279,5 @@ async def _starting(call: Call, filters: lists.Filters, run: Run, began_ms: int)
         idempotency_key=once,
         remember_for=_REMEMBERED_S,
     )
-
-    async def start() -> bool:
-        return bool(await call.submit(new.encoded(None)))
-
-    return start, {"new runs that do all steps again": {run.function: 1}}
+    effects = {"new runs that do all steps again": {run.function: 1}}
+    return partial(call.submit, new.encoded(None)), effects

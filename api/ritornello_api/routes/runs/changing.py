@@ -9,6 +9,7 @@ the caller's plain key, so that other requests with it are refused.
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 from aiohttp import web
@@ -62,13 +63,14 @@ async def cancel(call: Call) -> web.Response:
     await call.catch_up()
     undoes = next((one for one, key in keys.items() if is_repeated(call, key)), None)
     session_id = target if isinstance(target, int) else 0
+    before = None
     if undoes is None:
         _refuse_used_key(call)
         run = await find_open(call, target)
         undoes, session_id = undoes_steps(call, run, fields), ask.session_of(run.session.id)
-        await _change(call, session_id, keys[undoes], asking if undoes else _removing)
+        before = await _change(call, session_id, keys[undoes], partial(_cancelling, undoes=undoes))
     if undoes:
-        await _wake(call, session_id or target)
+        await wake_cancelled(call, session_id or target, before)
     return call.answer(
         RunCancelledAnswer(id=session_text(session_id) if session_id else UNSET, undoes=undoes)
     )
@@ -93,23 +95,23 @@ def undoes_steps(call: Call, run: OpenRun, fields: CancelFields) -> bool:
     return True
 
 
-def asking(run: OpenRun) -> list[Operation]:
-    return [{"op": "send", "id": run.session.id, "name": CANCEL}]
+def _cancelling(run: OpenRun, *, undoes: bool) -> list[Operation]:
+    return repairs.cancellation(run.session, undoes=undoes)
 
 
-def _removing(run: OpenRun) -> list[Operation]:
-    return [repairs.removal(run.session)]
-
-
-async def _wake(call: Call, target: Target) -> None:
-    """A message wakes only runs that sleep or wait. Make a parked or failing run due, too."""
+async def wake_cancelled(
+    call: Call, target: Target, before: OpenRun | None, *, is_logged: bool = True
+) -> None:
+    """Make a run due that has come to rest between the read of `before` and its cancellation."""
+    if before is not None and repairs.is_at_rest(before.session):
+        return  # the cancellation has woken it
     session = await session_of(call, target)
-    if session is None or session.phase not in {"parked", "stored"}:
+    if session is None or not repairs.is_at_rest(session):
         return
     if not any(one.name == CANCEL for one in session.messages or ()):
         return  # a later run with the same key
     try:
-        await submit(call, [repairs.waking(session)], None)
+        await submit(call, [repairs.waking(session)], None, is_logged=is_logged)
     except Refusal as error:  # the message is there, so the outcome is not `not_applied`
         detail = f"the run is cancelled, but may not be awake: {error.problem.detail}"
         raise refusal("timed_out", detail, outcome="unknown") from error
@@ -236,8 +238,13 @@ async def _change(call: Call, target: Target, key: str | None, plan: Plan) -> Op
             await _use_up_key(call)
             return run
         target = ask.session_of(run.session.id)  # its key may get another run
-        if time.monotonic() > end_s:
-            raise refusal("run_changed", "the run changes too quickly", retryable=True)
+        check_time(end_s)
+
+
+def check_time(end_s: float) -> None:
+    """Raise `Refusal` if there is no time left to plan a change again."""
+    if time.monotonic() > end_s:
+        raise refusal("run_changed", "the run changes too quickly", retryable=True)
 
 
 def _refuse_used_key(call: Call) -> None:

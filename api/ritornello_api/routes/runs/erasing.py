@@ -20,7 +20,7 @@ from ritornello_api.words.identifiers import key_text, session_number, session_t
 from ritornello_api.words.problems import refusal
 from ritornello_api.words.requests import session_of as id_of
 from ritornello_cluster.history.rows import Query
-from ritornello_runs.answers import RunChanges
+from ritornello_runs.answers import Effects, Run, RunChanges
 from ritornello_runs.records import KEPT_STEPS, SCHEDULE, call_of
 from ritornello_state import Phase, encode
 from ritornello_state.limits import ERASED_MAX
@@ -28,6 +28,7 @@ from ritornello_state.links import GENERATED_KEY
 from ritornello_state.operations import Erase
 from ritornello_state.records import SCHEDULE_KEY
 
+IS_NEWER = "the run is newer than this action"
 _PAGE = 500  # of rows, and of parents in a search
 
 
@@ -101,13 +102,14 @@ class Erasure:
         for run in {one.id: one for one in runs}.values():
             is_open = self._gateway.open_session(id_of(run.id)) is not None
             if (run.updated_ms if ended else run.created_ms) > began_ms:
-                self._skip("the run is newer than this action")
+                self._skip(IS_NEWER)
             elif is_open and source:
                 self._skip("only an earlier round of the open run passes the filter")
             elif is_open and run.key == SCHEDULE and filters.key is None:
                 self._skip("the run is a schedule, which is erased only by its key or id")
             else:
                 self._select(id_of(run.id), _Run(theme_number(run.function), run.key == SCHEDULE))
+                self.answer.add(effects=partial_match(filters, run))
         if before:
             return source, before
         return None if source > 1 or ended is False else (source + 1, 0)
@@ -199,6 +201,13 @@ class Erasure:
             if ids:
                 details = {"ids": [*map(session_text, ids)]}
                 call.front.audit.write(call.actor, "runs_erased", outcome, details)
+
+
+def partial_match(filters: lists.Filters, run: Run) -> Effects:
+    """Count a run that an action takes although `search` is not its whole key, group or id."""
+    if filters.search in {None, run.key, run.group, run.id}:
+        return {}
+    return {"runs whose key or group matches the search only in part": {run.function: 1}}
 
 
 def _parent_of(session: Session, name: str) -> str:

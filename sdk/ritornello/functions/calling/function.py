@@ -193,10 +193,10 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         `progress` is called repeatedly with the number of cancelled runs. Results of finished runs,
         and the function's schedule, are kept. `force` is the same as in `Run.cancel`.
         """
-        asks = self._definition.can_undo and not force
 
         async def cancel() -> int:
             client = self.access.client
+            undoes = await self._undoes(force=force)
             count = 0
             page: list[SessionView] = []
             async for one in client.list(self._definition.theme):
@@ -204,11 +204,11 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
                 if one.phase != "done" and not is_schedule:
                     page.append(one)
                 if len(page) == _PAGE_CANCELLED:
-                    count += await cancel_these(client, page, asks=asks)
+                    count += await cancel_these(client, page, undoes=undoes)
                     page = []
                     if progress is not None:
                         progress(count)
-            count += await cancel_these(client, page, asks=asks)
+            count += await cancel_these(client, page, undoes=undoes)
             if progress is not None:
                 progress(count)
             return count

@@ -43,7 +43,7 @@ from ritornello.functions.views import RunView, StepView, parked_error, status_o
 from ritornello.functions.world.access import Access
 from ritornello.functions.world.kept_steps import forget_steps, theme_of_steps
 from ritornello.functions.world.opening import Opener
-from ritornello.functions.world.others import ask_to_cancel, linked_of, remove, remove_open
+from ritornello.functions.world.others import cancel_one, linked_of, undoes_steps
 from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.functions.world.routes import Routes, path_of, status_in
 from ritornello.models import SessionView
@@ -80,6 +80,13 @@ class CallerBase:
         """Park the run unless it awaits the call. In a `def`, only calls to its own app count."""
         is_checked = task.activation.definition.is_async or self.is_of_app(task)
         return task.activation.awaitable(call, name) if is_checked else call
+
+    async def _undoes(self, *, force: bool) -> bool:
+        """Whether a cancellation asks a run to undo its steps."""
+        client, definition = self.access.client, self._definition
+        return not force and await undoes_steps(
+            client, definition.name, can_undo=definition.can_undo
+        )
 
     async def _send(
         self,
@@ -276,12 +283,12 @@ class RunBase(CallerBase):
     async def _post(self, verb: str) -> None:
         await self._change(verb, poster(self.access, f"{path_of(self.id)}/{verb}"))
 
-    async def _change(self, name: str, work: Callable[[], Awaitable[None]], *args: object) -> None:
+    async def _change(self, name: str, work: Callable[[], Awaitable[T]], *args: object) -> T:
         """Change the run. In a function, this is a step."""
         task = current.get()
         if task is not None:
             task.activation.children.ended.pop(self, None)
-        await as_step(self.access, f"{self._definition.name}.{name}", work, (self.id, *args))
+        return await as_step(self.access, f"{self._definition.name}.{name}", work, (self.id, *args))
 
 
 class Run(RunBase, Generic[R]):
@@ -355,30 +362,41 @@ class Run(RunBase, Generic[R]):
         gets `Cancelled`. Use `result` to wait for the end. If the run has returned, `WrongPhase` is
         raised, and the result is kept. With `force`, the run ends at once, and undoes nothing.
 
+        It is enough that the workers' code has `undo=True`. If this program's copy lacks it, the
+        result of a run that has returned is deleted.
+
         In a function, it is no error if the run has returned or is gone. The result of a child is
         kept, unless you pass `force`, or until the function starts another run with its key.
         """
         task = current.get()
-        harmless = () if task is None else (SessionNotFound, WrongPhase)
+        harmless = () if task is None else (SessionNotFound,)  # a step may be repeated
         children = None if task is None else task.activation.children
-        keeps_result = children is not None and self in children.started and not force
+        is_child = children is not None and self in children.started
+        keeps_result = not force and (is_child or self._definition.can_undo)
+        may_free_key = keeps_result and bool(self.key) and not self._definition.can_undo
 
-        async def cancel() -> None:
+        async def cancel() -> bool | None:
+            """Returns True if a child must keep its key. A replay follows that record."""
             client = self.access.client
-            if self._definition.can_undo and not force:
-                with suppress(*harmless), if_missing(self._gone):
-                    await ask_to_cancel(client, self.id)
-                return
+            undoes = await self._undoes(force=force)
             with suppress(*harmless), if_missing(self._gone):
-                if not keeps_result:
-                    await remove(client, self.id)
-                elif not await remove_open(client, self.id):
-                    return
+                try:
+                    await cancel_one(client, self.id, undoes=undoes)
+                except WrongPhase:
+                    if keeps_result and task is None:
+                        raise
+                    if keeps_result:
+                        return None
+                    await client.remove(self.id)
+                else:
+                    if undoes:
+                        return True if may_free_key else None
             if self._definition.keeps_steps:
                 await forget_steps(client, theme_of_steps(self._definition.name), self.id)
+            return None
 
-        await self._change("cancel", cancel)
-        if children is not None and keeps_result and self.key and not self._definition.can_undo:
+        keeps_key = await self._change("cancel", cancel)
+        if children is not None and may_free_key and not keeps_key:
             name = self.access.backend.addresses, self._definition.name, self.key
             children.cancelled[name] = partial(Run.cancel, self, force=True)
 

@@ -206,4 +206,6 @@ class Children:
                 keys = keys[len(linked) :] if linked else []
         for definition, ids in by_function.items():
             client = definition.access.in_style(is_async=self._access.is_async).client
-            await self._world.cancel_runs(client, ids, asks=definition.can_undo)
+            await self._world.cancel_runs(
+                client, definition.name, ids, can_undo=definition.can_undo
+            )

@@ -17,7 +17,7 @@ from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import Pace, Wait
 from ritornello.functions.values.sealing import Seal, opened_journal, readable_reason, sealed_call
 from ritornello.functions.values.secrets import Secrets
-from ritornello.functions.world.others import cancel_descendants, cancel_open
+from ritornello.functions.world.others import cancel_descendants, cancel_open, undoes_steps
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.causes import with_places
 from ritornello.runs.failures import failures_in_a_row
@@ -170,8 +170,12 @@ class World(ABC):
         """See `decline` in the protocol. Returns None if the cluster cannot answer that."""
         return None
 
-    async def cancel_runs(self, client: Client, ids: Sequence[str], *, asks: bool) -> None:
-        await cancel_open(client, ids, asks=asks)
+    async def cancel_runs(
+        self, client: Client, function: str, ids: Sequence[str], *, can_undo: bool
+    ) -> None:
+        if ids:
+            undoes = await undoes_steps(client, function, can_undo=can_undo)
+            await cancel_open(client, ids, undoes=undoes)
 
     async def cancel_descendants(self, client: Client) -> None:
         await cancel_descendants(client, self.view)

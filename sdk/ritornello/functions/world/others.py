@@ -4,24 +4,41 @@ from collections.abc import Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 
+from msgspec import Struct
+
 from ritornello.client import Client
 from ritornello.core.frames import Linked, Message
 from ritornello.errors import (
-    LeaseLost,
     RequestError,
-    RevisionMismatch,
     RitornelloError,
     SessionNotFound,
+    TxnAborted,
     WrongPhase,
+    request_error,
 )
-from ritornello.functions.world.routes import Answer, Routes, parsed, path_of
+from ritornello.functions.world.routes import Answer, Routes, parsed, path_of, segment
 from ritornello.models import SessionView
 from ritornello.runs.lines import utc
 from ritornello.runs.records import CANCEL, DESCENDANTS, call_of
-from ritornello.runs.repairs import removal, waking
+from ritornello.runs.repairs import CHANGED, Operation, cancellation, is_at_rest, waking
 
 _PAGE = 500
-_CHANGED = (LeaseLost, RevisionMismatch, WrongPhase)  # the run has changed since it was read
+
+
+class _Declaration(Struct):
+    undo: bool
+
+
+class _Version(Struct):
+    decides: bool
+    worker_count: int
+    declaration: _Declaration
+
+
+class _Function(Struct):
+    """What a cancellation needs of `GET /v1/functions/NAME`."""
+
+    declarations: list[_Version]
 
 
 async def read_all(asked: Sequence[tuple[Client, str]]) -> list[SessionView | None]:
@@ -50,47 +67,40 @@ def linked_of(id: str, view: SessionView | None) -> Linked:
     return Linked(id, view.phase, view.updated_ms, data=view.data if view.phase == "done" else b"")
 
 
-async def remove(client: Client, id: str) -> None:
-    """Remove a run, even if a worker has it."""
-    while True:
-        try:
-            return await client.remove(id)
-        except WrongPhase as error:
-            if error.phase != "active":
-                raise
-        with suppress(LeaseLost):  # another worker has just taken the run: try again
-            epoch = (await client.get(id)).epoch
-            return await client.remove(id, epoch=epoch)
-
-
-async def remove_open(client: Client, id: str) -> bool:
-    """Remove a run unless it has returned. Returns whether it was removed."""
-    while (view := await client.get(id)).phase != "done":
-        with suppress(*_CHANGED):
-            await client.ask(removal(view))
-            return True
-    return False
-
-
-async def ask_to_cancel(client: Client, id: str) -> None:
-    """Ask a run to undo its steps. Raises `WrongPhase` if the run has returned."""
+async def undoes_steps(client: Client, function: str, *, can_undo: bool) -> bool:
+    """Whether a cancelled run undoes its steps: if the caller's copy can, or the workers' code."""
+    if can_undo:
+        return True
     try:
-        await client.send(id, CANCEL)
-    except WrongPhase as error:
-        error.detail = "the run has returned already, so it cannot undo its steps"
-        raise
-    # The message wakes only sleeping and waiting runs. Make a failed or postponed run due, too.
-    with suppress(RevisionMismatch, SessionNotFound, WrongPhase):  # a worker has taken it
-        view = await client.get(id)
-        if view.phase in {"parked", "stored"}:
-            await client.ask(waking(view))
+        found = await Routes(client).get(f"/v1/functions/{segment(function)}", _Function)
+    except RequestError as error:
+        if error.code not in {"function_not_found", "not_found"}:  # the second from an old server
+            raise
+        return False
+    counting = (one for one in found.declarations if one.decides or one.worker_count)
+    return any(one.declaration.undo for one in counting)
 
 
-async def cancel_open(client: Client, ids: Sequence[str], *, asks: bool) -> None:
+async def cancel_one(client: Client, id: str, *, undoes: bool) -> None:
+    """Cancel a run. Raises `SessionNotFound`, and `WrongPhase` if it has returned."""
+    while (view := await client.get(id)).phase != "done":
+        if await cancel_these(client, [view], undoes=undoes):
+            return
+    detail = "the run has returned already, so it cannot undo its steps"
+    raise request_error(
+        {"code": "wrong_phase", "outcome": "not_applied", "detail": detail, "phase": "done"}
+    )
+
+
+async def cancel_open(client: Client, ids: Sequence[str], *, undoes: bool) -> None:
     for start in range(0, len(ids), _PAGE):
-        views = await read_all([(client, one) for one in ids[start : start + _PAGE]])
-        found = [one for one in views if one is not None and one.phase != "done"]
-        await cancel_these(client, found, asks=asks)
+        found = await _read_open(client, ids[start : start + _PAGE])
+        await cancel_these(client, found, undoes=undoes)
+
+
+async def _read_open(client: Client, ids: Sequence[str]) -> list[SessionView]:
+    views = await read_all([(client, one) for one in ids])
+    return [one for one in views if one is not None and one.phase != "done"]
 
 
 async def cancel_descendants(client: Client, root: SessionView) -> None:
@@ -121,22 +131,27 @@ async def _cancel_below(routes: Routes, id: str, root: str) -> None:
     await routes.client.send(id, CANCEL, DESCENDANTS)  # its step in progress may start a child
 
 
-async def cancel_these(client: Client, found: Sequence[SessionView], *, asks: bool) -> int:
-    """Cancel runs, or ask them to undo their steps. Returns how many had not ended."""
-    count = 0
-    if asks:
-        for one in found:
-            with suppress(SessionNotFound, WrongPhase):
-                await ask_to_cancel(client, one.id)
-                count += 1
-        return count
-    changes = [removal(one) for one in found]
-    for one, answer in zip(found, await client.ask_all(changes), strict=True):
-        with suppress(SessionNotFound):
-            if isinstance(answer, _CHANGED):
-                count += await remove_open(client, one.id)
-            elif isinstance(answer, RitornelloError):
-                raise answer
-            else:
-                count += 1
-    return count
+async def cancel_these(client: Client, found: Sequence[SessionView], *, undoes: bool) -> int:
+    """Cancel open runs, again if they change meanwhile. Returns how many had not ended."""
+    cancelled: list[SessionView] = []
+    while found:
+        were_done = await _try_all(client, [cancellation(one, undoes=undoes) for one in found])
+        pairs = [*zip(found, were_done, strict=True)]
+        cancelled += [one for one, is_done in pairs if is_done]
+        found = await _read_open(client, [one.id for one, is_done in pairs if not is_done])
+    if undoes:
+        busy = await _read_open(client, [one.id for one in cancelled if not is_at_rest(one)])
+        await _try_all(client, [[waking(one)] for one in busy if is_at_rest(one)])
+    return len(cancelled)
+
+
+async def _try_all(client: Client, plans: list[list[Operation]]) -> list[bool]:
+    """Do each plan. False for those whose run has changed since it was read."""
+    requests = [one[0] if len(one) == 1 else {"op": "txn", "operations": one} for one in plans]
+    were_done = []
+    for answer in await client.ask_all(requests):
+        error = (answer.cause or answer) if isinstance(answer, TxnAborted) else answer
+        if isinstance(error, RitornelloError) and error.code not in CHANGED:
+            raise error
+        were_done.append(not isinstance(error, RitornelloError))
+    return were_done

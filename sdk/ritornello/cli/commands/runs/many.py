@@ -15,7 +15,7 @@ from ritornello.fields import theme_of
 from ritornello.front import run
 from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.world.routes import Routes
-from ritornello.runs.answers import FOR_ENDED, Effects, RunChanges
+from ritornello.runs.answers import FOR_ENDED, NO_LONGER_PASSES, Effects, RunChanges
 from ritornello.runs.repairs import LEFT_RUNNING
 
 _NAMED_MAX = 5  # maximum of names in a list; the others are only counted
@@ -100,8 +100,13 @@ def change_many(
         if not is_over:
             fields = {**fields, "id": plan.id, "dry_run": False}
             with bar:
-                run(change_runs(routes, query, fields, per_second, progress))
+                changes = run(change_runs(routes, query, fields, per_second, progress))
             is_over = True
+            missing = plan.found - changes.found
+            # The server cannot count these runs, because it no longer finds them. An erasure
+            # misses the descendants that it has erased with an earlier page.
+            if missing > 0 and action not in {*FOR_ENDED, "erase"}:
+                total.add(skipped={NO_LONGER_PASSES: missing})
     finally:
         _say_skipped(Counter(total.skipped) - Counter(plan.skipped))
         if not is_over:
