@@ -19,6 +19,7 @@ from ritornello.core.core import Intake
 from ritornello.core.requests import Held
 from ritornello.errors import RitornelloError
 from ritornello.fields import Theme
+from ritornello.hanging import HungThreads, hung_threads
 from ritornello.held import HeldSession, NotAVerdict, is_left_too_often
 from ritornello.origins import Origin
 from ritornello.runs.lines import one_line
@@ -107,6 +108,7 @@ class WorkerBase(Generic[Handle, Around]):
         self._error: RitornelloError | None = None
         self.intake: Intake | None = None  # the connection, once the worker runs. Not for users
         self._context = Context()  # of the program, when it called `run`
+        self.hung = HungThreads(options.concurrency, self._add_places)  # Not for users
 
     def middleware(self, call: Around) -> Around:
         """Wrap all handlers. The middleware that is added first is the outermost."""
@@ -139,7 +141,7 @@ class WorkerBase(Generic[Handle, Around]):
         return [*self._by_theme]
 
     def add_slots(self, count: int) -> None:
-        """Raise the number of sessions that are handled at a time by `count`. Not for users.
+        """Add `count` to the number of sessions that are handled at a time. Not for users.
 
         Raises RuntimeError if the system cannot start more threads.
         """
@@ -148,6 +150,14 @@ class WorkerBase(Generic[Handle, Around]):
             self._slots += count
             if self.intake is not None and not self.is_held_back:
                 self.intake.subscribe(self._themes, self._slots, messages=self.hears_messages)
+
+    def _add_places(self, count: int) -> None:
+        if self.is_stopping:
+            return
+        try:
+            self.add_slots(count)
+        except RuntimeError as error:
+            self._give_up(TooManyFailures(f"{len(self.hung)} threads hang: {error}"))
 
     def _prepare(self, slots: int) -> None:
         """Prepare for this number of sessions at a time."""
@@ -195,6 +205,8 @@ class WorkerBase(Generic[Handle, Around]):
         if not self._themes:
             raise ValueError("a worker needs at least one handler")
         self._is_begun, self._context = True, copy_context()
+        if self.hears_messages:
+            self._context.run(hung_threads.set, self.hung)
 
     def _new_context(self) -> Context:
         """A copy of the program's context, for one session."""

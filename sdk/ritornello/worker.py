@@ -27,7 +27,7 @@ from ritornello.core.conversation import OnSession
 from ritornello.core.core import Intake
 from ritornello.core.mailbox import Mailbox
 from ritornello.core.requests import Held
-from ritornello.errors import RitornelloError
+from ritornello.errors import LeaseLost, RitornelloError
 from ritornello.fields import Theme
 from ritornello.handlers import WorkerBase, WorkerOptions
 from ritornello.models import SessionView
@@ -39,6 +39,8 @@ Handle = Callable[[Session], Awaitable[Verdict | None]]  # processes a session
 Middleware = Callable[[Session, Handle], Awaitable[Verdict | None]]  # wraps a handler
 
 H = TypeVar("H", bound=Handle)
+
+_CANCEL_S = 1.0  # a run that goes on for so long after its timeout hangs
 
 
 @runtime_checkable
@@ -69,6 +71,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         self._client = client
         self._tasks: dict[asyncio.Task[None], Held] = {}
         self._stopping = asyncio.Event()
+        self._loop: asyncio.AbstractEventLoop
 
     # Handlers
 
@@ -91,7 +94,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         self._start()
         if self.is_stopping:
             self._stopping.set()
-        loop = asyncio.get_running_loop()
+        loop = self._loop = asyncio.get_running_loop()
         stop = partial(loop.call_soon_threadsafe, self.stop)
         with on_signals(stop) if handle_signals else nullcontext():
             await self._work(loop)
@@ -112,7 +115,9 @@ class Worker(WorkerBase[Handle, Middleware]):
     @property
     def load(self) -> tuple[int, int]:
         """The number of sessions that are being handled, and their maximum. Not for users."""
-        return sum(one.stay is None for one in [*self._tasks.values()]), self._options.concurrency
+        busy = [one for one in [*self._tasks.values()] if one not in self.hung]
+        active = sum(one.stay is None for one in busy)
+        return active + self.hung.blocked, self._options.concurrency
 
     async def _work(self, loop: asyncio.AbstractEventLoop) -> None:
         mailbox = Mailbox(loop)
@@ -144,8 +149,8 @@ class Worker(WorkerBase[Handle, Middleware]):
         """Let handlers finish, and cancel them after `grace_s`."""
         grace_s = self._options.grace_s
         try:
-            if self._tasks:
-                await asyncio.wait(self._tasks, timeout=grace_s)
+            if busy := [task for task, held in self._tasks.items() if held not in self.hung]:
+                await asyncio.wait(busy, timeout=grace_s)
         finally:
             for task in self._tasks:
                 task.cancel()
@@ -170,9 +175,32 @@ class Worker(WorkerBase[Handle, Middleware]):
         )
         self._tasks[task] = held
         task.add_done_callback(self._ended)
+        if self.hears_messages:
+            held.watch(self._lost)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        self._free(self._tasks.pop(task))
+        held = self._tasks.pop(task)
+        if held in self.hung:
+            self.hung.discard(held)
+        self._free(held)
+
+    def _lost(self, loss: LeaseLost) -> None:
+        """Called in the core's thread."""
+        if loss.cause == "overdue":
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._watch_overdue)
+
+    def _watch_overdue(self) -> None:
+        for task, held in self._tasks.items():
+            if held.loss is not None and held.loss.cause == "overdue" and held not in self.hung:
+                self._loop.call_later(_CANCEL_S, self._replace, task)
+
+    def _replace(self, task: asyncio.Task[None]) -> None:
+        """Free the place of a run that hangs, as in a step in a thread."""
+        held = self._tasks.get(task)
+        if held is not None and held not in self.hung:
+            self.hung.add(held)
+            self._free(held)
 
     async def _handle(self, session: Session, handle: Handle) -> None:
         begun_s = time.monotonic()

@@ -225,6 +225,8 @@ class Conversation:
 
     def _end_it(self, held: Held, cause: str, reason: str, *, at_once: bool = False) -> None:
         """Give the client's own verdict for a session."""
+        if held.slot is Slot.AT_VERDICT:  # the function has not returned, and may hang
+            held.slot = Slot.AT_END
         fields = {"op": "store", "id": held.id, "epoch": held.epoch, "cause": cause}
         if at_once:
             fields["repeat_after"] = 0

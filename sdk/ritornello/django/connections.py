@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from django.db import Error, close_old_connections, connections, reset_queries
@@ -18,6 +18,7 @@ from ritornello.django import sharing
 from ritornello.front import running_loop
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone
+from ritornello.hanging import hung_threads
 from ritornello.verdicts import Park
 
 P = ParamSpec("P")
@@ -151,13 +152,17 @@ def _close_all(found: list[BaseDatabaseWrapper], pid: int) -> None:
             _close(one)
 
 
+def _close_own() -> None:
+    _close_all(connections.all(initialized_only=True), os.getpid())
+
+
 class _OrmThread(ThreadPoolExecutor):
     """The thread for `sync_to_async` in one attempt or step. It starts with the first call."""
 
     def __init__(self) -> None:
         super().__init__(1, "ritornello-orm", sharing.as_guest_for_good)
         self.in_transaction: str | None = None  # after the last call
-        self._is_used = False
+        self._calls: list[Future[Any]] = []  # the last call, and earlier ones in progress
 
     def submit(self, call: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Future[R]:
         def watched() -> R:
@@ -166,13 +171,19 @@ class _OrmThread(ThreadPoolExecutor):
             finally:
                 self.in_transaction = _in_transaction()
 
-        self._is_used = True
-        return super().submit(watched)
+        future = super().submit(watched)
+        self._calls = [*(one for one in self._calls if not one.done()), future]
+        return future
 
     def end(self) -> None:
         """Close the thread's connections after its last call, without waiting for that."""
-        if self._is_used:
-            super().submit(lambda: _close_all(connections.all(initialized_only=True), os.getpid()))
+        if self._calls:
+            closing = super().submit(_close_own)
+            hung = hung_threads.get(None)
+            if hung is not None and not all(one.done() for one in self._calls):
+                hung.add(closing)
+                closing.add_done_callback(hung.discard)
+            self._calls = []
         self.shutdown(wait=False)
 
 

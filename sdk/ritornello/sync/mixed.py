@@ -44,7 +44,7 @@ class MixedWorker(ritornello.worker.Worker):
     @property
     def load(self) -> tuple[int, int]:
         active, slots = super().load
-        return active + self.threads.load[0], slots
+        return active + self.threads.active, slots
 
     @property
     def _themes(self) -> list[int]:
@@ -81,6 +81,7 @@ class _Threads(Worker):
     def __init__(self, owner: MixedWorker, client: Client, options: WorkerOptions) -> None:
         super().__init__(client, options=options)
         self._owner = owner
+        self.hung = owner.hung
         self._counting = owner._counting  # noqa: SLF001
 
     def begin(self, connect: Callable[[OnSession], Intake], others: OnSession) -> Intake:

@@ -47,7 +47,9 @@ H = TypeVar("H", bound=Handle)
 
 _Given = tuple[Held, SessionView]
 
-_HANGING_MAX = 100  # threads that were replaced and still run; each keeps its memory and sockets
+# Threads that were replaced and still run; each keeps its memory and sockets. Workers of functions
+# have `HungThreads` instead.
+_HANGING_MAX = 100
 _FRAMES_SHOWN = 8
 
 
@@ -83,9 +85,8 @@ class Worker(WorkerBase[Handle, Middleware]):
         self._late_s: dict[Held, float] = {}  # when to report the handlers of lost sessions
         self._hanging: set[threading.Thread] = set()  # others have taken their places
         self._lock = threading.Lock()
-        # Wakes `run`. Not an Event, because `Event.set` is not safe if a signal handler interrupts
-        # the call.
-        self._ending: queue.SimpleQueue[None] = queue.SimpleQueue()
+        # For the thread of `run`; None ends it. Signal handlers can use this kind of queue.
+        self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._busy: dict[Held, tuple[Session, threading.Thread]] = {}  # what handlers work on
         self._fatal: BaseException | None = None  # a handler's KeyboardInterrupt or SystemExit
 
@@ -118,12 +119,21 @@ class Worker(WorkerBase[Handle, Middleware]):
     def stop(self) -> None:
         """Stop taking sessions, and end when the current ones are done."""
         self.is_stopping = True
-        self._ending.put(None)
+        self._calls.put(None)
+
+    def call_soon(self, call: Callable[[], None]) -> None:
+        """Make a call in the thread of `run`, unless the worker stops first. Not for users."""
+        self._calls.put(call)
+
+    @property
+    def active(self) -> int:
+        """The number of sessions that are being handled. Not for users."""
+        return sum(one.stay is None for one in self._busy.copy() if one not in self.hung)
 
     @property
     def load(self) -> tuple[int, int]:
         """The number of sessions that are being handled, and their maximum. Not for users."""
-        return sum(one.stay is None for one in self._busy.copy()), self._options.concurrency
+        return self.active + self.hung.blocked, self._options.concurrency
 
     def _work(self) -> None:
         core = self._client.core
@@ -148,9 +158,13 @@ class Worker(WorkerBase[Handle, Middleware]):
     def _watch(self) -> None:
         """Wait for `stop`, `LOOK_S` at a time, so that a signal is never missed for long."""
         while True:
-            with suppress(queue.Empty):
-                return self._ending.get(timeout=LOOK_S)
-            self._look_for_hanging()
+            try:
+                call = self._calls.get(timeout=LOOK_S)
+            except queue.Empty:
+                call = self._look_for_hanging
+            if call is None:
+                return
+            call()
 
     def _prepare(self, slots: int) -> None:
         while len(self._threads) < slots:
@@ -170,23 +184,31 @@ class Worker(WorkerBase[Handle, Middleware]):
             }
             late = [self._busy[held] for held, at_s in self._late_s.items() if at_s <= now_s]
             # Only a time limit says that the handler hangs. Others may just be slow.
-            self._hanging.update(thread for session, thread in late if session.is_overdue)
+            for session, thread in late:
+                if session.is_overdue:
+                    self._hanging.add(thread)
+                    if self.hears_messages:
+                        self.hung.add(session.core_held)
         for session, thread in late:
             self._late_s[session.core_held] = inf
             frame = sys._current_frames().get(thread.ident or 0)  # noqa: SLF001 - documented
+            when = f"after the {self._noun} was lost, and keeps its thread"
+            if session.is_overdue:
+                when = "after its time limit"
+                if not self.hung.blocked:
+                    when += ", so another thread takes its place"
             _log.warning(
                 "the handler of %s still runs %s. It is at:\n%s",
                 self._name_of(session),
-                "after its time limit, so another thread takes its place"
-                if session.is_overdue
-                else f"after the {self._noun} was lost, and keeps its thread",
+                when,
                 "".join(traceback.format_stack(frame, _FRAMES_SHOWN)).rstrip() if frame else "",
             )
             if session.is_overdue:
                 self._replace(thread, session.core_held)
 
     def _replace(self, thread: threading.Thread, held: Held) -> None:
-        has_room = len(self._hanging) < max(_HANGING_MAX, 2 * self._options.concurrency)
+        most = max(_HANGING_MAX, 2 * self._options.concurrency)
+        has_room = self.hears_messages or len(self._hanging) < most
         with self._counting:
             self._threads.remove(thread)
             try:
@@ -214,10 +236,10 @@ class Worker(WorkerBase[Handle, Middleware]):
             left, self._busy = self._busy, {}
         for held in left:
             self._client.core.give_back(held, TOLD_TO_STOP)
-        if left:
+        if unfinished := sum(held not in self.hung for held in left):
             _log.warning(
                 "%d handlers did not finish within %.1f s: their sessions are returned",
-                len(left),
+                unfinished,
                 time.monotonic() - begun_s,
             )
 
@@ -243,6 +265,7 @@ class Worker(WorkerBase[Handle, Middleware]):
                     self._free(held)
             if thread in self._hanging:
                 self._hanging.remove(thread)
+                self.hung.discard(held)
                 return
         self._given.put(None)  # tells the next thread to stop
 

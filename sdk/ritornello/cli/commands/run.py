@@ -22,6 +22,7 @@ from ritornello.cli.worker.logs import show_log
 from ritornello.cli.worker.probes import Address, health_bind, serve
 from ritornello.cli.worker.processes import Workers, take_place
 from ritornello.cli.worker.reloading import Reloader
+from ritornello.cli.worker.restarting import Restart
 from ritornello.cli.worker.serving import Runs
 from ritornello.cli.worker.stopping import announce, grace, tell, when_told_to_end
 from ritornello.functions.base import AppBase
@@ -145,7 +146,8 @@ def run(
     if health_bind and place is None:
         serve(health_bind, lambda: watch.health)
     watch.start(place.report if place and health_bind else None)
-    reloader = Reloader() if reloads else None
+    restart = Restart()
+    reloader = Reloader(restart) if reloads else None
     try:
         name, app = find(name)
     except NoAppError as error:
@@ -169,8 +171,10 @@ def run(
     fit_collector(concurrency)
     options = WorkerOptions(concurrency=concurrency, grace_s=grace_s, failures_max=None)
     runs = Runs(app, options, label, watch, isolation)
+    runs.before_exit = restart.at_end
     if sys.platform != "win32":
         on_signal(signal.SIGQUIT, lambda: runs.end(2))
+        restart.reasons.append(lambda: runs.needs_restart)
     if isolation:
         tell_cluster(app.parts, isolation.tell)
     if place:
@@ -180,9 +184,8 @@ def run(
         place.loaded(partial(take_over, app.parts), 2 * app.parts.options.close_s)
     else:
         when_told_to_end(lambda times: _end(runs, times))
-        _call_witness(app, reloader)
+        _call_witness(app, restart)
     if reloader:
-        runs.before_exit = reloader.at_end
         reloader.watch()
     return runs.work()
 
@@ -205,7 +208,7 @@ def _end(runs: Runs, times: int) -> None:
     runs.end(times)
 
 
-def _call_witness(app: AppBase, reloader: Reloader | None) -> None:
+def _call_witness(app: AppBase, restart: Restart) -> None:
     if sys.platform == "win32":
         return
     try:
@@ -213,5 +216,4 @@ def _call_witness(app: AppBase, reloader: Reloader | None) -> None:
     except OSError as error:
         tell(f"if this worker dies, its runs wait until their leases end: {error}")
         return
-    if reloader:
-        reloader.before_restart = witness.dismiss
+    restart.before = witness.dismiss

@@ -1,18 +1,15 @@
 """Restarts a command when a source file of its program changes, for development."""
 
-import atexit
 import os
 import signal
 import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
-from ritornello.cli.worker.processes import begin_again
+from ritornello.cli.worker.restarting import Restart
 from ritornello.cli.worker.stopping import tell
 
 _LOOK_S = 0.5
@@ -22,16 +19,15 @@ _END_S = 12.0  # time for returning the current runs; longer than `Overtime` nee
 class Reloader:
     """Watches the files of all imported modules."""
 
-    def __init__(self) -> None:
+    def __init__(self, restart: Restart) -> None:
         """Create this object before the program is imported."""
         self._begun_s = time.time()
         self._seen: dict[str, float | None] = {}  # modification times; None if the file is missing
         self._more: set[str] = set()  # files that could not be imported
         self._has_changed = False
-        self._folder = Path.cwd()  # the program may change it
-        self._restore_terminal = _save_terminal()
-        self.before_restart: Callable[[], object] = str
-        atexit.register(self.at_end)  # called after the program's own `atexit` functions
+        self._folder = restart.folder
+        self._restart = restart.now
+        restart.reasons.append(lambda: self._has_changed)
 
     def watch(self) -> None:
         """When a file changes, let the worker return its runs, and restart."""
@@ -43,18 +39,6 @@ class Reloader:
         os.kill(os.getpid(), signal.SIGQUIT)
         time.sleep(_END_S)
         self._restart()  # the worker has not stopped in time
-
-    def at_end(self) -> None:
-        """Restart instead of exiting, if a file has changed."""
-        if self._has_changed:
-            self._restart()
-
-    def _restart(self) -> NoReturn:
-        self.before_restart()
-        self._restore_terminal()
-        with suppress(OSError):  # the new process says what is missing
-            os.chdir(self._folder)
-        begin_again()
 
     def wait_after(self, error: BaseException) -> NoReturn:
         """Wait for a change after a failed import, and restart."""
@@ -82,22 +66,6 @@ class Reloader:
             elif self._seen[file] != changed_s:
                 return file
         return None
-
-
-def _save_terminal() -> Callable[[], None]:
-    """Returns a function that restores the terminal, for example after a debugger's prompt."""
-    if sys.platform == "win32" or not os.isatty(0):
-        return lambda: None
-    import termios  # noqa: PLC0415 - Windows does not have it
-
-    modes = termios.tcgetattr(0)
-
-    def restore() -> None:
-        with suppress(OSError, termios.error):
-            if os.tcgetpgrp(0) == os.getpgrp():  # a background job would be stopped
-                termios.tcsetattr(0, termios.TCSANOW, modes)
-
-    return restore
 
 
 def _file_of(module: object) -> str | None:

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import os
 import sys
+import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
@@ -11,12 +12,13 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from ritornello import FunctionWorker, Handle, Session, Store, Verdict, Worker, WorkerOptions, sync
+from ritornello import FunctionWorker, Handle, Session, Verdict, Worker, WorkerOptions, sync
 from ritornello.cli import INTERRUPTED, output
 from ritornello.cli.loops import new_loop
 from ritornello.cli.main import STATUSES
 from ritornello.cli.worker.health import Watch
 from ritornello.cli.worker.isolation import SPARE_S, Isolation
+from ritornello.cli.worker.main_thread import NOT_NOW, MainThread
 from ritornello.cli.worker.memory import Memory
 from ritornello.cli.worker.overtime import Overtime
 from ritornello.cli.worker.stopping import soon, tell
@@ -29,7 +31,8 @@ from ritornello.sync.mixed import MixedWorker
 _log = logging.getLogger("ritornello")
 
 _NAMED_MAX = 10  # maximum of runs in a list; the others are only counted
-_NOT_NOW = Store(0, cause="shutdown")
+BLOCKED_S = 30.0  # if hung threads block a place for so long, only a restart is likely to help
+_LOOK_S = 0.5
 
 
 class Runs:
@@ -51,6 +54,8 @@ class Runs:
         self._watch = watch
         self._surroundings = Surroundings()
         self._memory = Memory()
+        self._main_thread = MainThread()
+        self._blocked_process: int | None = None  # its id, because a fork must not restart
         self._busy: dict[HeldSession, float] = {}  # current runs, and when they began
         self._given_back = 0
         self._times = 0  # number of times that `end` was called
@@ -78,16 +83,43 @@ class Runs:
                 asyncio.Runner(loop_factory=new_loop) as runner,
                 self._working(),
             ):
-                _run_to_end(runner.get_loop(), self._work(self._worker))
+                _run_to_end(runner.get_loop(), self._work(self._worker), self._main_thread)
         self._finish = self._cancel = _nothing
+        self._hurry_if_blocked()
         return self._report()
+
+    @property
+    def needs_restart(self) -> bool:
+        """Whether the worker has stopped only because of its hung threads."""
+        return self._blocked_process == os.getpid() and not self._times
+
+    def _stop_when_blocked(self, worker: AnyWorker) -> None:
+        while worker.hung.blocked_s < BLOCKED_S:
+            time.sleep(_LOOK_S)
+        if not worker.is_stopping:
+            self._blocked_process = os.getpid()
+            self._overtime.stop_within(self._grace_s)
+            self._finish()
+            _log.error(
+                "this worker %s after its current runs, to end %d threads that hang",
+                "exits" if sys.platform == "win32" else "restarts",
+                len(worker.hung),
+            )
+
+    def _hurry_if_blocked(self) -> None:
+        """Call this when the runs have ended. Python would wait for the hung threads."""
+        if self.needs_restart:
+            self._overtime.stop_within(0)
 
     def _report(self) -> int:
         """Say once how many runs are unfinished. Returns the exit status."""
         if self._status is None:
             # Runs that are still in `_busy` are in steps that cannot be stopped.
-            given_back = max(self._given_back + len(self._busy), self._overtime.returned)
-            self._status = INTERRUPTED if given_back else 0
+            left = [*self._busy.copy()]
+            if self.needs_restart:
+                left = [one for one in left if not one.is_overdue]  # these have failed already
+            given_back = max(self._given_back + len(left), self._overtime.returned)
+            self._status = INTERRUPTED if given_back else int(self.needs_restart)
             if given_back:
                 tell(f"{self._name}unfinished runs, returned for other workers: {given_back}")
         return self._status
@@ -108,6 +140,7 @@ class Runs:
         self._cancel = partial(soon, loop, task.cancel)
         worker.prepare = self._prepare
         await worker.run()
+        self._hurry_if_blocked()
 
     @contextmanager
     def _working(self) -> Iterator[None]:
@@ -135,6 +168,11 @@ class Runs:
         self._watch.worker = self._overtime.worker = worker
         if self._isolation is not None:
             self._isolation.begin(worker)
+            threads = worker.threads if isinstance(worker, MixedWorker) else worker
+            if isinstance(threads, sync.Worker):
+                self._main_thread.serve(worker)
+                threads.middleware(self._main_thread.middleware)
+        threading.Thread(target=self._stop_when_blocked, args=(worker,), daemon=True).start()
 
     def end(self, times: int) -> None:
         """Stop: first let runs finish, then return them, then exit at once. For signal handlers."""
@@ -204,22 +242,33 @@ class Runs:
 
     async def _async(self, session: Session, handle: Handle) -> Verdict | None:
         with self._alone(session) as is_alone, self._going(session):
-            return await handle(session) if is_alone else _NOT_NOW
+            return await handle(session) if is_alone else NOT_NOW
 
     def _sync(self, session: sync.Session, handle: sync.Handle) -> Verdict | None:
         with self._alone(session) as is_alone, self._going(session):
-            return handle(session) if is_alone else _NOT_NOW
+            return handle(session) if is_alone else NOT_NOW
 
 
-def _run_to_end(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None]) -> None:
+def _run_to_end(
+    loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None], main_thread: MainThread
+) -> None:
     """Run a task, even if `sys.exit` or KeyboardInterrupt in another task stops the loop.
 
     Whoever awaits that task gets the error. Ctrl-C raises none, because the command handles it.
+    `main_thread` stops the loop too, for each of its runs.
     """
     task = loop.create_task(work)
-    while not task.done():
+    ended = threading.Event()
+
+    def end(_: object) -> None:
+        ended.set()
+        loop.stop()
+
+    task.add_done_callback(end)
+    while not ended.is_set():
         try:
-            loop.run_until_complete(task)
+            main_thread.do_jobs()
+            loop.run_forever()
         except (SystemExit, KeyboardInterrupt) as error:
             _log.warning("a task or callback has raised %r; the worker goes on", error)
     task.result()

@@ -1,0 +1,65 @@
+"""Starts the command of a worker again, in the same process."""
+
+import atexit
+import os
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import NoReturn
+
+from ritornello.cli.worker.processes import begin_again
+
+
+class Restart:
+    """Remembers how the process has started, because the program may change that."""
+
+    def __init__(self) -> None:
+        """Create this object before the program is imported."""
+        self.folder = Path.cwd()
+        self.reasons: list[Callable[[], bool]] = []  # each tells whether to restart at the end
+        self.before: Callable[[], object] = str
+        self._restore_terminal = _save_terminal()
+        self._inherited = _inheritable()
+        atexit.register(self.at_end)  # called after the program's own `atexit` functions
+
+    def at_end(self) -> None:
+        """Restart instead of exiting, if there is a reason."""
+        if any(reason() for reason in self.reasons):
+            self.now()
+
+    def now(self) -> NoReturn:
+        self.before()
+        self._restore_terminal()
+        with suppress(OSError):  # the new process says what is missing
+            os.chdir(self.folder)
+        for number in _inheritable() - self._inherited:  # C libraries leave such connections
+            with suppress(OSError):
+                os.set_inheritable(number, False)  # noqa: FBT003 - it has no keyword
+        begin_again()
+
+
+def _inheritable() -> set[int]:
+    """The descriptors that would stay open in a restart, except for the standard streams."""
+    found = set()
+    for path in Path("/dev/fd").glob("*"):
+        with suppress(OSError):  # it is closed by now
+            if os.get_inheritable(int(path.name)):
+                found.add(int(path.name))
+    return found - {0, 1, 2}
+
+
+def _save_terminal() -> Callable[[], None]:
+    """Returns a function that restores the terminal, for example after a debugger's prompt."""
+    if sys.platform == "win32" or not os.isatty(0):
+        return lambda: None
+    import termios  # noqa: PLC0415 - Windows does not have it
+
+    modes = termios.tcgetattr(0)
+
+    def restore() -> None:
+        with suppress(OSError, termios.error):
+            if os.tcgetpgrp(0) == os.getpgrp():  # a background job would be stopped
+                termios.tcsetattr(0, termios.TCSANOW, modes)
+
+    return restore

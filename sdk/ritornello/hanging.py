@@ -1,0 +1,72 @@
+"""Bounds the threads that go on after a worker of functions has given up on them.
+
+Python cannot end a thread, and each may keep a connection to a database. Closing that connection is
+no option: slow code that has charged a card could no longer save the order. So a worker bears as
+many such threads as it has places. Each further one blocks a place, until any of them returns.
+"""
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Hashable
+from contextvars import ContextVar
+
+_log = logging.getLogger("ritornello.worker")
+
+
+class HungThreads:
+    """The hung threads of one worker. Any thread can use this."""
+
+    def __init__(self, places: int, add_places: Callable[[int], None]) -> None:
+        self._places = places
+        self._add_places = add_places
+        self._since_s: dict[Hashable, float] = {}  # the oldest first
+        self._lock = threading.Lock()
+
+    def __contains__(self, key: Hashable) -> bool:
+        return key in self._since_s
+
+    def __len__(self) -> int:
+        return len(self._since_s)
+
+    @property
+    def blocked(self) -> int:
+        """The number of places that are blocked."""
+        return max(len(self) - self._places, 0)
+
+    @property
+    def blocked_s(self) -> float:
+        """How long the same threads have blocked a place, or 0."""
+        with self._lock:
+            if not self.blocked:
+                return 0
+            return time.monotonic() - [*self._since_s.values()][self._places]
+
+    def add(self, key: Hashable) -> None:
+        """Count a thread. Call this before the place of its run is freed."""
+        with self._lock:
+            self._since_s[key] = time.monotonic()
+            count, blocked = len(self), self.blocked
+            if blocked:
+                self._add_places(-1)
+        if blocked:
+            _log.warning(
+                "%d threads hang, and block %d of this worker's %d places until they return. "
+                "Give the calls that hang a timeout of their own",
+                count,
+                min(blocked, self._places),
+                self._places,
+            )
+
+    def discard(self, key: Hashable) -> None:
+        """Note that a thread has returned."""
+        with self._lock:
+            if key in self:
+                was_blocked = self.blocked
+                del self._since_s[key]
+                if was_blocked:
+                    self._add_places(1)
+
+
+hung_threads: ContextVar[HungThreads] = ContextVar("ritornello_hung_threads")
+"""In a handler: those of its worker."""
