@@ -178,6 +178,24 @@ test("a change whose answer is lost is done once", async () => {
   assert.equal(count, 14);
 });
 
+test("runs are found by an argument", async () => {
+  const start = (arg: unknown) => client.start("unknown", { args: [arg], after: "1h" });
+  const long = "x".repeat(70_000);
+  for (const arg of [long, 541, 5410, long, { order: "541" }]) await start(arg);
+  const told: unknown[] = [];
+  const filter = { function: "unknown", argument: 541, limit: 1 };
+  const found = await all(client.runs(filter, { onUnsearched: (all) => told.push(...all) }));
+  assert.deepEqual(
+    found.map((one) => one.call),
+    ['unknown({"order": "541"})', "unknown(541)"],
+  );
+  assert.deepEqual(told, [{ function: "unknown", reason: "large", count: 2 }]);
+  assert.deepEqual((await client.countRuns(filter)).unsearched, told);
+  const unset = { function: "unknown", argument: undefined };
+  await assert.rejects(client.changeRuns(unset, { action: "cancel" }), /by its id/);
+  await client.changeRuns({ function: "unknown" }, { action: "cancel", force: true });
+});
+
 test("many runs are counted and changed", async () => {
   const filter = { function: "divide", group: "many" };
   for (let number = 0; number < 3; number++) {

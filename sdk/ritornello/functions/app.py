@@ -42,6 +42,7 @@ from ritornello.functions.world.routes import Routes
 from ritornello.handlers import WorkerOptions
 from ritornello.runs import questions
 from ritornello.runs.answers import RunAction, RunChanges, RunCounts
+from ritornello.runs.calls import NO_ACTION_BY_ARGUMENT
 from ritornello.session import Session
 from ritornello.times import duration_of, seconds_of
 from ritornello.verdicts import Verdict
@@ -208,7 +209,8 @@ class App(AppBase):
                 print(one.key, one.summary)
 
         Without a `function`, these are the runs of all functions in the cluster. `RunFilter` has
-        the filters. If the history lacks a part of the time, a warning is logged.
+        the filters. A warning is logged if the history lacks a part of the time, and with the last
+        page if runs could not be searched for an `argument`.
         """
         async for one in list_runs(Routes(self._access.client), function, filters):
             yield one
@@ -245,6 +247,8 @@ class App(AppBase):
         `to` is as in `Run.rewind`, and `force` as in `Run.cancel`. `progress` gets the sums so far.
         The action `shorten_keep` gives the existing results of a function a shorter `keep`.
         """
+        if "argument" in filters:
+            raise ValueError(NO_ACTION_BY_ARGUMENT)
         if action == "erase" and (unset := [name for name, one in filters.items() if one is None]):
             raise ValueError(f"{unset[0]} is None; to erase runs with any {unset[0]}, leave it out")
         query = query_for(action, checked_queries(function, filters))

@@ -176,17 +176,18 @@ class RunCount(Struct, gc=False):
     first_failure_ms: int = 0
 
 
-class RunCounts(Struct):
+class RunCounts(Struct, omit_defaults=True):
     """How many runs pass a filter, and the 1,000 largest counts, largest first.
 
-    The node stops after ten seconds. Then `is_complete` is false, and there are more runs.
+    The node stops after ten seconds. Then `is_complete` is false, and there are more runs. With
+    the filter `argument`, there may be more among the `unsearched` ones.
     """
 
     total: int
     counts: list[RunCount]
     is_complete: bool
     gaps: list[Gap]
-    unsearched: list[Unsearched] | UnsetType = UNSET
+    unsearched: list[Unsearched] = []
 
 
 class RunChanges(Struct):

@@ -22,6 +22,9 @@ NO_ACTION_BY_ARGUMENT = (
 Finding = Literal["found", "absent", "sealed", "large"]
 
 _SHOWN_CHARS_MAX = 200
+_QUICK_BYTES_MAX = 4096  # for a regular expression, which is slower than a search for bytes
+_ESCAPE = b"\\"  # can hide any letter
+_REFERENCE = b'"ritornello:'  # begins sealed calls and large values
 _JSON_TEXT = re.compile(r'"(?:[^"\\]|\\.)*+"')
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 _LEADING_ZEROS = re.compile("^0+(?=[0-9])")
@@ -72,9 +75,13 @@ class Argument:
     def __init__(self, typed: str) -> None:
         self._text = _plain(typed)
         self._integer = _LEADING_ZEROS.sub("", self._text)
-        # A call is decoded only if it has one of these. An escape can hide any letter, and the
-        # last one begins sealed calls and large values.
-        self.clues = (self._lasting_part().encode(errors="surrogatepass"), b"\\", b'"ritornello:')
+        self._part = self._lasting_part().encode(errors="surrogatepass")
+        self.clues = (self._part, _ESCAPE, _REFERENCE)  # without these, the value is absent
+        # Most calls have a digit such as 7, but only as a part of a longer number.
+        self._as_a_whole = None
+        if re.fullmatch("[0-9]+", self._integer):
+            digits = self._integer.encode()
+            self._as_a_whole = re.compile(rb"%s(?<![1-9]%s)(?![0-9])" % (digits, digits))
         self._decode = json.JSONDecoder(parse_int=self._as_typed, parse_float=str).decode
 
     def _lasting_part(self) -> str:
@@ -92,7 +99,11 @@ class Argument:
 
     def may_be_in(self, chunk: bytes) -> bool:
         """A quick test of a run's first chunk. False only if the value is absent."""
-        return len(chunk) > SEARCHED_BYTES_MAX or any(one in chunk for one in self.clues)
+        if len(chunk) > SEARCHED_BYTES_MAX or _ESCAPE in chunk or _REFERENCE in chunk:
+            return True
+        if self._as_a_whole is not None and len(chunk) <= _QUICK_BYTES_MAX:
+            return self._as_a_whole.search(chunk) is not None
+        return self._part in chunk
 
     def look_in(self, chunk: bytes) -> Finding:
         """Search a run's first chunk, or say why that is not possible. Raises nothing."""

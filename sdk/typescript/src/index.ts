@@ -20,6 +20,8 @@ const warned = new Set<string>();
 export interface ListOptions extends CallOptions {
   /** Gets the times for which the node lacks ended runs. By default, a warning is logged. */
   onGaps?: (gaps: types.Gap[]) => void;
+  /** Gets the runs that were not searched for `argument`, at the end. Default: a warning. */
+  onUnsearched?: (unsearched: types.Unsearched[]) => void;
 }
 
 export interface ActionOptions extends CallOptions {
@@ -70,13 +72,17 @@ export class Client {
   }
 
   /** Open runs, or with `ended: true` ended ones, the newest first. `limit` is for each page. */
-  async *runs(filter: types.RunFilter = {}, { onGaps = warn, signal }: ListOptions = {}) {
+  async *runs(filter: types.RunFilter = {}, options: ListOptions = {}) {
+    const { onGaps = warn, onUnsearched = warnUnsearched, signal } = options;
+    const unsearched: types.Unsearched[] = [];
     let told = "[]";
     const ask = { query: filter, signal };
     for await (const page of pages<Answer<"runs_show_all">>(this.#nodes, "/v1/runs", ask)) {
       const gaps = page.gaps ?? [];
       if (gaps.length && JSON.stringify(gaps) !== told) onGaps(gaps);
       told = JSON.stringify(gaps);
+      for (const one of page.unsearched ?? []) addUnsearched(unsearched, one);
+      if (!page.cursor && unsearched.length) onUnsearched(unsearched);
       yield* page.runs;
     }
   }
@@ -92,11 +98,14 @@ export class Client {
    * the `id` of its answer, you can repeat the call after an interruption: no run changes twice.
    */
   async changeRuns(
-    filter: types.RunFilter,
+    filter: Omit<types.RunFilter, "argument">,
     fields: types.ActionFields,
     { perSecond = Infinity, onProgress, signal }: ActionOptions = {},
   ): Promise<types.RunChanges> {
     if (!(perSecond > 0)) throw new TypeError(`perSecond is ${perSecond}, but must be above 0`);
+    if ("argument" in filter) {
+      throw new TypeError("an action cannot select by argument: change each run by its id");
+    }
     const [unset] = Object.entries(filter).find(([, one]) => (one ?? "") === "") ?? [];
     if (unset && fields.action === "erase") {
       throw new TypeError(`${unset} has no value; to erase runs with any ${unset}, leave it out`);
@@ -282,6 +291,17 @@ function segment(text: string): string {
 
 function warn(gaps: types.Gap[]): void {
   console.warn("ritornello: the node's history lacks runs that ended at these times:", gaps);
+}
+
+function warnUnsearched(unsearched: types.Unsearched[]): void {
+  console.warn("ritornello: the arguments of these runs could not be searched:", unsearched);
+}
+
+/** Pages go back in time, so the first `until_ms` is the newest. */
+function addUnsearched(sums: types.Unsearched[], more: types.Unsearched): void {
+  const sum = sums.find((one) => one.function === more.function && one.reason === more.reason);
+  if (sum) sum.count += more.count;
+  else sums.push(more);
 }
 
 function warnOnce(text: string): void {

@@ -19,8 +19,8 @@ export type StartFields = Omit<Body<"runs_start">, "wait" | "after"> & {
 export type CancelFields = Body<"runs_cancel">;
 export type RunFilter = Omit<
   NonNullable<operations["runs_show_all"]["parameters"]["query"]>,
-  "cursor" | "since" | "until"
-> & { since?: string | Date; until?: string | Date };
+  "cursor" | "since" | "until" | "argument"
+> & { since?: string | Date; until?: string | Date; argument?: string | number | bigint };
 export type RunCounts = Answer<"runs_count">;
 export type ActionFields = Body<"runs_act">;
 export type RunChanges = Required<Answer<"runs_act">>;
@@ -28,5 +28,6 @@ export type RunChanges = Required<Answer<"runs_act">>;
 export type RunStatus = Answer<"runs_show">;
 export type Step = Answer<"runs_steps">["steps"][number];
 export type Gap = NonNullable<Answer<"runs_show_all">["gaps"]>[number];
+export type Unsearched = NonNullable<Answer<"runs_show_all">["unsearched"]>[number];
 export type FunctionStatus = Answer<"functions_show_all">["functions"][number];
 export type Question = Answer<"questions_show_all">["questions"][number];

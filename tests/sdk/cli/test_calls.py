@@ -143,7 +143,7 @@ def test_a_run_that_only_the_history_has_is_shown(shell: Shell) -> None:
     assert shell("sessions", "show", "divide/zero").status == 3
     (row,) = shell.good("runs", "list", "--failed", "--since", "1h").rows
     assert row[1:5] == ["divide", "zero", "cancelled", "1"]
-    assert "ZeroDivisionError" in row[-1]
+    assert ("ZeroDivisionError" in row[8], row[9]) == (True, "divide(0)")
     for name in (row[0], "divide/zero"):
         shown = shell.good("runs", "show", name).rows
         assert (shown[0][2], ["args", "[0]"] in shown) == ("cancelled", True)
@@ -160,6 +160,22 @@ def test_a_task_is_shown_with_its_own_call_and_result(shell: Shell) -> None:
         ["result", '"sent"'],
         ["task", '"shop.greet"'],
     ]
+
+
+def test_runs_are_found_by_an_argument(shell: Shell) -> None:
+    call = '{"task":"shop.bill","args":[541],"kwargs":{},"queue":"default"}'
+    ((task,),) = shell.good("runs", "start", "tasks.default", call, "--after", "1h").rows
+    shell.good("runs", "start", "echo", "541", "--wait", "1m")
+    shell.good("runs", "start", "echo", "x" * 70_000, "--after", "1h")
+    found = shell.good("runs", "list", "--argument", " 541")
+    assert [row[9] for row in found.rows] == ["shop.bill(541)", 'echo("541")']
+    assert "not searched: 1 open run of echo; the arguments are too large" in found.errors
+    counted = shell.good("runs", "count", "--argument", "541").errors
+    assert ("at least 1" in counted, "not searched" in counted) == (True, True)
+    assert ["args", "[541]"] in shell.good("runs", "show", task).rows
+    for action in ("cancel", "erase"):
+        refused = shell("runs", action, "--function", "echo", "--argument", "541", "--yes")
+        assert (refused.status, "by its id" in refused.errors) == (2, True)
 
 
 def test_a_terminal_is_asked_before_a_run_is_cancelled(shell: Shell) -> None:

@@ -3,11 +3,13 @@
 import re
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from uuid import UUID
 
 import pytest
 
 import ritornello
 from ritornello.errors import RunNotFound, WrongPhase
+from ritornello.testing import LocalServer
 from ritornello_cluster.history.keeper import HistoryUnavailableError, Keeper
 from tests.api.security.files import entry
 from tests.api.servers import server
@@ -54,6 +56,31 @@ async def test_runs_are_listed_and_found_again(app: ritornello.App) -> None:
     for names in ({"key": "gone"}, {"id": gone.id}, {"id": other.id, "ended": True}):
         with pytest.raises(RunNotFound, match=r"^there is no run \w+ of ship"):
             await ship.get(**names)
+
+
+async def test_a_search_by_argument_says_what_has_expired(
+    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    app, customer = ritornello.App(), UUID(int=0xABC)
+
+    @app.function
+    async def invoice(order: int, customer: UUID) -> None: ...
+
+    async with ritornello_server.run(app) as running:
+        for order, hours in ((541, 1), (541, 30), (542, 1)):
+            await invoice.start(order, customer=customer)
+            await running.advance(hours * 3600)
+        await invoice.start(541, customer, after="1h")
+        assert [one.call async for one in invoice.runs(argument=541)] == [
+            f'invoice(541, "{customer}")'
+        ]
+        (warning,) = [one for one in caplog.messages if "not searched" in one]
+        assert re.match(r"not searched: 2 ended runs of invoice, up to \d+-.*`keep`", warning)
+        counts = await app.count_runs(ended=True, argument=customer)
+        assert (counts.total, counts.unsearched[0].count) == (1, 2)
+        for argument in (541, None):
+            with pytest.raises(ValueError, match="by its id"):
+                await app.change_runs("cancel", "invoice", argument=argument)
 
 
 async def test_deleting_leaves_nothing_of_a_run(

@@ -7,7 +7,6 @@ from dataclasses import replace
 from heapq import nlargest
 
 from aiohttp import web
-from msgspec import UNSET
 
 from ritornello_api.http.calls import Call, flag_in
 from ritornello_api.node.readonly import Session
@@ -44,7 +43,7 @@ async def count(call: Call) -> web.Response:
     rows = counts.rows.values()
     largest = nlargest(PAGE_MAX, rows, key=lambda one: one.count)
     total = sum(one.count for one in rows)
-    unsearched = summed(counts.unsearched) or UNSET
+    unsearched = summed(counts.unsearched)
     return call.answer(RunCounts(total, largest, is_complete, counts.gaps, unsearched))
 
 

@@ -3,8 +3,9 @@
 from collections.abc import AsyncIterator, Mapping
 from datetime import datetime, timedelta
 from typing import TypedDict, get_args
+from uuid import UUID
 
-from msgspec import Struct
+from msgspec import Struct, to_builtins
 
 from ritornello.functions.execution.activation import current
 from ritornello.functions.world.routes import Routes, parsed
@@ -22,6 +23,9 @@ class RunFilter(TypedDict, total=False):
     `cause` is a cause from `App.count_runs`, or only the type of an error. Three filters are only
     for open runs: the `step` that has failed, a part of the last `reason`, and `older_than`, the
     time for which a run has not changed.
+
+    `argument` is a whole text, number or key in the arguments, at any depth. Only lists and counts
+    take it.
     """
 
     ended: bool | None
@@ -29,6 +33,7 @@ class RunFilter(TypedDict, total=False):
     failed: bool | None
     key: str | None
     group: str | None
+    argument: str | int | UUID | None
     parent: str | None
     since: str | datetime | timedelta | None
     until: str | datetime | timedelta | None
@@ -39,7 +44,10 @@ class RunFilter(TypedDict, total=False):
 
 
 class RunSummary(Struct, frozen=True, kw_only=True):
-    """A run in a list, with fields as in `RunView`. `Function.get` finds the run by its `id`."""
+    """A run in a list, with fields as in `RunView`. `Function.get` finds the run by its `id`.
+
+    `call` is a text for people, such as `invoice(541)`. Servers up to 0.7.0 leave it empty.
+    """
 
     id: str
     function: str
@@ -54,6 +62,7 @@ class RunSummary(Struct, frozen=True, kw_only=True):
     failures: int
     error: str = ""
     failed_step: str = ""
+    call: str = ""
 
 
 def queries_of(filters: Mapping[str, object]) -> dict[str, dict[str, str]]:
@@ -78,6 +87,10 @@ def queries_of(filters: Mapping[str, object]) -> dict[str, dict[str, str]]:
 def _text(name: str, value: object) -> str:
     if name in {"ended", "failed"}:
         return "true" if value else "false"
+    if name == "argument":
+        if isinstance(value, bool) or not isinstance(value, str | int | UUID):
+            raise TypeError(f"argument must be text, an int or a UUID, not {type(value).__name__}")
+        return str(to_builtins(value))  # an enum is stored as its value
     if isinstance(value, timedelta):
         return f"{value.total_seconds():.3f}s"
     if isinstance(value, datetime):

@@ -23,6 +23,11 @@ T = TypeVar("T")
 
 NO_HISTORY = frozenset(("not_found", "no_history"))  # codes of an old server, and of a low level
 _NOT_KNOWN = NO_HISTORY | {"run_not_found", "forbidden"}
+_UNSEARCHED = {
+    "sealed": "are sealed",
+    "large": "are too large",
+    "not_kept": "are not in the history (see the function's `keep` and `history`)",
+}
 
 
 class Answer(answers.Run, kw_only=True):
@@ -41,6 +46,7 @@ class _Page(Struct):
     cursor: str | None
     gaps: list[answers.Gap] = []
     kept_since_ms: int | None = None
+    unsearched: list[answers.Unsearched] = []
     note: str = ""
 
 
@@ -104,6 +110,7 @@ class Routes:
     async def listed(self, path: str, name: str, query: Mapping[str, str]) -> AsyncIterator[Raw]:
         """The items of all pages of a list."""
         told = {""}
+        unsearched: list[answers.Unsearched] = []
         while True:
             answer = await self.get(path, Raw, query)
             page = parsed(answer, _Page)
@@ -112,6 +119,10 @@ class Routes:
                 if text not in told:
                     told.add(text)
                     self._tell(text)
+            unsearched += page.unsearched
+            if page.cursor is None:
+                for runs in answers.summed(unsearched):
+                    self._tell(not_searched(runs))
             for one in parsed(parsed(answer, dict[str, Raw])[name], list[Raw]):
                 yield one
             if page.cursor is None:
@@ -183,6 +194,15 @@ def status_in(view: SessionView | None, ended: Answer | None) -> RunView:
         return run_view(ended, [], ())
     assert view is not None  # noqa: S101 - for mypy
     return status_of(view)
+
+
+def not_searched(runs: answers.Unsearched) -> str:
+    """Say which runs a search for an argument has left out, and why."""
+    kind = "ended" if runs.until_ms else "open"
+    which = f"{runs.count} {kind} run{'s' * (runs.count > 1)} of {one_line(runs.function)}"
+    if runs.until_ms:
+        which += f", up to {utc(runs.until_ms)}"
+    return f"not searched: {which}; the arguments {_UNSEARCHED[runs.reason]}"
 
 
 def _lacking(gap: answers.Gap, kept_since_ms: int | None = None) -> str:

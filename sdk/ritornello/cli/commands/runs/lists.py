@@ -16,16 +16,28 @@ from ritornello.functions.calling.lists import queries_of
 from ritornello.functions.world.routes import (
     Answer,
     Routes,
+    not_searched,
     parsed,
 )
 from ritornello.runs.answers import RunCount, RunCounts, RunPhase
+from ritornello.runs.calls import NO_ACTION_BY_ARGUMENT
 from ritornello.sync.front import iterated
 
-_COLUMNS = ("id", "function", "key", "phase", "failures", "created", "ended", "end", "status")
+_COLUMNS = (
+    "id",
+    "function",
+    "key",
+    "phase",
+    "failures",
+    "created",
+    "ended",
+    "end",
+    "status",
+    "call",
+)
 _PAGE_MAX = 1000
 
-# The options that select runs
-with_filters = together(
+_with_common_filters = together(
     click.option("--failed", is_flag=True, help="Only runs that had a failure."),
     click.option("--phase", type=click.Choice(get_args(RunPhase))),
     click.option("--key", callback=utf8, help="Only runs with this key."),
@@ -55,6 +67,27 @@ with_filters = together(
 )
 
 
+def _refuse_argument(_context: click.Context, _option: click.Parameter, value: str | None) -> None:
+    if value is not None:
+        raise click.UsageError(NO_ACTION_BY_ARGUMENT)
+
+
+# The options that select runs for an action
+with_filters = together(
+    _with_common_filters,
+    click.option("--argument", hidden=True, expose_value=False, callback=_refuse_argument),
+)
+_with_read_filters = together(
+    click.option(
+        "--argument",
+        metavar="VALUE",
+        callback=utf8,
+        help="Only runs with this whole text, number or key in their arguments.",
+    ),
+    _with_common_filters,
+)
+
+
 def queries_in(filters: dict[str, Any], **more: object) -> dict[str, dict[str, str]]:
     try:
         unset = {name: None for name in ("failed", "reason") if not filters[name]}
@@ -69,7 +102,7 @@ def queries_in(filters: dict[str, Any], **more: object) -> dict[str, dict[str, s
 @click.argument("function", required=False, callback=function_name)
 @click.option("--open", "is_open", is_flag=True, help="Only open runs.")
 @click.option("--ended", "is_ended", is_flag=True, help="Only ended runs.")
-@with_filters
+@_with_read_filters
 @click.option(
     "--limit",
     type=click.IntRange(min=1),
@@ -91,6 +124,7 @@ def list_runs(
 
     \b
     Examples:
+      ritornello runs list --argument 541
       ritornello runs list --failed --since yesterday
       ritornello runs list ship --open --group customer-2
     """
@@ -108,7 +142,7 @@ def list_runs(
 @click.argument("function", required=False, callback=function_name)
 @click.option("--by", type=click.Choice(["cause", "group"]), default="cause", show_default=True)
 @click.option("--ended", is_flag=True, help="Count the ended runs, not the open ones.")
-@with_filters
+@_with_read_filters
 @with_routes
 def count(routes: Routes, *, by: str, ended: bool, is_json: bool, **filters: str | None) -> None:
     """Count runs by the cause of their last failure, with the largest first.
@@ -119,6 +153,8 @@ def count(routes: Routes, *, by: str, ended: bool, is_json: bool, **filters: str
     """
     query, *_ = queries_in(filters, ended=ended or None).values()  # in doubt, for open runs
     found = run(routes.get("/v1/run_counts", RunCounts, query | {"by": by}))
+    for runs in found.unsearched:
+        tell(not_searched(runs))
     if is_json:
         output.say_json(found)
         return
@@ -127,9 +163,8 @@ def count(routes: Routes, *, by: str, ended: bool, is_json: bool, **filters: str
         for one in found.counts
     )
     output.table(("runs", "parked", "failing", "function", "example", by), rows)
-    output.note(
-        f"in all: {'' if found.is_complete and not found.gaps else 'at least '}{found.total}"
-    )
+    may_lack_runs = found.gaps or found.unsearched or not found.is_complete
+    output.note(f"in all: {'at least ' if may_lack_runs else ''}{found.total}")
 
 
 def _owner(count: RunCount) -> str:
@@ -156,4 +191,4 @@ def _row(one: Answer) -> tuple[object, ...]:
         status += f"; its last error was {one.error}"
     times = output.moment(one.created_ms), output.moment(one.ended_ms or None)
     names = one.id, one.function, one.key or None
-    return *names, one.phase, one.failures, *times, one.end or None, status
+    return *names, one.phase, one.failures, *times, one.end or None, status, one.call or None

@@ -15,7 +15,8 @@ from ritornello.functions.values.sealing import HIDDEN
 from ritornello.functions.views import StepView
 from ritornello.functions.world.opening import Opener
 from ritornello.functions.world.routes import Answer, Routes, path_of, status_in
-from ritornello.models import Ended, Missed
+from ritornello.models import Ended, Missed, SessionView
+from ritornello.runs.records import call_of
 from ritornello.runs.tasks import is_queue
 from ritornello.runs.values import is_sealed
 from ritornello.sync.front import iterated
@@ -29,9 +30,9 @@ _ONLY_IN_HISTORY = ("end", "args", "kwargs", "args_reference", "result", "result
 @end_option
 @with_routes
 def show(routes: Routes, *, name: str, end: str | None, is_json: bool) -> None:
-    """Show what a run waits for, its timeline, and the traceback of its last failure.
+    """Show what a run waits for, its timeline, its arguments, and its last traceback.
 
-    A run that has ended comes from the history, with its arguments and its result.
+    A run that has ended comes from the history, with its result.
 
     \b
     Example:
@@ -43,12 +44,14 @@ def show(routes: Routes, *, name: str, end: str | None, is_json: bool) -> None:
             if end is None
             else (None, run(routes.get(path_of(id), Answer, {"end": end})))
         )
-        opener = Opener(own_secrets(), ended.function if ended else view.theme_name if view else "")
-        status = status_in(view and opener.session(view), ended and opener.answer(ended))
+        function = ended.function if ended else view.theme_name if view else ""
+        opener = Opener(own_secrets(), function)
+        opened = view and opener.session(view)
+        status = status_in(opened, ended and opener.answer(ended))
         steps = [*map(opener.step, run(routes.steps(view, ended)))]
     if opener.error is not None:
         tell(opener.error.detail)
-    more = _further(ended)
+    more = _arguments(opened) if ended is None else _further(ended)
     if is_json:
         output.say_json({**msgspec.structs.asdict(status), "steps": steps, **more})
         return
@@ -71,7 +74,7 @@ def show(routes: Routes, *, name: str, end: str | None, is_json: bool) -> None:
     if status.messages:
         rows = [(one.number, one.name, _short(one.data)) for one in status.messages]
         output.table(("message", "name", "not received yet"), rows)
-    if ended is not None and is_queue(ended.function):
+    if is_queue(function):
         more = _of_task(more)
     if more:
         values = ((field, _short(bytes(more[field]))) for field in more if field != "end")
@@ -82,13 +85,25 @@ def show(routes: Routes, *, name: str, end: str | None, is_json: bool) -> None:
         output.say(output.plain(line))
 
 
-def _further(ended: Answer | None) -> dict[str, Raw]:
+def _arguments(view: SessionView | None) -> dict[str, Raw]:
+    """The arguments of an open run."""
+    if view is None or view.phase == "done" or (call := call_of(view.chunks[0])) is None:
+        return {}
+    if isinstance(call.args, str):
+        return _as_json({"args_reference": call.args})
+    return _as_json({"args": call.args, "kwargs": call.kwargs})
+
+
+def _further(ended: Answer) -> dict[str, Raw]:
     """What only the history knows of a run."""
-    if ended is None or not ended.end:
+    if not ended.end:
         return {}
     if not ended.has_details:
         tell("the history does not have the arguments and steps of this run")
-    values = {name: getattr(ended, name) for name in _ONLY_IN_HISTORY}
+    return _as_json({name: getattr(ended, name) for name in _ONLY_IN_HISTORY})
+
+
+def _as_json(values: dict[str, object]) -> dict[str, Raw]:
     return {
         name: in_one_line(Raw(msgspec.json.encode(HIDDEN if is_sealed(value) else value)))
         for name, value in values.items()
