@@ -88,7 +88,7 @@ class Definition:
         # For a queue of tasks. It gets a run's arguments, and returns the definition of that task.
         self.for_run: Callable[..., Awaitable[Definition]] | None = None
         self.keep_s = duration_of(keep, "keep")
-        self.schedule = schedule
+        self.own_schedule = schedule
         self.is_scheduled = False  # whether the cluster says that a live worker has a schedule
         self.plan: Schedule | None = None  # the deciding schedule, if it can be computed here
         self.defaults = defaults_of(
@@ -135,6 +135,13 @@ class Definition:
         self.keywords = [one.name for one in parameters if one.kind is one.KEYWORD_ONLY]
         if schedule is not None:
             self._check_defaults()
+
+    @property
+    def schedule(self) -> Schedule | None:
+        """The function's own schedule, unless a test has switched it off."""
+        rehearsal = self.access.backend.rehearsal
+        is_on = rehearsal is None or rehearsal.follows_schedule(self.name)
+        return self.own_schedule if is_on else None
 
     def _check_defaults(self) -> None:
         for one in self.signature.parameters.values():

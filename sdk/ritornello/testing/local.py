@@ -1,6 +1,6 @@
 """An in-memory server in its own thread, with a clock that tests can move."""
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from concurrent.futures import Future
 from functools import partial
 from typing import Protocol, Self, TypeVar, overload
@@ -184,19 +184,26 @@ class LocalServer:
         return _started(self._clock_driver)
 
     @overload
-    def run(self, app: App) -> RunningApp: ...
+    def run(self, app: App, *, schedules: bool | Iterable[object] = True) -> RunningApp: ...
 
     @overload
-    def run(self, app: SyncApp) -> RunningSyncApp: ...
+    def run(self, app: SyncApp, *, schedules: bool | Iterable[object] = True) -> RunningSyncApp: ...
 
-    def run(self, app: App | SyncApp) -> RunningApp | RunningSyncApp:
+    def run(
+        self, app: App | SyncApp, *, schedules: bool | Iterable[object] = True
+    ) -> RunningApp | RunningSyncApp:
         """Run an app's functions during an `async with` block, or `with` for a sync app.
 
         The block runs functions of both kinds. Pass `app.aio` or `app.sync` to get the style of
         your test. In the block, the app uses this server, and the clock stands still. Time passes
         only when the test calls `advance`, or waits for the `result` of a run.
+
+        With `schedules=False`, nothing runs on a schedule. A list of functions and Django tasks
+        keeps only their schedules.
         """
-        return RunningApp(app, self) if isinstance(app, App) else RunningSyncApp(app, self)
+        if isinstance(app, App):
+            return RunningApp(app, self, schedules=schedules)
+        return RunningSyncApp(app, self, schedules=schedules)
 
     def unseen_parked(self) -> list[str]:
         """A line for each parked run that no client has read since it was parked. Not for users."""

@@ -2,19 +2,19 @@
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 from weakref import WeakSet
 
 import ritornello.sync
 from ritornello.calls import Calls
-from ritornello.client import ClientBase
+from ritornello.client import Client, ClientBase
 from ritornello.core.clock import now_s
 from ritornello.core.requests import Request
-from ritornello.errors import DeadlineExceeded
+from ritornello.errors import DeadlineExceeded, SessionNotFound
 from ritornello.fields import Seconds, Target
 from ritornello.front import Front, ThreadFront, run, running_loop
 from ritornello.functions.app import App
@@ -26,6 +26,7 @@ from ritornello.held import HeldSession
 from ritornello.limits import Options
 from ritornello.runs.records import SCHEDULE, Record
 from ritornello.testing.looking import name_of, sessions_in
+from ritornello.testing.schedules import Rounds, names_of
 from ritornello.times import seconds_of
 
 if TYPE_CHECKING:
@@ -60,6 +61,7 @@ class ClockDriver:
         self.server = server
         self.apps: list[RunningBase[Any]] = []
         self.themes: set[int] = set()  # of all functions that have run here
+        self.rounds = Rounds()
         self._lock = asyncio.Lock()
 
     async def settle(self) -> None:
@@ -138,10 +140,13 @@ class _TestCalls(Calls):
 class RunningBase(Generic[A]):
     """The base of running apps, with and without an event loop."""
 
-    def __init__(self, app: A, server: "LocalServer") -> None:
+    def __init__(
+        self, app: A, server: "LocalServer", *, schedules: bool | Iterable[object]
+    ) -> None:
         """Not for users: `LocalServer.run` makes it."""
         self._app = app
         self._server = server
+        self._schedules = names_of(app, schedules=schedules)
         self._client: ClientBase[Any]
         self._shell: WorkerShell[A] | None = None
         self._renewed_ms = 0
@@ -190,6 +195,11 @@ class RunningBase(Generic[A]):
         with self._adding:
             self._sessions.add(session)
         self._last = session.theme
+        self._clock_driver.rounds.count(session)
+
+    def follows_schedule(self, function: str) -> bool:
+        """Whether a function keeps its schedule in this test. Not for users."""
+        return self._schedules is None or function in self._schedules
 
     def kills(self, record: Record) -> bool:
         """Whether to kill the function after this record. Not for users."""
@@ -233,8 +243,10 @@ class RunningBase(Generic[A]):
         else:
             now_ms = self.now_ms
             end_ms = now_ms + ahead_ms(time, "time", now_ms)
+            rounds = self._clock_driver.rounds
+            rounds.begin()
             while await self._wait(partial(self._clock_driver.go_on, end_ms)):
-                pass
+                rounds.warn_of_many()
         if self.now_ms - self._renewed_ms >= _RENEW_MS:
             await self._renew()
 
@@ -254,6 +266,20 @@ class RunningBase(Generic[A]):
         if self._clock_driver.apps != [self]:
             await self._renew()  # an expired worker plans only at its second renewal
             await self._renew()
+
+    async def _unplan(self, client: Client) -> None:
+        """Remove rounds that an earlier block has planned for the schedules that are off.
+
+        Otherwise, the worker would hand each of them back for ten minutes.
+        """
+        others = [one for one in self._clock_driver.apps if one is not self]
+        shared = {one.theme for app in others for one in app.definitions}
+        for one in self.definitions:
+            if one.own_schedule is not None and one.schedule is None and one.theme not in shared:
+                with suppress(SessionNotFound):
+                    view = await client.get((one.theme, SCHEDULE))
+                    if len(view.chunks) == 1:  # it has not begun
+                        await client.remove(view.id)
 
     # Start and stop
 
@@ -301,6 +327,7 @@ class RunningApp(RunningBase[App]):
     async def __aenter__(self) -> Self:
         self._own = self._server.client()
         self._begin(self._own)
+        await self._unplan(self._app.parts.aio.client)
         await self._meet_others()
         begun = asyncio.get_running_loop().create_future()
         self._shell = self._worker = self._app.worker(options=_OPTIONS)
@@ -354,6 +381,7 @@ class RunningSyncApp(RunningBase[ritornello.sync.App]):
     def __enter__(self) -> Self:
         self._own = self._server.sync_client()
         self._begin(self._own)
+        run(self._unplan(self._app.parts.sync.client))
         run(self._meet_others())
         begun = threading.Event()
         self._shell = self._worker = self._app.worker(options=_OPTIONS)

@@ -487,6 +487,19 @@ def mails(tasks, tmp_path, monkeypatch):  # noqa: ARG001
     sys.modules.pop("mails", None)
 
 
+def test_a_test_chooses_the_schedules_of_tasks(shop, tasks, ritornello_server):
+    own = {one.module_path: {"every": "1h"} for one in (tasks.later, tasks.hurry)}
+    tasks.done.append("so that it does not continue later")
+    with overridden(TASKS=backend(OPTIONS={"tasks": own})):
+        with pytest.raises(ValueError, match="record has no schedule"):
+            ritornello_server.run(shop.app, schedules=[tasks.record])
+        with ritornello_server.run(shop.app, schedules=[tasks.later]) as worker:
+            worker.advance("90m")
+            planned = [one.function for one in shop.app.runs(phase="planned")]
+    assert planned == [f"schedule.{tasks.later.module_path}"]
+    assert "try" in tasks.done
+
+
 def test_a_task_runs_on_its_schedule(shop, tasks, mails, ritornello_server):
     from django.core.exceptions import ImproperlyConfigured
 
@@ -735,6 +748,8 @@ while not (result.is_finished and app.count_runs(group=echo.module_path, ended=T
     result.refresh()
 other.refresh()
 print(other.status, result.status, result.attempts, result.errors[-1].exception_class.__name__)
+cause = app.count_runs(group=block.module_path).counts[0].value
+assert cause.startswith("not done within … s at tasks.py:"), cause
 """
     assert manage("migrate", **settings).returncode == 0
     command = [*MANAGE, "ritornello", "run", "--isolate", "--queue", "default"]
@@ -742,6 +757,7 @@ print(other.status, result.status, result.attempts, result.errors[-1].exception_
         try:
             found = manage("shell", "-v0", "-c", code, **settings)
             assert found.stdout.strip() == "READY FAILED 1 TimeoutError", found.stderr
+            assert found.returncode == 0, found.stderr
             with pytest.raises(ProcessLookupError):
                 os.kill(int((tmp_path / "pid").read_text()), 0)
         finally:

@@ -145,6 +145,12 @@ class Backend(BaseTaskBackend):
             if task is not None:
                 self._schedule(task)
 
+    def schedule_name(self, task: Task) -> str:
+        """The name of the function that enqueues a task on its schedule. Not for users."""
+        name = f"schedule.{task.module_path}"
+        is_fit = name.isascii() and len(name) <= _NAME_CHARS
+        return name if is_fit else f"schedule.{_plain(task.module_path)}"
+
     def _schedule(self, task: Task) -> None:
         """Define the function that enqueues a task at its times, if it has any."""
 
@@ -152,9 +158,7 @@ class Backend(BaseTaskBackend):
             """Enqueue a task on its schedule."""
             return str(task.enqueue().id)
 
-        name = f"schedule.{task.module_path}"
-        if not name.isascii() or len(name) > _NAME_CHARS:
-            name = f"schedule.{_plain(task.module_path)}"
+        name = self.schedule_name(task)
         with _about(task.module_path):
             if times := schedule_in(own_options(task, self.options)):
                 with _about(f"{task.module_path} has a schedule, so its arguments need defaults"):

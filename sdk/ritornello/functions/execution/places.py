@@ -30,7 +30,7 @@ def hang_in(stacks: Sequence[Sequence[FrameType]], package: str) -> Hang:
 
 
 def place_of_error(error: Exception, package: str) -> str:
-    """The innermost line of the program in an error's traceback. Empty if there is none."""
+    """The innermost line of the program in an error's traceback. Empty without such a line."""
     first = first_error(error)
     errors: list[BaseException] = [first, error]
     if isinstance(first, TimeoutError) and isinstance(first.__cause__, asyncio.CancelledError):

@@ -30,6 +30,9 @@ class Rehearsal(Protocol):
     def begun(self, session: HeldSession) -> None:
         """Register a run that a worker has taken."""
 
+    def follows_schedule(self, function: str) -> bool:
+        """Whether a function keeps its schedule in this test."""
+
     def kills(self, record: Record) -> bool:
         """Whether to kill the function after this record."""
 

@@ -89,6 +89,9 @@ class Deployment:
 
     def begun(self, _session: object) -> None: ...
 
+    def follows_schedule(self, _function: str) -> bool:
+        return True
+
     def kills(self, _record: object) -> bool:
         return False
 

@@ -1,0 +1,71 @@
+"""Chooses the schedules that run in a test, and warns if one makes it slow."""
+
+import warnings
+from collections import Counter
+from collections.abc import Iterable
+from typing import Any
+
+from ritornello.functions.base import AppBase
+from ritornello.functions.calling.function import FunctionBase
+from ritornello.held import HeldSession
+from ritornello.runs.records import SCHEDULE
+
+_ROUNDS_MAX = 500  # about ten seconds
+_MANY = (
+    "the schedule of {name} has had {count} rounds in one `advance`, which makes the test slow. "
+    "Write run(app, schedules=False), or list the schedules that the test needs"
+)
+_WRONG = "schedules must be True, False, or a list of durable functions and tasks; it has {!r}"
+
+
+def names_of(app: AppBase, *, schedules: bool | Iterable[object]) -> set[str] | None:
+    """The names of the functions that keep their schedules. None means all."""
+    if isinstance(schedules, bool):
+        return None if schedules else set()
+    if isinstance(schedules, str) or not isinstance(schedules, Iterable):
+        raise TypeError(_WRONG.format(schedules))
+    known = {one.name for one in app.definitions if one.own_schedule is not None}
+    names = set()
+    for one in schedules:
+        name = _name_of(one)
+        if name not in known:
+            shown = getattr(one, "module_path", name)
+            others = ", ".join(sorted(known)) or "none"
+            raise ValueError(f"{shown} has no schedule in this app; its schedules are: {others}")
+        names.add(name)
+    return names
+
+
+def _name_of(chosen: Any) -> str:  # noqa: ANN401 - to be checked
+    if isinstance(chosen, FunctionBase):
+        return chosen.__name__
+    if not hasattr(chosen, "get_backend"):  # Django may not be installed
+        raise TypeError(_WRONG.format(chosen))
+    backend = chosen.get_backend()
+    return str(backend.schedule_name(chosen)) if hasattr(backend, "schedule_name") else ""
+
+
+class Rounds:
+    """Counts the rounds of schedules in one `advance`."""
+
+    def __init__(self) -> None:
+        self._counts: Counter[str] = Counter()
+        self._has_warned = False
+
+    def begin(self) -> None:
+        self._counts = Counter()
+        self._has_warned = False
+
+    def count(self, session: HeldSession) -> None:
+        """Note a run that a worker has taken. Any thread can call this."""
+        if session.key == SCHEDULE and len(session.chunks) == 1:
+            self._counts[session.theme_name] += 1
+
+    def warn_of_many(self) -> None:
+        """Name the busiest schedule. A test must still pass, also with `-W error`."""
+        counts = self._counts.copy()
+        if counts.total() >= _ROUNDS_MAX and not self._has_warned:
+            self._has_warned = True
+            name, count = counts.most_common(1)[0]
+            warning = RuntimeWarning(_MANY.format(name=name, count=count))
+            warnings.showwarning(warning, RuntimeWarning, __file__, 0)
