@@ -318,4 +318,6 @@ async def test_sentry_gets_an_event_for_a_timeout(run_to_end, events):
 
     with pytest.raises(RunParked):
         await run_to_end(app, job)
-    assert [one["exception"]["values"][0]["type"] for one in events] == ["TimeoutError", "Park"]
+    # The next attempt may park the run while the first one is still being cancelled.
+    kinds = sorted(one["exception"]["values"][0]["type"] for one in events)
+    assert kinds == ["Park", "TimeoutError"]
