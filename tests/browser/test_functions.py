@@ -198,3 +198,23 @@ async def test_a_gap_in_the_history_is_named(page: "Page", running: Running) -> 
         await expect(page.get_by_text(text)).to_be_visible()
         await expect(page.get_by_text("This node may lack runs that ended")).to_be_visible()
     await page.unroute_all(behavior="ignoreErrors")
+
+
+@pytest.mark.dear
+async def test_workers_are_current_only_beside_an_earlier_one(
+    page: "Page", running: Running
+) -> None:
+    async def declare(worker: str, attempts: int) -> None:
+        ship = {"parameters": [], "attempts": attempts, "keep_ms": 1000}
+        async with client(running) as http:
+            fields = {"name": worker, "functions": {"ship": ship}}
+            assert (await http.put(f"/v1/workers/{worker}", json=fields)).status == 200
+
+    await declare("old", 3)
+    await declare("canary", 3)
+    await page.goto(f"{running.url}/#/functions/ship")
+    await expect(page.get_by_text("cannot tell old code from new")).to_be_visible()
+    await expect(page.get_by_text("current")).to_have_count(0)
+    await declare("new", 5)
+    await expect(page.get_by_role("row", name="current")).to_contain_text("new")
+    await expect(page.get_by_role("row", name="earlier")).to_have_count(2)

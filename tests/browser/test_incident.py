@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.needs("chromium")
 
 EXPERT_WORDS = re.compile("session|theme", re.IGNORECASE)
+PARKED_TASKS = {"tasks.default": 4, "shop.greet": 0, "shop.mail": 1, "shop.sync_stock_levels": 3}
 
 
 @dataclass
@@ -75,8 +76,11 @@ async def test_three_clicks_unpark_the_runs_of_the_largest_cause(shop: Shop, pag
     causes = page.get_by_label("Causes").get_by_role("link")
     await expect(causes.locator("b")).to_have_text(["12", "5", "3"])
     await expect(causes.nth(1)).to_contain_text("<b>payment</b>")
+    await expect(causes.first).to_contain_text("first seen")
+    await expect(page.get_by_role("heading", level=2).first).to_have_text("Why runs fail")
     await expect(page.get_by_text("20 runs of pay are parked")).to_be_visible()
     await expect(page.locator(".plot").first).to_contain_text("failed 20", timeout=30_000)
+    await expect(page.get_by_role("main")).not_to_contain_text("ritornello runs")
     for part in ("banner", "main"):
         await expect(page.get_by_role(part)).not_to_contain_text(EXPERT_WORDS)
     await expect(page.get_by_role("contentinfo")).to_contain_text("Sessions")
@@ -85,7 +89,10 @@ async def test_three_clicks_unpark_the_runs_of_the_largest_cause(shop: Shop, pag
     await causes.first.click()
     await expect(page.get_by_label("Traceback")).to_contain_text("raise KeyError")
     await expect(page.get_by_label("Traceback")).to_be_in_viewport()
-    await page.get_by_role("button", name="Unpark these 12").click()
+    unpark = page.get_by_role("button", name="Unpark these 12")
+    await expect(unpark.locator("..").get_by_role("button")).to_contain_text(["Unpark", "Rewind"])
+    await expect(unpark.locator("..").locator(".danger")).to_have_count(0)
+    await unpark.click()
     await page.get_by_role("dialog").get_by_role("button", name="Unpark 12").click()
 
     await expect(page.get_by_role("dialog")).to_contain_text("12 of 12 unparked")
@@ -146,9 +153,23 @@ async def test_erasing_the_open_runs_leaves_the_ended_ones(shop: Shop, page: "Pa
     await app.change_runs("cancel", "pay", reason="blocked", force=True)
     await page.goto(f"{shop.url}/#/runs?function=pay")
     await page.get_by_role("button", name="Erase these 17").click()
+    await expect(dialog.get_by_role("button", name="Erase 17")).to_be_disabled()
+    await dialog.get_by_label("Type erase to confirm").fill("Erase ")
     await dialog.get_by_role("button", name="Erase 17").click()
     await expect(dialog).to_contain_text("17 of 17 erased")
     assert [one.phase async for one in app.runs("pay")] == ["cancelled"] * 3
+
+
+@pytest.mark.dear
+async def test_a_bulk_action_says_which_runs_it_has_left_out(shop: Shop, page: "Page") -> None:
+    dialog = page.get_by_role("dialog")
+    await page.goto(f"{shop.url}/#/runs?function=pay&phase=parked")
+    await page.get_by_role("button", name="Unpark these 20").click()
+    await expect(dialog.get_by_role("button", name="Unpark 20")).to_be_visible()
+    await ritornello.App(shop.url).change_runs("cancel", "pay", reason="blocked", force=True)
+    await dialog.get_by_role("button", name="Unpark 20").click()
+    await expect(dialog).to_contain_text("17 of 20 unparked")
+    await expect(dialog).to_contain_text("3 skipped: the run has ended, or no longer passes")
 
 
 async def test_a_run_that_waits_for_a_full_worker_leads_to_the_step_that_hangs(
@@ -189,6 +210,9 @@ async def test_tasks_go_by_their_names(page: "Page", running: Running, app: rito
             raise KeyError(enqueued["task"])
         return {"value": "sent", "enqueued": enqueued, "progress": {}}
 
+    @app.function(name="async_tasks.default")
+    async def unused() -> None: ...
+
     async def enqueue(task: str, *args: int) -> ritornello.Run[dict[str, object]]:
         call = {"task": task, "args": args, "kwargs": {"to": "Ada"}, "backend": "default"}
         key = f"{task.rpartition('.')[2]}-{args and args[0]}{'0' * 31}"
@@ -198,21 +222,35 @@ async def test_tasks_go_by_their_names(page: "Page", running: Running, app: rito
         await declared(running, "tasks.default")
         for number, task in enumerate(["shop.sync_stock_levels"] * 3 + ["shop.mail"]):
             await parked(app, await enqueue(task, number))
-        sent = await enqueue("shop.mail")
+        sent = await enqueue("shop.greet")
         await sent.result()
         await running.front.activity.end_step(10_000)
 
-        await page.goto(f"{running.url}/#/functions/tasks.default")
+        await page.goto(f"{running.url}/#/functions")
+        rows = page.get_by_role("table").first.locator("tbody tr")
+        await expect(rows).to_have_text(
+            [re.compile(rf"^{name}\D*{size}") for name, size in PARKED_TASKS.items()]
+        )
+        await expect(page.get_by_text("without recent tasks: async_tasks.default")).to_be_visible()
+
+        await page.get_by_role("link", name="tasks.default", exact=True).click()
         causes = page.get_by_role("list", name="Causes").get_by_role("link")
         await expect(causes).to_contain_text(
             ["shop.sync_stock_levels: KeyError", "shop.mail: KeyError"]
         )
+        await expect(page.get_by_role("button", name="Start a run")).to_have_count(0)
         async with page.expect_request(re.compile("activity.*task=shop.sync_stock_levels")):
-            await page.get_by_role("list", name="Tasks").get_by_role("link").first.click()
+            await page.get_by_label("Tasks").get_by_role("link", name="sync_stock").click()
         await expect(page.get_by_role("heading", level=1)).to_have_text("shop.sync_stock_levels")
         await expect(page.get_by_role("button", name="Unpark these 3")).to_be_visible()
         await expect(page.get_by_text("Attempts in the last hour")).to_be_visible()
+        await expect(page.get_by_role("button", name="Rewind")).to_have_count(0)
+        await page.get_by_role("link", name='sync_stock_levels(2, to="Ada")').click()
+        await expect(page.get_by_role("heading", level=1)).to_contain_text("sync_stock_levels(2")
+        await expect(page.get_by_role("main").get_by_role("button")).to_have_text(
+            ["Unpark", "Cancel the run…", "Erase the run…"]
+        )
 
         await page.goto(f"{running.url}/#/runs/{sent.id}")
-        await expect(page.get_by_label("Call")).to_have_text('shop.mail(to="Ada")')
+        await expect(page.get_by_label("Call")).to_have_text('shop.greet(to="Ada")')
         await expect(page.get_by_label("Result")).to_have_text('"sent"')

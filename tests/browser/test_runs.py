@@ -176,3 +176,13 @@ async def test_a_run_with_10_000_steps_is_shown_in_pages(page: "Page", running: 
         await page.get_by_label("Find steps").fill("ROW-777")
         await page.get_by_label("Find steps").press("Enter")
         await expect(numbers).to_have_text(["777", *(f"777{one}" for one in range(10))])
+
+
+@pytest.mark.dear
+async def test_a_child_in_another_cluster_has_its_address(page: "Page", running: Running) -> None:
+    record = {"n": 1, "step": "pack.start", "cluster": "http://west:7601", "value": "1"}
+    async with ritornello.Client(running.url) as client:
+        run = await client.new("ship", '{"function": "ship"}', after="1d")
+        await client.ask_all([{"op": "append", "id": run.id, "text": json.dumps(record)}])
+    await page.goto(f"{running.url}/#/runs/{run.id}")
+    await expect(page.locator(".waterfall .what")).to_have_text(["pack.start in http://west:7601"])

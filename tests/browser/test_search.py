@@ -1,12 +1,15 @@
-"""Find and list sessions in the console."""
+"""Find sessions and runs in the console."""
 
 from typing import TYPE_CHECKING
 
 import pytest
 
+import ritornello
 from tests.api.http.client import Client
 from tests.api.servers import Running
 from tests.browser.expecting import expect
+from tests.browser.test_functions import declared
+from tests.sdk.functions.working import parked, working
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
@@ -33,3 +36,47 @@ async def test_the_search_finds_parts_of_keys_newest_first(
     await search.fill("order-2")  # a whole key opens its session
     await search.press("Enter")
     await expect(page.get_by_role("heading", name="order-2")).to_be_visible()
+
+
+async def test_the_search_finds_arguments_once_and_changes_only_exact_matches(
+    page: "Page", running: Running
+) -> None:
+    app = ritornello.App(running.url, secrets="ab" * 32)
+
+    @app.function(attempts=1)
+    async def invoice(order: int) -> None:
+        if order > 1:
+            raise KeyError(order)
+
+    @app.function(sealed=True)
+    async def pay(order: int) -> None: ...
+
+    async with working(app):
+        await declared(running, "pay")
+        for order, group in ((7, "customer-7"), (70, "customer-70")):
+            await parked(app, await invoice.start(order, group=group))
+        await (await invoice.start(1)).result()
+        await (await pay.start(1)).result()
+
+    asked: list[str] = []
+    page.on("request", lambda one: "argument=" in one.url and asked.append(one.url))
+    await page.clock.install()
+    await page.goto(f"{running.url}/#/sessions?find=1")  # also the id of invoice(7)
+    found = page.get_by_label("By argument")
+    await expect(found.get_by_role("link")).to_have_text(["invoice(1)"])
+    await expect(found).to_contain_text("1 ended run whose arguments are sealed, of pay")
+    await expect(found).to_contain_text("No open run was found")
+    await page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+    await page.clock.fast_forward("01:00")
+
+    await page.get_by_role("searchbox").fill("customer-7")
+    await page.get_by_role("searchbox").press("Enter")
+    await expect(page.get_by_role("heading", name="by key, group or id 2")).to_be_visible()
+    await expect(page.get_by_role("button", name="these")).to_have_count(0)
+    assert len([one for one in asked if "argument=1" in one]) == 2  # open and ended runs
+    await page.get_by_role("link", name="group", exact=True).click()
+    await expect(page.get_by_role("button", name="Erase this run")).to_be_visible()
+
+    await page.goto(f"{running.url}/#/functions/pay")
+    await expect(page.locator(".title")).to_contain_text("sealed")
+    await expect(page.get_by_role("button", name="Start a run")).to_have_count(0)

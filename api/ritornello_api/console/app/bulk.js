@@ -20,7 +20,7 @@ function added(sum, page) {
     return Object.fromEntries(names.map((name) => [name, add(ownOf(a, name), ownOf(b, name))]));
   };
   const [skipped, effects] = [both(sum.skipped, page.skipped), both(sum.effects, page.effects)];
-  return { ...page, count: sum.count + page.count, skipped, effects };
+  return { ...page, count: sum.count + page.count, found: (sum.found ?? 0) + (page.found ?? 0), skipped, effects };
 }
 
 // A step can have the name `constructor`.
@@ -28,9 +28,12 @@ const ownOf = (all, name) => (Object.hasOwn(all, name) ? all[name] : undefined);
 
 // `page({ cursor, id }, limit, isDry)` changes a page, or only says what it would do. It gets the
 // sum of the pages before, and answers as /v1/run_actions does. All pages are counted first.
-export function Bulk({ act: { verb, text, done, isDangerous }, noun, page, close, children }) {
+// `word` must be typed to confirm. `missing` says why some were counted, but not found again.
+export function Bulk({ act: { verb, text, done, isDangerous, word, missing }, noun, page, close, children }) {
   const [state, setState] = useState(/** @type {any} */ ({ step: "counting", sum: { count: 0 } }));
   const [pace, setPace] = useState(0);
+  const [typed, setTyped] = useState("");
+  const counted = useRef(0); // how many the dry run has found
   const isStopped = useRef(false);
   const { step, sum, error, all = 0 } = state;
 
@@ -50,6 +53,9 @@ export function Bulk({ act: { verb, text, done, isDangerous }, noun, page, close
         sum = added(sum, found);
         if (pace && sum.cursor) await pause(beginMs + (1000 * found.count) / pace - Date.now());
       } while (sum.cursor && !isStopped.current);
+      if (isDry) counted.current = sum.found ?? 0;
+      const gone = counted.current - (sum.found ?? 0);
+      if (missing && gone > 0 && !sum.cursor) sum = added(sum, { count: 0, skipped: { [missing]: gone } });
       tell(isDry ? "asking" : sum.cursor ? "stopped" : "done");
     } catch (error) {
       tell(isDry ? "failed" : "stopped", error);
@@ -78,14 +84,21 @@ export function Bulk({ act: { verb, text, done, isDangerous }, noun, page, close
       }
       <ul class="follows">
         ${Object.entries(isAsking ? sum.effects : {}).map(([what, names]) => {
-          const counted = Object.entries(names).map(([name, times]) => `${name} (${number(times)})`);
-          return html`<li>${what}: ${some(counted)}</li>`;
+          const each = Object.entries(names).map(([name, times]) => `${name} (${number(times)})`);
+          return html`<li>${what}: ${some(each)}</li>`;
         })}
         ${Object.entries(sum.skipped ?? {}).map(([why, times]) => html`<li><b>${number(times)} skipped:</b> ${why}</li>`)}
         ${Boolean(sum.gaps?.length) && html`<li>This node may lack some ended runs. Those are left out.</li>`}
       </ul>
     </div>
     ${isAsking && children}
+    ${
+      isAsking &&
+      word &&
+      html`<label><span>Type <b>${word}</b> to confirm</span>
+        <input autocomplete="off" spellcheck="false" onInput=${(event) => setTyped(event.target.value)} />
+      </label>`
+    }
     ${error && html`<${Failure} error=${error} />`}
     ${
       mayBegin &&
@@ -106,6 +119,7 @@ export function Bulk({ act: { verb, text, done, isDangerous }, noun, page, close
       ${
         mayBegin &&
         html`<button type="button" class="primary ${isDangerous ? "danger" : ""}"
+          disabled=${word && typed.trim().toLowerCase() !== word}
           onClick=${begin}>${isAsking ? `${verb} ${number(all)}` : "Continue"}</button>`
       }
     </div>

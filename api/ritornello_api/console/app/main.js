@@ -65,8 +65,8 @@ function Search() {
     field.current.value = "";
   };
   return html`<form class="search" role="search" onSubmit=${find}>
-    <input ref=${field} type="search" placeholder="Find a key, group or id"
-      aria-label="Find by id, group, or a part of the key"
+    <input ref=${field} type="search" placeholder="Key, id or argument"
+      aria-label="Find by id, group, argument, or a part of the key"
       aria-keyshortcuts="/" autocomplete="off" spellcheck="false" />
     <kbd aria-hidden="true">/</kbd>
   </form>`;

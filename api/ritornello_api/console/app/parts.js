@@ -82,6 +82,12 @@ export function Facts({ rows, kind }) {
     .map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
 }
 
+// The place for buttons that end or delete something. It is last in its part of a page, away from
+// the repairs.
+export function Final({ children }) {
+  return html`<div class="buttons final"><span class="note">Cannot be undone:</span>${children}</div>`;
+}
+
 // What a view shows when there is no data.
 export function Empty({ title, children }) {
   return html`<div class="empty"><p class="title">${title}</p>${children}</div>`;

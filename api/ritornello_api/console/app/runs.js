@@ -1,12 +1,14 @@
 // Reading runs and their steps, and links to them.
 
 import { getText, path } from "./api.js";
-import { parse } from "./data.js";
+import { parse, written } from "./data.js";
 import { href } from "./routing.js";
 import { duration } from "./time.js";
+import { titleOf } from "./words.js";
 
 const REQUESTS = 10; // for one part of a list, because a search may return many empty pages
 const STEPS_MAX = 1000; // in one request
+const CALL_CHARS = 60; // in the name of a task's run
 const VALUES = ["args", "kwargs", "result", "value"];
 
 /** @param {Api.Run} run */
@@ -68,11 +70,13 @@ export async function readSteps({ id, end }, after = 0, goal = Infinity) {
 /** @type {(query: object, goal: number, cursor?: string | null) => Promise<Api.RunsAnswer>} */
 export async function readRuns(query, goal, cursor) {
   const runs = [];
+  const unsearched = [];
   for (let left = REQUESTS; ; left--) {
     const page = await getExactly("v1/runs", { ...query, cursor, limit: goal - runs.length });
     runs.push(...page.runs);
+    unsearched.push(...(page.unsearched ?? []));
     cursor = page.cursor;
-    if (!cursor || runs.length >= goal || left === 1) return { ...page, runs };
+    if (!cursor || runs.length >= goal || left === 1) return { ...page, runs, unsearched };
   }
 }
 
@@ -93,6 +97,22 @@ export function unwrapped(run) {
     ...(isTask && { function: call.task, args: call.args, kwargs: call.kwargs }),
     ...(isQueue(run.function) && result?.enqueued && { result: result.value }),
   };
+}
+
+// The call of a run, such as `invoice(541)`. A task has its own name, without its module.
+/** @param {Api.Run} run */
+export function shortCall(run) {
+  const name = taskOf(run).split(".").at(-1) || run.function;
+  const call = run.call ?? (run.args && callText("", unwrapped(run), written)) ?? "(…)";
+  return name + call.slice(call.indexOf("("));
+}
+
+// What to call a run. The key of a task is generated, so its call says more.
+/** @param {Api.Run} run */
+export function nameOf(run) {
+  if (!taskOf(run)) return titleOf(run);
+  const signs = [...shortCall(run)];
+  return signs.length > CALL_CHARS ? `${signs.slice(0, CALL_CHARS).join("")}…` : signs.join("");
 }
 
 // Write a call as in Python: `ship("order-1", express=true)`

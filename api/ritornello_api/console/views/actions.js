@@ -3,10 +3,9 @@
 import { html, useState } from "../vendor/preact.js";
 import { change, find, may, path } from "../app/api.js";
 import { useLive } from "../app/live.js";
-import { Act, Confirm, Dialog, Loaded } from "../app/parts.js";
+import { Act, Confirm, Dialog, Final, Loaded } from "../app/parts.js";
 import { consequences } from "../app/repairs.js";
-import { hasEnded, isStuck, readSteps } from "../app/runs.js";
-import { titleOf } from "../app/words.js";
+import { hasEnded, isStuck, nameOf, readSteps, taskOf } from "../app/runs.js";
 import { Send } from "./messages.js";
 
 // What it does to bring a run forward, by its phase.
@@ -18,17 +17,16 @@ const EARLIER = {
 
 /** @param {{ run: Api.Run, reload: () => void }} props */
 export function Actions({ run, reload }) {
-  const [dialog, setDialog] = useState();
+  const [isSending, setSending] = useState(false);
   const close = () => {
-    setDialog();
+    setSending(false);
     reload();
   };
   const { id, phase } = run;
-  const name = titleOf(run);
-  if (hasEnded(run)) return may("admin") && html`<${Delete} run=${run} reload=${reload} />`;
-  if (!may("call")) return null;
+  const name = nameOf(run);
+  if (hasEnded(run) || !may("call")) return null;
   const awaited = run.waits_for?.find((one) => one.kind === "message" && !one.question)?.name;
-  const isSchedule = run.key === "schedule" && run.planned_ms !== undefined;
+  const isPlainTask = taskOf(run) && !run.steps;
   const sleeps = phase === "waiting" && run.waits_for?.some((one) => one.kind === "sleep");
   const effect = EARLIER[sleeps ? "sleeping" : phase];
   const due = (verb) => ({
@@ -47,16 +45,29 @@ export function Actions({ run, reload }) {
       html`<${Confirm} question=${`Bring ${name} forward?`} verb="Bring forward" text=${effect}
         ...${due("bring_forward")}>Bring forward…<//>`
     }
-    <button type="button" class=${awaited && !isStuck(run) ? "primary" : ""}
-      onClick=${() => setDialog("send")}>Send ${awaited ?? "a message"}…</button>
     ${
-      may("operate") &&
-      html`<button type="button" class="danger" onClick=${() => setDialog("cancel")}>Cancel the run…</button>`
+      !isPlainTask &&
+      html`<button type="button" class=${awaited && !isStuck(run) ? "primary" : ""}
+        onClick=${() => setSending(true)}>Send ${awaited ?? "a message"}…</button>`
     }
-    ${may("admin") && html`<${Erase} run=${run} reload=${reload} />`}
-    ${dialog === "send" && html`<${Send} to=${name} awaited=${awaited} send=${send} close=${close} />`}
-    ${dialog === "cancel" && html`<${Cancel} run=${run} isSchedule=${isSchedule} close=${close} />`}
+    ${isSending && html`<${Send} to=${name} awaited=${awaited} send=${send} close=${close} />`}
   </div>`;
+}
+
+/** @param {{ run: Api.Run, reload: () => void }} props */
+export function FinalActions({ run, reload }) {
+  const [isCancelling, setCancelling] = useState(false);
+  const close = () => {
+    setCancelling(false);
+    reload();
+  };
+  const mayCancel = may("operate") && !hasEnded(run);
+  return html`<${Final}>
+    ${mayCancel && html`<button type="button" class="danger" onClick=${() => setCancelling(true)}>Cancel the run…</button>`}
+    ${mayCancel && isCancelling && html`<${Cancel} run=${run} close=${close} />`}
+    ${may("admin") && hasEnded(run) && html`<${Delete} run=${run} reload=${reload} />`}
+    ${may("admin") && html`<${Erase} run=${run} reload=${reload} />`}
+  <//>`;
 }
 
 // A round has only its history. The run that it belongs to may still be open.
@@ -67,33 +78,31 @@ function Delete({ run, reload }) {
   const text = isRound
     ? "This deletes all rounds of the run that have ended"
     : "This deletes its arguments, its steps, its result and its history";
-  return html`<div class="buttons">
-    <${Confirm} kind="danger" verb="Delete" done="Deleted" after=${reload}
-      question=${`Delete ${isRound ? "the history of " : ""}${titleOf(run)}?`}
+  return html`<${Confirm} kind="danger" verb="Delete" done="Deleted" after=${reload}
+      question=${`Delete ${isRound ? "the history of " : ""}${nameOf(run)}?`}
       text=${`${text}, on all nodes. It cannot be undone.`}
       act=${() => change("DELETE", isRound ? `${where}/history` : where)}
-      >Delete ${isRound ? "its history" : "the run"}…<//>
-    <${Erase} run=${run} reload=${reload} />
-  </div>`;
+      >Delete ${isRound ? "its history" : "the run"}…<//>`;
 }
 
 /** @param {{ run: Api.Run, reload: () => void }} props */
 function Erase({ run, reload }) {
   return html`<${Confirm} kind="danger" verb="Erase" done="Erased" after=${reload}
-    question=${`Erase ${titleOf(run)}?`}
+    question=${`Erase ${nameOf(run)}?`}
     text="This erases the run with all its rounds and descendants, also from the files of the nodes. Open runs end at once, without undo steps. It cannot be undone."
     act=${() => change("POST", path`v1/runs/${run.id}/erase`)}>Erase the run…<//>`;
 }
 
-/** @param {{ run: Api.Run, isSchedule: boolean, close: () => void }} props */
-function Cancel({ run, isSchedule, close }) {
+/** @param {{ run: Api.Run, close: () => void }} props */
+function Cancel({ run, close }) {
+  const isSchedule = run.key === "schedule" && run.planned_ms !== undefined;
   const live = useLive(() => find(path`v1/functions/${run.function}`), [], 0);
   const button = (json, text) => html`<${Act} kind="primary danger" after=${close} done="Cancelled"
     act=${() => change("POST", path`v1/runs/${run.id}/cancel`, { json })}>${text}<//>`;
   const undoes = live.value?.declarations.some(
     (one) => (one.decides || one.worker_count) && one.declaration.undo,
   );
-  return html`<${Dialog} title=${`Cancel ${titleOf(run)}?`} close=${close}>
+  return html`<${Dialog} title=${`Cancel ${nameOf(run)}?`} close=${close}>
     <${Loaded} live=${live}>${(declared) => html`<p>${
       !declared
         ? `No worker has declared ${run.function}, so the cluster does not know whether it undoes its steps.`

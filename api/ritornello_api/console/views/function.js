@@ -3,16 +3,17 @@
 import { html, useState } from "../vendor/preact.js";
 import { change, find, get, may, path } from "../app/api.js";
 import { useLive } from "../app/live.js";
-import { Act, Choice, Facts, Failure, Loaded, Mark, Phase, Time } from "../app/parts.js";
+import { Act, Choice, Facts, Failure, Loaded, Mark, Time } from "../app/parts.js";
 import { Plot } from "../app/plots.js";
 import { href } from "../app/routing.js";
-import { isQueue, linkTo, readRuns } from "../app/runs.js";
+import { linkTo, readRuns } from "../app/runs.js";
 import { duration, exact } from "../app/time.js";
 import { count, number, short } from "../app/words.js";
 import { Gaps } from "./lists.js";
 import { Activity } from "./now.js";
-import { Selection, Tasks } from "./selection.js";
+import { Selection } from "./selection.js";
 import { Start } from "./start.js";
+import { FunctionTable, State } from "./table.js";
 
 const RUNS = 5;
 const ROUNDS = 30;
@@ -26,14 +27,6 @@ const HISTORIES = {
 };
 const STARS = { args: "*", kwargs: "**" };
 
-// What keeps a function from working.
-/** @param {{ of: Api.FunctionAnswer }} props */
-export function State({ of: { paused, worker_count, schedule } }) {
-  return html`${paused && html`<${Phase} name="paused" /> `}${
-    !worker_count && html`<span class="phase idle">no worker</span> `
-  }${schedule?.failing && html`<span class="phase failed">schedule fails</span>`}`;
-}
-
 export function FunctionPage({ name }) {
   const live = useLive(() => find(path`v1/functions/${name}`), [name]);
   return html`<${Loaded} live=${live}>${(found) => html`<${Found} name=${name} found=${found}
@@ -44,6 +37,8 @@ export function FunctionPage({ name }) {
 /** @param {{ name: string, found: Api.FunctionAnswer | null, reload: () => void }} props */
 function Found({ name, found, reload }) {
   const [isStarting, setStarting] = useState(false);
+  const isSealed = found?.declaration.sealed;
+  const mayStart = may("call") && !isSealed && !found?.tasks;
   const runs = (title, query, empty) => html`<${Selection} title=${title} query=${{ function: name, ...query }}
     goal=${RUNS} empty=${empty} isCounted=${!query.ended}>
     <a href=${href(["runs"], { function: name, ...query })}>Show all</a>
@@ -60,15 +55,16 @@ function Found({ name, found, reload }) {
           : html`<p class="note">No worker has declared this function. Workers of earlier releases declare
             ${" "}nothing, and neither does any worker until all nodes are upgraded.</p>`
       }
+      ${isSealed && html`<p class="note">Only programs with its secret can start its runs, or read their values.</p>`}
       <div class="buttons">
-        ${may("call") && html`<button type="button" class="primary" onClick=${() => setStarting(true)}>Start a run…</button>`}
+        ${mayStart && html`<button type="button" class="primary" onClick=${() => setStarting(true)}>Start a run…</button>`}
         <a class="button" href=${href(["runs"], { function: name, failed: "true" })}>Runs with failures</a>
         <a class="button" href=${href(["themes", name])}>Queue and policy</a>
       </div>
       ${isStarting && html`<${Start} name=${name} declaration=${found?.declaration} close=${() => setStarting(false)} />`}
     </section>
     ${found?.schedule && html`<${Schedule} name=${name} of=${found.schedule} reload=${reload} />`}
-    ${isQueue(name) && html`<${Tasks} queue=${name} />`}
+    ${found?.tasks && html`<section aria-label="Tasks"><${FunctionTable} functions=${[found]} /></section>`}
     ${runs("Open runs", {}, "No run is open.")}
     ${found && html`<${Activity} theme=${name} isFunction />`}
     ${found && found.history !== "off" && html`<${Stats} name=${name} />`}
@@ -79,7 +75,8 @@ function Found({ name, found, reload }) {
         <h2>Workers</h2>
         ${
           found.workers?.length
-            ? html`<${Workers} workers=${found.workers} of=${found} />`
+            ? html`<${Workers} workers=${found.workers} of=${found} />
+              ${found.workers.length > 1 && html`<p class="note">A worker runs the code that it had when it started. The cluster cannot tell old code from new.</p>`}`
             : html`<p class="none">No worker has this function now, so its runs wait.</p>`
         }
       </section>
@@ -175,25 +172,27 @@ function Plots({ value: { buckets, bucket_ms } }) {
     ]} />`;
 }
 
-// With `of`, the table says which workers have the declaration of this function that decides.
+// Newest first. With `of`, the table says which workers have the declaration that decides, but only
+// if they differ: old and new code often have the same declaration.
 /** @param {{ workers: Api.WorkerView[], of?: Api.FunctionAnswer }} props */
 export function Workers({ workers, of }) {
+  const decides = (one) => of && one.functions[of.name] === of.hash;
   const columns = /** @type {[string, (one: Api.WorkerView) => any][]} */ ([
+    ["Started", (one) => html`<${Time} ms=${one.started_ms} />`],
     of
-      ? ["Declaration", (one) => (one.functions[of.name] === of.hash ? "current" : "earlier")]
+      ? !workers.every(decides) && ["Declaration", (one) => (decides(one) ? "current" : "earlier")]
       : ["Functions", (one) => number(Object.keys(one.functions).length)],
     ["Release", (one) => one.release],
     ["Busy", (one) => `${number(one.active)} of ${number(one.slots)}`],
-    ["Started", (one) => html`<${Time} ms=${one.started_ms} />`],
     ["Seen", (one) => html`<${Time} ms=${one.seen_ms} />`],
-  ]);
+  ].filter(Boolean));
   return html`<div class="scroll">
     <table class="nodes">
       <thead>
         <tr><th>Worker</th>${columns.map(([title]) => html`<th class="right">${title}</th>`)}</tr>
       </thead>
       <tbody>
-        ${workers.map(
+        ${workers.toSorted((a, b) => b.started_ms - a.started_ms).map(
           (one) => html`<tr>
             <th scope="row">${one.name}${!one.name.includes(one.host) && html` <span class="note">${one.host}</span>`}</th>
             ${columns.map(([title, show]) => html`<td class="right" data-title=${title}>${show(one)}</td>`)}
@@ -212,14 +211,14 @@ function signature(name, { parameters }) {
 }
 
 /** @param {{ of: Api.FunctionAnswer }} props */
-function Declaration({ of: { name, declaration, declarations = [], history } }) {
+function Declaration({ of: { name, declaration, declarations = [], history, tasks } }) {
   const { attempts, undo, keep_ms } = declaration;
   return html`<section aria-label="Declaration">
     <h2>Declaration</h2>
     <div class="cards padded">
-      <pre>${signature(name, declaration)}</pre>
+      ${!tasks && html`<pre>${signature(name, declaration)}</pre>`}
       <${Facts} kind="policy" rows=${[
-        ["Failures until parked", attempts ? number(attempts) : "no limit"],
+        ["Failures until parked", tasks ? "set by each task" : attempts ? number(attempts) : "no limit"],
         ["When cancelled", undo ? "undoes its steps" : "ends at once"],
         ["Results are kept for", duration(keep_ms)],
         ["History", HISTORIES[history] ?? history],

@@ -3,12 +3,12 @@
 import { html, useRef } from "../vendor/preact.js";
 import { get, path } from "../app/api.js";
 import { useLive } from "../app/live.js";
-import { Command, Empty, Loaded, NoPage, Time } from "../app/parts.js";
+import { Command, Empty, Loaded, NoPage } from "../app/parts.js";
 import { href, route } from "../app/routing.js";
 import { useStore } from "../app/store.js";
-import { short } from "../app/words.js";
-import { FunctionPage, State, Workers } from "./function.js";
+import { FunctionPage, Workers } from "./function.js";
 import { RunPage } from "./run.js";
+import { FunctionTable } from "./table.js";
 
 const PAGE = 200;
 
@@ -43,7 +43,7 @@ function All() {
       <h1>Functions</h1>
       <${Loaded} live=${live}>${({ functions, cursor }) =>
         functions.length
-          ? html`<${Table} functions=${functions} />
+          ? html`<${Listed} functions=${functions} />
             ${cursor && html`<p><button type="button" onClick=${more}>Show more</button></p>`}`
           : html`<${None} />`}<//>
     </section>
@@ -66,45 +66,18 @@ function None() {
   <//>`;
 }
 
-// Title, phase of the sessions, phase of the runs, and whether the column is shown on a phone.
-/** @type {[string, "parked" | "ready" | "active" | "stored", string, boolean][]} */
-const COLUMNS = [
-  ["Parked", "parked", "parked", true],
-  ["Due", "ready", "ready", true],
-  ["Running", "active", "running", false],
-  ["For later", "stored", "", false],
-];
+// A worker declares two functions for each queue, and most projects use only one of them.
+/** @param {Api.FunctionAnswer} one */
+const isUnused = ({ tasks, counts, paused, worker_count }) =>
+  tasks?.length === 0 && !Object.values(counts).some(Boolean) && !paused && worker_count > 0;
 
+// Queues come first.
 /** @param {{ functions: Api.FunctionAnswer[] }} props */
-function Table({ functions }) {
-  return html`<div class="scroll">
-    <table>
-      <thead>
-        <tr>
-          <th>Function</th>
-          ${COLUMNS.map(([title, , , isNarrow]) => html`<th class="right ${isNarrow ? "" : "wide"}">${title}</th>`)}
-          <th class="right wide">Workers</th>
-          <th class="right wide">Next scheduled</th>
-        </tr>
-      </thead>
-      <tbody>
-        ${functions.map(
-          (one) => html`<tr key=${one.name}>
-            <th scope="row">
-              <a href=${href(["functions", one.name])}>${one.name}</a> <${State} of=${one} />
-              <div class="note doc">${one.declaration.doc}</div>
-            </th>
-            ${COLUMNS.map(([, field, phase, isNarrow]) => {
-              const value = one.counts[field];
-              return html`<td class="right ${isNarrow ? "" : "wide"} ${value ? "" : "zero"}">
-                ${value ? html`<a href=${href(["runs"], { function: one.name, phase })}>${short(value)}</a>` : 0}
-              </td>`;
-            })}
-            <td class="right wide">${one.worker_count}</td>
-            <td class="right wide">${one.schedule?.at_ms && html`<${Time} ms=${one.schedule.at_ms} />`}</td>
-          </tr>`,
-        )}
-      </tbody>
-    </table>
-  </div>`;
+function Listed({ functions }) {
+  const unused = functions.filter(isUnused);
+  const used = functions.filter((one) => !isUnused(one));
+  used.sort((a, b) => Number(!a.tasks) - Number(!b.tasks));
+  const links = unused.map(({ name }, at) => [at > 0 && ", ", html`<a href=${href(["functions", name])}>${name}</a>`]);
+  return html`${used.length > 0 && html`<${FunctionTable} functions=${used} />`}
+    ${unused.length > 0 && html`<p class="note">Queues without recent tasks: ${links}.</p>`}`;
 }

@@ -3,14 +3,18 @@
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 import { useLive } from "../app/live.js";
 import { Act, Key, Loaded, Time } from "../app/parts.js";
-import { href } from "../app/routing.js";
-import { hasEnded, isStuck, linkTo, readRuns, taskOf, tookOf } from "../app/runs.js";
+import { hasEnded, isStuck, linkTo, nameOf, readRuns, shortCall, taskOf, tookOf } from "../app/runs.js";
 import { duration, exactShort, now } from "../app/time.js";
-import { RUN_PHASES, count, titleOf } from "../app/words.js";
+import { RUN_PHASES, count, number, some } from "../app/words.js";
 
 const EVERY_MS = 5000;
 const MORE = 50;
 const GAPS = 3; // maximum number of gaps in a sentence
+const UNSEARCHED = {
+  sealed: "sealed",
+  large: "too large",
+  not_kept: "no longer in the history",
+};
 
 /** @param {{ run: Api.Run }} props */
 export function RunPhase({ run: { phase } }) {
@@ -55,15 +59,14 @@ function Waits({ run }) {
   }`;
 }
 
-/** @param {{ runs: Api.Run[], hasFunction?: boolean }} props */
-export function RunTable({ runs, hasFunction }) {
+/** @param {{ runs: Api.Run[] }} props */
+export function RunTable({ runs }) {
   const areEnded = runs.every(hasEnded);
   return html`<div class="scroll">
     <table class="runs">
       <thead>
         <tr>
           <th class="name">Run</th>
-          ${hasFunction && html`<th class="function wide">Function</th>`}
           <th class="state">Phase</th>
           <th class="wide">Status</th>
           ${areEnded && html`<th class="took right wide">Took</th>`}
@@ -71,34 +74,28 @@ export function RunTable({ runs, hasFunction }) {
         </tr>
       </thead>
       <tbody>
-        ${runs.map((run) => html`<${Row} key=${`${run.id} ${run.end}`} run=${run} hasFunction=${hasFunction}
-          hasTook=${areEnded} />`)}
+        ${runs.map((run) => html`<${Row} key=${`${run.id} ${run.end}`} run=${run} hasTook=${areEnded} />`)}
       </tbody>
     </table>
   </div>`;
 }
 
-/** @param {{ run: Api.Run, hasFunction?: boolean, hasTook: boolean }} props */
-function Row({ run, hasFunction, hasTook }) {
+/** @param {{ run: Api.Run, hasTook: boolean }} props */
+function Row({ run, hasTook }) {
   const hasError = run.error && (isStuck(run) || hasEnded(run));
   const status = html`<${Doing} run=${run} />${
     hasError && html`: <span class=${isStuck(run) ? "error" : ""}>${run.error}</span>`
   }`;
   const time = html`<${Time} ms=${run.ended_ms ?? run.updated_ms} />`;
-  const task = taskOf(run);
-  const name = task
-    ? html`<span title=${task}>${task.split(".").at(-1)} <span class="note">${titleOf(run).slice(-4)}</span></span>`
-    : html`<${Key} text=${titleOf(run)} />`;
+  const call = shortCall(run);
+  const key = !taskOf(run) && run.key;
+  const isVague = /\(…?\)$/.test(call);
   return html`<tr>
-    <th scope="row">
-      <a href=${linkTo(run)}>${name}</a>
-      <div class="narrow note">${hasFunction && `${run.function} · `}${time}<br />${status}</div>
+    <th scope="row" title=${run.call}>
+      <a href=${linkTo(run)}>${key ? html`<${Key} text=${key} />` : call}</a>
+      ${key ? html`<div class="note short-call">${call}</div>` : isVague && html` <span class="note">${run.id}</span>`}
+      <div class="narrow note">${time}<br />${status}</div>
     </th>
-    ${
-      hasFunction &&
-      html`<td class="wide"><a class="plain" href=${href(["functions", run.function])}
-        title=${run.function}>${run.function}</a></td>`
-    }
     <td><${RunPhase} run=${run} /></td>
     <td class="wide note" title=${run.error}><div class="status">${status}</div></td>
     ${hasTook && html`<td class="took right wide">${tookOf(run)}</td>`}
@@ -106,28 +103,58 @@ function Row({ run, hasFunction, hasTook }) {
   </tr>`;
 }
 
-// The runs that match `query`. The list is live until somebody asks for more of it.
+// The runs that match `query`. The list is live until somebody asks for more of it. A search for an
+// argument reads many runs, so it is done only once.
 export function RunList({ query, goal, empty }) {
   const [longer, setLonger] = useState(/** @type {Api.RunsAnswer | undefined} */ (undefined));
-  const isLive = useRef(true);
-  const live = useLive(
-    () => readRuns(query, goal),
-    [],
-    () => (isLive.current ? EVERY_MS : 0),
-  );
+  const final = useRef(/** @type {Api.RunsAnswer | undefined} */ (undefined));
+  const load = async () => {
+    const found = final.current ?? (await readRuns(query, goal));
+    if (query.argument) final.current = found;
+    return found;
+  };
+  const live = useLive(load, [], () => (final.current ? 0 : EVERY_MS));
   if (live.error?.code === "no_history") return html`<p class="note">${live.error.detail}</p>`;
   return html`<${Loaded} live=${live}>${(first) => {
-    const { runs, cursor, gaps } = longer ?? first;
+    const { runs, cursor, gaps, unsearched = [] } = longer ?? first;
     const more = async () => {
       const page = await readRuns(query, MORE, cursor);
-      isLive.current = false;
-      setLonger({ ...page, runs: [...runs, ...page.runs] });
+      final.current = first;
+      setLonger({ ...page, runs: [...runs, ...page.runs], unsearched: [...unsearched, ...(page.unsearched ?? [])] });
     };
     return html`<${Gaps} gaps=${gaps} />
-      ${runs.length > 0 && html`<${RunTable} runs=${runs} hasFunction=${!query.function} />`}
+      ${runs.length > 0 && html`<${RunTable} runs=${runs} />`}
       ${!runs.length && html`<p class="none">${cursor ? "Nothing found so far." : empty}</p>`}
+      <${Unsearched} parts=${unsearched} kind=${query.ended ? "ended run" : "open run"} />
       ${cursor && html`<p><${Act} act=${more}>${runs.length ? "Show more" : "Search further"}<//></p>`}`;
   }}<//>`;
+}
+
+// The runs that a search for an argument could not read, by reason. Each page has its own `parts`.
+/** @param {{ parts: Api.Unsearched[], kind: string }} props */
+function Unsearched({ parts, kind }) {
+  const total = (those) => those.reduce((sum, one) => sum + one.count, 0);
+  return [...new Set(parts.map((one) => one.reason))].map((reason) => {
+    const own = parts.filter((one) => one.reason === reason);
+    const functions = [...new Set(own.map((one) => one.function))].map(
+      (name) => `${name} (${number(total(own.filter((one) => one.function === name)))})`,
+    );
+    const untilMs = Math.max(...own.map((one) => one.until_ms ?? 0));
+    return html`<p class="warning">Not searched: ${count(total(own), kind)} whose arguments are
+      ${" "}${UNSEARCHED[reason] ?? reason}, of ${some(functions)}.
+      ${untilMs > 0 && html` The last one ended <${Time} ms=${untilMs} />.`}</p>`;
+  });
+}
+
+// The runs with a value among their arguments. Unrelated runs can have it too, so there are no
+// buttons to change them all.
+export function WithArgument({ value, query = {}, hasOpen = true, hasEnded = true }) {
+  const list = (ended) => html`<${RunList} query=${{ ...query, argument: value, ended }} goal=${MORE}
+    empty=${`No ${ended ? "ended" : "open"} run was found with this argument.`} />`;
+  return html`<section aria-label="By argument">
+    <h2>Runs with the argument ${value}</h2>
+    ${hasOpen && list(false)}${hasEnded && list(true)}
+  </section>`;
 }
 
 // The last error, with its step and its traceback.
@@ -142,7 +169,7 @@ export function Trouble({ run, isExample }) {
   return html`<section class="error-text ${isPast ? "past" : ""}" aria-label="Last failure">
     <h2>${title}${run.failed_step && html` in the step <code>${run.failed_step}</code>`}
       ${run.failed_ms && html` <span class="note"><${Time} ms=${run.failed_ms} /></span>`}
-      ${isExample && html` <span class="note">(for example <a href=${linkTo(run)}>${titleOf(run)}</a>)</span>`}</h2>
+      ${isExample && html` <span class="note">(for example <a href=${linkTo(run)}>${nameOf(run)}</a>)</span>`}</h2>
     <p class="mono">${run.error}</p>
     ${
       run.trace &&

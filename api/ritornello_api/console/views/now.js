@@ -8,7 +8,7 @@ import { Plot } from "../app/plots.js";
 import { href } from "../app/routing.js";
 import { readRuns } from "../app/runs.js";
 import { duration } from "../app/time.js";
-import { bytes, count, lastCause, number, reasonOf, short, titleOf } from "../app/words.js";
+import { bytes, count, lastCause, listed, number, reasonOf, short, titleOf } from "../app/words.js";
 import { RunTable } from "./lists.js";
 import { Causes, useCounts } from "./selection.js";
 
@@ -33,7 +33,7 @@ export function Now() {
   const live = useLive(load, []);
   return html`<${Loaded} live=${live}>${(value) => html`<${Overview} ...${value}
     reload=${live.reload} />`}<//>
-    ${live.value && html`<${Troubles} query=${{}} /><${Failures} />`}
+    ${live.value && html`<${Failures} />`}
     ${live.value?.themes[0] && html`<${Activity} isFunction=${hasOnlyFunctions.value} />`}
     ${live.value && html`<${Members} ...${live.value} />`}`;
 }
@@ -46,9 +46,6 @@ export function Now() {
  */
 function Overview({ cluster, members, themes, isAll, reload }) {
   const found = cluster.warnings ?? [olderRelease(cluster)];
-  /** @param {"ready" | "active" | "stored" | "parked"} phase */
-  const sum = (phase) => themes.reduce((total, one) => total + one[phase], 0);
-  const open = sum("ready") + sum("active") + sum("stored") + sum("parked");
   const isFunction = (name) => themes.find((one) => one.theme_name === name)?.is_function ?? hasOnlyFunctions.value;
   const worst = found[0]?.level ?? "ok";
   const isWell = worst === "ok" || worst === "info";
@@ -58,6 +55,15 @@ function Overview({ cluster, members, themes, isAll, reload }) {
     : urgent === 1
       ? "One thing needs attention"
       : `${urgent} things need attention`;
+  const list = (label, those) =>
+    those.length > 0 &&
+    html`<section aria-label=${label}>
+      <ul class="cards warnings">
+        ${those.map((one) => html`<${Warning} key=${`${one.code} ${one.node ?? one.theme}`} one=${one}
+          isFunction=${isFunction(one.theme)} reload=${reload} />`)}
+      </ul>
+    </section>`;
+  const shown = found.slice(0, SHOWN);
   useEffect(() => {
     document.title = `${title} · Ritornello`;
   }, [title]);
@@ -65,37 +71,31 @@ function Overview({ cluster, members, themes, isAll, reload }) {
       <${Mark} level=${isWell ? "ok" : worst} label=${isWell ? "OK" : "Needs attention"} />
       <div>
         <h1>${title}</h1>
-        <p>
-          ${members.length === 1 ? "One node" : `${members.length} nodes`}${
-            hasOnlyFunctions.value
-              ? isAll && `, ${count(open, "open run")}`
-              : `, ${count(cluster.sessions, "session")}`
-          }${
-            isAll && open > 0 &&
-            `: ${number(sum("ready"))} due, ${number(sum("active"))} with workers, ${number(sum("stored"))} for later, ${number(sum("parked"))} parked`
-          }.
-        </p>
+        <p>${members.length === 1 ? "One node" : `${members.length} nodes`}${isAll && openWork(themes)}.</p>
       </div>
     </section>
+    ${list("Urgent warnings", shown.filter((one) => one.level === "bad"))}
+    <${Troubles} query=${{}} />
+    ${list("Warnings", shown.filter((one) => one.level !== "bad"))}
     ${
-      found.length > 0 &&
-      html`<section aria-label="Warnings">
-      <ul class="cards warnings">
-        ${found
-          .slice(0, SHOWN)
-          .map(
-            (one) =>
-              html`<${Warning} key=${`${one.code} ${one.node ?? one.theme}`} one=${one}
-                isFunction=${isFunction(one.theme)} reload=${reload} />`,
-          )}
-      </ul>
-      ${
-        found.length > SHOWN &&
-        html`<p class="more"><a href=${href([hasOnlyFunctions.value ? "functions" : "themes"])}>${found.length - SHOWN} more</a></p>`
-      }
-    </section>`
+      found.length > SHOWN &&
+      html`<p class="more"><a href=${href([hasOnlyFunctions.value ? "functions" : "themes"])}>${found.length - SHOWN} more</a></p>`
     }
     ${isAll && !themes.length && html`<${First} />`}`;
+}
+
+// The open runs and sessions, by phase. Kept results are no work, so they are left out.
+/** @param {Api.ThemeAnswer[]} themes */
+function openWork(themes) {
+  const sum = (those, ...phases) => those.reduce((total, one) => phases.reduce((found, phase) => found + one[phase], total), 0);
+  const open = (those) => sum(those, "ready", "active", "stored", "parked");
+  const runs = open(themes.filter((one) => one.is_function));
+  const others = open(themes) - runs;
+  if (!runs && !others) return ", no open work";
+  const kinds = [runs && count(runs, "open run"), others && count(others, runs ? "other session" : "open session")];
+  const phases = Object.entries({ ready: "due", active: "with workers", stored: "for later", parked: "parked" });
+  const parts = phases.map(([phase, words]) => `${number(sum(themes, phase))} ${words}`);
+  return `, ${listed(kinds.filter(Boolean))}: ${parts.join(", ")}`;
 }
 
 // The open runs that have failed, by cause.
@@ -118,7 +118,7 @@ function Failures() {
       <h2>Recent failures</h2>
       <a href=${href(["runs"], { failed: "true", since: "1d" })}>Show all</a>
     </div>
-    <${RunTable} runs=${value} hasFunction />
+    <${RunTable} runs=${value} />
   </section>`;
 }
 
@@ -152,7 +152,7 @@ function Warning({ one, isFunction, reload }) {
     <${Mark} level=${one.level === "info" ? "wait" : one.level} />
     <div class="what">
       <h2>${one.text} <span class="note"><${Time} ms=${one.since_ms} /></span></h2>
-      <p>${isParked && !isFunction ? html`<${Example} theme=${theme} otherwise=${help} />` : help}</p>
+      <p>${isParked ? !isFunction && html`<${Example} theme=${theme} otherwise=${help} />` : help}</p>
     </div>
     <div class="buttons">
       ${to && html`<a class="button" href=${to}>${title}</a>`}

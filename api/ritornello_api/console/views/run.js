@@ -5,9 +5,9 @@ import { Data, Json, decoded, written } from "../app/data.js";
 import { useLive } from "../app/live.js";
 import { Empty, Facts, Loaded, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
-import { callText, findRun, hasEnded, readRuns, taskOf, tookOf, unwrapped } from "../app/runs.js";
-import { number, titleOf } from "../app/words.js";
-import { Actions, Forget } from "./actions.js";
+import { callText, findRun, hasEnded, nameOf, readRuns, taskOf, tookOf, unwrapped } from "../app/runs.js";
+import { number } from "../app/words.js";
+import { Actions, FinalActions, Forget } from "./actions.js";
 import { Doing, Gaps, RunPhase, RunTable, Trouble } from "./lists.js";
 import { Output } from "./output.js";
 import { Asked } from "./questions.js";
@@ -35,11 +35,12 @@ export function RunPage({ where, end }) {
 
 /** @param {{ run: Api.Run, reload: () => void }} props */
 export function Run({ run, reload }) {
-  const title = titleOf(run);
+  const title = nameOf(run);
   useEffect(() => {
     document.title = `${title} · ${run.function} · Ritornello`;
   }, [title]);
   const questions = (run.waits_for ?? []).flatMap((one) => one.question?.id ?? []).join();
+  const hasSteps = taskOf(run) ? Boolean(run.steps || run.step || run.failed_step) : run.steps !== undefined;
   const wasOpen = useRef(!hasEnded(run)).current;
   return html`<section>
       <p class="where"><a href=${href(["functions", run.function])}>${run.function}</a></p>
@@ -50,7 +51,7 @@ export function Run({ run, reload }) {
       <p class="why"><${Doing} run=${run} />${run.ended_ms && html`${run.failures ? "," : ""} <${Time} ms=${run.ended_ms} />`}.${
         run.phase === "ready" &&
         html` <${Queue} theme=${run.function} group=${run.group} dueMs=${run.due_ms} />`
-      }${run.phase === "parked" && " It stays parked until somebody unparks, rewinds or cancels it."}</p>
+      }${run.phase === "parked" && ` It stays parked until somebody unparks${run.steps ? ", rewinds" : ""} or cancels it.`}</p>
       <${Details} run=${run} />
       <${Actions} run=${run} reload=${reload} />
     </section>
@@ -65,9 +66,10 @@ export function Run({ run, reload }) {
     ${questions && html`<${Asked} key=${questions} id=${run.id} reload=${reload} />`}
     <${Values} run=${unwrapped(run)} />
     ${wasOpen && html`<${Output} id=${run.id} isParked=${run.phase === "parked"} />`}
-    ${run.steps !== undefined && html`<${Waterfall} key=${run.id} run=${run} reload=${reload} />`}
+    ${hasSteps && html`<${Waterfall} key=${run.id} run=${run} reload=${reload} />`}
     ${Boolean(run.messages?.length) && html`<${Unread} run=${run} reload=${reload} />`}
-    <${Rounds} run=${run} />`;
+    <${Rounds} run=${run} />
+    <${FinalActions} run=${run} reload=${reload} />`;
 }
 
 /** @param {{ run: Api.Run }} props */
@@ -75,7 +77,7 @@ function Values({ run }) {
   const { result, result_reference, result_base64 } = run;
   const hasResult = result !== undefined || result_reference || result_base64 !== undefined;
   const call = run.args_reference
-    ? `${run.function}(${isSealed(run.args_reference) ? "sealed" : run.args_reference})`
+    ? `${taskOf(run) || run.function}(${isSealed(run.args_reference) ? "sealed" : run.args_reference})`
     : callText(run.function, run, written);
   return html`<div class="values"><section>
       <h2>Call</h2>
@@ -106,6 +108,7 @@ function Details({ run }) {
   const mayBeStored = !run.end || (run.phase === "returned" && !run.planned_ms);
   return html`<${Facts} kind="inline" rows=${[
       ["Id", run.id],
+      ["Key", taskOf(run) && run.key],
       ["Started by", run.parent && link(href(["runs", run.parent]), `run ${run.parent}`)],
       taskOf(run)
         ? ["Task", link(href(["runs"], { function: run.function, group: run.group }), run.group)]

@@ -7,6 +7,7 @@ import { href, refine, route } from "../app/routing.js";
 import { taskOf } from "../app/runs.js";
 import { useStore } from "../app/store.js";
 import { ENDED_PHASES, OPEN_PHASES } from "../app/words.js";
+import { WithArgument } from "./lists.js";
 import { Activity } from "./now.js";
 import { RunPage } from "./run.js";
 import { Selection } from "./selection.js";
@@ -24,6 +25,7 @@ export default function Runs() {
     return html`<${RunPage} key=${query.end} where=${path`v1/runs/${parts[1]}`} end=${query.end} />`;
   }
   const filters = Object.fromEntries(FILTERS.map((name) => [name, query[name]]));
+  filters.search ??= query.argument;
   return html`<${All} query=${filters} />`;
 }
 
@@ -35,7 +37,9 @@ function All({ query }) {
   const [open, ended] = [{ ...query, ended: undefined }, { ...query, ended: true }];
   const hasEnded = query.ended !== "false" && !(query.phase in OPEN_PHASES) && !ONLY_OPEN.some((one) => query[one]);
   const hasOpen = !hasEnded || (query.ended !== "true" && !(query.phase in ENDED_PHASES));
+  const by = query.search ? " by key, group or id" : "";
   return html`<section>
+      ${task && html`<p class="where"><a href=${href(["functions", query.function])}>${query.function}</a></p>`}
       <div class="bar">
         <h1>${task || "Runs"}</h1>
         <${Choice} label="Show" chosen=${query.failed ?? ""} choose=${(one) => change("failed", one)}
@@ -48,19 +52,24 @@ function All({ query }) {
       <${Filters} query=${query} change=${change} />
     </section>
     ${
+      query.search &&
+      html`<${WithArgument} key=${JSON.stringify(query)} value=${query.search}
+        query=${{ ...query, search: undefined }} hasOpen=${hasOpen} hasEnded=${hasEnded} />`
+    }
+    ${
       hasOpen &&
-      html`<${Selection} key=${JSON.stringify(open)} title="Open runs" query=${open} goal=${hasEnded ? OPEN : ENDED}
+      html`<${Selection} key=${JSON.stringify(open)} title=${`Open runs${by}`} query=${open} goal=${hasEnded || query.cause ? OPEN : ENDED}
         empty=${isFiltered ? "No open run matches." : "No run is open."} />`
     }
     ${task && html`<${Activity} theme=${query.function} task=${task} isFunction />`}
     ${
       hasEnded &&
-      html`<${Selection} key=${JSON.stringify(ended)} title="Ended runs" query=${ended} goal=${ENDED} isCounted=${isFiltered}
+      html`<${Selection} key=${JSON.stringify(ended)} title=${`Ended runs${by}`} query=${ended} goal=${ENDED} isCounted=${isFiltered}
         empty=${isFiltered ? "No ended run matches." : "The history has no runs. It keeps those of declared functions."} />`
     }
     ${
       query.search &&
-      html`<p class="note">Ended runs are found only by their whole key, group or id.
+      html`<p class="note">Arguments, and the keys and groups of ended runs, are found only as a whole.
         ${" "}<a href=${href(["sessions"], { key_part: query.search })}>Search all stored data</a></p>`
     }`;
 }
@@ -77,7 +86,7 @@ function Filters({ query, change }) {
   const since = { [query.since ?? ""]: `since ${query.since}`, ...SINCE };
   return html`<form class="filters" onSubmit=${(event) => event.preventDefault()}>
     ${field("function", "Function", "all")}
-    ${field("search", "Key, group or id", "order-1")}
+    ${field("search", "Search", "order-1")}
     ${field("step", "Failed in the step", "any")}
     ${query.key && field("key", "Key")}
     ${query.group && field("group", "Group")}

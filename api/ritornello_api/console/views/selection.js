@@ -4,7 +4,7 @@ import { html, useState } from "../vendor/preact.js";
 import { change, get, may, path } from "../app/api.js";
 import { Bulk } from "../app/bulk.js";
 import { useLive } from "../app/live.js";
-import { Dialog } from "../app/parts.js";
+import { Dialog, Final, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
 import { findRun } from "../app/runs.js";
 import { number } from "../app/words.js";
@@ -14,13 +14,14 @@ const CAUSES = 5; // shown at first
 const EVERY_MS = 5000;
 const REST = 30; // counting reads many runs, so the node rests that many times longer
 
+const MISSING = "the run has ended, or no longer passes the filter";
 const ACTS = {
-  unpark: { verb: "Unpark", done: "unparked", text: "They continue where they stopped. If the cause is not fixed, they fail again." },
-  bring_forward: { verb: "Bring forward", done: "brought forward", text: "They continue now instead of later." },
-  rewind: { verb: "Rewind", done: "rewound", text: "They forget that step and all later ones, and continue at once.", isDangerous: true },
-  cancel: { verb: "Cancel", done: "cancelled", text: "A function with undo steps does them first. Cancelled runs cannot be resumed.", isDangerous: true },
+  unpark: { verb: "Unpark", done: "unparked", missing: MISSING, text: "They continue where they stopped. If the cause is not fixed, they fail again." },
+  bring_forward: { verb: "Bring forward", done: "brought forward", missing: MISSING, text: "They continue now instead of later." },
+  rewind: { verb: "Rewind", done: "rewound", missing: MISSING, text: "They forget that step and all later ones, and continue at once.", isDangerous: true },
+  cancel: { verb: "Cancel", done: "cancelled", missing: MISSING, text: "A function with undo steps does them first. Cancelled runs cannot be resumed.", isDangerous: true },
   start_again: { verb: "Start again", done: "started again", text: "Each gets a new run with the same arguments." },
-  erase: { verb: "Erase", done: "erased", text: "They are erased with all their descendants, also from the files of the nodes. It cannot be undone.", isDangerous: true },
+  erase: { verb: "Erase", done: "erased", text: "They are erased with all their descendants, also from the files of the nodes. It cannot be undone.", isDangerous: true, word: "erase" },
 };
 
 // The total and the counts by cause. Without `query`, nothing is counted.
@@ -39,32 +40,19 @@ export function Causes({ counts, query }) {
   const causes = counts.filter((one) => one.value);
   if (!causes.length) return null;
   return html`<ul class="cards causes" aria-label="Causes">
-    ${causes.slice(0, most).map(({ value, count = 0, parked = 0, failing = 0, error, function: name, task }) => {
+    ${causes.slice(0, most).map(({ value, count = 0, parked = 0, failing = 0, error, function: name, task, first_failure_ms }) => {
       const phases = Object.entries({ parked, failing, retried: query.ended ? 0 : count - parked - failing });
       return html`<li><a href=${href(["runs"], { ...query, function: name, ...(task && { group: task }), cause: value, ended: String(Boolean(query.ended)) })}>
         <b>${number(count)}</b>
         <span class="cause">${(task ? !query.group : !query.function) && `${task || name}: `}${value}<span class="mono note">${error}</span></span>
-        <span>${phases.map(([phase, size]) => size > 0 && html` <span class="phase ${phase}">${size < count && `${number(size)} `}${phase}</span>`)}</span>
+        <span>
+          ${Boolean(first_failure_ms) && html`<span class="note first">first seen <${Time} ms=${first_failure_ms} /></span>`}
+          ${phases.map(([phase, size]) => size > 0 && html` <span class="phase ${phase}">${size < count && `${number(size)} `}${phase}</span>`)}
+        </span>
       </a></li>`;
     })}
     ${causes.length > most && html`<li><button type="button" class="quiet" onClick=${() => setMost(Infinity)}>Show all ${number(causes.length)} causes</button></li>`}
   </ul>`;
-}
-
-// The tasks of a queue that have open runs. Each links to its own page.
-export function Tasks({ queue }) {
-  const counts = useCounts({ function: queue, by: "group" }).value?.counts.filter((one) => one.task);
-  if (!counts?.length) return null;
-  return html`<section>
-    <h2>Tasks with open runs</h2>
-    <ul class="cards causes" aria-label="Tasks">
-      ${counts.map(({ task, count, parked, failing }) => html`<li><a href=${href(["runs"], { function: queue, group: task })}>
-        <b>${number(count)}</b>
-        <span class="cause">${task}</span>
-        <span>${Object.entries({ parked, failing }).map(([phase, size]) => size > 0 && html` <span class="phase ${phase}">${number(size)} ${phase}</span>`)}</span>
-      </a></li>`)}
-    </ul>
-  </section>`;
 }
 
 // `children` are links beside the title.
@@ -75,27 +63,39 @@ export function Selection({ title, query, goal, empty, isCounted = true, childre
     reload();
     setTurn(turn + 1);
   };
-  const example = query.cause && value?.counts[0]?.example;
+  const first = value?.counts[0];
+  const areTasks = value?.counts.every((one) => one.task);
+  const example = useExample(query.cause || areTasks ? first?.example : undefined);
+  // Most tasks have no steps, so there is nothing to rewind.
+  const hasSteps = !areTasks || Boolean(example?.steps) || value?.counts.some((one) => one.step);
   const mayChange = may("operate") && Object.entries(query).some(([name, one]) => one && name !== "ended");
+  const buttons = (offered) =>
+    value && mayChange && !query.search && html`<${Actions} query=${query} counted=${value} offered=${offered} after=${changed} />`;
   return html`<section aria-label=${title}>
     <div class="bar">
       <h2>${title} ${value && html`<span class="note total">${!value.is_complete && "at least "}${number(value.total)}</span>`}</h2>
       ${children}
     </div>
-    ${value && (!example || value.counts.length > 1) && html`<${Causes} counts=${value.counts} query=${query} />`}
-    ${value && mayChange && html`<${Actions} query=${query} counted=${value} after=${changed} />`}
-    ${example && html`<${Example} id=${example} />`}
+    ${value && html`<${Causes} counts=${value.counts} query=${query} />`}
+    <div class="buttons">${buttons(["unpark", "bring_forward", hasSteps && "rewind", "start_again"])}</div>
+    ${first && mayChange && query.search && html`<${Exactly} query=${query} />`}
+    ${query.cause && example?.error && html`<${Trouble} run=${example} isExample />`}
     <${RunList} key=${turn} query=${query} goal=${goal} empty=${empty} />
+    <${Final}>${buttons(["cancel", may("admin") && "erase"])}<//>
   </section>`;
 }
 
-function Example({ id }) {
-  const run = useLive(() => findRun(path`v1/runs/${id}`), [id], 0).value?.run;
-  return run?.error && html`<${Trouble} run=${run} isExample />`;
+const useExample = (id) => useLive(async () => (id ? (await findRun(path`v1/runs/${id}`)).run : undefined), [id], 0).value;
+
+// A search for `customer-7` also finds `customer-70`, so it must not choose the runs to change.
+function Exactly({ query: { search, ...query } }) {
+  const link = (name) => html`<a href=${href(["runs"], { ...query, [name]: search })}>${name}</a>`;
+  return html`<p class="note">To change runs together, choose exactly this ${link("key")} or ${link("group")}.</p>`;
 }
 
-/** @param {{ query: any, counted: Api.RunCounts, after: () => void }} props */
-function Actions({ query, counted: { total, counts, is_complete }, after }) {
+// A button for each of the `offered` actions that has runs to change.
+/** @param {{ query: any, counted: Api.RunCounts, offered: (string | false)[], after: () => void }} props */
+function Actions({ query, counted: { total, counts, is_complete }, offered, after }) {
   const [chosen, choose] = useState(/** @type {{ action: string, step?: string } | undefined} */ (undefined));
   const sum = (phase) => counts.reduce((found, one) => found + one[phase], 0);
   const close = () => {
@@ -104,26 +104,25 @@ function Actions({ query, counted: { total, counts, is_complete }, after }) {
   };
   const button = (action, title, size, kind) =>
     size > 0 &&
+    offered.includes(action) &&
     html`<button type="button" class=${kind} onClick=${() => choose({ action })}>
       ${title.replace("#", is_complete ? (size > 1 ? `these ${number(size)}` : "this run") : "all")}…
     </button>`;
   const page = ({ cursor, id }, limit, dry_run) =>
     change("POST", "v1/run_actions", { query: { ...query, ended: Boolean(query.ended), cursor, limit }, json: { ...chosen, dry_run, id } });
   const open = query.ended ? 0 : total;
-  return html`<div class="buttons">
-    ${button("unpark", "Unpark #", sum("parked"), query.cause && "primary")}
+  return html`${button("unpark", "Unpark #", sum("parked"), query.cause && "primary")}
     ${button("bring_forward", "Retry # now", sum("failing"))}
     ${["planned", "sleeping"].includes(query.phase) && button("bring_forward", "Bring # forward", open)}
     ${button("rewind", "Rewind #", open)}
-    ${button("cancel", "Cancel #", open, "danger")}
     ${button("start_again", "Start # again", total - open)}
-    ${may("admin") && button("erase", "Erase #", total, "danger")}
+    ${button("cancel", "Cancel #", open, "danger")}
+    ${button("erase", "Erase #", total, "danger")}
     ${
       chosen?.action === "rewind" && !chosen.step
         ? html`<${WhichStep} choose=${(step) => choose({ ...chosen, step })} close=${close} />`
         : chosen && html`<${Bulk} act=${ACTS[chosen.action]} noun="run" page=${page} close=${close} />`
-    }
-  </div>`;
+    }`;
 }
 
 function WhichStep({ choose, close }) {

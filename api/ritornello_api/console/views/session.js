@@ -4,7 +4,7 @@ import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js"
 import { change, find, may, path } from "../app/api.js";
 import { Data, decoded } from "../app/data.js";
 import { useLive } from "../app/live.js";
-import { Act, Confirm, Dialog, Empty, Facts, Loaded, Phase, Time } from "../app/parts.js";
+import { Act, Confirm, Dialog, Empty, Facts, Final, Loaded, Phase, Time } from "../app/parts.js";
 import { href, route } from "../app/routing.js";
 import { findRun, hasEnded } from "../app/runs.js";
 import { useStore } from "../app/store.js";
@@ -97,7 +97,20 @@ function Found({ session, isRun, reload }) {
         <${History} session=${session} />
         <${Details} session=${session} />
       </div>
-    </div>`;
+    </div>
+    ${may("operate") && session.phase !== "active" && html`<${Remove} session=${session} isRun=${isRun} reload=${reload} />`}`;
+}
+
+/** @param {{ session: Api.SessionView, isRun: boolean, reload: () => void }} props */
+function Remove({ session, isRun, reload }) {
+  const name = titleOf(session);
+  const undo = " The run skips its undo steps. To let it undo, choose Show the run, and cancel it.";
+  return html`<${Final}>
+    <${Confirm} kind="danger" question=${`Remove ${name}?`} verb="Remove"
+      text=${`Its data is deleted. This cannot be undone.${isRun && session.phase !== "done" ? undo : ""}`}
+      act=${() => change("DELETE", path`v1/sessions/${session.id}`)} done=${`${name} was removed`}
+      after=${reload}>Remove…<//>
+  <//>`;
 }
 
 // The number of failures since the last success.
@@ -182,16 +195,6 @@ function Actions({ session, isRun, reload }) {
           json: { epoch: session.epoch, repeat_after: 0, reason: "taken from its worker by hand" },
         })}
       done=${`${name} is due now`} after=${reload}>Take from its worker…<//>`
-    }
-    ${
-      phase !== "active" &&
-      html`<${Confirm}
-      kind="danger" question=${`Remove ${name}?`} text=${`Its data is deleted. This cannot be undone.${
-        isRun && phase !== "done" ? " The run skips its undo steps. To let it undo, choose Show the run, and cancel it." : ""
-      }`}
-        verb="Remove"
-      act=${() => change("DELETE", path`v1/sessions/${id}`)} done=${`${name} was removed`}
-        after=${reload}>Remove…<//>`
     }
     ${dialog === "later" && html`<${Later} session=${session} close=${close} />`}
     ${

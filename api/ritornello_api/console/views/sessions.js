@@ -4,12 +4,12 @@ import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js"
 import { change, gather, get, hasOnlyFunctions, may, path } from "../app/api.js";
 import { Bulk } from "../app/bulk.js";
 import { LOST_MS, useLive } from "../app/live.js";
-import { Command, Empty, Failure, Field, Key, Loaded, NoPage, Phase, Time } from "../app/parts.js";
+import { Command, Empty, Failure, Field, Final, Key, Loaded, NoPage, Phase, Time } from "../app/parts.js";
 import { href, refine, route } from "../app/routing.js";
 import { readRuns } from "../app/runs.js";
 import { useStore } from "../app/store.js";
 import { PHASES, lastCause, reasonOf, themeOf, titleOf } from "../app/words.js";
-import { RunTable } from "./lists.js";
+import { RunTable, WithArgument } from "./lists.js";
 import { Session } from "./session.js";
 
 const PAGE = 50;
@@ -62,24 +62,17 @@ function Found({ query }) {
   const [bulk, setBulk] = useState();
   const newest = { ...query, sort: "newest" };
   const pages = usePages((cursor) => list(newest, cursor, PAGE), [JSON.stringify(query)]);
-  const acts = Object.entries(ACTS).filter(([, one]) => one.phases.includes(query.phase));
+  const button = (name) =>
+    may("operate") &&
+    pages.sessions.length > 0 &&
+    ACTS[name].phases.includes(query.phase) &&
+    html`<button type="button" class=${ACTS[name].isDangerous ? "danger" : ""}
+      onClick=${() => setBulk(name)}>${ACTS[name].verb} all…</button>`;
   const isFiltered = Object.values(query).some(Boolean);
   return html`<section>
     <h1>Sessions</h1>
     <${Filters} query=${query} />
-    ${
-      may("operate") &&
-      pages.sessions.length > 0 &&
-      acts.length > 0 &&
-      html`<div class="buttons bulk">
-      ${acts.map(
-        ([name, one]) => html`<button type="button" class=${one.isDangerous ? "danger" : ""}
-          onClick=${() => setBulk(name)}>
-          ${one.verb} all…
-        </button>`,
-      )}
-    </div>`
-    }
+    <div class="buttons">${button("unpark")}${button("now")}</div>
     ${
       bulk &&
       html`<${ChangeAll} act=${ACTS[bulk]} query=${query} close=${() => {
@@ -110,6 +103,7 @@ function Found({ query }) {
                 <${Command} text="ritornello new ship --key order-1 --data 'ship it'" />
               <//>`)
     }
+    <${Final}>${button("remove")}<//>
   </section>`;
 }
 
@@ -270,19 +264,25 @@ function lastReason(session) {
   return last?.cause === "requested" ? "" : reasonOf(last);
 }
 
-// The results of the search field. `text` is an id, a key, THEME/KEY, a group, or a part of a key.
+// The results of the search field. `text` is an id, a key, THEME/KEY, a group, a part of a key, or
+// an argument.
 function Find({ text }) {
   const live = useLive(() => search(text), [text], 0);
   useEffect(() => {
     if (!live.value) return;
-    const { sessions, runs } = live.value;
+    const { sessions, runs, hasFunctions } = live.value;
     const [session, run] = [sessions[0], runs[0]];
     const isPlain = !hasOnlyFunctions.value;
-    if (session && sessions.length === 1 && !run) refine([isPlain ? "sessions" : "runs", session.id]);
+    const isOnly = session && sessions.length === 1 && !run;
+    // An id or a key may be the argument of other runs too: 541 is a valid id.
+    const isClear = !hasFunctions || (session && text === `${themeOf(session)}/${session.key}`);
+    if (isOnly && isClear) refine([isPlain ? "sessions" : "runs", session.id]);
+    else if (hasFunctions && !session) refine(["runs"], { search: text });
     else if (!session && run && runs.length === 1 && [run.key, run.id].includes(text)) refine(["runs", run.id], { end: run.end });
     else if (!isPlain || (run && !session)) refine(["runs"], { search: text });
     else if (!session) refine(["sessions"], { key_part: text });
   }, [live.value]);
+  const isMixed = live.value?.hasFunctions && live.value.sessions.length > 0 && !hasOnlyFunctions.value;
   return html`<section>
     <h1>Matches for ${text}</h1>
     <${Loaded} live=${live}>${({ sessions, runs }) =>
@@ -293,22 +293,24 @@ function Find({ text }) {
         ${
           runs.length > 0 &&
           html`<h2>Other runs</h2>
-          <${RunTable} runs=${runs} hasFunction />
+          <${RunTable} runs=${runs} />
           <p><a href=${href(["runs"], { search: text })}>Show all runs that match</a></p>`
         }`}<//>
-  </section>`;
+  </section>
+  ${isMixed && html`<${WithArgument} value=${text} />`}`;
 }
 
 // The sessions with this id or key, and the other runs that match.
 async function search(text) {
   const list = (ended) => readRuns({ search: text, ended }, PAGE).then((page) => page.runs, none);
-  const [sessions, open] = await Promise.all([look(text), list(false)]);
+  const declared = get("v1/functions", { limit: 1 }).then((page) => page.functions, none);
+  const [sessions, open, functions] = await Promise.all([look(text), list(false), declared]);
   // A session is found even while the history cannot be read.
   const ended = await list(true).catch((error) => (sessions.length ? [] : Promise.reject(error)));
   const ids = new Set(sessions.map((one) => one.id));
   // Beside a whole key, parts of other keys are of no interest.
   const near = sessions.length ? open.filter((one) => one.group === text) : open;
-  return { sessions, runs: [...near, ...ended].filter((one) => !ids.has(one.id)) };
+  return { sessions, runs: [...near, ...ended].filter((one) => !ids.has(one.id)), hasFunctions: functions.length > 0 };
 }
 
 async function look(text) {

@@ -8,7 +8,7 @@ import { Data, Json, decoded, written } from "../app/data.js";
 import { useLive } from "../app/live.js";
 import { Choice, Field, Loaded, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
-import { callText, hasEnded, isStuck, linkTo, readRuns, readSteps } from "../app/runs.js";
+import { hasEnded, isStuck, linkTo, readRuns, readSteps, shortCall } from "../app/runs.js";
 import { duration, exactShort, now } from "../app/time.js";
 import { count, number } from "../app/words.js";
 import { Forget, Rewind } from "./actions.js";
@@ -181,7 +181,7 @@ function stepLine(step, endMs, props) {
     key: step.number,
     number: step.number,
     kind: step.error ? "bad" : !step.is_over ? "open" : isWork ? "work" : "wait",
-    title: html`${titleOfStep(step)}${step.error && html` <span class="error">${step.error}</span>`}`,
+    title: html`${titleOfStep(step)}${step.cluster && html` <span class="note">in ${step.cluster}</span>`}${step.error && html` <span class="error">${step.error}</span>`}`,
     fromMs,
     toMs: step.is_over ? fromMs + (step.took_ms ?? 0) : Math.max(endMs, fromMs),
     isWork,
@@ -212,6 +212,7 @@ function Content({ step, run, reload }) {
   const facts = [
     step.begun_ms && html`began <${Time} ms=${step.begun_ms} />`,
     !step.is_over && step.until_ms && html`ends <${Time} ms=${step.until_ms} />`,
+    step.cluster && `cluster ${step.cluster}`,
     step.task && `task ${step.task}`,
     step.worker && `worker ${step.worker}`,
   ].filter(Boolean);
@@ -262,7 +263,7 @@ function childLines({ number: at, children = [], child_count = children.length }
     const line = { key: `${at} ${id}`, kind: "child" };
     if (!child) return { ...line, title: html`<a href=${href(["runs", id])}>run ${id}</a>` };
     const key = !child.key?.startsWith(`${run.id}-`) && child.key; // a generated one says nothing
-    const call = child.args ? callText(child.function, child, (one) => written(one)) : `${child.function}(…)`;
+    const call = shortCall(child);
     return {
       ...line,
       kind: `child ${isStuck(child) ? "bad" : ""}`,

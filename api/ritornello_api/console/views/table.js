@@ -1,0 +1,96 @@
+// A table of functions. Below a queue of Django, each of its tasks has a row like a function.
+
+import { html } from "../vendor/preact.js";
+import { Phase, Time } from "../app/parts.js";
+import { href } from "../app/routing.js";
+import { number, short } from "../app/words.js";
+import { useCounts } from "./selection.js";
+
+const COUNTS_MAX = 1000; // in an answer
+
+// Title, phase of the sessions, phase of the runs, and whether the column is shown on a phone.
+/** @type {[string, "parked" | "ready" | "active" | "stored", string, boolean][]} */
+const COLUMNS = [
+  ["Parked", "parked", "parked", true],
+  ["Due", "ready", "ready", true],
+  ["Running", "active", "running", false],
+  ["For later", "stored", "", false],
+];
+
+// Whether a function is sealed, and what keeps it from working.
+/** @param {{ of: Api.FunctionAnswer }} props */
+export function State({ of: { declaration, paused, worker_count, schedule } }) {
+  return html`${declaration.sealed && html`<span class="phase">sealed</span> `}${
+    paused && html`<${Phase} name="paused" /> `
+  }${!worker_count && html`<span class="phase idle">no worker</span> `}${
+    schedule?.failing && html`<span class="phase failed">schedule fails</span>`
+  }`;
+}
+
+/** @param {{ functions: Api.FunctionAnswer[] }} props */
+export function FunctionTable({ functions }) {
+  return html`<div class="scroll">
+    <table>
+      <thead>
+        <tr>
+          <th>${functions.some((one) => one.tasks) ? "Name" : "Function"}</th>
+          ${COLUMNS.map(([title, , , isNarrow]) => html`<th class="right ${isNarrow ? "" : "wide"}">${title}</th>`)}
+          <th class="right wide">Workers</th>
+          <th class="right wide">Next scheduled</th>
+        </tr>
+      </thead>
+      <tbody>${functions.map((one) => html`<${Rows} key=${one.name} one=${one} />`)}</tbody>
+    </table>
+  </div>`;
+}
+
+/** @param {{ one: Api.FunctionAnswer }} props */
+function Rows({ one }) {
+  return html`<tr>
+      <th scope="row">
+        <a href=${href(["functions", one.name])}>${one.name}</a>
+        ${one.tasks && html` <span class="note">queue</span>`} <${State} of=${one} />
+        ${!one.tasks && html`<div class="note doc">${one.declaration.doc}</div>`}
+      </th>
+      <${Counts} counts=${one.counts} query=${{ function: one.name }} />
+      <td class="right wide">${one.worker_count}</td>
+      <td class="right wide">${one.schedule?.at_ms && html`<${Time} ms=${one.schedule.at_ms} />`}</td>
+    </tr>
+    ${one.tasks && html`<${Tasks} queue=${one.name} seen=${one.tasks} />`}`;
+}
+
+// Without `counts`, the cells are empty.
+function Counts({ counts, query }) {
+  return COLUMNS.map(([, field, phase, isNarrow]) => {
+    const value = counts?.[field];
+    const kind = field === "parked" ? "phase parked" : "";
+    return html`<td class="right ${isNarrow ? "" : "wide"} ${value ? "" : "zero"}">
+      ${value ? html`<a class=${kind} href=${href(["runs"], { ...query, phase })}>${short(value)}</a>` : value}
+    </td>`;
+  });
+}
+
+// The tasks that the node has `seen`, and those with open runs.
+/** @param {{ queue: string, seen: string[] }} props */
+function Tasks({ queue, seen }) {
+  const { value } = useCounts({ function: queue }); // by cause, which is fast for parked runs
+  const counts = value?.counts.filter((one) => one.task) ?? [];
+  const tasks = [...new Set([...seen, ...counts.map((one) => one.task ?? "")])].sort();
+  const isComplete = value?.is_complete && value.counts.length < COUNTS_MAX;
+  return html`${tasks.map((task) => {
+    const own = counts.filter((one) => one.task === task);
+    const [all, parked, ready, active, failing] = ["count", "parked", "ready", "running", "failing"].map(
+      (field) => own.reduce((sum, one) => sum + (one[field] ?? 0), 0),
+    );
+    const query = { function: queue, group: task };
+    return html`<tr key=${task} class="task">
+      <th scope="row">
+        <a href=${href(["runs"], query)}>${task.split(/(?<=\.)/).map((part) => html`${part}<wbr />`)}</a>
+        ${failing > 0 && html` <span class="phase failing">${number(failing)} failing</span>`}
+      </th>
+      <${Counts} query=${query} counts=${value && { parked, ready, active, stored: all - parked - ready - active }} />
+      <td class="wide" colspan="2"></td>
+    </tr>`;
+  })}
+  ${value && !isComplete && html`<tr class="task"><td class="note" colspan="7">These tasks have more runs than could be counted.</td></tr>`}`;
+}
