@@ -159,7 +159,7 @@ class RunCount(Struct, gc=False):
     `example` is the id of one of them. `error` and `step` are those of its last failure.
     Django's tasks are counted apart, and `task` is then their path and group.
     `first_failure_ms` is the minute since which the first of them has failed with its present
-    error. It is 0 if none has failed, and for ended runs.
+    error. It is 0 if no run has failed, and for ended runs.
     """
 
     function: str

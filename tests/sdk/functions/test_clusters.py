@@ -1,5 +1,6 @@
 """Functions and runs of two clusters, whose ids are the same."""
 
+import asyncio
 from collections.abc import Iterator
 
 import pytest
@@ -9,6 +10,7 @@ import ritornello.sync
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import stored, working
+from tests.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.live
 
@@ -90,6 +92,23 @@ async def test_a_run_awaits_runs_of_both_clusters(
         *found, last = await (await add.start()).result(timeout=20)
     assert (sorted(found), last) == ([2, 4], 4)
     assert len(ids) == 1
+
+
+async def test_a_wait_for_a_run_names_its_cluster(
+    here: ritornello.App, there: ritornello.App, other_server: LocalServer
+) -> None:
+    far = there.function(double)
+
+    @here.function
+    async def ask() -> int:
+        return await (await far.start(2)).result()
+
+    async with working(here), asyncio.timeout(PATIENCE_S):
+        run = await ask.start()
+        while "waits for <run" not in (summary := (await run.status()).summary):
+            await asyncio.sleep(0.01)
+    assert summary.endswith(f"of double> in {other_server.url}")
+    assert [one.cluster for one in await run.steps()] == [other_server.url]
 
 
 async def test_a_run_refuses_the_id_of_another_cluster(

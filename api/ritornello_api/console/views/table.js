@@ -1,12 +1,15 @@
 // A table of functions. Below a queue of Django, each of its tasks has a row like a function.
 
 import { html } from "../vendor/preact.js";
+import { useLive } from "../app/live.js";
 import { Phase, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
+import { readRuns, taskOf } from "../app/runs.js";
 import { number, short } from "../app/words.js";
 import { useCounts } from "./selection.js";
 
 const COUNTS_MAX = 1000; // in an answer
+const ENDED = 100;
 
 // Title, phase of the sessions, phase of the runs, and whether the column is shown on a phone.
 /** @type {[string, "parked" | "ready" | "active" | "stored", string, boolean][]} */
@@ -70,12 +73,14 @@ function Counts({ counts, query }) {
   });
 }
 
-// The tasks that the node has `seen`, and those with open runs.
+// The tasks that the node has `seen`, and those with open runs. A node that restarts forgets what it
+// has seen, so the last ended runs count too.
 /** @param {{ queue: string, seen: string[] }} props */
 function Tasks({ queue, seen }) {
   const { value } = useCounts({ function: queue }); // by cause, which is fast for parked runs
   const counts = value?.counts.filter((one) => one.task) ?? [];
-  const tasks = [...new Set([...seen, ...counts.map((one) => one.task ?? "")])].sort();
+  const ended = useLive(() => readRuns({ function: queue, ended: true }, ENDED), [queue], 0).value?.runs ?? [];
+  const tasks = [...new Set([...seen, ...counts.map((one) => one.task ?? ""), ...ended.map(taskOf)])].filter(Boolean).sort();
   const isComplete = value?.is_complete && value.counts.length < COUNTS_MAX;
   return html`${tasks.map((task) => {
     const own = counts.filter((one) => one.task === task);

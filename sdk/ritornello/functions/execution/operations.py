@@ -220,7 +220,10 @@ async def await_runs(task: Task, step: str, args: Arguments, awaited: Awaited) -
     # With `undo` alone, a child may be the step that undoes others after an error.
     is_strict = activation.definition.cancels_children or activation.deadline_ms is not None
     is_spared = task.is_undoing() and (task.undoes or not is_strict)
-    wait = Wait(For.RUN, task, record, None, is_spared, text=awaited.text, work=awaited)
+    text = awaited.text
+    if text and awaited.cluster:  # ids repeat between clusters
+        text += f" in {awaited.cluster}"
+    wait = Wait(For.RUN, task, record, None, is_spared, text=text, work=awaited)
     if awaited.until_ms is not None:
         wait.length_ms = max(awaited.until_ms - activation.world.now_ms, 0)
         wait.alarm = awaited.alarm = awaited.alarm or (task.path, str(n), 0)
