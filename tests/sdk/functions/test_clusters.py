@@ -105,7 +105,7 @@ async def test_a_wait_for_a_run_names_its_cluster(
 
     async with working(here), asyncio.timeout(PATIENCE_S):
         run = await ask.start()
-        while "waits for <run" not in (summary := (await run.status()).summary):
+        while "waits for <run" not in (summary := (await run.status()).summary):  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     assert summary.endswith(f"of double> in {other_server.url}")
     assert [one.cluster for one in await run.steps()] == [other_server.url]
