@@ -31,7 +31,7 @@ def shop(app):
 async def test_a_replay_leaves_the_key_to_a_child_that_undoes_its_steps(ritornello_server, case):
     call, start, cancel = json.loads(SAVED.read_text())["change_seat"]
     if case == "earlier":
-        cancel["value"] = None
+        del cancel["undoes"]
     app = ritornello.App()
     hold, change_seat = shop(app)
     async with ritornello_server.run(app):

@@ -142,6 +142,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     # What the step has changed, with checksums from before it, so that later keys ignore the change
     changed: dict[str, int] = {}
     existed: tuple[str, ...] = ()  # runs that the step was to start, but which existed already
+    undoes: bool = False  # whether the child that the step has cancelled undoes its steps
     # The values that the step has published, for rewinds: the name, and the JSON unless it is long
     published: tuple[tuple[str, str | None], ...] = ()
     # The ms until the function cancelled the step, or "run" if the operation raised `Cancelled`

@@ -48,7 +48,7 @@ from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.functions.world.routes import Routes, path_of, status_in
 from ritornello.models import SessionView
 from ritornello.runs.lines import one_line
-from ritornello.runs.records import Call
+from ritornello.runs.records import Call, Record
 from ritornello.runs.repairs import forget, rewind
 from ritornello.times import seconds_of
 
@@ -283,12 +283,20 @@ class RunBase(CallerBase):
     async def _post(self, verb: str) -> None:
         await self._change(verb, poster(self.access, f"{path_of(self.id)}/{verb}"))
 
-    async def _change(self, name: str, work: Callable[[], Awaitable[T]], *args: object) -> T:
-        """Change the run. In a function, this is a step."""
+    async def _change(
+        self, name: str, work: Callable[[], Awaitable[object]], *args: object
+    ) -> Record | None:
+        """Change the run. In a function, this is a step, and returns its record."""
         task = current.get()
-        if task is not None:
-            task.activation.children.ended.pop(self, None)
-        return await as_step(self.access, f"{self._definition.name}.{name}", work, (self.id, *args))
+        if task is None:
+            await work()
+            return None
+        task.activation.children.ended.pop(self, None)
+        step = step_for(
+            task, self.access, f"{self._definition.name}.{name}", work, (self.id, *args)
+        )
+        await do(step)
+        return step.event
 
 
 class Run(RunBase, Generic[R]):
@@ -375,8 +383,7 @@ class Run(RunBase, Generic[R]):
         keeps_result = not force and (is_child or self._definition.can_undo)
         may_free_key = keeps_result and bool(self.key) and not self._definition.can_undo
 
-        async def cancel() -> bool | None:
-            """Returns True if a child must keep its key. A replay follows that record."""
+        async def cancel() -> None:
             client = self.access.client
             undoes = await self._undoes(force=force)
             with suppress(*harmless), if_missing(self._gone):
@@ -386,17 +393,19 @@ class Run(RunBase, Generic[R]):
                     if keeps_result and task is None:
                         raise
                     if keeps_result:
-                        return None
+                        return
                     await client.remove(self.id)
                 else:
+                    if undoes and may_free_key and (work := doing.get()) is not None:
+                        # A replay must know it too. Earlier workers would refuse it as a result.
+                        work.record = msgspec.structs.replace(work.record, undoes=True)
                     if undoes:
-                        return True if may_free_key else None
+                        return
             if self._definition.keeps_steps:
                 await forget_steps(client, theme_of_steps(self._definition.name), self.id)
-            return None
 
-        keeps_key = await self._change("cancel", cancel)
-        if children is not None and may_free_key and not keeps_key:
+        record = await self._change("cancel", cancel)
+        if children is not None and may_free_key and not (record and record.undoes):
             name = self.access.backend.addresses, self._definition.name, self.key
             children.cancelled[name] = partial(Run.cancel, self, force=True)
 
