@@ -143,7 +143,8 @@ def test_a_run_that_only_the_history_has_is_shown(shell: Shell) -> None:
     assert shell("sessions", "show", "divide/zero").status == 3
     (row,) = shell.good("runs", "list", "--failed", "--since", "1h").rows
     assert row[1:5] == ["divide", "zero", "cancelled", "1"]
-    assert ("ZeroDivisionError" in row[8], row[9]) == (True, "divide(0)")
+    assert "ZeroDivisionError" in row[-1]
+    assert row[-1].endswith("; the call is divide(0)")
     for name in (row[0], "divide/zero"):
         shown = shell.good("runs", "show", name).rows
         assert (shown[0][2], ["args", "[0]"] in shown) == ("cancelled", True)
@@ -168,11 +169,11 @@ def test_runs_are_found_by_an_argument(shell: Shell) -> None:
     shell.good("runs", "start", "echo", "541", "--wait", "1m")
     shell.good("runs", "start", "echo", "x" * 70_000, "--after", "1h")
     found = shell.good("runs", "list", "--argument", " 541")
-    assert [row[9] for row in found.rows] == ["shop.bill(541)", 'echo("541")']
+    assert [row[8].rpartition(" ")[2] for row in found.rows] == ["shop.bill(541)", 'echo("541")']
     assert "not searched: 1 open run of echo; the arguments are too large" in found.errors
     counted = shell.good("runs", "count", "--argument", "541").errors
     assert ("at least 1" in counted, "not searched" in counted) == (True, True)
-    assert ["args", "[541]"] in shell.good("runs", "show", task).rows
+    assert "args\t[541]" in shell.good("runs", "show", task).errors
     for action in ("cancel", "erase"):
         refused = shell("runs", action, "--function", "echo", "--argument", "541", "--yes")
         assert (refused.status, "by its id" in refused.errors) == (2, True)

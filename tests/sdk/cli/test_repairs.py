@@ -67,8 +67,7 @@ def test_a_run_is_shown_and_rewound(shell: Shell, pay: Function[[str], int]) -> 
         ["4", "step", f"audit-{pay.__name__[4:]}.start"],
     ]
     assert [row[-1] for row in steps[:3]] == ["3", "0", "message 0: 900"]
-    assert steps[4:6] == [["args", '["EUR"]'], ["kwargs", "{}"]]
-    assert steps[6] == ["Traceback (most recent call last):"]
+    assert steps[4] == ["Traceback (most recent call last):"]
     assert steps[-1][0].startswith("ZeroDivisionError: ")
     shown = shell.good("--json", "runs", "show", name).json
     assert (shown["phase"], shown["steps"][1]["value"]) == ("parked", 0)

@@ -191,4 +191,8 @@ def _row(one: Answer) -> tuple[object, ...]:
         status += f"; its last error was {one.error}"
     times = output.moment(one.created_ms), output.moment(one.ended_ms or None)
     names = one.id, one.function, one.key or None
-    return *names, one.phase, one.failures, *times, one.end or None, status, one.call or None
+    cells = *names, one.phase, one.failures, *times, one.end or None
+    if output.is_terminal():
+        return *cells, status, one.call or None
+    # Scripts read the status as the last column, so they get no further one.
+    return *cells, f"{status}; the call is {one.call}" if one.call else status

@@ -78,7 +78,10 @@ def show(routes: Routes, *, name: str, end: str | None, is_json: bool) -> None:
         more = _of_task(more)
     if more:
         values = ((field, _short(bytes(more[field]))) for field in more if field != "end")
-        output.table(("field", "value"), values)
+        if ended is None and not output.is_terminal():  # scripts count on the lines of an open run
+            output.note("\n".join("\t".join(map(output.plain, one)) for one in values))
+        else:
+            output.table(("field", "value"), values)
     for one in status.warnings:
         output.say(f"warning: {output.plain(one)}")
     for line in status.trace.splitlines():
