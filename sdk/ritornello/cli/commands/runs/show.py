@@ -160,7 +160,7 @@ def follow(routes: Routes, *, name: str, is_json: bool) -> None:
 
 def _print_steps(steps: list[StepView]) -> None:
     columns = ("step", "kind", "name", "began", "took", "worker", "result")
-    if any(one.cluster for one in steps):
+    if output.is_terminal() and any(one.cluster for one in steps):  # scripts read the last column
         output.table((*columns, "cluster"), ((*_row(one), one.cluster or None) for one in steps))
     else:
         output.table(columns, map(_row, steps))
