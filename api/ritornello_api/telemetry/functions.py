@@ -96,11 +96,10 @@ class FunctionMeters:
                 self._add(counters, "waited_ms", waited_ms)
                 for meter in counters.meters:
                     meter.queue_s.observe(waited_ms / 1000)
+            elif phase is PARKED:
+                self._end_attempt(session_id, self._parked(session_id), now_ms, counters)
             else:
-                how = (
-                    self._parked(session_id) if phase is PARKED else _CAUSES.get(cause, "suspended")
-                )
-                self._end_attempt(session_id, how, now_ms, counters)
+                self._end_attempt(session_id, _CAUSES.get(cause, "suspended"), now_ms, counters)
 
     def _parked(self, run: int) -> str:
         session = self._gateway.state.session_in(run, None)

@@ -464,7 +464,7 @@ METRICS: tuple[Declared, ...] = (
     ),
     _histogram(
         "function_queue_seconds{function}",
-        "Time from when a run was due until a worker took it, for each attempt.",
+        "Time from when a run was due until a worker took it.",
         lambda r: {name: one.queue_s for name, one in r.functions.items()},
     ),
     _histogram(

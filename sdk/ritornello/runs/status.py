@@ -6,10 +6,10 @@ from itertools import islice
 from msgspec import UNSET
 
 from .answers import NO_VALUE, OpenPhase, Run, RunMessage, Step
-from .failures import FAILURES, failures_in_a_row, is_parked_afterwards, last_failure, last_round
+from .failures import FAILURES, failures_in_a_row, last_failure, last_round
 from .lines import one_line, utc
 from .questions import belongs_to_question
-from .records import ENDED, NO_RUN, Record, call_of, error_in, is_hand_back
+from .records import ENDED, NO_RUN, Record, call_of, count_in, error_in, is_hand_back
 from .sessions import Cause, Message, Session
 from .steps import Steps
 from .timeline import Timeline
@@ -89,8 +89,8 @@ class OpenRun:
         session, noted = self.session, self.timeline.failures
         history = session.history
         if session.phase == "parked" and history and history[-1].cause == "parked":
-            holds = failures_in_a_row(history[:-1], session.attempts, noted)
-            return holds - is_parked_afterwards(history)
+            count = count_in(history[-1].reason)  # the worker may have parked it without an attempt
+            return count or failures_in_a_row(history[:-1], session.attempts, noted)
         return failures_in_a_row(history, session.attempts + (session.phase != "active"), noted) - 1
 
     @property

@@ -12,6 +12,8 @@ from tests.api.servers import Running, in_a_thread, server
 from tests.sdk.cli.commands import Shell
 from tests.sdk.cli.test_run import Program
 
+pytest.register_assert_rewrite("tests.sdk.cli.crossing")
+
 _themes = itertools.count(100)
 
 

@@ -2,8 +2,8 @@
 
 A case has runs of `job`, whose order must be that of a plain worker. One of them may hold its
 worker until the test has stopped, killed or reloaded it. A run of `stuck` fails in each attempt.
-All pauses last an hour, and the test ends them when nothing else is left. So no order depends on
-a time.
+All pauses last an hour, and the test ends them when no other run can begin. So the order does not
+depend on the machine's speed.
 """
 
 import json
@@ -228,7 +228,7 @@ def check(case: Case, folder: Path) -> None:
 
 
 def _check_counts(trial: Trial) -> None:
-    """Each failure counts once, and nothing else counts."""
+    """Each failure counts once. A run that is given back counts no attempt."""
     case = trial.case
     failing = {"fails", VICTIM} if case.upset == "kill" else {"fails"}
     failures = [int(one.deed in failing) for one in case.jobs]
