@@ -234,7 +234,9 @@ def _check_counts(trial: Trial) -> None:
     failures = [int(one.deed in failing) for one in case.jobs]
     for number, job in enumerate(case.jobs):
         attempts = {one.attempt for one in trial.begins if one.number == number}
-        assert attempts == {1, 1 + failures[number]}, f"the attempts of {number}, {job}"
+        is_interrupted = job.deed == VICTIM and case.upset != "stop"
+        again = failures[number] or (case.is_task and is_interrupted)  # it runs from the top
+        assert attempts == {1, 1 + again}, f"the attempts of {number}, {job}"
     ends = [("returned", one) for one in failures]
     if case.stuck:
         ends.append(("parked", case.attempts))

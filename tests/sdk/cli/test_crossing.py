@@ -15,7 +15,7 @@ FOUND = {
         TURNS, other_style="async", limits={"take_turns": 1}, options="--isolate --max-runs 1"
     ),
     "a returned run is no attempt": Case(VICTIM, options="--grace 0", upset="no grace"),
-    "a returned task is no attempt": Case(VICTIM, is_task=True, upset="second signal"),
+    "an interrupted task has no failure": Case(VICTIM, is_task=True, upset="second signal"),
     "the last timeout counts once": Case([Job()], stuck="hangs", options="--isolate"),
     "the last death counts once": Case(TURNS, is_task=True, stuck="dies", attempts=2),
 }

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
+from itertools import takewhile
 from traceback import format_exception
 from typing import Any, TypeVar
 
@@ -47,6 +48,7 @@ from ritornello.functions.execution.activation import Activation, current, withi
 from ritornello.functions.values.final import is_final, mark_final
 from ritornello.functions.world.cluster import ClusterWorld
 from ritornello.functions.world.interface import World
+from ritornello.held import TOLD_TO_STOP
 from ritornello.runs.failures import all_failures
 from ritornello.verdicts import Park
 
@@ -193,7 +195,7 @@ class _Execution:
                 self._progress = await read_progress(definition.access, definition.name, view.id)
 
     async def _begin(self, world: ClusterWorld) -> None:
-        """Count an attempt, unless the run only continues after a wait or the stop of a worker."""
+        """Count an attempt, unless the run only continues after a wait or between two steps."""
         await self._read_progress()
         was, now_ms = self._progress, self._definition.now_ms
         if not (was.workers and (has_paused(world.view) or self._was_returned())):
@@ -202,8 +204,14 @@ class _Execution:
             await self._send("task_started", TaskResultStatus.RUNNING)
 
     def _was_returned(self) -> bool:
-        """Whether a worker has given the run back in an attempt that is counted already."""
+        """Whether a worker has given the run back in an attempt that is counted already.
+
+        A task that was interrupted gets a new number, which tells it that it may have had effects.
+        """
         history = self._world.view.history
+        returns = takewhile(lambda one: one.cause == "shutdown", reversed(history))
+        if any(one.reason == TOLD_TO_STOP for one in returns):
+            return False
         ended = max(all_failures(history), self._world.failures - 1)
         return history[-1].cause == "shutdown" and len(self._progress.workers) > ended
 
