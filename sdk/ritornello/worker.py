@@ -21,12 +21,14 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Protocol, TypeVar, runtime_checkable
+from weakref import ref
 
 from ritornello.client import Client
+from ritornello.core.clock import now_s
 from ritornello.core.conversation import OnSession
 from ritornello.core.core import Intake
 from ritornello.core.mailbox import Mailbox
-from ritornello.core.requests import Held
+from ritornello.core.requests import FOREVER, Held
 from ritornello.errors import LeaseLost, RitornelloError
 from ritornello.fields import Theme
 from ritornello.handlers import WorkerBase, WorkerOptions
@@ -176,7 +178,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         self._tasks[task] = held
         task.add_done_callback(self._ended)
         if self.hears_messages:
-            held.watch(self._lost)
+            held.watch(partial(self._lost, ref(task)))
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         held = self._tasks.pop(task)
@@ -184,16 +186,15 @@ class Worker(WorkerBase[Handle, Middleware]):
             self.hung.discard(held)
         self._free(held)
 
-    def _lost(self, loss: LeaseLost) -> None:
-        """Called in the core's thread."""
-        if loss.cause == "overdue":
+    def _lost(self, task_ref: "ref[asyncio.Task[None]]", _: LeaseLost) -> None:
+        """Called in the core's thread. A cancelled run may hang too."""
+        task = task_ref()
+        if task is None or (held := self._tasks.get(task)) is None:
+            return
+        left_s = held.hangs_in_s(now_s()) + _CANCEL_S
+        if left_s < FOREVER:
             with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._watch_overdue)
-
-    def _watch_overdue(self) -> None:
-        for task, held in self._tasks.items():
-            if held.loss is not None and held.loss.cause == "overdue" and held not in self.hung:
-                self._loop.call_later(_CANCEL_S, self._replace, task)
+                self._loop.call_soon_threadsafe(self._loop.call_later, left_s, self._replace, task)
 
     def _replace(self, task: asyncio.Task[None]) -> None:
         """Free the place of a run that hangs, as in a step in a thread."""

@@ -215,6 +215,11 @@ class Held:
         self.is_expired, self.is_resumed, self.has_mail = False, True, False
         self.stage, self.slot, self.presumed_loss, self.stay = new.stage, new.slot, None, None
 
+    def hangs_in_s(self, now_s: float) -> float:
+        """After a loss: the time until a handler that still runs is over its limit, if any."""
+        is_overdue = self.loss is not None and self.loss.cause == "overdue"
+        return 0 if is_overdue else max(self.begun_s + self.total_s - now_s, 0)
+
     def note_mail(self) -> None:
         """Note that messages may have arrived."""
         self.has_mail = True

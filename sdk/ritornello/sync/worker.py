@@ -178,14 +178,14 @@ class Worker(WorkerBase[Handle, Middleware]):
         now_s, close_s = time.monotonic(), self._client.core.options.close_s
         with self._lock:
             self._late_s = {
-                held: self._late_s.get(held, now_s + close_s)
+                held: self._late_s.get(held) or now_s + close_s + self._left_s(held)
                 for held in self._busy
                 if held.loss is not None
             }
             late = [self._busy[held] for held, at_s in self._late_s.items() if at_s <= now_s]
             # Only a time limit says that the handler hangs. Others may just be slow.
             for session, thread in late:
-                if session.is_overdue:
+                if self._hangs(session):
                     self._hanging.add(thread)
                     if self.hears_messages:
                         self.hung.add(session.core_held)
@@ -193,7 +193,7 @@ class Worker(WorkerBase[Handle, Middleware]):
             self._late_s[session.core_held] = inf
             frame = sys._current_frames().get(thread.ident or 0)  # noqa: SLF001 - documented
             when = f"after the {self._noun} was lost, and keeps its thread"
-            if session.is_overdue:
+            if self._hangs(session):
                 when = "after its time limit"
                 if not self.hung.blocked:
                     when += ", so another thread takes its place"
@@ -203,8 +203,17 @@ class Worker(WorkerBase[Handle, Middleware]):
                 when,
                 "".join(traceback.format_stack(frame, _FRAMES_SHOWN)).rstrip() if frame else "",
             )
-            if session.is_overdue:
+            if self._hangs(session):
                 self._replace(thread, session.core_held)
+
+    def _left_s(self, held: Held) -> float:
+        """How long a cancelled run may still take. 0 if it has no limit."""
+        left_s = held.hangs_in_s(self._client.core.now_s()) if self.hears_messages else 0
+        return left_s if left_s < inf else 0
+
+    def _hangs(self, session: Session) -> bool:
+        """Whether a handler that is late has exceeded a limit. A cancelled run may have, too."""
+        return session.is_overdue or (self.hears_messages and session.core_held.total_s < inf)
 
     def _replace(self, thread: threading.Thread, held: Held) -> None:
         most = max(_HANGING_MAX, 2 * self._options.concurrency)

@@ -1,6 +1,8 @@
 """`ritornello run`: threads that hang, and the main thread with `--isolate`."""
 
+import os
 import signal
+import time
 from contextlib import contextmanager
 from functools import cache
 from subprocess import STDOUT
@@ -15,10 +17,11 @@ from tests.sdk.cli.test_run import wait_for_line
 pytestmark = pytest.mark.live
 
 START = """
-import asyncio, fcntl, os, signal, time, ritornello.sync
+import asyncio, fcntl, os, signal, subprocess, time, ritornello.sync
 from ritornello.cli.worker import serving
 
 serving.BLOCKED_S = 0.1
+serving.LONG_S = 300
 app = ritornello.sync.App(options=ritornello.Options(close_s=1))
 
 def function(on=app, **options):
@@ -135,6 +138,27 @@ def test_a_blocked_worker_finishes_its_runs_and_restarts(worker, start, tmp_path
         assert patient.result(LONG_S) < quick.result(LONG_S)
         process.terminate()
         assert process.wait(LONG_S) == 0
+
+
+@pytest.mark.dear
+def test_a_restart_waits_for_a_long_run_and_ends_subprocesses(worker, start, tmp_path):
+    hangs = "subprocess.run(['sh', '-c', f'echo $$ >> {folder}/pids; exec sleep 300'])"
+    text = "serving.LONG_S = 0\n" + HANGS.replace("time.sleep(300)", hangs)
+    with worker(text, "--concurrency", 2, "--grace", 0) as process:
+        patient = start("patient")
+        wait_for_line(process, "begun")
+        imported = time.time()
+        for _ in range(3):
+            start("hang")
+        wait_for_line(process, "block 1 of")
+        time.sleep(3)
+        (tmp_path / "go").touch()
+        assert patient.result(LONG_S) < imported
+        wait_for_line(process, "this worker restarts")
+        start("quick").result(LONG_S)
+        for pid in (tmp_path / "pids").read_text().split():
+            with pytest.raises(ProcessLookupError):
+                os.kill(int(pid), 0)
 
 
 @pytest.mark.dear

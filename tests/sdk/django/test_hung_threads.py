@@ -112,6 +112,27 @@ def test_hung_threads_are_bounded_and_the_worker_recovers(
         last.start().result(LONG_S)
 
 
+@pytest.mark.parametrize("style", ["def", "async"])
+def test_a_run_that_is_cancelled_while_it_hangs_frees_its_place(ritornello_server, style):
+    app = ritornello.sync.App(ritornello_server.url, options=ritornello.Options(close_s=0.2))
+    provider = Provider()
+
+    async def on_loop():
+        await app.aio.step(provider.call)
+
+    owner, call = (app, lambda: app.step(provider.call)) if style == "def" else (app.aio, on_loop)
+    ask = owner.function(timeout=1, pause="1h", name="ask")(call).sync
+    last = app.function(name="last")(lambda: None)
+    with app.working(concurrency=1):
+        try:
+            run = ask.start()
+            until_sync(lambda: provider.calls)
+            run.cancel()
+            last.start().result(LONG_S / 2)
+        finally:
+            provider.recover()
+
+
 @pytest.mark.dear
 @pytest.mark.needs("postgres")
 @pytest.mark.skipif(version("django").startswith("5."), reason="needs Django 6")

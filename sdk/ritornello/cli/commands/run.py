@@ -174,7 +174,8 @@ def run(
     runs.before_exit = restart.at_end
     if sys.platform != "win32":
         on_signal(signal.SIGQUIT, lambda: runs.end(2))
-        restart.reasons.append(lambda: runs.needs_restart)
+        restart.has_hung = lambda: runs.needs_restart
+        restart.reasons.append(restart.has_hung)
     if isolation:
         tell_cluster(app.parts, isolation.tell)
     if place:

@@ -2,6 +2,7 @@
 
 import atexit
 import os
+import signal
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,6 +19,7 @@ class Restart:
         """Create this object before the program is imported."""
         self.folder = Path.cwd()
         self.reasons: list[Callable[[], bool]] = []  # each tells whether to restart at the end
+        self.has_hung: Callable[[], bool] = bool  # whether hung threads are the reason
         self.before: Callable[[], object] = str
         self._restore_terminal = _save_terminal()
         self._inherited = _inheritable()
@@ -30,6 +32,8 @@ class Restart:
 
     def now(self) -> NoReturn:
         self.before()
+        if self.has_hung():
+            _kill_children(os.getpid())
         self._restore_terminal()
         with suppress(OSError):  # the new process says what is missing
             os.chdir(self.folder)
@@ -37,6 +41,25 @@ class Restart:
             with suppress(OSError):
                 os.set_inheritable(number, False)  # noqa: FBT003 - it has no keyword
         begin_again()
+
+
+def _kill_children(parent: int) -> None:
+    """End the subprocesses that hung code waits for. Only Linux lists them.
+
+    Those with a process group of their own stay, such as the server of a folder.
+    """
+    for path in Path(f"/proc/{parent}/task").glob("*/children"):
+        with suppress(OSError):  # the thread has ended
+            for child in map(int, path.read_text().split()):
+                _kill(child)
+
+
+def _kill(process: int) -> None:
+    with suppress(OSError):  # it has ended, or is no child of this process
+        if sys.platform != "win32" and os.getpgid(process) == os.getpgrp():
+            _kill_children(process)
+            os.kill(process, signal.SIGKILL)
+            os.waitpid(process, 0)
 
 
 def _inheritable() -> set[int]:

@@ -32,6 +32,7 @@ _log = logging.getLogger("ritornello")
 
 _NAMED_MAX = 10  # maximum of runs in a list; the others are only counted
 BLOCKED_S = 30.0  # if hung threads block a place for so long, only a restart is likely to help
+LONG_S = 2.0  # a run that has taken so long delays that restart, which might interrupt it
 _LOOK_S = 0.5
 
 
@@ -94,7 +95,7 @@ class Runs:
         return self._blocked_process == os.getpid() and not self._times
 
     def _stop_when_blocked(self, worker: AnyWorker) -> None:
-        while worker.hung.blocked_s < BLOCKED_S:
+        while worker.hung.blocked_s < BLOCKED_S or self._has_long_run():
             time.sleep(_LOOK_S)
         if not worker.is_stopping:
             self._blocked_process = os.getpid()
@@ -105,6 +106,12 @@ class Runs:
                 "exits" if sys.platform == "win32" else "restarts",
                 len(worker.hung),
             )
+
+    def _has_long_run(self) -> bool:
+        """Otherwise a run that needs more than the grace period might never end."""
+        since_s = time.monotonic() - LONG_S
+        old = (one for one, begun_s in self._busy.copy().items() if begun_s < since_s)
+        return any(not one.is_lost and one.core_held.stay is None for one in old)
 
     def _hurry_if_blocked(self) -> None:
         """Call this when the runs have ended. Python would wait for the hung threads."""
