@@ -64,6 +64,7 @@ function Found({ query }) {
   const pages = usePages((cursor) => list(newest, cursor, PAGE), [JSON.stringify(query)]);
   const button = (name) =>
     may("operate") &&
+    !query.key_part && // "customer-7" also finds "customer-70"
     pages.sessions.length > 0 &&
     ACTS[name].phases.includes(query.phase) &&
     html`<button type="button" class=${ACTS[name].isDangerous ? "danger" : ""}
@@ -144,9 +145,9 @@ async function changeTogether(operations) {
   return operations.length;
 }
 
-function NoUndo({ query: { theme, phase, key_part, key_prefix, group, reason, older_than } }) {
-  const search = key_part ?? key_prefix;
-  const runs = { function: theme, phase: phase !== "stored" && phase, search, group, reason, older_than, ended: "false" };
+function NoUndo({ query: { theme, phase, key_prefix, group, reason, older_than } }) {
+  if (key_prefix) return html`<p class="warning">Runs of functions among them skip their undo steps.</p>`;
+  const runs = { function: theme, phase: phase !== "stored" && phase, group, reason, older_than, ended: "false" };
   return html`<p class="warning">Runs of functions among them skip their undo steps. To let them undo,
     ${" "}<a href=${href(["runs"], runs)}>cancel them under Runs</a>.</p>`;
 }
