@@ -4,6 +4,9 @@
 to those of its workers that may fit: they declare its schedule, or have not *declined* it. The
 first one with room gets it, before any other run. Nothing here is stored, and anything may get
 lost: the run is due again within seconds, and is then either continued or handed back again.
+
+A run whose last attempt has timed out is offered too. Only a worker can park it, and in a long
+queue it would look as if it had another attempt.
 """
 
 from collections import defaultdict
@@ -15,9 +18,10 @@ from ritornello_api.functions.declarations import without_schema
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.node.readonly import Session
 from ritornello_api.words.requests import Decline
-from ritornello_runs.failures import PAUSES
+from ritornello_runs.failures import PAUSES, is_timeout
 from ritornello_runs.records import HANDED_BACK
-from ritornello_state import Applied, EventKind
+from ritornello_state import Applied, Cause, EventKind, Phase
+from ritornello_state.ended import Ended
 from ritornello_state.operations import CAUSE_NAMES
 from ritornello_state.records import SCHEDULE_KEY
 
@@ -82,7 +86,13 @@ class HandBacks:
             self.offers.setdefault(theme, {}).setdefault(consumer, {})[session_id] = revision
 
     def note(self, applied: Applied) -> set[int]:
-        """Offer handed-back schedules. Returns the themes in which an offer may have come true."""
+        """Offer handed-back schedules, and runs that must be parked.
+
+        Returns the themes in which an offer may have come true.
+        """
+        for move in applied.runs:
+            if not isinstance(move, Ended) and move[3] == Cause.FAILED:
+                self._offer_if_spent(move[0], move[1])
         for kind, session_id, theme, key, revision in applied.raw_events:
             is_schedule = key == SCHEDULE_KEY and kind == EventKind.STORED
             session = self._gateway.schedule(theme) if is_schedule else None
@@ -91,6 +101,14 @@ class HandBacks:
                 fitting = {one for one, body in bodies.items() if without_schema(body).schedule}
                 self._offer(theme, session_id, revision, fitting)
         return self.offers.keys() & {one[2] for one in applied.raw_events}
+
+    def _offer_if_spent(self, session_id: int, theme: int) -> None:
+        """Only its last timeout lets a run skip the pause of its theme."""
+        run = self._gateway.open_session(session_id)
+        if run is None or run.phase is not Phase.READY or not run.theme.policy.repeat_ms:
+            return
+        if is_timeout(run.last_reason):
+            self._offer(theme, session_id, run.revision, {*self._gateway.workers_of(theme)})
 
     def take(self, theme: int, consumer: bytes) -> tuple[int, int] | None:
         """Remove an offer that a consumer can take now. Returns the run's id and revision."""

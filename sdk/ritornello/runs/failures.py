@@ -1,5 +1,6 @@
 """Counts and names the failures of a run, from the history of its session."""
 
+import re
 from collections.abc import Iterable, Sequence
 from itertools import takewhile
 
@@ -10,6 +11,13 @@ PAUSES = frozenset(("requested", "parked"))  # causes that end a series of failu
 LOST = frozenset(("stale", "disconnected"))
 FAILURES = LOST | {"failed"}
 LOSS = "the loss of its worker"
+
+_TIMEOUT = re.compile("(the step .+ was )?not done within")
+
+
+def is_timeout(reason: str) -> bool:
+    """Whether an attempt that has failed with this reason was over a time limit."""
+    return _TIMEOUT.match(reason) is not None
 
 
 def failures_in_a_row(

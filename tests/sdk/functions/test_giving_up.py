@@ -259,3 +259,25 @@ async def test_a_timeout_after_progress_is_not_the_last(ritornello_server: Local
         view = await client.get(run.id)
     assert view.history[-1].reason.startswith("not done within")
     assert view.due_ms > view.updated_ms + 1_800_000
+
+
+async def test_a_run_is_parked_after_its_last_timeout_before_the_queue_goes_on(
+    ritornello_server: LocalServer,
+) -> None:
+    app = ritornello.App(ritornello_server.url)
+    phases = []
+
+    @app.function(timeout=1, attempts=1)
+    async def pay(number: int) -> None:
+        if number:
+            phases.append(await app.step(phase_of_first))
+        else:
+            await asyncio.Event().wait()
+
+    async def phase_of_first() -> str:
+        return (await first.status()).phase
+
+    first, *_, last = await pay.start_many([(one,) for one in range(6)])
+    async with app.working(concurrency=1):
+        await last.result(60)
+    assert phases[2:] == ["parked"] * 3  # the place may be free before the run is stored

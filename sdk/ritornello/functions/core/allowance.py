@@ -9,17 +9,15 @@ This is for the failures after which no worker could give up at once. A task has
 others, because a worker without its code may have failed it without running it.
 """
 
-import re
 from math import inf
 
 from msgspec import Struct
 
 from ritornello.models import Cause
-from ritornello.runs.failures import LOST
+from ritornello.runs.failures import LOST, is_timeout
 
 TIMEOUT, DEATH, OTHER = "timeout", "death", "other"
 
-_TIMEOUT = re.compile("(the step .+ was )?not done within")
 # The reasons with which `ritornello run` stores the runs of a dead worker
 _DEATHS = ("the worker was killed", "the worker exited", "the worker's process", "its lease has")
 
@@ -51,4 +49,4 @@ def kind_of(cause: str, reason: str) -> str:
     """The column of the table for an attempt that has ended like this."""
     if cause in LOST or (cause == "failed" and reason.startswith(_DEATHS)):
         return DEATH
-    return TIMEOUT if cause == "failed" and _TIMEOUT.match(reason) else OTHER
+    return TIMEOUT if cause == "failed" and is_timeout(reason) else OTHER
