@@ -73,6 +73,8 @@ def change_many(
             raise click.UsageError("--parked already says the --function and the --phase")
         filters |= {"function": parked, "phase": "parked"}
     action = fields["action"]
+    if filters["reason"] == "" and action in {"cancel", "erase"}:  # as from an unset variable
+        raise click.UsageError(f"--reason is empty, so it would {action} all runs: give a text")
     ended = filters["ended"] or None if action == "erase" else action in FOR_ENDED
     query, done = query_for(action, [*queries_in(filters, ended=ended).values()]), DONE[action]
     plan = run(change_runs(routes, query, {**fields, "id": resume, "dry_run": True}))
