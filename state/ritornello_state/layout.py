@@ -17,6 +17,7 @@ from ritornello_state.members import (
     LINKS_LEVEL,
     MARKERS_LEVEL,
     RESULTS_LEVEL,
+    STANDBY_LEVEL,
     TURNS_LEVEL,
     Members,
 )
@@ -162,6 +163,12 @@ def level_with_declarations(members: Members | None) -> int:
     """The level of a state with `DECLARATIONS_VERSION`. Two levels share it: the members decide."""
     has_risen = members is not None and members.level >= MARKERS_LEVEL
     return MARKERS_LEVEL if has_risen else DECLARATIONS_LEVEL
+
+
+def level_with_results(members: Members | None) -> int:
+    """The level of a state with `RESULTS_VERSION`. Two levels share it: the members decide."""
+    has_risen = members is not None and members.level >= STANDBY_LEVEL
+    return STANDBY_LEVEL if has_risen else RESULTS_LEVEL
 
 
 def identity_of(record: records.Record) -> Identity:

@@ -171,6 +171,8 @@ class Loader:
                 found.level = self._functions_level
             elif fields[0] == layout.DECLARATIONS_VERSION:
                 found.level = layout.level_with_declarations(found.members)
+            elif fields[0] == layout.RESULTS_VERSION:
+                found.level = layout.level_with_results(found.members)
             elif fields[0] != layout.LAYOUT_VERSION:
                 found.level = layout.LEVEL_BY_VERSION[fields[0]]
             self._meta = item

@@ -11,7 +11,7 @@ from ritornello_state import codec
 from ritornello_state.errors import Malformed, Refused
 
 # "Levels" in docs/operations.md has the layout and the formats of each level.
-LEVEL: Final = 10  # highest level that this release supports; clusters without a list have level 1
+LEVEL: Final = 11  # highest level that this release supports; clusters without a list have level 1
 FUNCTIONS_LEVEL: Final = 3  # adds messages, results and names of themes
 # Adds groups, paces and more to clusters that lack them: see `Tables.level`.
 LIMITS_LEVEL: Final = 4
@@ -21,6 +21,7 @@ DECLARATIONS_LEVEL: Final = 7  # adds workers, their declarations, and the histo
 MARKERS_LEVEL: Final = 8  # adds `SetValues`; workers may write markers of format 9 of runs
 TURNS_LEVEL: Final = 9  # adds `take_turns`, `keep_parked_ms`, `Erase` and `History.MINIMAL`
 RESULTS_LEVEL: Final = 10  # adds `ShortenKeep`, smaller sizes of results, and room for open runs
+STANDBY_LEVEL: Final = 11  # adds standbys; the session ids of a new cluster begin at random
 
 _NAME: Final = "members"
 _PREFIX: Final = b"\x95\xa7members"
