@@ -36,6 +36,7 @@ Code = Literal[
     "node_unavailable",
     "peer_certificate_expires",
     "schedule_failing",
+    "secret_missing",
     "sessions_parked",
     "state_filling",
     "state_full",
@@ -417,6 +418,18 @@ def of_schedule(name: str, error: str) -> Found:
             "run returns.",
             theme=name,
         )
+
+
+def of_secret(name: str, secret_id: str) -> ClusterWarning:
+    """Report a function whose workers keep handing runs back."""
+    return ClusterWarning(
+        "secret_missing",
+        "bad",
+        f"Runs of {name} wait for a worker that has the secret {secret_id}",
+        "Add that secret to `RITORNELLO_SECRETS` of its workers. Their logs name the secrets that "
+        "they have.",
+        theme=name,
+    )
 
 
 def limit_of(one: ThemeView) -> str:

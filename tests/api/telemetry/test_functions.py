@@ -13,7 +13,7 @@ import pytest
 
 import ritornello
 from ritornello_api.telemetry import activity, functions, warning_list
-from ritornello_runs.records import in_a_row
+from ritornello_runs.records import NEEDS_SECRET, in_a_row
 from tests.api.http.client import Client, client
 from tests.api.http.test_activity import _no_automatic_steps  # noqa: F401 - a fixture
 from tests.api.in_memory import Node, in_memory
@@ -240,6 +240,28 @@ async def test_full_workers_are_named_with_their_step(memory: Node, http: Client
         return {code for code, _ in await warnings_of(http)}
 
     await eventually(codes, {"no_workers", "sessions_parked"})
+
+
+async def test_runs_that_wait_for_a_secret_are_a_warning(memory: Node, http: Client) -> None:
+    async def hand_back(name: str, reason: str) -> None:
+        (run,) = (await http.post(f"/v1/acquire?themes={name}")).json["sessions"]
+        fields = {"cause": "shutdown", "reason": reason, "repeat_after": 5}
+        await http.post(f"/v1/sessions/{run['id']}/store", json=fields, epoch=run["epoch"])
+
+    await declare(http, "charge", "mail")
+    await start(http, "charge")
+    await start(http, "mail")
+    for _ in range(4):
+        assert await warnings_of(http) == []
+        await hand_back("charge", NEEDS_SECRET + "3fa9c01e")
+        await hand_back("mail", NEEDS_SECRET + "of a user's own text")
+        await memory.advance(21)
+    [told] = (await http.get("/v1/cluster")).json["warnings"]
+    assert (told["code"], told["theme"]) == ("secret_missing", "charge")
+    assert told["text"] == "Runs of charge wait for a worker that has the secret 3fa9c01e"
+    assert memory.front.warnings.current(lambda _: False) == []
+    await memory.advance(10)
+    assert await warnings_of(http) == []
 
 
 async def test_tasks_are_counted_by_name_up_to_a_limit(
