@@ -18,9 +18,9 @@ import click
 
 from ritornello_api.commands.bucket import Bucket, FileOrBucket, progress, temporary_file
 from ritornello_api.commands.disk import read_node
+from ritornello_api.commands.phrases import moment, sessions
 from ritornello_api.commands.rebirth import write_state
 from ritornello_api.commands.refusals import BackupError, refusals
-from ritornello_api.commands.restore import moment, sessions
 from ritornello_api.words.files import text_in
 from ritornello_cluster.reasons import reason_of
 from ritornello_cluster.storage.errors import disk_errors

@@ -18,6 +18,9 @@ from typing import NamedTuple
 from ritornello_api.commands.refusals import CommandError
 from ritornello_cluster import MisalignedError
 from ritornello_cluster.consensus.log import NO_OP, Recovered
+from ritornello_cluster.history.ends import row_of
+from ritornello_cluster.history.rows import Row, end_of
+from ritornello_cluster.history.spans import Span
 from ritornello_cluster.recovery import JOURNAL_MISSING, align
 from ritornello_cluster.storage.disk import OsDirectory
 from ritornello_cluster.storage.errors import DamagedError, DiskError
@@ -25,10 +28,11 @@ from ritornello_cluster.storage.journal_files import JournalFiles
 from ritornello_cluster.storage.records import Identity
 from ritornello_cluster.storage.state_file import Summary, receive
 from ritornello_cluster.storage.state_reading import connect
-from ritornello_state import StateMachine
+from ritornello_state import Ended, StateMachine
 
 JOURNAL = "journal"
 STATE = "state.db"
+HISTORY = "history.db"
 
 _HOT = "-journal"  # the suffix of SQLite's rollback journal, which exists during a transaction
 
@@ -137,6 +141,28 @@ def read_journal(journal: OsDirectory) -> tuple[Identity, Recovered]:
     return identity, Recovered(*kept[:-1])  # without the incarnation
 
 
+class Replay:
+    """Applies entries to a state, and keeps the sessions that they end, for the history."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        self.machine = machine
+        self._ends: list[tuple[int, Ended]] = []
+        stop, stop_ms = end_of(machine.applied_index + 1), machine.now_ms
+        self.span = Span(stop, stop, stop_ms, stop_ms)  # of the applied entries
+        if not machine.knows_declarations:  # there was no history yet, so there is no gap
+            self.span = self.span.from_start()
+
+    def apply(self, index: int, command: bytes) -> None:
+        ended = self.machine.apply(index, command).ended
+        self._ends += [(end_of(index, position), one) for position, one in enumerate(ended)]
+        stop = end_of(self.machine.applied_index + 1)
+        self.span = Span(self.span.start, stop, self.span.start_ms, self.machine.now_ms)
+
+    def rows(self) -> list[Row]:
+        rows = (row_of(one, end) for end, one in self._ends)
+        return [one for one in rows if one is not None]
+
+
 @dataclass(slots=True)
 class Found:
     """The data with which a node would start."""
@@ -150,12 +176,14 @@ class Found:
     def last_index(self) -> int:
         return self.log.base_index + len(self.log.entries)
 
-    def replay(self, to_index: int) -> None:
+    def replay(self, to_index: int) -> Replay:
         """Apply entries up to an index."""
+        replay = Replay(self.machine)
         for command, index, term in self.log.entries:
             if self.machine.applied_index < index <= to_index and command != NO_OP:
-                self.machine.apply(index, command)
+                replay.apply(index, command)
                 self.term = term
+        return replay
 
 
 def read_node(directory: Path) -> Found:

@@ -20,6 +20,8 @@ idempotency keys stay, because the state still has the results of their requests
 
 The list of *members* is removed too: the new cluster makes its own.
 
+Rows of the *history* are named by their place in the log, so they get new names too.
+
 Time, policies, limits and terms stay the same. The result depends only on the backup, so all
 members that are restored from the same backup are equal, and can start in any order.
 """
@@ -30,7 +32,8 @@ import shutil
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from ritornello_api.commands.disk import JOURNAL, STATE
+from ritornello_api.commands.disk import HISTORY, JOURNAL, STATE
+from ritornello_api.commands.history import History, write_history
 from ritornello_api.commands.refusals import CommandError
 from ritornello_cluster.storage.disk import OsDirectory, make_directory, sync_directory
 from ritornello_cluster.storage.disk_id import identify
@@ -196,7 +199,12 @@ def check_empty(directory: Path) -> None:
 
 
 def make_member(
-    directory: Path, identity: Identity, machine: StateMachine, term: int, index: int
+    directory: Path,
+    identity: Identity,
+    machine: StateMachine,
+    term: int,
+    index: int,
+    history: History | None = None,
 ) -> StateMachine:
     """Write the data of a new cluster's member, from a state without active sessions.
 
@@ -210,9 +218,12 @@ def make_member(
     try:
         begin_index = max(index, machine.applied_index) + INDEX_STEP
         unfinished = directory / _UNFINISHED
-        _make_journal(unfinished, identity, begin_index, term)
+        disk_id = _make_journal(unfinished, identity, begin_index, term)
         unfinished.rename(directory / JOURNAL)
         sync_directory(os.fspath(directory))
+        if history is not None:
+            owner = f"{identity.cluster_id}/{disk_id}"
+            write_history(directory / HISTORY, owner, history, begin_index)
         made = reborn(machine.capture_everything().pieces(), begin_index)
         state, _ = write_state(directory / STATE, identity.cluster_id, made, begin_index, term)
         sync_directory(os.fspath(directory))
@@ -224,23 +235,24 @@ def make_member(
     return state
 
 
-def _make_journal(directory: Path, identity: Identity, index: int, term: int) -> None:
-    """Make an empty journal that continues after a checkpoint."""
+def _make_journal(directory: Path, identity: Identity, index: int, term: int) -> int:
+    """Make an empty journal that continues after a checkpoint. Returns the new id of its disk."""
     make_directory(os.fspath(directory))
     with OsDirectory(os.fspath(directory)) as opened:
-        identify(opened, has_journal=False)  # create a new disk id
+        disk = identify(opened, has_journal=False)
         settings = JournalSettings(segment_bytes=MIB)
         files, _ = JournalFiles.open(opened, identity, settings)
         with contextlib.closing(files):
             files.append([Vote(term, None), Base(index, term)])
             files.sync()
+    return disk.disk_id
 
 
 def _remove(directory: Path, *, is_all: bool) -> None:
     """Remove the files of `make_member`. Ignores errors, so that the original error is raised."""
     for name in (JOURNAL, _UNFINISHED):
         shutil.rmtree(directory / name, ignore_errors=True)
-    for path in directory.glob(f"{STATE}*"):
+    for path in (*directory.glob(f"{STATE}*"), *directory.glob(f"{HISTORY}*")):
         with contextlib.suppress(OSError):
             path.unlink()
     if is_all:

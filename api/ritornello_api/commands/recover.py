@@ -14,6 +14,7 @@ from typing import NamedTuple
 import click
 
 from ritornello_api.commands.disk import (
+    HISTORY,
     JOURNAL,
     STATE,
     has_half_written,
@@ -21,15 +22,18 @@ from ritornello_api.commands.disk import (
     read_checkpoint,
     read_journal,
 )
+from ritornello_api.commands.history import History, pages_on_disk, whole_log
+from ritornello_api.commands.phrases import moment, sessions
 from ritornello_api.commands.rebirth import check_empty, make_member, release_all
 from ritornello_api.commands.refusals import CommandError, refusals
-from ritornello_api.commands.restore import identity_or_refuse, moment, next_steps, sessions
-from ritornello_api.commands.salvage import salvage
+from ritornello_api.commands.restore import identity_or_refuse, next_steps
+from ritornello_api.commands.salvage import Salvaged, salvage
 from ritornello_api.commands.salvage_journal import JournalScan, scan_journal
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.settings.table import SETTINGS
 from ritornello_cluster import MisalignedError
 from ritornello_cluster.consensus.log import Recovered
+from ritornello_cluster.history.rows import Copy
 from ritornello_cluster.recovery import JOURNAL_MISSING, align
 from ritornello_cluster.storage.disk import OsDirectory
 from ritornello_cluster.storage.errors import (
@@ -315,8 +319,11 @@ def _salvage(report: Report, target: Path) -> None:
     node_id = SETTINGS["node.id"].default if report.identity is None else report.identity.node_id
     identity = identity_or_refuse(found.cluster_id, None, str(node_id))
     at_index = found.machine.applied_index
+    history = None
+    if found.machine.knows_declarations:
+        history = History(whole_log(found.machine), _readable_pages(found, directory, target))
     released = release_all(found.machine, "recovered from a disk")
-    made = make_member(target, identity, found.machine, found.term, found.index)
+    made = make_member(target, identity, found.machine, found.term, found.index, history)
     click.echo(
         f"{sessions(made.session_count)} of cluster {found.cluster_id} as of entry {at_index}, "
         f"{moment(made.now_ms)}"
@@ -333,4 +340,15 @@ def _salvage(report: Report, target: Path) -> None:
     if not found.lost:
         missing = "no data is known to be lost" if found.problems else "no data is lost"
         click.echo(f"  {missing}")
+    if history is not None:
+        history.report()
     click.echo(next_steps(target, identity, released))
+
+
+def _readable_pages(found: Salvaged, directory: Path, target: Path) -> Iterator[Copy]:
+    """The history, as far as it can be read. The state is worth more, so this raises no error."""
+    try:
+        scratch = target / f"{HISTORY}.old"
+        yield from pages_on_disk(directory, found.cluster_id, found.replay, scratch)
+    except StorageError as error:
+        found.lost.append(f"all or a part of the history of ended runs: {error}")

@@ -2,12 +2,12 @@
 
 import re
 import secrets
-from datetime import UTC, datetime
 from pathlib import Path
 
 import click
 
 from ritornello_api.commands.bucket import Bucket, FileOrBucket
+from ritornello_api.commands.phrases import moment, sessions
 from ritornello_api.commands.rebirth import check_empty, make_member, release_all
 from ritornello_api.commands.refusals import CommandError, refusals
 from ritornello_api.settings.table import CLUSTER_ID, NODE_ID, SETTINGS
@@ -99,18 +99,6 @@ def _load(backup: Path | Bucket) -> tuple[StateMachine, Summary]:
     click.echo(f"reading {backup.url(key)}", err=True)
     with backup.downloaded(key) as file:
         return receive(str(file))
-
-
-def sessions(count: int) -> str:
-    """`1 session`, `12 sessions`."""
-    return f"{count} session{'' if count == 1 else 's'}"
-
-
-def moment(time_ms: int) -> str:
-    """Format a time of the cluster's clock."""
-    if not time_ms:
-        return "before its clock was set"
-    return datetime.fromtimestamp(time_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
 def next_steps(directory: Path, identity: Identity, released: int) -> str:

@@ -10,7 +10,7 @@ sequence.
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ritornello_api.commands.disk import opened, read_checkpoint
+from ritornello_api.commands.disk import Replay, opened, read_checkpoint
 from ritornello_api.commands.rebirth import digest_of
 from ritornello_api.commands.refusals import CommandError
 from ritornello_api.commands.salvage_journal import JournalScan, scan_journal
@@ -43,13 +43,17 @@ class NothingLeftError(CommandError):
 class Salvaged:
     """A state made from a damaged disk, and a list of the lost data."""
 
-    machine: StateMachine
+    replay: Replay  # has the state
     cluster_id: str
     index: int  # the highest known index of the log
     term: int  # the highest known term
     problems: list[str]  # damage to the files
     lost: list[str] = field(default_factory=list)  # data that is not in the state
     parked: int = 0  # sessions that are parked because some of their data is lost
+
+    @property
+    def machine(self) -> StateMachine:
+        return self.replay.machine
 
 
 def salvage(directory: Path) -> Salvaged:
@@ -85,10 +89,11 @@ def salvage(directory: Path) -> Salvaged:
 
 def _replayed(machine: StateMachine, cluster_id: str, scan: JournalScan) -> Salvaged:
     """Apply the entries that certainly follow the state's last entry."""
+    replay = Replay(machine)
     for index, _, command in scan.log[1:]:
         if command != NO_OP:
             try:
-                machine.apply(index, command)
+                replay.apply(index, command)
             except Exception as error:
                 raise NothingLeftError(f"entry {index} cannot be applied: {error!r}") from error
     last = scan.log[-1]
@@ -101,7 +106,7 @@ def _replayed(machine: StateMachine, cluster_id: str, scan: JournalScan) -> Salv
             "without earlier entries that are lost"
         )
     index, term = max(scan.last_index, last.index), max(scan.term, last.term, machine.term)
-    return Salvaged(machine, cluster_id, index, term, scan.problems, lost)
+    return Salvaged(replay, cluster_id, index, term, scan.problems, lost)
 
 
 def _of_rows(rows: CheckpointScan, cluster_id: str, scan: JournalScan) -> Salvaged:
@@ -121,4 +126,4 @@ def _of_rows(rows: CheckpointScan, cluster_id: str, scan: JournalScan) -> Salvag
             "an incomplete state they would have different effects"
         )
     index, term = max(index, scan.last_index), max(term, scan.term, machine.term)
-    return Salvaged(machine, cluster_id, index, term, scan.problems, lost, rows.parked)
+    return Salvaged(Replay(machine), cluster_id, index, term, scan.problems, lost, rows.parked)

@@ -340,8 +340,7 @@ class HistoryFile:
             raise DamagedError(self._name, "it does not have the tables of a history")
 
     def _load(self, connection: sqlite3.Connection) -> None:
-        ((data,),) = schema.select(connection, ["hex(data)"], "contents")
-        self._contents = unpacked(bytes.fromhex(data), Contents)
+        self._contents = _contents_of(connection)
         self._blocks = [
             schema.Block(*one) for one in schema.numbers(connection, schema.Block._fields, "blocks")
         ]
@@ -447,6 +446,20 @@ class _Change(Struct):
     covered: tuple[Span, ...]
     dropped: Span
     rows: int
+
+
+def owner_of(path: str) -> str:
+    """The owner of a file that is not open. Raises `StorageError`."""
+    with sqlite_errors(path, "read"), contextlib.closing(connect(path, "mode=rw")) as connection:
+        try:
+            return _contents_of(connection).owner
+        except ValueError as error:
+            raise DamagedError(path, str(error)) from error
+
+
+def _contents_of(connection: sqlite3.Connection) -> Contents:
+    ((data,),) = schema.select(connection, ["hex(data)"], "contents")
+    return unpacked(bytes.fromhex(data), Contents)
 
 
 def _size_of(connection: sqlite3.Connection) -> int:

@@ -20,7 +20,7 @@ from typing import Any, Generic, Literal, NamedTuple, TypeVar
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.failures import ClusterError
 from ritornello_cluster.history.file import HistoryFile
-from ritornello_cluster.history.rows import END_MAX, Copy, Deletion, Summary, end_of
+from ritornello_cluster.history.rows import END_MAX, Copy, Deletion, Summary, deletions_of, end_of
 from ritornello_cluster.history.spans import Span
 from ritornello_cluster.history.writer import Call, Part, Run, Work, WorkResult, Writer
 from ritornello_cluster.storage.errors import StorageError
@@ -169,7 +169,7 @@ class Keeper:
             for one in ended:
                 self._queued_bytes += one.size_bytes
         if applied.deleted:
-            self._deletions += _deletions(applied.deleted)
+            self._deletions += deletions_of(applied.deleted)
             self._queued_bytes += _DELETION_BYTES * len(applied.deleted)
         if self._work is None and not self._problem:
             if self._is_full:
@@ -231,7 +231,7 @@ class Keeper:
     def _begin(self) -> None:
         self._close_part()
         if self._unapplied is not None and not self._problem:
-            page = _deletions(islice(self._unapplied, _DELETIONS_PAGE))
+            page = deletions_of(islice(self._unapplied, _DELETIONS_PAGE))
             self._deletions += page
             if len(page) < _DELETIONS_PAGE:
                 self._unapplied = None
@@ -396,7 +396,7 @@ class Keeper:
         def written(error: Exception | None) -> None:
             # Only now, because a deletion that came while this job waited has run before it.
             for session_id in {one.summary.id for one in copy.rows}:
-                self._deletions += _deletions(self._machine.deletions_of(session_id))
+                self._deletions += deletions_of(self._machine.deletions_of(session_id))
             then(error)
 
         # An erased row must not reach a file that is scrubbed already.
@@ -404,7 +404,7 @@ class Keeper:
         self.ask(lambda file: file.write(rows, copy.span), written)
 
     def _is_deleted(self, row: Summary) -> bool:
-        found = _deletions(self._machine.deletions_of(row.id))
+        found = deletions_of(self._machine.deletions_of(row.id))
         return any(row.end <= one.last and not one.only_details for one in found)
 
     def status(self) -> HistoryStatus:
@@ -424,10 +424,3 @@ def _is_late(job: _Job, now_s: float) -> bool:
 
 def _times(spans: Iterable[Span]) -> tuple[Gap, ...]:
     return tuple(Gap(one.start_ms, one.stop_ms) for one in spans)
-
-
-def _deletions(found: Iterable[Deleted]) -> list[Deletion]:
-    return [
-        Deletion(one.session_id, last=end_of(one.log_index + 1) - 1, only_details=one.only_details)
-        for one in found
-    ]

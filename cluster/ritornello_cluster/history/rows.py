@@ -4,6 +4,7 @@ The file and the peers get these types as arrays. So the order of their fields i
 format.
 """
 
+from collections.abc import Iterable
 from enum import IntEnum
 from typing import TypeVar
 from zlib import crc32
@@ -12,9 +13,11 @@ import msgspec
 from msgspec import Struct
 
 from ritornello_cluster.history.spans import Span
+from ritornello_state.deletions import Deleted
 
 _POSITION_BITS = 20  # an entry of the log ends far fewer sessions
 END_MAX = 2**63 - 1
+_BELOW_RESTORES = END_MAX >> 3
 SLOT_MS = 300_000  # runs are counted for each five minutes
 
 T = TypeVar("T")
@@ -24,8 +27,16 @@ _encode = msgspec.msgpack.Encoder().encode
 
 def end_of(index: int, position: int = 0) -> int:
     """The key of a row: the entry of the log that has ended the run, and the place in it."""
-    # Each restore adds 2**40 to the index, and begins with an empty history.
+    # Each restore adds 2**40 to the index, so the top three bits count restores. See `moved`.
     return (index << _POSITION_BITS | position) & END_MAX
+
+
+def moved(end: int, begin_index: int) -> int:
+    """The key of a row in a restored cluster, whose log begins at this index.
+
+    It gets the top bits of that log. Those wrap around, so old keys could be above new ones.
+    """
+    return end & _BELOW_RESTORES | end_of(begin_index) & ~_BELOW_RESTORES
 
 
 class FinalPhase(IntEnum):
@@ -97,6 +108,14 @@ class Deletion(Struct, frozen=True):
     id: int
     last: int = END_MAX
     only_details: bool = False
+
+
+def deletions_of(found: Iterable[Deleted]) -> list[Deletion]:
+    """Convert deletions of the state."""
+    return [
+        Deletion(one.session_id, last=end_of(one.log_index + 1) - 1, only_details=one.only_details)
+        for one in found
+    ]
 
 
 class Query(Struct, frozen=True, kw_only=True):

@@ -21,6 +21,14 @@ class Span(Struct, frozen=True, array_like=True):
             return None
         return Span(first.start, last.stop, first.start_ms, last.stop_ms)
 
+    def before(self, part: "Span") -> "Span":
+        """What is left of this span before a part of it. That may be empty."""
+        return Span(self.start, part.start, self.start_ms, part.start_ms)
+
+    def from_start(self) -> "Span":
+        """This span and everything before it."""
+        return Span(0, self.stop, 0, self.stop_ms)
+
 
 def joined(spans: Sequence[Span], new: Span) -> tuple[Span, ...]:
     """Add a span to ascending ones. Spans that touch become one."""

@@ -6,7 +6,7 @@ A journal without an id is from an earlier release, so its disk may have voted.
 
 import json
 import secrets
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import NamedTuple
 
 from ritornello_cluster.storage.disk import Directory
@@ -33,6 +33,14 @@ def identify(directory: Directory, *, has_journal: bool) -> Disk:
     disk = Disk(1 + secrets.randbits(62), is_new=not has_journal)
     _write(directory, disk)
     return disk
+
+
+def known_id(directory: Directory) -> int | None:
+    """The id of a directory's disk, unless it is missing or damaged. Changes nothing."""
+    with suppress(DamagedError):
+        if _NAME in directory.names():
+            return _read(directory).disk_id
+    return None
 
 
 def _read(directory: Directory) -> Disk:

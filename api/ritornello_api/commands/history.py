@@ -1,0 +1,126 @@
+"""Takes the history of ended runs from a stopped node, and gives it to a new cluster.
+
+It travels in the pages that peers send each other, newest first. A new cluster forgets the old
+deletions. So the pages come from a scratch file to which all deletions of the state were applied.
+"""
+
+import contextlib
+import os
+import shutil
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+import click
+from msgspec.structs import replace
+
+from ritornello_api.commands.disk import HISTORY, Replay, opened
+from ritornello_api.commands.phrases import counted, moment
+from ritornello_cluster.history.file import HistoryFile, owner_of
+from ritornello_cluster.history.rows import Copy, deletions_of, end_of, moved
+from ritornello_cluster.history.spans import Span, joined, missing
+from ritornello_cluster.storage.disk_id import known_id
+from ritornello_cluster.storage.errors import DamagedError, disk_errors
+from ritornello_cluster.storage.state_file import create_private, remove_all
+from ritornello_state import StateMachine
+
+
+def whole_log(machine: StateMachine) -> Span:
+    """The part of the log that has led to a state."""
+    return Span(0, end_of(machine.applied_index + 1), 0, machine.now_ms)
+
+
+class History:
+    """The pages within a `span`. They can be read once, and are counted meanwhile."""
+
+    def __init__(self, span: Span, pages: Iterable[Copy]) -> None:
+        self.span = span
+        self._pages = pages
+        self._rows = 0
+        self._covered: tuple[Span, ...] = ()
+
+    def __iter__(self) -> Iterator[Copy]:
+        for page in self._pages:
+            self._rows += len(page.rows)
+            self._covered = joined(self._covered, page.span)
+            yield page
+
+    def report(self) -> None:
+        """Print what the pages had, and what they lacked."""
+        gaps = missing(self._covered, self.span)
+        since = ""
+        if gaps and gaps[0].start == 0:  # usually these runs have expired
+            since = f" since {moment(gaps.pop(0).stop_ms)}"
+        click.echo(f"history: {counted(self._rows, 'ended run')}{since}", err=True)
+        for gap in gaps:
+            times = f"from {moment(gap.start_ms)} to {moment(gap.stop_ms)}"
+            click.echo(f"warning: the history may lack runs that ended {times}", err=True)
+
+
+@contextlib.contextmanager
+def scratch_file(path: Path, owner: str = "") -> Iterator[HistoryFile]:
+    """Open or create a history, and remove it afterwards."""
+    try:
+        with contextlib.closing(HistoryFile(os.fspath(path), owner)) as file:
+            yield file
+    finally:
+        remove_all(os.fspath(path))
+
+
+def pages_of(file: HistoryFile, span: Span, machine: StateMachine) -> Iterator[Copy]:
+    """The pages of a scratch file, without the runs and details that the state has deleted."""
+    file.delete(deletions_of(machine.deletions()))
+    while (page := file.copy(span, now_ms=machine.now_ms)) is not None:
+        yield page
+        span = span.before(page.span)
+
+
+def pages_on_disk(
+    directory: Path, cluster_id: str, replay: Replay, scratch: Path
+) -> Iterator[Copy]:
+    """The history of a stopped node, up to the end of a replay. Raises `StorageError`."""
+    try:
+        owner = _copy(directory, cluster_id, scratch)
+        with scratch_file(scratch, owner) as file:
+            file.write(replay.rows(), replay.span)  # a killed node has not written its last rows
+            yield from pages_of(file, replay.span.from_start(), replay.machine)
+    except DamagedError as error:  # name the original file, not the copy
+        raise DamagedError(os.fspath(directory / HISTORY), error.problem) from error
+    finally:
+        remove_all(os.fspath(scratch))
+
+
+def _copy(directory: Path, cluster_id: str, scratch: Path) -> str:
+    """Copy a node's history, since opening it would change it. Returns the owner it must have."""
+    path = os.fspath(directory / HISTORY)
+    with opened(directory) as (journal, _), disk_errors(path, "copy"):
+        disk_id = None if journal is None else known_id(journal)
+        if not Path(path).exists():
+            return ""
+        for suffix in ("", "-wal"):
+            if Path(path + suffix).exists():
+                create_private(f"{scratch}{suffix}")
+                shutil.copyfile(path + suffix, f"{scratch}{suffix}")
+    if disk_id is not None:
+        return f"{cluster_id}/{disk_id}"
+    owner = owner_of(os.fspath(scratch))
+    return owner if owner.startswith(f"{cluster_id}/") else ""
+
+
+def write_history(path: Path, owner: str, history: History, begin_index: int) -> None:
+    """Write the history of a new cluster, whose log begins at an index. Raises `StorageError`."""
+
+    def move(end: int) -> int:
+        return moved(end, begin_index)
+
+    with contextlib.closing(HistoryFile(os.fspath(path), owner)) as file:
+        for page in history:
+            rows = [
+                replace(one, summary=replace(one.summary, end=move(one.summary.end)))
+                for one in page.rows
+            ]
+            start = move(page.span.start) if page.span.start else 0
+            file.write(rows, replace(page.span, start=start, stop=move(page.span.stop)))
+        # No run has ended between the old state and the new log.
+        now_ms = history.span.stop_ms
+        file.write([], Span(move(history.span.stop), end_of(begin_index + 1), now_ms, now_ms))
+        file.sync()
