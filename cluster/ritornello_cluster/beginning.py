@@ -17,7 +17,7 @@ from random import Random
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
 from ritornello_cluster.introduction import Introduction
-from ritornello_state.members import Listed, Members, encode_members
+from ritornello_state.members import SPREAD_BITS, Listed, Members, encode_members
 
 _log = logging.getLogger(__name__)
 
@@ -35,6 +35,7 @@ class Beginning:
     is_new: bool
     agreement_s: float
     least_level: int
+    skips_ids: bool
 
     def __post_init__(self) -> None:
         self._disagreed_s = self.host.time()  # when the nodes last disagreed, or a node was missing
@@ -151,4 +152,7 @@ class Beginning:
             for name, one in there.items()
         )
         level = max(min(one.level for one in there.values()), self.least_level)
-        return Members(f"{self.random.getrandbits(64):016x}", level, listed)
+        cluster = self.random.getrandbits(64)
+        if not self.skips_ids:
+            cluster -= cluster % (1 << SPREAD_BITS)
+        return Members(f"{cluster:016x}", level, listed)

@@ -55,6 +55,7 @@ class Membership:
         level: int,
         holds_level: bool,
         least_level: int,
+        skips_ids: bool,
     ) -> None:
         """`named` are the nodes in the settings, including this node.
 
@@ -88,6 +89,7 @@ class Membership:
             is_new=is_new,
             agreement_s=agreement_s,
             least_level=least_level,
+            skips_ids=skips_ids,
         )
         self._host = host
         self._agreement_s = agreement_s

@@ -106,6 +106,7 @@ class ReplicaSettings:
     agreement_ms: int = 60_000
     level: int = LEVEL  # the highest supported level; lower in tests of upgrades
     holds_level: bool = False  # keep the cluster at its level, so that it can be rolled back
+    skips_ids: bool = True  # False in tests that name the sessions of a new cluster 1, 2, 3
 
 
 class ReplicaListener(Protocol):
@@ -192,6 +193,7 @@ class Replica:
             level=settings.level,
             holds_level=settings.holds_level,
             least_level=machine.least_level,
+            skips_ids=settings.skips_ids,
         )
         self.membership.hand_over = lambda: self.transfer(_HANDOVER_S, lambda _: None)
         self.queue = DoubleQueue(node_id, incarnation, host, self, settings.queue, guards)

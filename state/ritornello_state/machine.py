@@ -46,10 +46,12 @@ from ritornello_state.members import (
     LEVEL,
     LIMITS_LEVEL,
     LINKS_LEVEL,
+    STANDBY_LEVEL,
     TURNS_LEVEL,
     Members,
     decode_members,
     is_members,
+    skipped_ids,
 )
 from ritornello_state.operations import GROWN, OPERATION_BY_CODE, Operation, field_names, shapes
 from ritornello_state.policy import Policy
@@ -291,10 +293,13 @@ class StateMachine:
     def _apply_members(self, index: int, entry: bytes) -> Applied:
         """Apply a list of members. Consensus has used the list since it was appended."""
         try:
-            self._tables.members = members = decode_members(entry)
+            members = decode_members(entry)
         except Refused as refused:
             return Applied(index, (), refused.failure)
         tables = self._tables
+        if tables.members is None and members.level >= STANDBY_LEVEL:
+            tables.last_session_id += skipped_ids(members.cluster, tables.last_session_id)
+        tables.members = members
         if tables.level < min(members.level, LIMITS_LEVEL):
             if tables.level == FUNCTIONS_LEVEL:
                 self._upkeep.use_exponential_backoff()
@@ -498,7 +503,7 @@ class StateMachine:
 
     @property
     def last_session_id(self) -> int:
-        """The highest id of any session so far. Ids are never used again."""
+        """No session so far has a higher id. Ids are never used again."""
         return self._tables.last_session_id
 
     def session(self, target: int | tuple[int, bytes]) -> Session | None:

@@ -4,11 +4,13 @@
 bytes distinguish a list from a batch, so consensus can find lists without decoding all entries.
 """
 
+import re
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from ritornello_state import codec
 from ritornello_state.errors import Malformed, Refused
+from ritornello_state.limits import COUNTER_MAX
 
 # "Levels" in docs/operations.md has the layout and the formats of each level.
 LEVEL: Final = 11  # highest level that this release supports; clusters without a list have level 1
@@ -23,10 +25,13 @@ TURNS_LEVEL: Final = 9  # adds `take_turns`, `keep_parked_ms`, `Erase` and `Hist
 RESULTS_LEVEL: Final = 10  # adds `ShortenKeep`, smaller sizes of results, and room for open runs
 STANDBY_LEVEL: Final = 11  # adds standbys; the session ids of a new cluster begin at random
 
+SPREAD_BITS: Final = 40  # so many of the lowest bits of a cluster's id move its session ids
+
 _NAME: Final = "members"
 _PREFIX: Final = b"\x95\xa7members"
 _REMOVED_MAX: Final = 1000
 _FIELDS: Final = (str, str, int, bool)
+_RANDOM_ID: Final = re.compile("[0-9a-f]{16}")
 
 
 class Listed(NamedTuple):
@@ -71,6 +76,19 @@ class Members(NamedTuple):
         listed = tuple(one for one in self.listed if one.node_id != node_id)
         removed = (*self.removed, *sorted(gone))[-_REMOVED_MAX:]
         return self._replace(listed=listed, removed=removed)
+
+
+def skipped_ids(cluster: str, last_session_id: int) -> int:
+    """How many session ids a new cluster leaves out, so that its ids are not those of another.
+
+    It is a random part of the ids that are left, up to a 256th. A restored cluster skips some too,
+    because the same backup can be restored twice. A server in memory has no random id, and skips
+    none.
+    """
+    if _RANDOM_ID.fullmatch(cluster) is None:
+        return 0
+    part = int(cluster, 16) % (1 << SPREAD_BITS)
+    return (COUNTER_MAX - last_session_id) * part // COUNTER_MAX
 
 
 def is_members(entry: bytes) -> bool:

@@ -49,6 +49,7 @@ REPLICA = ReplicaSettings(
     checkpoint=CheckpointSettings(interval_ms=500, log_bytes=1_000_000),
     pulse_ms=20,
     lease_grace_ms=300,
+    skips_ids=False,
 )
 JOURNAL = JournalSettings(segment_bytes=256 * 1024)
 HTTP = HttpSettings(

@@ -68,6 +68,7 @@ FAST = ReplicaSettings(
     ),
     checkpoint=CheckpointSettings(interval_ms=200, log_bytes=20_000),
     lease_grace_ms=300,
+    skips_ids=False,
 )
 SECRET = Security(secret=b"a secret of the tests")
 

@@ -7,12 +7,15 @@ from hypothesis import strategies as st
 from ritornello_state import StateMachine, encode_batch, load
 from ritornello_state.codec import encode_value
 from ritornello_state.errors import Malformed, Refused
+from ritornello_state.limits import COUNTER_MAX
 from ritornello_state.members import (
+    STANDBY_LEVEL,
     Listed,
     Members,
     decode_members,
     encode_members,
     is_members,
+    skipped_ids,
 )
 from tests.state.disk import whole
 
@@ -66,3 +69,24 @@ def test_invalid_bytes_are_malformed(data: bytes) -> None:
     machine = StateMachine()
     applied = machine.apply(2, encode_members(LIST)[:9] + data)
     assert isinstance(applied.failure, Malformed) == (machine.members is None)
+
+
+@pytest.mark.parametrize(
+    ("cluster", "levels", "last_id"),
+    [
+        ("abcdef123456789a", [STANDBY_LEVEL], 0x123456789A),
+        ("abcdef123456789a", [STANDBY_LEVEL, STANDBY_LEVEL], 0x123456789A),
+        ("abcdef123456789a", [STANDBY_LEVEL - 1, STANDBY_LEVEL], 0),  # an upgrade
+        ("memory", [STANDBY_LEVEL], 0),
+    ],
+)
+def test_only_the_first_list_of_a_new_cluster_skips_ids(cluster, levels, last_id) -> None:
+    machine = StateMachine()
+    for index, level in enumerate(levels, 1):
+        machine.apply(index, encode_members(Members(cluster, level, (A,))))
+    loaded = load(whole(machine))
+    assert (loaded.last_session_id, loaded.least_level) == (last_id, levels[-1])
+
+
+def test_a_restored_cluster_skips_only_ids_that_are_left() -> None:
+    assert skipped_ids("f" * 16, COUNTER_MAX - 2560) == 9

@@ -333,6 +333,13 @@ class Conversation:
         self.credit.begin()
         self.wake()
 
+    def forget_cluster(self) -> None:
+        """Give up all sessions, because their ids may be those of others in the next cluster."""
+        detail = "the session belongs to another cluster than the one that answers now"
+        for held in list(self.held.values()):
+            self._turns.lose(held, held.lost("unknown", detail))
+        self._end_stays(FOREVER)
+
     def disconnected(self, why: str) -> None:
         """Handle a lost connection. Requests that were sent may have been done."""
         self.is_connected = False

@@ -40,15 +40,31 @@ _LEAVE_S = 1.0  # timeout for sending the close frame, and for the answer
 _CANCELS_MAX = 5
 _CANCEL_S = 1.0  # how long a cancelled task may take to end
 
+CLUSTER_HEADER = "Ritornello-Cluster"
+
 _CLOSED = "the client was closed"
 _UNHEARD = "the node renews no leases"
 _LEFT = 4000  # close code after which the server keeps the sessions for this client
 
 
+def cluster_of(ws: ClientWebSocketResponse) -> str:
+    """The random id of the cluster at the other end; empty if the server does not name it."""
+    return ws._response.headers.get(CLUSTER_HEADER, "")  # noqa: SLF001 - aiohttp has no public way
+
+
 class Socket:
     """An open WebSocket to a node."""
 
-    __slots__ = ("_is_tls", "_transport", "heard_s", "is_sending", "is_silent", "url", "ws")
+    __slots__ = (
+        "_is_tls",
+        "_transport",
+        "cluster",
+        "heard_s",
+        "is_sending",
+        "is_silent",
+        "url",
+        "ws",
+    )
 
     def __init__(self, url: str, ws: ClientWebSocketResponse) -> None:
         self.url = url
@@ -56,6 +72,7 @@ class Socket:
         # Saved now, because a closed WebSocket has no transport. aiohttp has no public attribute
         # for it.
         self._transport = ws._writer.transport  # noqa: SLF001
+        self.cluster = cluster_of(ws)
         self._is_tls = ws.get_extra_info("sslcontext") is not None
         self.is_sending = False
         self.heard_s = clock.now_s()  # when the last frame arrived
@@ -115,6 +132,7 @@ class Link:
         self._background: set[asyncio.Task[None]] = set()
         self._is_closing = False
         self.url = ""  # address of the current or last node
+        self._cluster = ""  # the last id that a node has named
 
     def start(self) -> None:
         """Connect, and stay connected."""
@@ -305,6 +323,7 @@ class Link:
     async def _serve(self, socket: Socket) -> Socket | None:
         """Use a connection until it ends. Returns the next connection if it is already open."""
         conversation = self.conversation
+        self._note_cluster(socket)
         self.url, self._socket = socket.url, socket
         conversation.connected()
         reading = self._loop.create_task(self._read(socket))
@@ -366,6 +385,20 @@ class Link:
                 self._in_background(socket.leave(code))
         _log.info("disconnected from %s: %s", socket.url, one_line(why))
         return None
+
+    def _note_cluster(self, socket: Socket) -> None:
+        """Give up the held sessions if a new connection leads to another cluster."""
+        if self._cluster and socket.cluster and socket.cluster != self._cluster:
+            _log.warning(
+                "connected to another cluster: %s at %s, after %s at %s; unless it was restored "
+                "or made anew, correct the list of addresses",
+                one_line(socket.cluster),
+                socket.url,
+                one_line(self._cluster),
+                self.url,
+            )
+            self.conversation.forget_cluster()
+        self._cluster = socket.cluster or self._cluster
 
     async def _send(self, socket: Socket, *, is_own: bool = False) -> None:
         """Send all queued requests, as fast as the node reads."""

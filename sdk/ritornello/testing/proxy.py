@@ -17,6 +17,7 @@ import msgspec
 from aiohttp import WSCloseCode, WSMessage, WSMsgType, web
 
 from ritornello.core.clock import now_s
+from ritornello.core.link import CLUSTER_HEADER, cluster_of
 from ritornello.testing.faults import DELAY, DROP, DUPLICATE, WITHHOLD, Fault, Faults
 from ritornello.testing.looking import Seen
 
@@ -184,6 +185,8 @@ class Proxy:
             compress=False,
             timeout=_CLOSE_S,
         )
+        if cluster := cluster_of(there):
+            here.headers[CLUSTER_HEADER] = cluster
         await here.prepare(request)
         conversation = _Conversation(self._faults, self.seen, request, here, there)
         task = asyncio.ensure_future(conversation.run())

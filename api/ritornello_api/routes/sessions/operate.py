@@ -33,6 +33,8 @@ async def operate(call: Call) -> web.StreamResponse:
         compress=False,
         timeout=_CLOSE_S,
     )
+    if cluster_id := front.gateway.cluster_id:
+        socket.headers["Ritornello-Cluster"] = cluster_id
     headers = call.request.headers
     if headers.get("Upgrade", "").strip().lower() != "websocket":
         detail = "this route requires a WebSocket (RFC 6455): send Upgrade: websocket"
