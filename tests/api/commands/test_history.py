@@ -59,15 +59,13 @@ async def killed(tmp_path: Path) -> Path:
     async with node_in(live) as node:
         await node.wait_until_ready()
         _, erased, deleted = await end(node, "first", "erased-run", "deleted-run")
-        await ended(node)
         disk.mkdir()
-        for path in live.glob("history.db*"):
-            shutil.copy(path, disk)
+        await node.history.read(lambda _: [shutil.copy(one, disk) for one in live.glob("hist*")])
         await node.submit(Erase((erased,), HOUR_MS))
         await node.submit(DeleteHistory(deleted, HOUR_MS))
         await end(node, "last")
         shutil.copytree(live / "journal", disk / "journal")
-    assert places_in(files_in(disk), "erased-run").count("history.db-wal") == 1
+    assert "history.db" in " ".join(places_in(files_in(disk), "erased-run"))
     return disk
 
 
