@@ -531,6 +531,10 @@ class StateMachine:
         """A value that a session has published."""
         return self._tables.values_of(session_id).get(name)
 
+    def values(self, session_id: int) -> Mapping[str, Value]:
+        """All values that a session has published, by name."""
+        return self._tables.values_of(session_id)
+
     def is_own(self, child_id: int, parent_id: int) -> bool:
         """Whether a link that still counts was made by the transaction that created the child."""
         link = self._tables.links.get(child_id, parent_id)

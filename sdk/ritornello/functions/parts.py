@@ -35,6 +35,11 @@ class AppParts(Backend):
         """The functions that workers take and declare."""
         return [one for one in self.definitions if not self.chosen or one.name in self.chosen]
 
+    @property
+    def without_secret(self) -> list[str]:
+        """The sealed functions that workers take, if the app has no secret at all."""
+        return [] if self.secrets.all else [one.name for one in self.served if one.is_sealed]
+
     def add(self, made: Definition) -> None:
         """Add a function. If it replaces an earlier definition, tell the workers."""
         before = self.by_theme.get(made.theme)

@@ -14,13 +14,15 @@ from ritornello.functions.base import AppBase
 from ritornello.functions.hooks import Hooks
 from ritornello.names import OUTBOX_THEME
 from ritornello.outbox.relay import Relay, text_of
-from ritornello.outbox.rows import TABLE, Table
+from ritornello.outbox.rows import TABLE, Row, Table
 
 _LOOK_S = 1.0
 _SOON_S = 0.004  # the first pause if a commit is about to happen, or after an error
 _IDLE_S = 5.0  # without a worker, the thread ends after this time without commits
 _STRANGERS_S = 60.0
 _STOP_S = 2.0
+_END_MS = 2**62  # later than any row
+_ROWS_MAX = 2**31 - 1  # the largest limit that all drivers take
 _QUIET_FAILURES = 1  # a connection may be from before a restart of the database
 
 
@@ -53,6 +55,20 @@ class Courier(Hooks):
             relay.drain()
         except Exception as error:  # noqa: BLE001 - of any database
             _complain(relay, error)
+
+    def rows(self) -> list[Row]:
+        """Read all rows, also refused ones and those of unknown functions."""
+        table = self._table()
+        found: list[Row] = []
+
+        def read() -> None:
+            functions = [""]  # that of the row which names the table
+            while (other := table.stranger(functions, _END_MS)) is not None:
+                functions.append(other)
+            found.extend(table.due(functions[1:], _END_MS, _ROWS_MAX))
+
+        table.serve(read)
+        return found
 
     def wake(self, *, is_early: bool = False) -> None:
         """Relay soon. With `is_early`, the commit has only begun, so look several times."""

@@ -17,6 +17,7 @@ SEALED = "ritornello:sealed:"  # begins a sealed value, which readers treat as a
 
 _SEALED = re.compile(SEALED + "[0-9a-f]{8}:[A-Za-z0-9+/=]{44,}+")
 _REFERENCE = re.compile(f"{LARGE}[0-9a-f]{{64}}|{_SEALED.pattern}".encode())
+_SECRET_ID = re.compile(f"{SEALED}([0-9a-f]{{8}}):".encode())
 _OTHERS = bytes(set(range(256)).difference(b'[]{}"'))
 _LEVELS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes: 1 and -1
 _values = msgspec.json.Decoder(Raw)
@@ -29,6 +30,11 @@ def reference_in(data: bytes) -> str | None:
 
 def is_sealed(value: object) -> bool:
     return isinstance(value, str) and _SEALED.fullmatch(value) is not None
+
+
+def secrets_in(data: bytes) -> set[str]:
+    """The ids of the secrets of all sealed values in the data."""
+    return {one.decode() for one in _SECRET_ID.findall(data)}
 
 
 def is_too_deep(data: bytes) -> bool:

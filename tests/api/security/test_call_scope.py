@@ -85,6 +85,13 @@ async def test_over_a_websocket_a_caller_only_reads(guarded: Running) -> None:
         assert "error" not in await caller.ask("get", id="1")
 
 
+async def test_the_values_of_a_session_need_its_theme(guarded: Running) -> None:
+    async with client(guarded, token=CALLER) as caller, client(guarded, token=OTHER) as other:
+        assert (await caller.get("/v1/sessions/1/values")).json == {"values": {}}
+        assert (await caller.get("/v1/sessions/ff/values")).status == 404
+        assert (await other.get("/v1/sessions/1/values")).problem == FORBIDDEN
+
+
 async def ticket_for(running: Running, run: str) -> str:
     async with client(running, token=WORKER) as backend:
         return (await backend.post("/v1/ticket", json={"run": run})).json["ticket"]

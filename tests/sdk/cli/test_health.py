@@ -99,6 +99,22 @@ def test_a_worker_with_a_wrong_token_is_not_ready(
             assert probe(port, "/livez") == "200 live"
 
 
+@pytest.mark.dear
+@pytest.mark.parametrize("has_plain", [False, True])
+def test_a_worker_without_a_secret_is_ready_only_for_plain_functions(
+    program: Program, port: int, monkeypatch: pytest.MonkeyPatch, *, has_plain: bool
+) -> None:
+    monkeypatch.delenv("RITORNELLO_SECRETS", raising=False)
+    plain = f"@app.function(name='{program.name}_plain')\ndef plain(): ...\n" * has_plain
+    program.write(WITH_THREADS.replace("(name=", "(sealed=True, name="), plain)
+    with program.run("--health-bind", port) as process:
+        wait_for_line(
+            process, f"has no secret, so it hands back the sealed runs of {program.name}:"
+        )
+        wait_for(port, "/readyz", "200 ready" if has_plain else "503 all its functions are sealed")
+        assert probe(port, "/livez") == "200 live"
+
+
 def test_a_worker_stays_ready_when_its_node_has_just_gone(
     program: Program, shell: Shell, port: int, tmp_path: Path
 ) -> None:

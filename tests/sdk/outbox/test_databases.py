@@ -8,6 +8,7 @@ import pytest
 
 from ritornello.names import OUTBOX_THEME
 from ritornello.outbox import relay
+from ritornello.outbox.rows import name_row
 from tests.sdk.django.projects import ROOT
 from tests.sdk.outbox.shops import RolledBack, each, with_django, with_sqlalchemy
 from tests.waiting import until_sync
@@ -159,3 +160,15 @@ def test_the_rows_of_a_stored_receipt_do_not_start_again(opened, number):
         entries = json.loads(shop.client.get((OUTBOX_THEME, "stored")).chunks[0])
         assert "new" in entries
         assert {*map(type, entries)} == {str}
+
+
+@pytest.mark.dear
+def test_the_check_of_secrets_gets_all_rows(opened):
+    with opened() as shop:
+        shop.table().name(name_row())
+        write(shop, "due")
+        write(shop, "refused", retry_ms=2**50)
+        write(shop, "unknown", function="renamed")
+        with ThreadPoolExecutor() as threads:
+            rows = threads.submit(shop.app.hooks[0].rows).result()
+        assert [one.uid for one in rows] == ["due", "refused", "unknown"]

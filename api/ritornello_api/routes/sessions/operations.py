@@ -3,6 +3,7 @@
 from functools import partial
 
 from aiohttp import web
+from msgspec import Struct
 
 from ritornello_api.holding.waiting import Waiter
 from ritornello_api.http import bodies
@@ -17,6 +18,12 @@ from ritornello_state.limits import NAME_CHARS_MAX
 from ritornello_state.operations import Target
 
 _MESSAGES_MAX = 2**53
+
+
+class SessionValues(Struct):
+    """The published values of a session, by name."""
+
+    values: dict[str, bytes]
 
 
 async def create(call: Call) -> web.Response:
@@ -111,6 +118,20 @@ async def show(call: Call) -> web.Response:
         raise Refusal(NOT_FOUND)
     # Messages and values do not change the ETag.
     return call.session(view, call.request.listed("If-None-Match") if part is None else None)
+
+
+async def values(call: Call) -> web.Response:
+    """Read all values that a session has published."""
+    target = call.target
+    gateway = call.front.gateway
+    call.options("consistency")
+    await call.authorize(target)
+    checked(await _read(call, target, 0, ask.Part(None, None)))
+    session_id = gateway.session_id(target)
+    if not session_id:
+        raise Refusal(NOT_FOUND)
+    found = gateway.state.values(session_id)
+    return call.answer(SessionValues({name: one.data for name, one in found.items()}))
 
 
 def _part(call: Call, given: dict[str, str]) -> ask.Part | None:

@@ -132,6 +132,15 @@ def _of_a_session(path: str) -> list[Route]:
             gives=SESSION,
         ),
         Route(
+            f"GET {path}/values",
+            "sessions_values",
+            operations.values,
+            Scope.READ,
+            options=(CONSISTENCY,),
+            replies=(Reply(200, operations.SessionValues),),
+            problems=(404, *READ_PROBLEMS),
+        ),
+        Route(
             f"GET {path}/output",
             "sessions_output",
             output.output,

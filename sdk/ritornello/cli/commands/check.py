@@ -14,11 +14,13 @@ from ritornello import Client, sync
 from ritornello.cli import output
 from ritornello.cli.calling import Given
 from ritornello.cli.finding import BrokenModuleError, find
+from ritornello.cli.secrets_check import Problem, SecretsCheck
 from ritornello.cli.unreachable import warn_if_unreachable
 from ritornello.cli.worker.stopping import tell
 from ritornello.front import run
 from ritornello.functions.base import AppBase
 from ritornello.functions.checking import Checker, Obstacle
+from ritornello.functions.definition import Definition
 from ritornello.functions.world.others import read_all
 from ritornello.limits import pages_of
 from ritornello.models import Phase, SessionView, ThemeView
@@ -32,15 +34,6 @@ _PAGE_RUNS = 250  # number of runs that are read and checked at a time
 _PAGE_BYTES = 16 << 20  # maximum total size of runs that are read at a time
 
 Check = Callable[[Sequence[SessionView]], list[Obstacle | None]]
-
-
-class Problem(msgspec.Struct, frozen=True, kw_only=True):
-    """A run that certainly or possibly cannot continue."""
-
-    id: str
-    key: str | None
-    is_certain: bool
-    why: str
 
 
 class Checked(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,8 +61,17 @@ class Checked(msgspec.Struct, frozen=True, kw_only=True):
     default=1000,
     help="Check at most this number of runs of each function or task, the newest first.",
 )
+@click.option(
+    "--secrets",
+    "only_secrets",
+    is_flag=True,
+    help="Check instead that no run, result or row of an outbox needs a secret that the app lacks. "
+    "Reads all of them, whatever --most is.",
+)
 @click.pass_obj
-def check(given: Given, *, name: str, functions: tuple[str, ...], most: int) -> int:
+def check(
+    given: Given, *, name: str, functions: tuple[str, ...], most: int, only_secrets: bool
+) -> int:
     """Check whether open runs can continue with the current code.
 
     Each function is called with the recorded results of its run, up to the first new step. No step
@@ -82,6 +84,7 @@ def check(given: Given, *, name: str, functions: tuple[str, ...], most: int) -> 
     Examples:
       ritornello check shop:app
       ritornello check shop:app --function ship --most 50
+      ritornello check shop:app --secrets
     """
     with contextlib.redirect_stdout(sys.stderr):  # the program's own output goes to stderr
         try:
@@ -93,9 +96,12 @@ def check(given: Given, *, name: str, functions: tuple[str, ...], most: int) -> 
     for one in functions:
         if one not in known:
             raise click.UsageError(f"{name} has no function {one}; it has {', '.join(known)}")
-    checks: dict[str, Check] = {one: Checker(known[one]).check for one in functions or known}
     is_well = True
     with _client(app, given) as client:
+        secrets = SecretsCheck(app, client)
+        if only_secrets:
+            return _check_secrets(secrets, functions, is_json=given.is_json)
+        checks = {one: _with_code(known[one], secrets) for one in functions or known}
         if not functions:
             running = (_open_function(client, one) for one in client.themes())
             checks |= {one: _without_code(name) for one in running if one and one not in known}
@@ -117,6 +123,40 @@ def _client(app: AppBase, given: Given) -> sync.Client:
     warn_if_unreachable(urls, given.timeout_s)
     options = replace(app.parts.options, timeout_s=given.timeout_s)
     return sync.Client(urls, token=app.parts.token, tls=app.parts.tls, options=options)
+
+
+def _check_secrets(secrets: SecretsCheck, functions: Sequence[str], *, is_json: bool) -> int:
+    """Unreadable data fails too, because a destroyed secret never comes back."""
+    is_well = True
+    for found in secrets.search(functions):
+        is_well = is_well and not found.problems
+        if is_json:
+            output.say_json(found)
+            continue
+        certain = sum(one.is_certain for one in found.problems)
+        parts = [
+            f"{found.read:,} read",
+            _counted(certain, "needs a missing secret", "need a missing secret"),
+            _counted(len(found.problems) - certain, "unknown", "unknown"),
+        ]
+        output.say(f"{output.plain(found.name)}: {', '.join(filter(None, parts))}")
+        _say_why(found.problems)
+    return 0 if is_well else 1
+
+
+def _with_code(definition: Definition, secrets: SecretsCheck) -> Check:
+    checker = Checker(definition)
+
+    def complete(view: SessionView, obstacle: Obstacle | None) -> Obstacle | None:
+        """A replay reads neither published values nor the messages that are still to come."""
+        if obstacle is not None and obstacle.is_certain:
+            return obstacle
+        problem = run(secrets.problem_of(definition.name, view))
+        if problem is None or not (problem.is_certain or definition.is_sealed):
+            return obstacle
+        return Obstacle(problem.why, problem.is_certain)
+
+    return lambda runs: [*map(complete, runs, checker.check(runs))]
 
 
 def _without_code(app: str) -> Check:
@@ -219,8 +259,12 @@ def _say(found: Checked) -> None:
     if found.left_out:
         older = _counted(found.left_out, "older run was", "older runs were")
         output.say(f"  {older} not checked: see --most")
+    _say_why(found.problems)
+
+
+def _say_why(found: list[Problem]) -> None:
     alike: dict[str, list[Problem]] = {}
-    for one in sorted(found.problems, key=lambda one: not one.is_certain):
+    for one in sorted(found, key=lambda one: not one.is_certain):
         why = one.why if one.is_certain else f"unknown: {one.why}"
         alike.setdefault(why, []).append(one)
     for why, problems in alike.items():

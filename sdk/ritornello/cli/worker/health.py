@@ -45,6 +45,7 @@ class Watch:
         self.stage = stage  # why there is no worker yet
         self.worker: AnyWorker | None = None
         self.is_stopping = False
+        self.why_useless = ""  # why the worker has to hand back all its runs
         self.why_stuck: Callable[[], str] = str  # a reason that only the command knows
         self.on_stuck: Callable[[], object] = str  # called when the worker is no longer live
         self.health = Health(not_ready=stage)
@@ -81,7 +82,7 @@ class Watch:
             return Health(not_live, self.stage)
         if self.worker.is_stopping:  # after an error
             return Health(not_live, STOPPING.not_ready)
-        trouble = stuck or one_line(self.worker.intake.trouble)
+        trouble = stuck or self.why_useless or one_line(self.worker.intake.trouble)
         if not trouble:
             self._ready_s = now_s
         not_ready = trouble if now_s - self._ready_s >= OUTAGE_S else ""

@@ -71,6 +71,8 @@ class Runs:
         self.before_exit: Callable[[], object] = _nothing  # for an exit that skips `atexit`
         self._status: int | None = None
         watch.why_stuck = self._why_stuck
+        if len(app.parts.without_secret) == len(app.parts.served):
+            watch.why_useless = "all its functions are sealed, and it has no secret"
 
     def work(self) -> int:
         """Run functions until `end` is called. Returns the exit status."""

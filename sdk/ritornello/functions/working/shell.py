@@ -13,6 +13,7 @@ from ritornello.functions.event_loop.probe import check_python
 from ritornello.functions.event_loop.thread_steps import release_threads
 from ritornello.functions.execution.own_thread import watch_threads
 from ritornello.functions.hooks import Around
+from ritornello.functions.log import log
 from ritornello.functions.parts import AppParts
 from ritornello.functions.working.limits import log_unserved_runs, send_limits, send_limits_again
 from ritornello.functions.working.presence import Presence
@@ -21,6 +22,11 @@ from ritornello.handlers import AnyWorker, WorkerOptions
 from ritornello.worker import Worker
 
 A = TypeVar("A")
+
+_CANNOT_OPEN = (
+    "this worker has no secret, so it hands back the sealed runs of %s: set App(secrets=...) or "
+    "RITORNELLO_SECRETS"
+)
 
 
 class WorkerShell(Generic[A]):
@@ -61,6 +67,8 @@ class WorkerShell(Generic[A]):
         worker.hears_messages, worker.worker_id = True, presence.id
         if any(one.is_async for one in definitions):
             await check_python()
+        if sealed := self._parts.without_secret:
+            log.error(_CANNOT_OPEN, ", ".join(sealed))
         log_unserved_runs(client, self._parts.definitions)
         await send_limits(client, definitions, lambda: self._is_stopped)
         is_done = False

@@ -13,7 +13,7 @@ them if they are still unused.
 import asyncio
 import re
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
 from hashlib import sha256
 from typing import NamedTuple, TypeVar
@@ -27,6 +27,7 @@ from ritornello.functions.values.sealing import Seal
 from ritornello.functions.values.secrets import Kind, Secrets
 from ritornello.functions.world.others import read_all
 from ritornello.functions.world.stores import Store
+from ritornello.models import SessionView
 from ritornello.runs.records import Call
 from ritornello.runs.values import LARGE, is_sealed, reference_in
 
@@ -108,13 +109,16 @@ class LargeValues:
         """Read a large or sealed value. Raises `RitornelloError`, and errors of the store."""
         if is_sealed(reference):
             return self._secrets.open(self._function, kind, reference)
-        digest = reference.removeprefix(LARGE)
+        return await self.plain(await self.stored(reference.removeprefix(LARGE)), kind)
+
+    async def stored(self, digest: str) -> bytes:
+        """Read a large value without opening it. Raises the same errors as `get`."""
         if self._store is None or not _HASH.fullmatch(digest):
             raise LargeValueMissing(
                 f"a run of {self._function} has a large value, but this app has no store: name "
                 "the same one everywhere, with App(large_values=...)"
             )
-        return await self.plain(await self._blocking(partial(self._get, self._store, digest)), kind)
+        return await self._blocking(partial(self._get, self._store, digest))
 
     def _get(self, store: Store, digest: str) -> bytes:
         name = f"{self._function}/{digest}"
@@ -156,23 +160,24 @@ class LargeValues:
     async def _used(self, client: Client) -> set[str]:
         """Read all runs and results of the function, and return the hashes in them."""
         used: set[str] = set()
-        page: list[str] = []
-        async for one in client.list(self._function):
-            page.append(one.id)
-            if len(page) == _AT_ONCE:
-                used |= await _hashes_in(client, page)
-                page = []
-        return used | await _hashes_in(client, page)
+        async for view in each_session(client, self._function):
+            used |= hashes_in([*view.chunks, *(one.data for one in view.messages)])
+        return used
 
 
 def _values(store: Store, folder: str) -> dict[str, float]:
     return {name: time_s for name, time_s in store.files(folder) if _HASH.fullmatch(name)}
 
 
-async def _hashes_in(client: Client, ids: Iterable[str]) -> set[str]:
-    found: set[str] = set()
-    for view in await read_all([(client, one) for one in ids]):
-        if view is not None:
-            for data in (*view.chunks, *(each.data for each in view.messages)):
-                found.update(digest.decode() for digest in _REFERENCE.findall(data))
-    return found
+def hashes_in(parts: Iterable[bytes]) -> set[str]:
+    """The hashes of the large values that these parts refer to."""
+    return {digest.decode() for data in parts for digest in _REFERENCE.findall(data)}
+
+
+async def each_session(client: Client, theme: str | int) -> AsyncIterator[SessionView]:
+    """Read the sessions of a theme with their data, even if they change their phase."""
+    ids = [one.id async for one in client.list(theme)]
+    for start in range(0, len(ids), _AT_ONCE):
+        for view in await read_all([(client, one) for one in ids[start : start + _AT_ONCE]]):
+            if view is not None:
+                yield view

@@ -1,0 +1,119 @@
+"""`check --secrets`: finds stored data that needs a secret that the app lacks.
+
+Data moves from an outbox into a run, and from a run into its kept steps. So these are read in this
+order, and each in all phases at once. Otherwise, moving data could be missed.
+"""
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+
+import msgspec
+
+from ritornello import Client, sync
+from ritornello.errors import LargeValueMissing, RitornelloError
+from ritornello.front import run
+from ritornello.functions.base import AppBase
+from ritornello.functions.values.final import summary_of
+from ritornello.functions.world.kept_steps import theme_of_steps
+from ritornello.functions.world.large import each_session
+from ritornello.functions.world.needed_secrets import is_schedule_aside, mail_and_values, needed_for
+from ritornello.models import SessionView
+from ritornello.names import theme_number
+from ritornello.outbox.courier import Courier
+from ritornello.outbox.rows import TABLE
+from ritornello.runs.records import KEPT_STEPS, SCHEDULE
+from ritornello.runs.values import secrets_in
+
+_ASIDE = "it has no worker, so the cluster has put its next run aside: start a worker first"
+
+
+class Problem(msgspec.Struct, frozen=True, kw_only=True):
+    """A run that certainly or possibly cannot continue, or needs a missing secret."""
+
+    id: str
+    key: str | None
+    is_certain: bool
+    why: str
+
+
+class Searched(msgspec.Struct, kw_only=True):
+    """The result for an outbox, a function, or the kept steps of a function."""
+
+    name: str
+    read: int = 0  # number of rows or sessions
+    problems: list[Problem] = []
+
+
+class SecretsCheck:
+    """Finds data whose secret the app lacks."""
+
+    def __init__(self, app: AppBase, client: sync.Client) -> None:
+        self._app = app
+        self._own = {one.name: one for one in app.definitions}
+        self._client = client
+        self._reader = Client.beside(client, blocks=True)
+
+    def search(self, functions: Sequence[str]) -> Iterator[Searched]:
+        """Search these functions. Without any, search all themes that the token can read."""
+        for hook in self._app.hooks:
+            if isinstance(hook, Courier):
+                yield self._search_outbox(hook, functions)
+        themes: dict[int, str] = {}
+        for name in functions or self._own:
+            themes[theme_number(name)] = name
+            with suppress(ValueError):  # the name is too long for kept steps
+                themes[theme_of_steps(name)] = KEPT_STEPS + name
+        for one in () if functions else self._client.themes():
+            themes.setdefault(one.theme, one.theme_name or str(one.theme))
+        for theme, name in themes.items():
+            found = run(self._search_theme(theme, name))
+            if found.read or name in self._own:
+                yield found
+
+    def _search_outbox(self, courier: Courier, functions: Sequence[str]) -> Searched:
+        found = Searched(name=TABLE)
+        try:
+            rows = courier.rows()
+        except Exception as error:  # noqa: BLE001 - of any database
+            why = summary_of(error).partition("\n")[0]
+            found.problems.append(Problem(id=TABLE, key=None, is_certain=False, why=why))
+            return found
+        for row in rows:
+            if not functions or row.function in functions:
+                found.read += 1
+                if why := self._lack(secrets_in(row.start.encode())):
+                    found.problems.append(Problem(id=row.uid, key=None, is_certain=True, why=why))
+        return found
+
+    async def _search_theme(self, theme: int, name: str) -> Searched:
+        found = Searched(name=name)
+        async for view in each_session(self._reader, theme):
+            found.read += 1
+            if problem := await self.problem_of(name, view, view.chunks):
+                found.problems.append(problem)
+        own = self._own.get(name)
+        if own and own.is_sealed and own.schedule and await is_schedule_aside(self._reader, name):
+            found.problems.append(Problem(id=SCHEDULE, key=SCHEDULE, is_certain=False, why=_ASIDE))
+        return found
+
+    async def problem_of(
+        self, function: str, view: SessionView, chunks: Sequence[bytes] = ()
+    ) -> Problem | None:
+        """Look at the messages and values of a run, and at these chunks."""
+        # Nothing reads the large values that kept steps name.
+        large = None if function.startswith(KEPT_STEPS) else self._app.parts.sync.large_of(function)
+        try:
+            parts = [*chunks, *await mail_and_values(self._reader, view)]
+            why = self._lack(await needed_for(parts, large))
+        except Exception as error:  # also of any store for large values
+            if isinstance(error, RitornelloError) and not isinstance(error, LargeValueMissing):
+                raise
+            return Problem(id=view.id, key=view.key, is_certain=False, why=str(error))
+        return Problem(id=view.id, key=view.key, is_certain=True, why=why) if why else None
+
+    def _lack(self, needed: set[str]) -> str:
+        own = [one.id for one in self._app.parts.secrets.all]
+        missing = " and ".join(sorted(needed.difference(own)))
+        if not missing:
+            return ""
+        return f"it needs the secret {missing}, and this program has {', '.join(own) or 'none'}"
