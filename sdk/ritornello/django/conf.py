@@ -27,6 +27,7 @@ _ARGUMENTS = {
     "OPTIONS": "options",
     "LARGE_VALUES": "large_values",
     "SECRETS": "secrets",
+    "SEALED": "sealed",
     "GUARD": "guard",
 }
 _KEYS = (*_ARGUMENTS, "APP", "HOOKS", "IMPORTS", "OUTBOXES")
@@ -73,8 +74,9 @@ def project_app() -> App:
             arguments["OPTIONS"] = Options(**options)
     with _key("SECRETS"):
         Secrets(arguments.get("SECRETS"))
-    with _key("GUARD"):
-        is_on(arguments.get("GUARD"), "it", default=True)
+    for key in ("SEALED", "GUARD"):
+        with _key(key):
+            is_on(arguments.get(key), "it", default=True)
     with _key("LARGE_VALUES"):
         return App(**{_ARGUMENTS[key]: value for key, value in arguments.items()})
 

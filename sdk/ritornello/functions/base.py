@@ -60,6 +60,7 @@ class AppBase:
         secrets: str | Iterable[str] | None = None,
         folder: str | os.PathLike[str] | None = None,
         guard: bool = True,
+        sealed: bool = False,
     ) -> None:
         """Takes the same arguments as `Client`. The app connects when it is first used.
 
@@ -74,7 +75,8 @@ class AppBase:
         `RITORNELLO_LARGE_VALUES`. Each cluster needs its own.
 
         `secrets` open the values of `sealed` functions, and the first one seals new runs. The
-        default is the environment variable `RITORNELLO_SECRETS`.
+        default is the environment variable `RITORNELLO_SECRETS`. With `sealed`, all functions are
+        sealed, except those with `sealed=False`.
 
         `hooks` run around workers, attempts and steps, the first outermost: see `Hooks`.
 
@@ -89,7 +91,10 @@ class AppBase:
             large_values = os.environ.get("RITORNELLO_LARGE_VALUES") or None
         store = None if large_values is None else store_at(large_values)
         has_guard = is_on(guard, "guard", default=True)
-        parts = AppParts(urls, token, tls, options or Options(), store, Secrets(secrets), has_guard)
+        is_sealed = is_on(sealed, "sealed", default=False)
+        parts = AppParts(
+            urls, token, tls, options or Options(), store, Secrets(secrets), has_guard, is_sealed
+        )
         views = {self.is_async: self, not self.is_async: object.__new__(_KINDS[not self.is_async])}
         for view in views.values():
             view.parts, view.hooks, view._views = parts, parts.hooks, views  # noqa: SLF001
@@ -197,7 +202,8 @@ class AppBase:
         `"full"` keeps them as long as the summary. `"minimal"` leaves out the details, and the
         texts of errors.
 
-        With `sealed`, nodes get the values and errors of new runs only in encrypted form.
+        With `sealed`, nodes get the values and errors of new runs only in encrypted form. The
+        default is the app's `sealed`.
 
         `final` names the types of errors that retries cannot fix. If a step raises such an error,
         the function can catch it and continue. If the function itself raises such an error, the run

@@ -64,7 +64,7 @@ class Definition:
         history: HistoryPolicy = "keep",
         take_turns: bool = False,
         keep_parked: Seconds | None = None,
-        sealed: bool = False,
+        sealed: bool | None = None,
     ) -> None:
         """`access` has the style of the function. `hooks` is the app's own list."""
         schedule = None
@@ -112,7 +112,9 @@ class Definition:
         if history not in get_args(HistoryPolicy):
             raise ValueError(f"history is {history!r}; it must be minimal, summary, keep or full")
         self.history = history
-        self.is_sealed = sealed
+        self.is_sealed = _or_default(sealed, default=access.backend.is_sealed)
+        self.is_plain_on_purpose = sealed is False
+        self.leaks: set[str] = set()  # the warnings in the log about sealed data in plain runs
         self.deadline_s = None if deadline is None else duration_of(deadline, "deadline")
         if self.deadline_s == 0:
             raise ValueError("deadline is 0, so no run could succeed")
@@ -273,6 +275,10 @@ class Definition:
         names = list(self.signature.parameters)
         kinds = [self._types.get(one, Any) for one in names]
         return kinds, [f"{self.name}: argument {one}" for one in names]
+
+
+def _or_default(option: object, *, default: bool) -> bool:
+    return default if option is None else bool(option)
 
 
 def time_text(time_s: float) -> str:

@@ -11,10 +11,11 @@ from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import Task
 from ritornello.functions.execution.guard.watching import look
+from ritornello.functions.execution.leaks import warn_if_plain_run
 from ritornello.functions.values.encoding import check_kind, decode
 from ritornello.functions.values.messages import read_message, too_deep
 from ritornello.runs.records import Record
-from ritornello.runs.values import is_too_deep, reference_in
+from ritornello.runs.values import is_sealed, is_too_deep, reference_in
 
 
 class Message(NamedTuple):
@@ -66,6 +67,8 @@ async def _receive(
     found = activation.inbox[number]
     reference = reference_in(found.data)
     json = found.data if reference is None else activation.large_value(reference)
+    if is_sealed(reference):
+        warn_if_plain_run(activation, "a sealed message")
     activation.known.add(json)
     try:
         data = _read(json, kinds[found.name], f"message {number}, named {found.name},")

@@ -39,7 +39,7 @@ class FunctionOptions(TypedDict, total=False):
     history: Literal["summary", "keep", "full", "minimal"]
     take_turns: bool
     keep_parked: Seconds | None
-    sealed: bool
+    sealed: bool | None
 
 
 def timeout_of(timeout: Seconds | None) -> float | None:

@@ -159,6 +159,31 @@ def test_tasks_can_be_sealed(shop, tasks, ritornello_server, monkeypatch):
         assert result.return_value == [["card-41"], {}]
 
 
+def test_a_sealed_task_does_not_begin_on_a_worker_without_the_seal(
+    shop, tasks, ritornello_server, monkeypatch
+):
+    monkeypatch.setattr(shop.app.parts, "secrets", App(secrets="ab" * 32).parts.secrets)
+    with ritornello_server.run(shop.app) as worker:
+        with monkeypatch.context() as website:  # it is deployed first
+            for one in shop.app.definitions:
+                website.setattr(one, "is_sealed", True)
+            result = tasks.chain.using(run_after=soon(ritornello_server, hours=1)).enqueue()
+        tasks.record.enqueue("plain")
+        assert after(worker, result, "61m").status == "READY"
+        assert tasks.done == ["plain"]
+
+
+@pytest.mark.dear
+def test_the_setting_seals_functions_and_tasks():
+    shown = "print({one.is_sealed for one in app.definitions}, 'tasks.default' in str(names))"
+    code = (
+        "from django.tasks import default_task_backend as backend; backend.define();"
+        "from ritornello.django import app; names = [one.name for one in app.definitions];"
+    )
+    done = manage("shell", "-v0", "-c", code + shown, RITORNELLO={"SEALED": True}, TASKS=backend())
+    assert done.stdout == "{True} True\n", done.stderr
+
+
 def test_a_task_says_if_it_cannot_follow_a_transaction(tasks, worker, tmp_path, caplog):
     from django.db import transaction
 

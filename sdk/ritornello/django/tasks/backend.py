@@ -52,10 +52,15 @@ from ritornello.django.tasks.running import (
 )
 from ritornello.errors import SessionNotFound
 from ritornello.front import run
-from ritornello.functions.calling.run import as_step, refuse_plain_caller
+from ritornello.functions.calling.run import as_step
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current, within
 from ritornello.functions.execution.current import step_key
+from ritornello.functions.execution.leaks import (
+    hand_back_before,
+    refuse_plain_caller,
+    warn_if_plain_receiver,
+)
 from ritornello.sync.functions import Function
 
 _NAME_CHARS = 100  # of a group or a function
@@ -163,7 +168,7 @@ class Backend(BaseTaskBackend):
             if times := schedule_in(own_options(task, self.options)):
                 with _about(f"{task.module_path} has a schedule, so its arguments need defaults"):
                     check_arguments(task, [], {})
-                _add(name, enqueue, times | {"sealed": bool(self.options.get("sealed"))})
+                _add(name, enqueue, times | {"sealed": self.options.get("sealed")})
                 queue = task.queue_name if self.queues else "default"
                 project_app().parts.queues.setdefault(queue, set()).add(name)
 
@@ -221,6 +226,9 @@ class Backend(BaseTaskBackend):
         is_step = current.get() is not None and enqueued_here.get() is None
 
         async def store() -> str:
+            if is_step:
+                await hand_back_before(definition)
+            warn_if_plain_receiver(definition)
             name = re.sub(r"\W", "", task.name)[:30]
             seed = step_key().encode() if is_step else _seed_of(enqueued)
             id = f"{name}-{definition.theme:08x}{blake2b(seed, digest_size=12).hexdigest()}"

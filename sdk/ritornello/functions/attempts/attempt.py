@@ -36,6 +36,7 @@ from ritornello.functions.core.ending import (
     store_until,
     waited_for_code_s,
 )
+from ritornello.functions.core.fitting import HAND_BACK
 from ritornello.functions.core.interruptions import is_cancel_in
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.order import ROOM
@@ -43,6 +44,7 @@ from ritornello.functions.core.reports import Misfit, Report, unreadable
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Activation, exit_error
 from ritornello.functions.execution.current import CurrentRun
+from ritornello.functions.execution.leaks import needs_sealed_worker
 from ritornello.functions.execution.places import place_of_error
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
@@ -235,6 +237,9 @@ class Attempt:
 
     async def _execute(self, activation: Activation, arrival: Arrival) -> Ending:
         world = self._world
+        # A task may enqueue others. It cannot be handed back then, as it would repeat its effects.
+        if arrival.is_task and await needs_sealed_worker(activation):
+            return Ending(Next.VERDICT, HAND_BACK)
         try:
             function = await function_of(activation)
         except TypeError as error:

@@ -11,9 +11,14 @@ from ritornello.client import Client
 from ritornello.errors import BadRequest, Forbidden, LimitExceeded, SessionNotFound, TxnAborted
 from ritornello.fields import Seconds
 from ritornello.functions.calling.repeats import has_other_arguments, warn_of_other_arguments
-from ritornello.functions.calling.run import RunBase, refuse_plain_caller, step_for
+from ritornello.functions.calling.run import RunBase, step_for
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Task, Work, current, doing
+from ritornello.functions.execution.leaks import (
+    hand_back_before,
+    refuse_plain_caller,
+    warn_if_plain_receiver,
+)
 from ritornello.functions.execution.operations import do
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
@@ -90,6 +95,7 @@ class Start:
 
         async def start() -> Any:  # noqa: ANN401 - an id, or a list of them
             work: Work = step.work
+            await hand_back_before(self._definition)
             await self._free_keys(task, firsts)
             keys = keys_of(work.key)[1]
             found = await self._create(
@@ -166,6 +172,7 @@ class Start:
         if self._definition.hooks and (context := carried_by(self._definition.hooks)):
             firsts = [one._replace(call=one.call.with_context(context)) for one in firsts]
         found: list[tuple[str, bool]] = []
+        warn_if_plain_receiver(self._definition)
         seal = self._definition.seal
         chunks = [(one, await large.chunk_of(one.call, seal)) for one in firsts]
         for page in pages_of(chunks, lambda one: len(one[1]), _PAGE_RUNS, _PAGE_BYTES):

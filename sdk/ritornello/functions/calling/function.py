@@ -13,12 +13,12 @@ from ritornello.functions.calling.run import (
     awaited,
     if_missing,
     poster,
-    refuse_plain_caller,
     run_not_found,
 )
 from ritornello.functions.calling.starter import StartBase, Starter
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current
+from ritornello.functions.execution.leaks import refuse_plain_caller
 from ritornello.functions.world.access import Access
 from ritornello.functions.world.others import cancel_these
 from ritornello.functions.world.routes import Routes

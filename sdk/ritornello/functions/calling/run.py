@@ -31,6 +31,11 @@ from ritornello.functions.core.waits import Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Task, current, doing
 from ritornello.functions.execution.awaited import One
+from ritornello.functions.execution.leaks import (
+    hand_back_before,
+    refuse_plain_caller,
+    warn_if_plain_receiver,
+)
 from ritornello.functions.execution.operations import await_runs, do, length_ms, step_of
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
@@ -106,6 +111,9 @@ class CallerBase:
             refuse_elsewhere()
 
         async def send() -> None:
+            if is_step:
+                await hand_back_before(definition)
+            warn_if_plain_receiver(definition)
             seal = definition.seal
             if seal is None or idempotency_key is None:
                 return await send_with(seal)
@@ -504,16 +512,6 @@ class Run(RunBase, Generic[R]):
         Open runs end at once, without undo steps. The token needs the scope `admin`.
         """
         await self._change("erase", lambda: Routes(self.access.client).erase(self.id))
-
-
-def refuse_plain_caller(called: Definition) -> None:
-    """Park a run that is not sealed before it records the values of a sealed function."""
-    task = current.get() if called.is_sealed else None
-    if task is not None and task.activation.world.seal is None:
-        caller = task.activation.definition
-        if not caller.is_sealed:
-            why = f"{caller.name} would store values of the sealed function {called.name} in clear"
-            task.activation.park(f"{why}: give it sealed=True too")
 
 
 def poster(access: Access, path: str) -> Callable[[], Awaitable[None]]:

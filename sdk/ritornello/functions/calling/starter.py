@@ -8,6 +8,7 @@ from ritornello.fields import Seconds
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
 from ritornello.functions.calling.run import CallerBase, Run, RunBase, awaited
 from ritornello.functions.definition import Definition
+from ritornello.functions.execution.leaks import warn_if_plain_receiver
 from ritornello.functions.hooks import carried_by
 from ritornello.functions.world.access import Access
 from ritornello.runs.records import Call
@@ -68,6 +69,7 @@ class StarterBase(CallerBase, Generic[P]):
             after=found.after_s,
             group=found.group,
         )
+        warn_if_plain_receiver(self._definition)
         return found._replace(call=found.call.with_context(carried_by(self._definition.hooks)))
 
     def _prepared(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Prepared:

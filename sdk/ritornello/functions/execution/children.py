@@ -21,6 +21,7 @@ from ritornello.functions.world.access import Access, OtherRun, state_of
 from ritornello.functions.world.interface import World
 from ritornello.models import SessionMessage
 from ritornello.runs.records import ENDED, Alarm, Record
+from ritornello.runs.values import is_sealed, reference_in
 
 PAGE = 1_000  # the cluster's limit for the targets of a `link`
 
@@ -76,6 +77,7 @@ class Children:
         self.cancelled: dict[tuple[str, str, str | None], Callable[[], Awaitable[None]]] = {}
         self._passed_on: set[OtherRun] = set()
         self.ended: dict[OtherRun, Linked] = {}  # runs that `as_completed` has just returned
+        self.has_heard_sealed = False  # whether a result or value of another run was sealed
         self._watched: dict[str, list[tuple[Awaited, OtherRun]]] = {}  # by id
         notices = (one for one in world.view.messages if one.name == ENDED)
         self._notices = {one.data.decode(errors="replace"): one.at_ms for one in notices}
@@ -132,6 +134,7 @@ class Children:
                     watched = self._watched.get(run.id, [])
                     if pair in watched:
                         watched.remove(pair)
+                self.has_heard_sealed |= is_sealed(reference_in(state.data))
                 if state.phase in {"removed", "published"} and run not in polled:
                     # The answer has no time of a removal, and only that of the newest value.
                     at_ms = self._notices.get(run.id, state.at_ms)

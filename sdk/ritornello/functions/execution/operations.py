@@ -28,6 +28,7 @@ from ritornello.functions.execution.frames import (
     place_of,
 )
 from ritornello.functions.execution.guard.watching import look, look_after, warn
+from ritornello.functions.execution.leaks import warn_if_plain_run
 from ritornello.functions.execution.results import not_stored
 from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.log import log
@@ -230,6 +231,8 @@ async def await_runs(task: Task, step: str, args: Arguments, awaited: Awaited) -
         wait.late = awaited.late(record)
     activation.ask(wait)
     await activation.wait(wait)
+    if activation.children.has_heard_sealed:
+        warn_if_plain_run(activation, "a sealed value of another run")
     return _result_of(activation, wait, Any, (*OF_RUNS, *activation.definition.final))
 
 

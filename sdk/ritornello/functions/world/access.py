@@ -32,6 +32,7 @@ class Backend:
     store: Store | None
     secrets: Secrets
     has_guard: bool = True
+    is_sealed: bool = False  # the default for its functions
 
     def __post_init__(self) -> None:
         self.rehearsal: Rehearsal | None = None  # set while a test runs the app

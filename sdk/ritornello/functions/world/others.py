@@ -27,6 +27,7 @@ _PAGE = 500
 
 class _Declaration(Struct):
     undo: bool
+    sealed: bool = False
 
 
 class _Version(Struct):
@@ -36,7 +37,7 @@ class _Version(Struct):
 
 
 class _Function(Struct):
-    """What a cancellation needs of `GET /v1/functions/NAME`."""
+    """What workers and callers need of `GET /v1/functions/NAME`."""
 
     declarations: list[_Version]
 
@@ -71,14 +72,24 @@ async def undoes_steps(client: Client, function: str, *, can_undo: bool) -> bool
     """Whether a cancelled run undoes its steps: if the caller's copy can, or the workers' code."""
     if can_undo:
         return True
+    versions = await _versions_of(client, function)
+    return any(one.declaration.undo for one in versions if one.decides or one.worker_count)
+
+
+async def is_seal_taken_back(client: Client, function: str) -> bool:
+    """Whether a function has sealed declarations, and no live worker has one."""
+    sealed = [one for one in await _versions_of(client, function) if one.declaration.sealed]
+    return bool(sealed) and not any(one.worker_count for one in sealed)
+
+
+async def _versions_of(client: Client, function: str) -> list[_Version]:
     try:
         found = await Routes(client).get(f"/v1/functions/{segment(function)}", _Function)
     except RequestError as error:
         if error.code not in {"function_not_found", "not_found"}:  # the second from an old server
             raise
-        return False
-    counting = (one for one in found.declarations if one.decides or one.worker_count)
-    return any(one.declaration.undo for one in counting)
+        return []
+    return found.declarations
 
 
 async def cancel_one(client: Client, id: str, *, undoes: bool) -> None:

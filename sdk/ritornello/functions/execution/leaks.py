@@ -1,0 +1,82 @@
+"""Keeps sealed values out of plain runs, or warns when they get there.
+
+Children do not inherit the seal, because their workers may have no secret. So the worker's code
+decides. If it lacks the seal of the run, it probably lacks that of the children too.
+"""
+
+from ritornello.functions.core.fitting import HAND_BACK
+from ritornello.functions.definition import Definition
+from ritornello.functions.execution.activation import Activation, current, doing
+from ritornello.functions.log import log
+from ritornello.functions.world.interface import Interrupted
+from ritornello.functions.world.others import is_seal_taken_back
+
+_HANDED_BACK = "sealed runs of {0} wait for a worker whose code has sealed=True for {0}"
+_GIVES = (
+    "the sealed function {0} gives data to {1}, which stores it in clear. Give {1} sealed=True, or "
+    "sealed=False if that is intended"
+)
+_GIVES_UNSEALED = (
+    "a sealed run of {0} gives data to {1}, which stores it in clear. This worker's code has "
+    "sealed=True for neither"
+)
+_GETS = "a run of {0} that is not sealed gets {1}, and may store sealed data in clear"
+
+
+def refuse_plain_caller(called: Definition) -> None:
+    """Park a run that is not sealed before it records the values of a sealed function."""
+    task = current.get() if called.is_sealed else None
+    if task is not None and task.activation.world.seal is None:
+        caller = task.activation.definition
+        if not caller.is_sealed:
+            why = f"{caller.name} would store values of the sealed function {called.name} in clear"
+            task.activation.park(f"{why}: give it sealed=True too")
+        warn_if_plain_run(task.activation, f"values of {called.name}")
+
+
+async def needs_sealed_worker(activation: Activation) -> bool:
+    """Decline a sealed run if this worker's code lacks the seal, except after a rollback."""
+    definition = activation.definition
+    if activation.world.seal is None or definition.is_sealed:
+        return False
+    if await is_seal_taken_back(definition.access.client, definition.name):
+        return False
+    _warn_once(definition, _HANDED_BACK.format(definition.name))
+    await activation.world.decline()
+    return True
+
+
+async def hand_back_before(receiver: Definition) -> None:
+    """Call this first in the step that starts a function, or sends to it. Replays skip that.
+
+    A user's own step is never interrupted, because each hand-back would repeat its effects.
+    """
+    work = doing.get()
+    is_plain = not receiver.newest.is_sealed
+    if work is not None and is_plain and await needs_sealed_worker(work.activation):
+        raise Interrupted(HAND_BACK)
+
+
+def warn_if_plain_receiver(receiver: Definition) -> None:
+    """Call this before a function gets arguments or a message."""
+    caller = doing.get() or current.get()
+    if caller is None or receiver.newest.is_sealed:
+        return
+    giver = caller.activation.definition
+    if giver.is_sealed:
+        if not receiver.newest.is_plain_on_purpose:
+            _warn_once(giver, _GIVES.format(giver.name, receiver.name))
+    elif caller.activation.world.seal is not None:
+        _warn_once(giver, _GIVES_UNSEALED.format(giver.name, receiver.name))
+
+
+def warn_if_plain_run(activation: Activation, what: str) -> None:
+    """Call this when a run gets sealed data. It may have begun before its function was sealed."""
+    if activation.world.seal is None and not activation.world.is_check:
+        _warn_once(activation.definition, _GETS.format(activation.definition.name, what))
+
+
+def _warn_once(definition: Definition, text: str) -> None:
+    if text not in definition.leaks:
+        definition.leaks.add(text)
+        log.warning("%s", text)

@@ -1,0 +1,187 @@
+"""A sealed value is never stored in clear without a warning, whatever code the workers have."""
+
+import random
+from contextlib import contextmanager, suppress
+
+import msgspec
+import pytest
+
+from ritornello import GivenUp, Park
+from ritornello.core.rest import Ask
+from ritornello.errors import RunNotFound, WrongPhase
+from ritornello.rest import remove_worker
+from ritornello.sync import App
+from ritornello.testing import LocalServer
+from tests.markers import marker, places_in
+from tests.profiles import IS_LONG, SEED
+from tests.sdk.functions.test_mixed_workers import WAITS
+
+pytestmark = pytest.mark.live
+
+
+SECRET = "5e" * 32
+WAYS = ("start", "start_many", "send")
+OTHER_WAYS = ("in a step", "restart", "message", "result", "give up")
+
+
+class Shop:
+    """One deployment. `checkout` gives its card to `pay`, in the way that it is told."""
+
+    def __init__(self, *, sealed, of_pay=None, is_async=False) -> None:
+        self.app = app = App(secrets=SECRET, sealed=sealed)
+
+        @app.function(sealed=of_pay)
+        def pay(card: str) -> str:
+            return card or app.receive("card")
+
+        @app.function
+        def alarm(cause: GivenUp) -> str:
+            return cause.error_text
+
+        def checkout(card: str, way: str) -> None:
+            app.sleep("1m")
+            match way:
+                case "start":
+                    pay.start(card)
+                case "start_many":
+                    pay.start_many([(card,)])
+                case "send":
+                    pay.send("key", "card", card, start=("",))
+                case "in a step":
+                    app.step(lambda: pay.start(card).id)
+                case "restart":
+                    app.restart(card, "start")
+                case "message":
+                    app.step(str, app.receive("card"))
+                case "result":
+                    app.receive("card")
+                    pay.get("key").result()
+                case "give up":
+                    raise Park(card)
+
+        async def in_a_task(card: str, way: str) -> None:
+            await (
+                pay.aio.send("key", "card", card, ("",)) if way == "send" else pay.aio.start(card)
+            )
+
+        @app.function(every="2m")
+        def report() -> None:
+            app.step(str, app.receive("card", timeout="1m"))
+
+        function, call = (app.aio.function, in_a_task) if is_async else (app.function, checkout)
+        self.checkout = function(name="checkout", on_give_up=alarm)(call).sync
+        self.pay, self.report = pay, report
+
+
+@contextmanager
+def deployed(server, *, schedules=False, **options):
+    shop = Shop(**options)
+    with server.run(shop.app, schedules=schedules) as running:
+        shop.advance = running.advance
+        yield shop
+
+
+def start(server, card, way, **options):
+    """Start a sealed run without a worker."""
+    shop = Shop(sealed=True, **options)
+    with server.sync_client() as client:
+        call = shop.checkout.prepare(card, way)
+        chunk = msgspec.json.encode(call.definition.as_stored(call.call))
+        return client.new("checkout", chunk, key="a", after=1).id
+
+
+def stored(server):
+    with server.sync_client() as client:
+        return {one.id: repr(client.get(one.id)).encode() for one in client.list()}
+
+
+@pytest.mark.parametrize(
+    ("way", "is_async"), [("start_many", False), ("send", False), ("start", True)]
+)
+def test_old_code_leaves_a_sealed_run_to_new_code(ritornello_server, caplog, way, is_async):
+    card = marker()
+    start(ritornello_server, card, way, is_async=is_async)
+    with deployed(ritornello_server, sealed=False, is_async=is_async) as shop:
+        shop.advance("70s")
+        status = shop.checkout.get("a").status()
+    assert (status.summary, status.failures) == (WAITS, 0)
+    with deployed(ritornello_server, sealed=True, is_async=is_async) as shop:
+        shop.advance("10s")
+        assert [shop.pay.get(id=one.id).result() for one in shop.pay.runs()] == [card]
+    assert places_in(stored(ritornello_server), card) == []
+    assert [one.message for one in caplog.records] == [
+        "sealed runs of checkout wait for a worker whose code has sealed=True for checkout"
+    ]
+
+
+def test_a_run_waits_while_new_code_is_live_and_goes_on_after_a_rollback(ritornello_server, caplog):
+    declaration = {"parameters": [], "attempts": 1, "keep_ms": 0, "sealed": True}
+    with (
+        deployed(ritornello_server, sealed=False) as shop,
+        ritornello_server.sync_client() as client,
+    ):
+        ask = Ask("PUT", "/v1/workers/busy", fields={"functions": {"checkout": declaration}})
+        client.core.rest(ask, dict, 10).result()
+        start(ritornello_server, "visa", "start")
+        shop.advance("70s")
+        assert not [*shop.pay.runs()]
+        client.core.rest(remove_worker("busy"), dict, 10).result()
+        assert "in clear" not in caplog.text
+        shop.checkout.get("a").result()
+    assert "a sealed run of checkout gives data to pay, which stores it in clear" in caplog.text
+
+
+@pytest.mark.parametrize(("of_pay", "count"), [(None, 1), (False, 0)])
+def test_a_sealed_function_warns_once_of_a_plain_one(ritornello_server, caplog, of_pay, count):
+    app = App(secrets=SECRET)
+    mail = app.function(name="mail", sealed=of_pay)(lambda text: text)
+
+    @app.function(sealed=True)
+    def checkout() -> list[str]:
+        return [mail.start(one).result() for one in "ab"]
+
+    with ritornello_server.run(app):
+        assert checkout.start().result() == ["a", "b"]
+    assert caplog.text.count("the sealed function checkout gives data to mail") == count
+
+
+def test_a_function_can_stay_plain_in_a_sealed_app(ritornello_server):
+    card = marker()
+    with deployed(ritornello_server, sealed=True, of_pay=False) as shop:
+        shop.checkout.start(card, "start").result()
+        assert places_in(stored(ritornello_server), card) == [one.id for one in shop.pay.runs()]
+    with pytest.raises(TypeError, match="True or False"):
+        App(sealed="false")
+
+
+def test_a_plain_run_warns_of_a_sealed_result(ritornello_server, caplog):
+    with deployed(ritornello_server, sealed=True) as shop:
+        shop.pay.start("visa", key="key").result()
+    with deployed(ritornello_server, sealed=False) as shop:
+        shop.checkout.send("a", "card", start=("", "result"))
+        shop.checkout.get("a").result()
+    assert "a run of checkout that is not sealed gets a sealed value of another run" in caplog.text
+
+
+@pytest.mark.dear
+@pytest.mark.parametrize("seed", range(200 if IS_LONG else 32))
+def test_no_deployment_stores_a_sealed_value_in_clear_without_a_warning(caplog, seed):
+    chance, card = random.Random(f"{SEED} {seed}"), marker()
+    way = (*WAYS, *OTHER_WAYS)[seed % 8]
+    with LocalServer() as server:
+        if way not in {"message", "result"}:
+            start(server, card, way)
+        for _ in range(5):
+            is_sealed = chance.random() < 0.4
+            with deployed(server, sealed=is_sealed, schedules=seed % 3 == 0) as shop:
+                if not [*shop.checkout.runs()]:
+                    shop.checkout.start("", way, key="a")
+                if is_sealed and way == "result":
+                    shop.pay.start(card, key="key")
+                with suppress(RunNotFound, WrongPhase):
+                    if is_sealed:
+                        shop.checkout.send("a", "card", card)
+                        shop.report.send("schedule", "card", card)
+                for _ in range(chance.randrange(4)):
+                    shop.advance("35s")
+                    assert "in clear" in caplog.text or not places_in(stored(server), card)
