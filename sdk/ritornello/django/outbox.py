@@ -12,6 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from ritornello.django.conf import project_app, setting
+from ritornello.django.nesting import drop_rolled_back, follow
 from ritornello.django.sharing import is_testing
 from ritornello.functions.calling.starter import Startable
 from ritornello.outbox.courier import Courier
@@ -35,7 +36,15 @@ def start_on_commit(function: Startable[P], /, *args: P.args, **kwargs: P.kwargs
     This writes a row, and does not wait for the cluster. Without a transaction, the row is
     committed at once. If several databases have an open transaction, use `Outbox`.
     """
-    Outbox(_alias_in_use()).start_on_commit(function, *args, **kwargs)
+    alias = _alias_in_use()
+    check_place()
+    uid = _write(alias, function, args, kwargs)
+    others = [one for one in connections.all(initialized_only=True) if one.alias != alias]
+    blocks = [one for one in others if _has_own_block(one)]
+    if blocks and connections[alias].in_atomic_block:
+        follow(connections[alias], uid, blocks, Outbox(alias).relay)
+    else:
+        _relay_on_commit(alias)
 
 
 class Outbox:
@@ -51,25 +60,38 @@ class Outbox:
 
     def add(self, function: Startable[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Like `start_on_commit`, but also between steps. Not for users."""
-        alias = self._alias
-        if alias not in aliases():
-            raise ImproperlyConfigured(
-                f"the database {alias!r} has no outbox, so no run can depend on its transaction: "
-                f'add {alias!r} to the list RITORNELLO["OUTBOXES"], and migrate that database'
-            )
-        _rows(alias).create(**row_of(project_app(), function, args, kwargs)._asdict())
-        connection = connections[alias]
-        # Django does not tell about commits by hand. A worker finds their rows within a second.
-        if connection.in_atomic_block or connection.get_autocommit():
-            connection.on_commit(self.relay)
+        _write(self._alias, function, args, kwargs)
+        _relay_on_commit(self._alias)
 
     def relay(self) -> None:
         """Start the runs of committed rows soon, or in a test at once. Not for users."""
         courier = courier_of(self._alias)
         if courier.is_test:
+            drop_rolled_back(connections[self._alias])  # a `TestCase` never commits
             courier.relay_now(_Table(self._alias))
         elif not is_testing():  # a thread would outlive the test, and keep its database in use
             courier.wake()
+
+
+def _write(
+    alias: str, function: Startable[...], args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> str:
+    """Add a row to the outbox of a database, and return its `uid`."""
+    if alias not in aliases():
+        raise ImproperlyConfigured(
+            f"the database {alias!r} has no outbox, so no run can depend on its transaction: "
+            f'add {alias!r} to the list RITORNELLO["OUTBOXES"], and migrate that database'
+        )
+    row = row_of(project_app(), function, args, kwargs)
+    _rows(alias).create(**row._asdict())
+    return row.uid
+
+
+def _relay_on_commit(alias: str) -> None:
+    connection = connections[alias]
+    # Django does not tell about commits by hand. A worker finds their rows within a second.
+    if connection.in_atomic_block or connection.get_autocommit():
+        connection.on_commit(Outbox(alias).relay)
 
 
 def aliases() -> Sequence[str]:
@@ -137,6 +159,11 @@ def _warn_once(task: str, found: str, other: str) -> None:
         "back. To wait for that one, enqueue it in transaction.on_commit(..., using=%r)",
         *(task, found, other, other),
     )
+
+
+def _has_own_block(connection: Any) -> bool:  # noqa: ANN401 - Django has no types
+    """Whether the program itself has opened an `atomic` block."""
+    return connection.in_atomic_block and is_open(connection) and not _is_of_request(connection)
 
 
 def _is_of_request(connection: Any) -> bool:  # noqa: ANN401 - Django has no types

@@ -64,6 +64,29 @@ def test_a_run_does_not_outlive_an_inner_transaction_without_an_outbox(shop):
     assert shop.settled() == ["with the request"]
 
 
+def test_a_run_follows_an_inner_block_of_a_database_without_an_outbox(shop, caplog):
+    from django.db.transaction import atomic, on_commit
+    from django.test import override_settings
+
+    with override_settings(RITORNELLO={"OUTBOXES": ["default"]}):
+        with atomic():
+            with pytest.raises(RolledBack), atomic("other"):
+                shop.start(shop.pay, "rolled back")
+                raise RolledBack
+            with pytest.raises(ZeroDivisionError), atomic("other"):
+                on_commit(lambda: 1 / 0, using="other")
+                shop.start(shop.pay, "committed")
+                with pytest.raises(RolledBack), atomic("other"):
+                    shop.start(shop.pay, "savepoint")
+                    raise RolledBack
+        assert not caplog.text
+        with atomic("other"), atomic():
+            shop.start(shop.pay, "outer")
+
+    assert shop.settled() == ["committed", "outer"]
+    assert "starts even if the outer one of 'other' rolls back" in caplog.text
+
+
 @pytest.mark.usefixtures("shop")
 def test_the_migration_fits_the_model():
     from django.core.management import call_command

@@ -1,0 +1,94 @@
+"""Drops a row of the outbox if a transaction of another database around its call rolls back.
+
+Django does not say which of two transactions is the inner one, and has no hook for a rollback or
+before a commit. So the row is written at once, and a wrapper of `commit` deletes it if need be.
+All state is in Django's lists of `on_commit` callbacks, which a rollback clears.
+"""
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cache, partial
+from typing import Any, TypeVar
+
+from ritornello.outbox.rows import TABLE
+
+T = TypeVar("T")
+Connection = Any  # Django has no types
+
+_log = logging.getLogger("ritornello")
+
+
+@dataclass(eq=False)
+class _Block:
+    """A callback that stands for an `atomic` block of another database."""
+
+    connection: Connection
+    is_committed: bool = False
+
+    def __call__(self) -> None:
+        """Do nothing: `_commit` has noted the commit."""
+
+
+@dataclass(eq=False)
+class _Row:
+    """A callback that stands for a row of the outbox, and relays it."""
+
+    uid: str
+    blocks: list[_Block]
+    relay: Callable[[], None]
+
+    def __call__(self) -> None:
+        self.relay()
+
+
+def follow(
+    outbox: Connection, uid: str, others: list[Connection], relay: Callable[[], None]
+) -> None:
+    """Call `relay` after the commit. Drop the row if a block of `others` rolls back before."""
+    blocks = [_Block(one) for one in others]
+    for block in blocks:
+        block.connection.on_commit(block)
+    outbox.on_commit(_Row(uid, blocks, relay))
+    for one in (outbox, *others):
+        if not hasattr(one, "ritornello_commit"):
+            one.ritornello_commit = one.commit = partial(_commit, one, one.commit)
+
+
+def drop_rolled_back(outbox: Connection) -> None:
+    """Delete the rows whose other transaction has rolled back, in the open transaction."""
+    opened = _open_blocks(outbox)
+    for row in _callbacks(outbox, _Row):
+        if not all(one.is_committed or one in opened for one in row.blocks):
+            with outbox.cursor() as cursor:
+                cursor.execute(f"DELETE FROM {TABLE} WHERE uid = %s", [row.uid])  # noqa: S608
+
+
+def _commit(connection: Connection, commit: Callable[[], None]) -> None:
+    drop_rolled_back(connection)
+    commit()
+    # Django skips the remaining callbacks after one that raises an error.
+    for block in _callbacks(connection, _Block):
+        block.is_committed = True
+    for block in _open_blocks(connection):
+        _warn_once(connection.alias, block.connection.alias)
+
+
+def _open_blocks(outbox: Connection) -> set[_Block]:
+    """The blocks around the outbox's rows that have neither committed nor rolled back."""
+    blocks = {one for row in _callbacks(outbox, _Row) for one in row.blocks}
+    others = {one.connection for one in blocks}
+    return blocks & {one for other in others for one in _callbacks(other, _Block)}
+
+
+def _callbacks(connection: Connection, kind: type[T]) -> list[T]:
+    return [one[1] for one in connection.run_on_commit if isinstance(one[1], kind)]
+
+
+@cache
+def _warn_once(outbox: str, other: str) -> None:
+    _log.warning(
+        "start_on_commit follows the transaction of the database %r, and its run starts even if "
+        "the outer one of %r rolls back. If that is intended, write Outbox(%r).start_on_commit",
+        *(outbox, other, outbox),
+    )
