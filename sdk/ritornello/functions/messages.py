@@ -1,6 +1,7 @@
 """Receives messages in a function, and checks the types of their data."""
 
 from collections.abc import Coroutine, Iterable, Mapping
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgspec
@@ -10,12 +11,17 @@ from ritornello.fields import Seconds
 from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import Task
-from ritornello.functions.execution.guard.watching import look
+from ritornello.functions.execution.guard.watching import look, warn
 from ritornello.functions.execution.leaks import warn_if_plain_run
 from ritornello.functions.values.encoding import check_kind, decode
-from ritornello.functions.values.messages import read_message, too_deep
+from ritornello.functions.values.messages import bare_word_in, read_message, too_deep
 from ritornello.runs.records import Record
 from ritornello.runs.values import is_sealed, is_too_deep, reference_in
+
+_IS_TRUE = (
+    "the message {} came as text/plain, so it is the text {!r}, which counts as true. Give "
+    "`receive` a type, such as type=bool or type=str, or send it as application/json"
+)
 
 
 class Message(NamedTuple):
@@ -76,6 +82,10 @@ async def _receive(
         invalid = InvalidMessage(str(error))
         invalid.name, invalid.number = found.name, found.number
         raise invalid from None
+    word = bare_word_in(json)
+    if word is not None and kinds[found.name] is Any and not read_message(word):
+        text = _IS_TRUE.format(found.name, data)
+        warn(activation, "text/plain", text, operations.calling_line())
     return data if has_one else Message(found.name, data)
 
 
@@ -86,7 +96,13 @@ def _read(data: bytes, kind: Any, what: str) -> Any:  # noqa: ANN401
         raise TypeError(too_deep(what))
     if kind is Any:
         return found
-    typed = decode(msgspec.Raw(msgspec.json.encode(found)), kind, f"{what} does not fit")
+    try:
+        typed = decode(msgspec.Raw(msgspec.json.encode(found)), kind, f"{what} does not fit")
+    except TypeError:
+        if (word := bare_word_in(data)) is not None:
+            with suppress(TypeError):
+                return decode(msgspec.Raw(word), kind, what)
+        raise
     if isinstance(found, bytes) and typed != found:  # it would be their Base64
         raise TypeError(f"{what} does not fit: it is not text in UTF-8")
     return typed

@@ -13,6 +13,9 @@ from .records import read_as
 # Where Python itself gives up depends on its version and on the stack, so a replay could differ.
 DEPTH_MAX = 500
 LARGE = "ritornello:large:sha256:"  # begins the reference to a large value
+# Follows the JSON text of a `text/plain` message that could also be a number, `true`, `false`
+# or `null`. It is white space, so earlier workers still read the text.
+BARE_WORD = b"\t"
 SEALED = "ritornello:sealed:"  # begins a sealed value, which readers treat as a reference
 
 _SEALED = re.compile(SEALED + "[0-9a-f]{8}:[A-Za-z0-9+/=]{44,}+")

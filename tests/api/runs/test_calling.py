@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 import ritornello
+from ritornello.errors import InvalidMessage
 from ritornello.testing import LocalServer
 from tests.api.http.client import Client
 
@@ -146,6 +147,43 @@ async def test_a_message_is_what_its_content_type_says(
     async with ritornello_server.run(app) as running:
         await running.advance(0)
     assert (await http.get("/v1/runs/1")).json["result"] == expected
+
+
+async def test_a_bare_word_gets_the_type_that_the_function_asks_for(
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
+) -> None:
+    cases = [
+        (b"false", bool, False),
+        (b"900\n", int, 900),
+        (b"null", int | None, None),
+        (b"123456", str, "123456"),
+        (b"123456", Any, "123456"),
+        (b"900", bool, "invalid"),
+        (b'"900"', int, "invalid"),
+        (b"false", Any, "false"),
+    ]
+
+    @app.function
+    async def ship() -> Any:
+        found = []
+        for number, (_, kind, _) in enumerate(cases):
+            try:
+                found.append(await app.receive(f"m{number}", type=kind))
+            except InvalidMessage:
+                found.append("invalid")
+        return found
+
+    await http.post(START)
+    for number, (data, *_) in enumerate(cases):
+        path = f"/v1/runs/1/messages/m{number}"
+        await http.post(path, data, headers={"Content-Type": "text/plain"})
+    async with ritornello_server.run(app) as running:
+        await running.advance(0)
+    run = (await http.get("/v1/runs/1")).json
+    assert run["result"] == [value for *_, value in cases]
+    (warning,) = run["warnings"]
+    assert "m7 came as text/plain, so it is the text 'false'" in str(warning)
+    assert (await http.get("/v1/runs/1/steps")).json["steps"][0]["value"] == "false"
 
 
 async def test_repeated_requests_are_done_once_even_after_the_run_has_gone(http: Client) -> None:

@@ -237,3 +237,20 @@ def test_other_runs_with_a_deadline_are_parked(ritornello_server: LocalServer, c
         runs = [apply.start(group="ann"), apply.start(group="ann")]
         running.advance("1d")
         assert [one.status().phase == "parked" for one in runs] == [True, cause == "no order"]
+
+
+async def test_a_late_run_that_parks_itself_blocks_its_group(
+    app: ritornello.App, ritornello_server: LocalServer
+) -> None:
+    @app.function(in_order=True, deadline="1h")
+    async def apply() -> None:
+        try:
+            await app.sleep("2h")
+        except ritornello.Cancelled:
+            raise ritornello.Park("too late") from None
+
+    async with ritornello_server.run(app) as running:
+        late, behind = [await apply.start(group="ann") for _ in range(2)]
+        await running.advance("3h")
+        assert (await late.status()).summary == "it is parked: too late"
+        assert await behind.steps() == []

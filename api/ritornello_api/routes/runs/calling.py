@@ -36,7 +36,7 @@ from ritornello_api.words.times import is_date
 from ritornello_runs import records
 from ritornello_runs.answers import Run
 from ritornello_runs.records import KEPT_STEPS
-from ritornello_runs.values import DEPTH_MAX, is_too_deep
+from ritornello_runs.values import BARE_WORD, DEPTH_MAX, is_too_deep
 from ritornello_state import Created, Phase, Sent
 from ritornello_state.operations import Target
 
@@ -147,7 +147,8 @@ async def send(call: Call) -> web.Response:
     """Send a message to a run.
 
     The body is the message. The function gets JSON as a value, and other data as text or bytes. An
-    empty body is `true`. As `text/plain`, a number, `true`, `false` and `null` are text.
+    empty body is `true`. As `text/plain`, a number, `true`, `false` and `null` are text,
+    unless the function asks for a type that text does not fit.
     """
     call.options()
     target, name = target_of(call), call.parameters["message"]
@@ -190,5 +191,5 @@ async def _message_of(call: Call) -> bytes:
         else:
             # Browsers and many webhooks send JSON as text/plain, so only bare words stay text.
             if not is_json and not isinstance(value, dict | list | str):
-                return msgspec.json.encode(data.decode("utf-8-sig"))
+                return msgspec.json.encode(data.decode("utf-8-sig")) + BARE_WORD
     return data

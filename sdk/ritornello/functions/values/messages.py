@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from ritornello.functions.values.encoding import NotKept, encode
-from ritornello.runs.values import DEPTH_MAX, is_too_deep
+from ritornello.runs.values import BARE_WORD, DEPTH_MAX, is_too_deep
 
 
 def too_deep(what: str) -> str:
@@ -20,6 +20,16 @@ def write_message(data: object, what: str) -> bytes:
     if is_too_deep(found):
         raise NotKept(too_deep(what))
     return found
+
+
+def bare_word_in(data: bytes) -> bytes | None:
+    """The JSON that a message may also mean, if it is a text such as `false` from `text/plain`."""
+    if data.endswith(BARE_WORD):
+        with suppress(ValueError):
+            word = msgspec.json.decode(data, type=str).encode()
+            msgspec.json.decode(word, type=bool | int | float | None)
+            return word
+    return None
 
 
 def read_message(data: bytes) -> Any:  # noqa: ANN401 - any JSON

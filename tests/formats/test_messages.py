@@ -1,0 +1,30 @@
+"""From format 15 on, a tab marks a message that came as a bare word in `text/plain`."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+import ritornello
+from ritornello.errors import RunParked
+
+pytestmark = pytest.mark.live
+
+SAVED = Path(__file__).with_name("runs-15.json")
+
+
+def test_only_a_marked_text_can_be_a_value(ritornello_server):
+    app = ritornello.sync.App()
+
+    @app.function
+    def pay() -> list:
+        return [app.receive("m", type=bool), app.receive("m", type=int)]
+
+    with ritornello_server.run(app), ritornello_server.sync_client() as client:
+        saved, earlier = pay.start(), pay.start()
+        for data in json.loads(SAVED.read_text())["messages"]:
+            client.send(saved.id, "m", data)
+            client.send(earlier.id, "m", data.rstrip())
+        assert saved.result() == [False, 900]
+        with pytest.raises(RunParked, match="does not fit"):
+            earlier.result()
