@@ -60,6 +60,7 @@ from ritornello_cluster.storage.disk import OsDirectory, make_directory, sync_di
 from ritornello_cluster.storage.disk_id import Disk, identify
 from ritornello_cluster.storage.errors import LaterLevelError
 from ritornello_cluster.storage.journal import Journal, JournalFiles
+from ritornello_cluster.storage.ownership import check_directory
 from ritornello_cluster.storage.records import Identity, Incarnation, Record
 from ritornello_cluster.storage.space import Space
 from ritornello_cluster.storage.state_file import StateFile
@@ -218,8 +219,8 @@ class Node(Greeter):
             address=str(settings.peers.get(settings.node_id, "")),
             history=history,
         )
-        history.free_bytes = partial(
-            reports.wanted_bytes, replica, found.space, found.state_file, journal
+        history.free_goals = partial(
+            reports.free_goals, replica, found.space, found.state_file, journal
         )
         describe = partial(
             reports.condition, replica, _wall_ms(), found.space, found.state_file, journal
@@ -266,6 +267,7 @@ class Node(Greeter):
         """Read the disk. Runs in a thread, because loading a large state takes long."""
         settings = self.settings
         journal_path = os.fspath(settings.data_directory / "journal")
+        check_directory(settings.data_directory)
         make_directory(journal_path)
         # The lock of this directory protects the checkpoint too.
         self._directory = directory = OsDirectory(journal_path)

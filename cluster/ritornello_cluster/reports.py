@@ -117,11 +117,19 @@ def condition(
     )
 
 
-def wanted_bytes(replica: Replica, space: Space, file: StateFile, journal: Journal) -> int:
-    """The free space that the history leaves: for new data, and for a snapshot or a backup."""
+def free_goals(replica: Replica, space: Space, file: StateFile, journal: Journal) -> list[int]:
+    """The amounts of free space for which the history shrinks.
+
+    One ends a shortage, one leaves room for new data and a backup, and one lets a snapshot arrive.
+    """
+    needs = _needs(replica, file, journal)
+    offered_bytes = replica.snapshots.offered_bytes
     states = [one.state_bytes or 0 for one in replica.conditions.values()]
-    copy_bytes = max([replica.machine.size_bytes, replica.snapshots.offered_bytes, *states])
-    return space.wanted_bytes(*_needs(replica, file, journal)) + copy_bytes
+    copy_bytes = max([replica.machine.size_bytes, offered_bytes, *states])
+    goals = [space.enough_bytes(*needs), space.wanted_bytes(*needs) + copy_bytes]
+    if offered_bytes:
+        goals.append(offered_bytes + needs[0])
+    return goals
 
 
 def _needs(replica: Replica, file: StateFile, journal: Journal) -> tuple[int, int, int]:

@@ -118,7 +118,8 @@ async def test_a_node_that_exits_is_reported_and_restarted(tmp_path: Path) -> No
 
 async def test_a_node_with_a_damaged_disk_is_not_restarted(tmp_path: Path) -> None:
     logged: list[str] = []
-    (tmp_path / "node-1").mkdir()
+    (tmp_path / "node-1" / "journal").mkdir(parents=True)
+    (tmp_path / "node-1" / "journal" / "lock").touch()
     (tmp_path / "node-1" / "state.db").write_bytes(b"damaged")
     cluster = cluster_in(tmp_path, on_line=lambda _, text: logged.append(text))
     async with cluster:
@@ -189,6 +190,9 @@ async def test_a_directory_has_one_cluster_of_a_fixed_size(tmp_path: Path) -> No
     await first.stop()
     with pytest.raises(DevError, match="a cluster of 3 nodes, not of 5"):
         cluster_in(tmp_path, nodes=5).prepare()
+    (tmp_path / PORTS_FILE).write_text('{"mine": 1}', encoding="utf-8")
+    with pytest.raises(DevError, match="use another directory"):
+        cluster_in(tmp_path).prepare()
     (tmp_path / PORTS_FILE).write_text("{", encoding="utf-8")
     with pytest.raises(DevError, match="remove it"):
         cluster_in(tmp_path).prepare()

@@ -165,7 +165,7 @@ async def test_the_history_shrinks_before_the_node_refuses_data(directory: Path)
                 if shutil.disk_usage(disk.mount).free < 90 * MIB:
                     await asyncio.sleep(0.3)
                     assert await ends.end(server)
-            await cluster.until(lambda: path.stat().st_size < 5 * MIB, "a smaller file")
+            await cluster.until(lambda: path.stat().st_size < 13 * MIB, "a smaller file")
             await ends.check()  # the summaries are still there
     finally:
         disk.remove()

@@ -7,12 +7,13 @@ import random
 import shutil
 import signal
 import socket
+import sqlite3
 import struct
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -241,6 +242,28 @@ def test_an_unsafe_folder_is_refused_untouched(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     assert "belongs to user" in refusal()
     assert list(DATA.iterdir()) == []
+
+
+@pytest.mark.parametrize("name", ["server.lock", "server.log", "console.token", "console.url"])
+def test_a_users_file_with_one_of_our_names_is_refused_untouched(name: str) -> None:
+    DATA.mkdir(0o700)
+    (DATA / name).write_text("mine")
+    assert f"{name} was not made by Ritornello" in refusal()
+    assert [one.read_text() for one in DATA.iterdir()] == ["mine"]
+
+
+@pytest.mark.dear
+def test_a_users_database_is_refused_untouched() -> None:
+    DATA.mkdir(0o700)
+    with closing(sqlite3.connect(DATA / "history.db")) as connection:
+        connection.execute("CREATE TABLE visits (url)")
+    before = (DATA / "history.db").read_bytes()
+    client = ritornello.sync.Client(
+        DATA.absolute().as_uri(), options=ritornello.Options(timeout_s=LONG_S)
+    )
+    with client, pytest.raises(FolderError, match=r"history\.db does not belong to this node"):
+        client.new("pack", "")
+    assert (DATA / "history.db").read_bytes() == before
 
 
 def test_a_file_is_no_folder() -> None:

@@ -141,7 +141,7 @@ class _Ports(msgspec.Struct):
     peer: int = 0
 
 
-class _Remembered(msgspec.Struct):
+class _Remembered(msgspec.Struct, forbid_unknown_fields=True):  # or it may be a user's file
     nodes: dict[str, _Ports] = {}
 
 
@@ -329,7 +329,8 @@ class LocalCluster:
             remembered = msgspec.json.decode(file.read() or b"{}", type=_Remembered).nodes
         except msgspec.DecodeError as error:
             raise DevError(
-                f"{file.name} is damaged; remove it, and the nodes get other ports"
+                f"{file.name} is not a list of ports. If it is yours, use another directory. "
+                "Otherwise remove it, and the nodes get other ports"
             ) from error
         count = self._count or len(remembered) or 3
         if remembered and len(remembered) != count:

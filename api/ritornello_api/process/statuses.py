@@ -38,6 +38,7 @@ def disk_status(error: Exception) -> ExitStatus:
     from ritornello_cluster.storage.errors import (  # noqa: PLC0415
         DamagedError,
         DiskError,
+        ForeignFileError,
         LockedError,
         OldLibraryError,
         OtherVersionError,
@@ -49,7 +50,7 @@ def disk_status(error: Exception) -> ExitStatus:
             return ExitStatus.DISK
         case LockedError():
             return ExitStatus.IN_USE
-        case OldLibraryError():
+        case OldLibraryError() | ForeignFileError():
             return ExitStatus.SETTINGS
         case DiskError(errno=number) if number in _NO_PLACE:
             return ExitStatus.SETTINGS

@@ -39,6 +39,7 @@ from ritornello_cluster.history.rows import (
 from ritornello_cluster.history.search import Search, counts_of, first_end_at
 from ritornello_cluster.history.spans import Span, joined, missing
 from ritornello_cluster.storage.errors import ClosedError, DamagedError, OtherVersionError
+from ritornello_cluster.storage.ownership import check_database
 from ritornello_cluster.storage.state_file import (
     create_private,
     execute_many,
@@ -193,6 +194,7 @@ class HistoryFile:
             try:
                 write_compact(connection, path + _SCRUBBED)
                 self.close()
+                check_database(Path(path))
                 put_in_place(path + _SCRUBBED, path)
             finally:
                 self.close()
@@ -302,6 +304,7 @@ class HistoryFile:
     def _open(self) -> None:
         path = self._path
         if path is not None:
+            check_database(Path(path))
             remove_all(path + _SCRUBBED)
         if path is not None and not Path(path).exists():
             remove_all(path)  # SQLite would apply the log of an earlier file

@@ -11,7 +11,7 @@ import asyncio
 import logging
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -111,7 +111,7 @@ class Keeper:
         self, machine: StateMachine, writer: Writer, run: Run, host: Host, settings: HistorySettings
     ) -> None:
         self.keep_ms = settings.keep_ms
-        self.free_bytes: Callable[[], int] = lambda: 0  # the space that the node wants on its disk
+        self.free_goals: Callable[[], Sequence[int]] = tuple  # see `Writer.budget`
         self._writer = writer
         self._run = run
         self._host = host
@@ -319,8 +319,8 @@ class Keeper:
         def step(file: HistoryFile) -> int | None:
             budget = budget_bytes
             if budget is None:
-                budget = self._writer.budget(file, self._settings.size_bytes, free_bytes)
-            return budget if self._writer.tidy(file, now_ms, self.keep_ms, budget) else None
+                budget = self._writer.budget(file, self._settings.size_bytes, free_goals)
+            return budget if file.tidy(now_ms, self.keep_ms, budget) else None
 
         def done(found: int | Exception | None) -> None:
             if isinstance(found, int):
@@ -330,7 +330,7 @@ class Keeper:
             if found is not None and not isinstance(found, StorageError):
                 _log.error("cannot tidy the history", exc_info=found)
 
-        free_bytes = self.free_bytes()
+        free_goals = self.free_goals()
         return _Job(step, done)
 
     # Reading

@@ -20,7 +20,8 @@ from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.rows import Deletion, end_of
 from ritornello_cluster.history.spans import Span
 from ritornello_cluster.reasons import reason_of
-from ritornello_cluster.storage.errors import ClosedError, DamagedError, DiskFullError, StorageError
+from ritornello_cluster.storage.errors import ClosedError, DamagedError, StorageError
+from ritornello_cluster.storage.ownership import check_database
 from ritornello_cluster.storage.state_file import remove_all
 from ritornello_state import Ended
 from ritornello_state.limits import MIB
@@ -72,6 +73,7 @@ class Writer:
         self.file: HistoryFile | None = None  # the loop may read the attributes that need no lock
         self._path = path
         self._owner = owner
+        self._frozen_bytes: int | None = None  # the budget while shrinking would not be enough
 
     def do(self, work: Work) -> WorkResult:
         """Do a job. Raises nothing."""
@@ -109,6 +111,7 @@ class Writer:
         with contextlib.suppress(StorageError):
             self.close()
         if self._path is not None:
+            check_database(self._path)
             remove_all(str(self._path))
 
     def close(self) -> None:
@@ -117,8 +120,12 @@ class Writer:
         if file is not None:
             file.close()
 
-    def budget(self, file: HistoryFile, size_bytes: int, free_bytes: int) -> int:
-        """The size that the file may have: at most `size_bytes`, and with `free_bytes` left."""
+    def budget(self, file: HistoryFile, size_bytes: int, free_goals: Sequence[int]) -> int:
+        """The size that the file may have: at most `size_bytes`, and less on a full disk.
+
+        `free_goals` are amounts of free space that would help the node. The file shrinks for the
+        largest one that it can reach. If it cannot reach them all, it stops growing.
+        """
         if self._path is None:
             return size_bytes or _MEMORY_BYTES
         try:
@@ -126,19 +133,15 @@ class Writer:
         except OSError:
             return size_bytes or max(file.size_bytes, _MEMORY_BYTES)
         least_bytes = min(_LEAST_BYTES, disk.total // _LEAST_SHARE)
-        room_bytes = max(file.size_bytes + disk.free - free_bytes, least_bytes)
-        return min(size_bytes or disk.total // _DISK_SHARE, room_bytes)
-
-    def tidy(self, file: HistoryFile, now_ms: int, keep_ms: int, budget_bytes: int) -> bool:
-        """Do one step of `HistoryFile.tidy`. Deletes the file if a full disk prevents that."""
-        try:
-            return file.tidy(now_ms, keep_ms, budget_bytes)
-        except DiskFullError:
-            if file.size_bytes <= budget_bytes:
-                raise
-        _log.error("the node deletes its history, because the disk is too full to shrink it")
-        self._discard()
-        return False
+        rooms = [file.size_bytes + disk.free - goal for goal in free_goals]
+        bounds = [room for room in rooms if room >= least_bytes]
+        if len(bounds) == len(rooms):
+            self._frozen_bytes = None
+        else:
+            # With some room for new rows, so that a short shortage costs no old ones.
+            self._frozen_bytes = self._frozen_bytes or file.size_bytes + least_bytes
+            bounds.append(self._frozen_bytes)
+        return min([size_bytes or disk.total // _DISK_SHARE, *bounds])
 
 
 def _write(file: HistoryFile, work: Work) -> None:

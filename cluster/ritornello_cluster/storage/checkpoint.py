@@ -29,6 +29,7 @@ from ritornello_cluster.storage.errors import (
     TooLargeError,
     disk_errors,
 )
+from ritornello_cluster.storage.ownership import STATE_COPY
 from ritornello_cluster.storage.state_file import StateFile, Summary, file_digest, receive
 from ritornello_state import Item, StateMachine
 
@@ -186,10 +187,9 @@ class CheckpointThread:
 
     def _remove_old_copies(self) -> None:
         """Remove copies that a killed process left behind."""
-        name = Path(self.path).name
         try:
             for other in Path(self.path).parent.iterdir():
-                if other.name.startswith((name + _COPY, name + _ARRIVAL)):
+                if STATE_COPY.fullmatch(other.name):
                     other.unlink()
         except OSError as error:
             _log.warning("cannot remove old copies of %s: %s", self.path, error)

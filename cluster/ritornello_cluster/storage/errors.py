@@ -4,6 +4,7 @@ StorageError
 ├── DamagedError       a file has invalid content: refuse to start, never start empty
 ├── OtherVersionError  a file was written by a later release, or by a much older one
 ├── WrongIdentityError a file belongs to another node or another cluster
+├── ForeignFileError   a file has one of our names, but another program made it
 ├── LockedError        another process uses the directory
 ├── DiskError          an operation of the operating system failed; see `errno`
 │   └── DiskFullError  ... because there is no space
@@ -68,6 +69,15 @@ class WrongIdentityError(StorageError):
         super().__init__(
             f"{path} belongs to {found}, not to {expected}: attach the right disk, or correct "
             "node.id or node.cluster_id"
+        )
+        self.path = path
+
+
+class ForeignFileError(StorageError):
+    def __init__(self, path: str) -> None:
+        super().__init__(
+            f"{path} does not belong to this node, which needs its name: move it away, or use "
+            "another directory"
         )
         self.path = path
 

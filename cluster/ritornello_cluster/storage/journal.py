@@ -67,6 +67,8 @@ JOIN_MAX_BYTES = 8 << 20
 UPKEEP_RETRY_S = 10.0
 # Probe a disk that had no write for this long.
 PROBE_S = 5.0
+# After a write, check this often that nobody has deleted the journal.
+PRESENCE_S = 0.1
 # Wait this long before the next attempt to write to a full disk.
 FULL_RETRY_S = 1.0
 _SMALL_RECORD_BYTES = TEXT_MAX_BYTES + 32  # upper bound for all records except entries
@@ -114,6 +116,7 @@ class Journal:
         self._abort_gentle_create = abort_gentle_create
         self._probe = probe
         self._probe_at_s: float | None = None  # when the current probe began
+        self._present_at_s = -PRESENCE_S  # when the journal was last found on the disk
         self._join_max_bytes = min(JOIN_MAX_BYTES, files.payload_max_bytes)
         self._loop = asyncio.get_running_loop()
         self._queue: SimpleQueue[_Write] = SimpleQueue()
@@ -253,13 +256,17 @@ class Journal:
                 _log.warning("the disk has space again, so the journal continues")
             begin_s = time.perf_counter()
             files.sync()
+            end_s = time.perf_counter()
+            if end_s - self._present_at_s >= PRESENCE_S:
+                files.check_presence()
+                self._present_at_s = end_s
         except StorageError as error:
             return error
         except Exception as error:  # noqa: BLE001 - all waiting writes get it
             failure = StorageError(f"the journal failed: {error!r}")
             failure.__cause__ = error
             return failure
-        counters.fsync_s.observe(time.perf_counter() - begin_s)
+        counters.fsync_s.observe(end_s - begin_s)
         counters.frames = files.frames
         counters.bytes = files.written_bytes
         counters.fsyncs += 1

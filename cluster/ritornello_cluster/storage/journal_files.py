@@ -34,6 +34,7 @@ from ritornello_cluster.storage.disk import Directory, File
 from ritornello_cluster.storage.errors import (
     ClosedError,
     DamagedError,
+    DiskError,
     DiskFullError,
     RefusedError,
     StorageError,
@@ -74,6 +75,7 @@ _DISK_SHARE = 64
 _SEGMENT = "segment-"
 _SPARE = "spare-"
 _PREPARING = "preparing-"
+_PREPARED = re.compile(r"preparing-(?:(?:spare-)?[0-9]+|disk)")
 _NUMBERED = re.compile(r"(?:segment|spare)-([0-9]{16})")
 
 
@@ -253,6 +255,15 @@ class JournalFiles:
     def exists(directory: Directory) -> bool:
         """Whether there is a journal, even if damaged. If not, `open` creates one."""
         return any(name.startswith(_SEGMENT) for name in directory.names())
+
+    def check_presence(self) -> None:
+        """Raise `StorageError` if the current segment was deleted. Writes do not notice that."""
+        try:
+            names = self._directory.names()
+        except DiskError:
+            return  # such as a lack of descriptors, which does not harm the journal
+        if _segment_name(self._current.header.number) not in names:
+            raise StorageError(f"{self._current.file.path} was deleted while the node was running")
 
     @property
     def size_bytes(self) -> int:
@@ -673,7 +684,7 @@ def _segment_numbers(directory: Directory, names: Sequence[str]) -> list[int]:
 
 def _remove_prepared(directory: Directory, names: Sequence[str]) -> None:
     for name in names:
-        if name.startswith(_PREPARING):
+        if _PREPARED.fullmatch(name):
             directory.remove(name)
 
 

@@ -64,6 +64,11 @@ class Space:
             return Shortage.NEW_SESSIONS
         return Shortage.NONE
 
+    def enough_bytes(self, fixed_bytes: int, growth_bytes: int, reusable_bytes: int) -> int:
+        """The least free space with which there is no shortage."""
+        reserve_bytes = self._reserve_bytes(fixed_bytes + growth_bytes)
+        return max(2 * fixed_bytes, 2 * reserve_bytes - reusable_bytes)
+
     def wanted_bytes(self, fixed_bytes: int, growth_bytes: int, reusable_bytes: int) -> int:
         """Free space with which there is no shortage, and time to free more before there is one."""
         reserve_bytes = self._reserve_bytes(fixed_bytes + growth_bytes)

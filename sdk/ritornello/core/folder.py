@@ -24,6 +24,14 @@ from ritornello.runs.lines import one_line
 
 _log = logging.getLogger("ritornello.folder")
 
+_WRITTEN = (
+    "server.lock",
+    "server.log",
+    "server.sock",
+    "console.hash",
+    "console.token",
+    "console.url",
+)
 _LOOK_S = 0.05
 _STARTS = 2  # the first server may be killed, or give way to a server that is ending
 
@@ -90,6 +98,7 @@ def _log_console(url: str, token_file: Path) -> None:
 async def _start(folder: Path) -> None:
     """Wait until a server listens. Raises `FolderError` if it cannot start."""
     children: list[Thread] = []
+    _claim(folder)
     with open(folder / "server.log", "a+", errors="replace", opener=_open_private) as log:  # noqa: ASYNC230 - a local file
         begin = 0
         while (connected := _connect(folder)) is None:
@@ -102,6 +111,20 @@ async def _start(folder: Path) -> None:
                 children.append(_spawn(folder, log.fileno()))
             await asyncio.sleep(_LOOK_S)
     connected.close()
+
+
+def _claim(folder: Path) -> None:
+    """Create the lock file, which marks the folder. Raises `FolderError` if a name is taken."""
+    # In this order, because another program may begin now: it creates the lock file first.
+    taken = [name for name in _WRITTEN if os.path.lexists(folder / name)]
+    lock = folder / "server.lock"
+    is_marked = lock.is_file() and lock.stat().st_size == 0
+    if taken and not is_marked and not any(folder.glob("journal/segment-*")):
+        raise FolderError(
+            f"{folder / taken[0]} was not made by Ritornello, which needs that name: move it "
+            "away, or use another folder"
+        )
+    os.close(_open_private(os.fspath(lock), os.O_WRONLY | os.O_CREAT))
 
 
 def _open_private(path: str, flags: int) -> int:

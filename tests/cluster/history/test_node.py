@@ -138,6 +138,9 @@ async def test_a_run_that_is_deleted_while_it_is_copied_stays_deleted(tmp_path: 
 
 
 async def test_a_node_works_if_it_cannot_open_the_file(tmp_path: Path) -> None:
+    async with Node(single_node(tmp_path)):
+        pass
+    (tmp_path / "history.db").unlink(missing_ok=True)
     (tmp_path / "history.db").mkdir()
     async with Node(single_node(tmp_path)) as node:
         await ask_for_history(node)
