@@ -58,6 +58,7 @@ class Shop:
                     pay.get("key").result()
                 case "give up":
                     raise Park(card)
+            app.sleep("1m")  # a result would replace the journal
 
         async def in_a_task(card: str, way: str) -> None:
             await (
