@@ -53,7 +53,7 @@ def files_in(directory: Path) -> dict[str, bytes]:
     """All bytes of all files below a directory, by relative path."""
     while True:
         with suppress(FileNotFoundError):  # a node has renamed it, so read all again
-            paths = [one for one in directory.rglob("*") if not one.is_dir()]
+            paths = [one for one in directory.rglob("*") if not (one.is_dir() or one.is_socket())]
             return {str(one.relative_to(directory)): one.read_bytes() for one in paths}
 
 
@@ -86,30 +86,32 @@ class Nodes:
     async def answers(self) -> dict[str, bytes]:
         """A new backup, the metrics and the HTTP answers of each node that runs."""
         nodes = [one for one in self.cluster.nodes.values() if one.is_alive]
-        found = await asyncio.gather(*(self._answers_of(one.url) for one in nodes))
+        found = await asyncio.gather(*(answers_of(one.url, self.ids) for one in nodes))
         return {
             f"{node.name} {path}": data
             for node, answers in zip(nodes, found, strict=True)
             for path, data in answers.items()
         }
 
-    async def _answers_of(self, url: str) -> dict[str, bytes]:
-        async with ClientSession(url) as http:
-            found = {"backup": await _read(http, "/v1/cluster/snapshot")}
-            assert found["backup"].startswith(b"SQLite"), found["backup"]
-            paths = ["/metrics", *(f"/v1/{one}" for one in _OTHERS)]
-            for name in _LISTS:
-                data = found[f"/v1/{name}"] = await _read(http, f"/v1/{name}")
-                listed = json.loads(data)[name.partition("?")[0]]
-                assert len(listed) < 1000, "the search reads only one page"
-                self.ids.update(one["id"] for one in listed)
-                for one in listed:
-                    if "end" in one:  # each round has its own details
-                        run, end = f"/v1/runs/{one['id']}", one["end"]
-                        paths += [f"{run}?end={end}", f"{run}/steps?end={end}"]
-            paths += [f"/v1/{path.format(id)}" for id in self.ids for path in _OF_EACH]
-            answers = await asyncio.gather(*(_read(http, one) for one in paths))
-            return found | dict(zip(paths, answers, strict=True))
+
+async def answers_of(url: str, ids: set[str]) -> dict[str, bytes]:
+    """What one node answers, also about these ids. Adds the ids in its lists to them."""
+    async with ClientSession(url) as http:
+        found = {"backup": await _read(http, "/v1/cluster/snapshot")}
+        assert found["backup"].startswith(b"SQLite"), found["backup"]
+        paths = ["/metrics", *(f"/v1/{one}" for one in _OTHERS)]
+        for name in _LISTS:
+            data = found[f"/v1/{name}"] = await _read(http, f"/v1/{name}")
+            listed = json.loads(data)[name.partition("?")[0]]
+            assert len(listed) < 1000, "the search reads only one page"
+            ids.update(one["id"] for one in listed)
+            for one in listed:
+                if "end" in one:  # each round has its own details
+                    run, end = f"/v1/runs/{one['id']}", one["end"]
+                    paths += [f"{run}?end={end}", f"{run}/steps?end={end}"]
+        paths += [f"/v1/{path.format(id)}" for id in ids for path in _OF_EACH]
+        answers = await asyncio.gather(*(_read(http, one) for one in paths))
+        return found | dict(zip(paths, answers, strict=True))
 
 
 async def _read(http: ClientSession, path: str) -> bytes:

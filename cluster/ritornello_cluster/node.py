@@ -325,8 +325,6 @@ class Node(Greeter):
             await asyncio.wait([self._start_task])
             if not self._start_task.cancelled():
                 self._start_task.exception()  # mark as retrieved: `start` has already raised it
-        if self._scrub_task is not None:
-            self._scrub_task.cancel()
         try:
             await self._drain()
         finally:
@@ -336,6 +334,9 @@ class Node(Greeter):
         replica = self._replica
         if replica is not None and not replica.is_stopped:
             deadline_s = self._loop.time() + self.settings.stop_timeout_ms / 1000
+            if self._scrubber is not None:
+                await self._scrubber.before_stop(self.settings.stop_timeout_ms / 2000)
+            self._stop_scrubbing()
             replica.queue.stop("it is being stopped")
             half_s = (deadline_s + self._loop.time()) / 2
             is_alone = await self._answer_all(replica, half_s)
@@ -348,6 +349,10 @@ class Node(Greeter):
                 await self._answer_all(replica, deadline_s)
             if not replica.is_stopped:
                 await self._last_checkpoint(replica, deadline_s)
+
+    def _stop_scrubbing(self) -> None:
+        if self._scrub_task is not None:
+            self._scrub_task.cancel()
 
     async def _answer_all(self, replica: Replica, deadline_s: float) -> bool:
         """Wait until all operations are answered. Returns True if it gave up without a majority.
@@ -377,6 +382,7 @@ class Node(Greeter):
 
     async def _close(self) -> None:
         """Close everything. All acknowledged operations are on disk already."""
+        self._stop_scrubbing()
         if self._replica is not None:
             self._replica.stop()
         closing: dict[str, Awaitable[object]] = {}
@@ -586,6 +592,11 @@ class Node(Greeter):
                 yield copy
         finally:
             self._is_copying = False
+
+    async def scrub(self) -> None:
+        """Remove erased data from the files now, if there is any; see `Scrubber.hurry`."""
+        if self._scrubber is not None:
+            await self._scrubber.hurry()
 
     def consumer(self, name: bytes) -> bytes:
         """The name that a consumer of this node has in the cluster."""

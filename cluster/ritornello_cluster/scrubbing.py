@@ -11,7 +11,7 @@ import logging
 import shutil
 import time
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from ritornello_cluster.copies import answer_of
@@ -25,6 +25,7 @@ from ritornello_state.limits import MIB
 
 _log = logging.getLogger(__name__)
 
+_NOTE = "journal/scrubbed"
 _POLL_S = 0.5
 _QUIET_S = 3.0  # for the next page of an erasure, and for the last writes of its workers
 _QUIET_TRIES = 10
@@ -43,6 +44,7 @@ class Scrubber:
     checkpoint: CheckpointThread
     history: Keeper
     done_index: int = 0
+    _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     @property
     def is_due(self) -> bool:
@@ -51,24 +53,47 @@ class Scrubber:
 
     async def run(self) -> None:
         """Scrub after each erasure, until this is cancelled."""
-        note = self.directory / "journal" / "scrubbed"
         with suppress(OSError, ValueError):  # without the note, the work is only done again
-            self.done_index = int(await asyncio.to_thread(note.read_text))
+            self.done_index = int(await asyncio.to_thread((self.directory / _NOTE).read_text))
         while not self.replica.is_stopped:
             pause_s = _POLL_S
             if self.is_due:
-                index = await self._last_erasure()
-                try:
-                    await self._scrub_journal()
-                    pause_s = _REST_FACTOR * await self._scrub_databases()
-                    await asyncio.to_thread(note.write_text, f"{index}\n")
-                except Exception as error:  # noqa: BLE001 - the node can go on, and tries again
-                    _log.error("this node's files still have erased runs: %s", reason_of(error))
-                    pause_s = _RETRY_S
-                else:
-                    self.done_index = index
-                    _log.info("this node's files have no runs that were erased up to %d", index)
+                pause_s = await self._scrub(await self._last_erasure())
             await asyncio.sleep(pause_s)
+
+    async def hurry(self) -> None:
+        """Scrub now if that is due, because no client is left. Errors are only logged."""
+        # The last writes of workers can still arrive through other nodes. Without the note, the
+        # next start removes them.
+        is_final = not self.replica.member.others
+        await self._scrub(self.replica.machine.erased_index, is_final=is_final)
+
+    async def before_stop(self, timeout_s: float) -> None:
+        """Hurry if there is enough time, and warn if erased data stays."""
+        if self.is_due and self.replica.member.reaches_majority:
+            with suppress(TimeoutError, OSError):
+                async with asyncio.timeout(timeout_s):
+                    if sum(await asyncio.to_thread(self._sizes)) <= timeout_s * _BYTES_PER_S:
+                        await self.hurry()
+        if self.is_due:
+            _log.warning("this node's files keep erased runs until it has started again")
+
+    async def _scrub(self, index: int, *, is_final: bool = True) -> float:
+        """Scrub for the erasures up to an index. Returns how long to rest."""
+        async with self._lock:
+            if not self.is_due:
+                return _POLL_S
+            try:
+                await self._scrub_journal()
+                rest_s = _REST_FACTOR * await self._scrub_databases()
+                if is_final:
+                    await asyncio.to_thread((self.directory / _NOTE).write_text, f"{index}\n")
+            except Exception as error:  # noqa: BLE001 - the node can go on, and tries again
+                _log.error("this node's files still have erased runs: %s", reason_of(error))
+                return _RETRY_S
+            self.done_index = index
+            _log.info("this node's files have no runs that were erased up to %d", index)
+            return rest_s
 
     async def _last_erasure(self) -> int:
         """Wait for a pause between erasures. Returns the index of the last one before it."""
@@ -103,8 +128,11 @@ class Scrubber:
         await self.history.scrub()
         return time.monotonic() - begin_s
 
+    def _sizes(self) -> list[int]:
+        return [one.stat().st_size for one in self.directory.glob("*.db")]
+
     def _check_space(self) -> None:
         """A copy must not fill the disk, or the journal would have to wait."""
-        needed_bytes = 2 * max(one.stat().st_size for one in self.directory.glob("*.db"))
+        needed_bytes = 2 * max(self._sizes())
         if shutil.disk_usage(self.directory).free < needed_bytes:
             raise StorageError(f"rewriting them needs {needed_bytes // MIB + 1} MiB of free space")

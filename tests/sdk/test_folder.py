@@ -25,6 +25,7 @@ import ritornello.sync
 from ritornello.errors import FolderError
 from ritornello.testing import LocalServer
 from ritornello.testing.ports import free_ports
+from tests.markers import files_in, marker, places_in
 from tests.sdk.docs.pages import PAGES, run_shell, sections
 from tests.waiting import until_sync
 
@@ -139,6 +140,21 @@ def test_the_server_is_private_and_ends_with_its_last_program(python: Python) ->
 
     second.kill()  # it stays a zombie, and its fork keeps its descriptors
     until_sync(lambda: not server())
+
+
+@pytest.mark.dear
+def test_the_server_removes_erased_bytes_before_it_ends(python: Python) -> None:
+    secret = marker()
+    DATA.mkdir(0o700)
+    # No time to do it during the stop.
+    (DATA / "server.toml").write_text('http.bind = "127.0.0.1:0"\nnode.stop_timeout_ms = 1')
+    start = f"import shop; shop.double.start(1, key='{secret}', group='anna')"
+    assert python("-c", start).wait() == 0
+    assert places_in(files_in(DATA), secret)
+    erase = ("--folder", str(DATA), "runs", "erase", "--group", "anna", "--yes")
+    assert python(*COMMAND, *erase).wait() == 0
+    until_sync(lambda: not server())
+    assert places_in(files_in(DATA), secret) == []
 
 
 @pytest.mark.dear

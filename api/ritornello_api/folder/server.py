@@ -76,6 +76,10 @@ class FolderServer(Server):
             idle = 0 if self._programs else idle + 1
             self._programs = {one: at for one, at in self._programs.items() if self._lives(one)}
             await asyncio.sleep(_LOOK_S)
+            if idle == _IDLE_LOOKS:
+                await self.gateway.scrub()  # here, because a stop has a time limit
+                if self._programs:
+                    idle = 0
         _SOCKET.unlink(missing_ok=True)  # noqa: ASYNC240 - newcomers wait for the next server
         self.leave(ExitStatus.STOPPED, "no program uses its folder")
 

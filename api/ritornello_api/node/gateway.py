@@ -245,6 +245,10 @@ class Gateway:
 
     # The current state of this node
 
+    async def scrub(self) -> None:
+        """Remove erased data from the node's files now. Only for a node without clients."""
+        await self._node.scrub()
+
     def outline(self, target: Target) -> Outline | None:
         """A session without its data; None if this node knows no such session."""
         found = self.state.session(target)
