@@ -11,6 +11,7 @@ from ritornello_api.holding.endings import Endings
 from ritornello_api.holding.waiting import Waiters
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.output.following import Following
+from ritornello_api.runs.children import KeptChildren
 from ritornello_api.runs.history_search import HistorySearch
 from ritornello_api.runs.questions import Questions
 from ritornello_api.security import Authenticator, Principal
@@ -72,6 +73,7 @@ class FrontEnd:
         self.following = Following(gateway, loop)
         self.questions = Questions(gateway)
         self.history_search = HistorySearch(gateway)
+        self.kept_children = KeptChildren(gateway)
         self.recent_events = RecentEvents(gateway, events_max=self.events_max)
         idle_period_s = settings.ping_ms / 1000
         self.consumers = Consumers(gateway, loop, budget=self.budget, idle_period_s=idle_period_s)

@@ -5,6 +5,7 @@ import pytest
 import ritornello.sync
 from ritornello.names import theme_number
 from ritornello.testing import LocalServer
+from tests.waiting import until_sync
 
 
 def test_a_name_always_has_the_same_number() -> None:
@@ -31,6 +32,14 @@ def test_a_name_works_wherever_a_number_does(
     assert session is not None
     assert session.theme_name == "ship"
     session.remove()
+
+
+@pytest.mark.live
+def test_a_transaction_names_its_themes(ritornello_sync_client: ritornello.sync.Client) -> None:
+    client = ritornello_sync_client
+    with client.txn() as txn:
+        txn.new("ship", b"", after="5m")
+    until_sync(lambda: [one.theme_name for one in client.themes()] == ["ship"])
 
 
 @pytest.mark.live

@@ -26,6 +26,12 @@ def is_run(session: Session) -> bool:
     return first.startswith(b'{"function":') or call_of(first) is not None
 
 
+def function_of(session: Session) -> str:
+    """The function that the call of an open run names."""
+    call = call_of(session.chunks[0]) if session.chunks else None
+    return call.function if call else ""
+
+
 def cause_of_session(session: Session) -> Failure:
     """The last failure of the run in a session."""
     for one in reversed(session.history):

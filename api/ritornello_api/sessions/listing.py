@@ -10,7 +10,7 @@ match, the page ends after `PAGE_IDS` ids, perhaps empty, and the next page cont
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from heapq import heapify, heappop, heapreplace
 from typing import NamedTuple
@@ -134,17 +134,6 @@ def ids_of(gateway: Gateway, theme_id: int, query: Query) -> Iterator[Sequence[i
         if not (ids := theme.roll.after(ids[-1], TURN_IDS)):
             return
         yield ids
-
-
-async def named_after(gateway: Gateway, after: int) -> AsyncIterator[Session]:
-    """The sessions with a higher id, of all themes with a name."""
-    for theme in filter(gateway.state.theme_name, gateway.some_theme_ids(THEME_MAX)):
-        place: int | None = after
-        while place is not None:
-            sessions, place = gateway.state.listed(theme, place, TURN_IDS)
-            for one in sessions:
-                yield one
-            await asyncio.sleep(0)
 
 
 class _Found:

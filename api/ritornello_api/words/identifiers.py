@@ -64,6 +64,11 @@ def theme_number(text: str) -> int | None:
     return NAMED_THEMES + digest % NAMED_THEMES
 
 
+def may_be_named(theme: int) -> bool:
+    """Whether a name has this number, as that of a function does. The cluster may lack the name."""
+    return theme >= NAMED_THEMES
+
+
 def key_text(key: bytes) -> str:
     """A key as clients see it. Invalid UTF-8, which only embedded nodes can store, is escaped."""
     return key.decode("utf-8", "backslashreplace")

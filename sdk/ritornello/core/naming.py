@@ -10,7 +10,7 @@ from ritornello.core.requests import Request
 from ritornello.names import NAMED, theme_name
 
 # Before these operations, the client sends the name of the theme. Reading a theme needs no name.
-OPS = frozenset({"new", "send", "acquire", "credit"})
+OPS = frozenset({"new", "send", "acquire", "credit", "txn"})
 
 
 class Naming:
@@ -24,6 +24,9 @@ class Naming:
 
     def use(self, fields: dict[str, Any]) -> None:
         """Send the names of themes that a request uses for the first time."""
+        for one in fields.get("operations", ()):
+            if one["op"] in OPS:
+                self.use(one)
         for theme in fields.get("themes") or (fields.get("theme"),):
             if theme is not None and theme >= NAMED and theme not in self._used:
                 self._used.add(theme)

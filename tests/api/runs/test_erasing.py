@@ -6,13 +6,16 @@ import logging
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import ritornello
+from ritornello.names import theme_number
 from ritornello.testing import LocalServer
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.routes.runs import erasing
+from ritornello_api.runs import children
 from ritornello_cluster.history.rows import END_MAX
 from tests.api.http.client import Client, token_holders
 from tests.api.runs.test_actions import act
@@ -86,6 +89,43 @@ async def test_a_key_that_looks_generated_counts_only_without_a_history(http: Cl
     for count in (1, 0):
         assert (await http.post(f"/v1/runs/{parent}/erase")).json["count"] == count
     assert await left(http) == {stranger}
+
+
+async def test_runs_are_found_although_their_theme_has_no_name(http: Client) -> None:
+    async def unnamed(parent: str, query: str = "") -> str:
+        call = json.dumps({"function": "bill", "parent": parent}).encode()
+        path = f"/v1/themes/{theme_number('bill')}/sessions?repeat_after=0&{query}"
+        return (await http.post(path, call)).json["id"]
+
+    await unnamed(await made(http, query="group=a"))
+    await unnamed("", "group=a")
+    other = await unnamed("")
+    runs = (await http.get("/v1/runs")).json["runs"]
+    assert [one["function"] for one in runs] == ["bill", "bill", "bill", "ship"]
+    counts = (await http.get("/v1/run_counts")).json["counts"]
+    assert {one["function"]: one["count"] for one in counts} == {"bill": 3, "ship": 1}
+    plan = await act(http, "group=a", "erase", dry_run=True)
+    assert plan["effects"]["descendants that are erased too"] == {"bill": 1}
+    assert (await erase(http, "group=a"), await left(http)) == (2, {other})
+
+
+async def test_all_pages_together_read_each_session_once(
+    http: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ids = [await made(http, query="group=a") for _ in range(12)]
+    ids += [await made(http, parent=one) for one in ids]
+    reads = Mock(wraps=children.call_of)
+    monkeypatch.setattr(children, "call_of", reads)
+    monkeypatch.setattr(children, "_TURN_IDS", 5)
+    query, action = "group=a&limit=2", "9999999999999-0000abcd"
+    await erase(http, query, id=action, dry_run=True)
+    assert reads.call_count == len(ids) - 1  # the oldest run is nobody's child
+
+    page = await act(http, query, "erase", id=action)
+    await made(http, parent=ids[0])  # between two pages
+    while page["cursor"]:
+        page = await act(http, f"{query}&cursor={page['cursor']}", "erase", id=action)
+    assert await left(http) == set()
 
 
 async def test_a_child_that_starts_meanwhile_goes_too(

@@ -121,7 +121,8 @@ async def _erase(
     now_ms: int,
 ) -> None:
     """Erase a page. Unless the filter says otherwise, it is for open and for ended runs."""
-    erasure, ended = Erasure(call, answer), flag_in(given, "ended")
+    kept, name = call.front.kept_children, (answer.id, fields.dry_run)
+    erasure, ended = Erasure(call, answer, kept.take(name)), flag_in(given, "ended")
     if ended is None and given.keys() & {"phase", *lists.ONLY_OPEN}:
         ended = given.get("phase") in get_args(EndedPhase)
     filters = lists.filters_in(call, given, is_ended=bool(ended), now_ms=now_ms)
@@ -136,6 +137,8 @@ async def _erase(
         wanted = {one: "(erased)" if one in _PERSONAL else given[one] for one in names}
         await _log_once(call, fields, wanted)
         await erasure.submit()
+    if answer.cursor:
+        kept.keep(name, erasure.children)
 
 
 async def _do(change: Callable[[], Awaitable[object]], *, dry_run: bool) -> str:

@@ -4,6 +4,7 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from heapq import nlargest
 
 from aiohttp import web
@@ -77,10 +78,8 @@ class _Counts:
         call, filters, front = self._call, self._filters, self._call.front
         gateway, query, pacer = front.gateway, lists.query_of(filters), Pacer(_PAUSE_S)
         uses_notes &= front.activity.is_counting
-        themes = gateway.theme_ids(-1, THEME_MAX, call.principal.may_theme)
-        for theme in (
-            filter(gateway.state.theme_name, themes) if filters.theme is None else [filters.theme]
-        ):
+        themes = gateway.theme_ids(-1, THEME_MAX, partial(lists.may_have_runs, call))
+        for theme in themes if filters.theme is None else [filters.theme]:
             function = gateway.state.theme_name(theme)
             for ids in listing.ids_of(gateway, theme, query):
                 if time.monotonic() >= self._end_s:
@@ -94,7 +93,7 @@ class _Counts:
                         not filters.needs_journal
                         or await lists.passing(call, filters, id, pacer, self.unsearched)
                     ):
-                        self._add(function, session)
+                        self._add(function or causes.function_of(session), session)
                     await pacer.spend(_READ_BYTES)
                 self.unsearched = summed(self.unsearched)
                 await pacer.spend(_ID_BYTES * len(ids))

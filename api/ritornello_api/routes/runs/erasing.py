@@ -1,30 +1,27 @@
 """Erases runs with their descendants and kept steps. Each node then scrubs its own files."""
 
-from collections import defaultdict
 from typing import NamedTuple
 
 from aiohttp import web
 from msgspec.structs import replace
 
 from ritornello_api.http.calls import Call
-from ritornello_api.node.readonly import Session
 from ritornello_api.routes.runs import history, lists
 from ritornello_api.routes.runs.finding import not_found
 from ritornello_api.routes.runs.requests import NoFields, fields_of
-from ritornello_api.runs.causes import is_run
+from ritornello_api.runs.causes import function_of, is_run
+from ritornello_api.runs.children import Children
 from ritornello_api.security import Scope
 from ritornello_api.security.errors import Forbidden
-from ritornello_api.sessions import listing
 from ritornello_api.telemetry.audit import DONE
-from ritornello_api.words.identifiers import key_text, session_number, session_text, theme_number
+from ritornello_api.words.identifiers import session_number, session_text, theme_number
 from ritornello_api.words.problems import refusal
 from ritornello_api.words.requests import session_of as id_of
 from ritornello_cluster.history.rows import Query
 from ritornello_runs.answers import Effects, Run, RunChanges
-from ritornello_runs.records import KEPT_STEPS, SCHEDULE, call_of
+from ritornello_runs.records import SCHEDULE
 from ritornello_state import Phase, encode
 from ritornello_state.limits import ERASED_MAX
-from ritornello_state.links import GENERATED_KEY
 from ritornello_state.operations import Erase
 from ritornello_state.records import SCHEDULE_KEY
 
@@ -35,7 +32,6 @@ _PAGE = 500  # of rows, and of parents in a search
 class _Run(NamedTuple):
     theme: int | None  # None: only the id is known
     is_schedule: bool = False
-    is_guess: bool = False  # only its key says that it is a child, and a user may have chosen that
 
 
 Runs = dict[int, _Run]  # by id
@@ -48,7 +44,7 @@ async def erase(call: Call) -> web.Response:
     """
     await fields_of(call, NoFields)
     await call.catch_up()
-    erasure = Erasure(call, RunChanges(call.parameters["id"]))
+    erasure = Erasure(call, RunChanges(call.parameters["id"]), Children(call.front.gateway))
     await erasure.select_id(session_number(call.parameters["id"]) or 0)
     await erasure.add_descendants()
     await erasure.submit()
@@ -58,16 +54,16 @@ async def erase(call: Call) -> web.Response:
 class Erasure:
     """Collects runs, counts them in `answer`, and erases them. All methods raise `Refusal`."""
 
-    def __init__(self, call: Call, answer: RunChanges) -> None:
+    def __init__(self, call: Call, answer: RunChanges, children: Children) -> None:
         call.principal.require(Scope.ADMIN)
         if call.front.gateway.level < Erase.since:
             detail = f"erasing needs level {Erase.since}: upgrade all nodes, and hold no level"
             raise refusal("no_history", detail)
         self.answer = answer
+        self.children = children
         self._call = call
         self._gateway = call.front.gateway
         self._runs: Runs = {}
-        self._seen_id = 0  # sessions up to this id were searched for descendants
 
     async def select_id(self, id: int) -> None:
         """Select a run, even if only files have it."""
@@ -100,7 +96,8 @@ class Erasure:
             self.answer.gaps = page.gaps
             runs = [one for one in page.runs if not self._was_listed(one.id, filters, ended=ended)]
         for run in {one.id: one for one in runs}.values():
-            is_open = self._gateway.open_session(id_of(run.id)) is not None
+            session = self._gateway.open_session(id_of(run.id))
+            is_open = session is not None
             if (run.updated_ms if ended else run.created_ms) > began_ms:
                 self._skip(IS_NEWER)
             elif is_open and source:
@@ -108,7 +105,8 @@ class Erasure:
             elif is_open and run.key == SCHEDULE and filters.key is None:
                 self._skip("the run is a schedule, which is erased only by its key or id")
             else:
-                self._select(id_of(run.id), _Run(theme_number(run.function), run.key == SCHEDULE))
+                theme = theme_number(run.function) if session is None else session.theme.theme_id
+                self._select(id_of(run.id), _Run(theme, run.key == SCHEDULE))
                 self.answer.add(effects=partial_match(filters, run))
         if before:
             return source, before
@@ -132,36 +130,29 @@ class Erasure:
 
     def _add(self, id: int, run: _Run, *effects: str) -> None:
         self._runs[id] = run
-        if run.theme is None:
-            return
-        function = str(self._gateway.theme_label(run.theme))
-        if function.startswith(KEPT_STEPS):
+        if run.theme is None or self.children.are_steps(run.theme):
             return
         if not self._call.principal.may_theme(run.theme):
             raise Forbidden("a run has a descendant whose function this token may not use")
-        if self._gateway.open_session(id) is not None:
+        function = str(self._gateway.theme_label(run.theme))
+        if (session := self._gateway.open_session(id)) is not None:
+            function = self._gateway.state.theme_name(run.theme) or function_of(session)
             effects += ("runs that end at once, without undo steps",)
         self.answer.add(effects={one: {function: 1} for one in effects})
 
     async def add_descendants(self) -> list[int]:
         """Returns the ids that it has added."""
-        gateway, parents, known = self._gateway, [*self._runs], len(self._runs)
-        # A child has a higher id than its parent. If it ends meanwhile, the history has it.
-        after = self._seen_id or min(parents, default=gateway.state.last_session_id)
-        self._seen_id = gateway.state.last_session_id
-        children: defaultdict[int, Runs] = defaultdict(dict)
-        async for session in listing.named_after(gateway, after):
-            name = gateway.state.theme_name(theme := session.theme.theme_id)
-            if parent := session_number(_parent_of(session, name)):
-                is_guess = session.phase is Phase.DONE and not name.startswith(KEPT_STEPS)
-                children[parent][session.session_id] = _Run(theme, is_guess=is_guess)
+        parents, known = [*self._runs], len(self._runs)
+        if parents:
+            await self.children.read(min(parents))
         while parents:
             some, parents = parents[:_PAGE], parents[_PAGE:]
+            # Sessions first, because a child that ends meanwhile moves to the history.
+            children = [child for one in some for child in self.children.of(one)]
             found = await self._rows(Query(parents=frozenset(some), limit=_PAGE))
-            for one in some:
-                for id, run in children[one].items():
-                    if id not in found and not (run.is_guess and await self._rows(Query(id=id))):
-                        found[id] = run
+            for id, theme, is_guess in children:
+                if id not in found and not (is_guess and await self._rows(Query(id=id))):
+                    found[id] = _Run(theme)
             for id in found.keys() - self._runs.keys():
                 self._add(id, found[id], "descendants that are erased too")
                 parents.append(id)
@@ -208,15 +199,3 @@ def partial_match(filters: lists.Filters, run: Run) -> Effects:
     if filters.search in {None, run.key, run.group, run.id}:
         return {}
     return {"runs whose key or group matches the search only in part": {run.function: 1}}
-
-
-def _parent_of(session: Session, name: str) -> str:
-    """The id of the run that a session belongs to; empty if the session does not say."""
-    if name.startswith(KEPT_STEPS):
-        return key_text(session.key or b"").partition(".")[0]
-    if session.phase is Phase.DONE:
-        key = GENERATED_KEY.fullmatch(session.key or b"")
-        return key[1].decode() if key else ""
-    chunk = session.chunks[0] if session.chunks else b""
-    call = call_of(chunk) if b'"parent"' in chunk else None
-    return call.parent if call else ""

@@ -22,7 +22,7 @@ from ritornello_api.runs.causes import cause_of_session, is_run
 from ritornello_api.runs.ended import returned, summary_of
 from ritornello_api.runs.journals import Pacer, open_run
 from ritornello_api.sessions import listing
-from ritornello_api.words.identifiers import key_text, session_number, session_text
+from ritornello_api.words.identifiers import key_text, may_be_named, session_number, session_text
 from ritornello_api.words.problems import bad_request
 from ritornello_api.words.requests import key_of
 from ritornello_api.words.requests import session_of as id_of
@@ -199,14 +199,12 @@ async def open_page(
     call: Call, filters: Filters, before: int, unsearched: list[Unsearched] | None = None
 ) -> tuple[list[OpenRun], int]:
     """A page of open runs, and the `before` of the next page; 0 at the end. See `passing`."""
-    gateway, may_theme = call.front.gateway, call.principal.may_theme
+    gateway = call.front.gateway
     query = query_of(filters, before)
     if filters.theme is not None:
         page = await listing.page(gateway, query)
     else:
-        page = await listing.page_of_all(  # a function has a name
-            gateway, query, lambda one: may_theme(one) and bool(gateway.state.theme_name(one))
-        )
+        page = await listing.page_of_all(gateway, query, partial(may_have_runs, call))
     runs: list[OpenRun] = []
     pacer = Pacer()
     for one in page.sessions:
@@ -215,6 +213,11 @@ async def open_page(
         if run := await passing(call, filters, id_of(one.id), pacer, unsearched):
             runs.append(run)
     return runs, page.place.after if page.place else 0
+
+
+def may_have_runs(call: Call, theme: int) -> bool:
+    """Whether a theme can have runs of the caller. The call in a session tells if it is one."""
+    return may_be_named(theme) and call.principal.may_theme(theme)
 
 
 async def kept_page(call: Call, filters: Filters, before: int) -> tuple[list[Run], int]:
@@ -332,5 +335,5 @@ async def passing(
     if finding == "found":
         return run
     if unsearched is not None:
-        unsearched.append(Unsearched(session.theme_name or str(session.theme), finding, 1))
+        unsearched.append(Unsearched(session.theme_name or run.timeline.call.function, finding, 1))
     return None

@@ -1,0 +1,106 @@
+"""Finds the sessions that belong to a run: its children, and its kept steps.
+
+The state has no index for that, so an erasure reads all sessions that are newer than its runs.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Hashable
+from typing import NamedTuple
+
+from ritornello_api.node.gateway import Gateway
+from ritornello_api.node.readonly import Session
+from ritornello_api.words.identifiers import key_text, may_be_named, session_number, theme_number
+from ritornello_runs.records import KEPT_STEPS, call_of
+from ritornello_state import Phase
+from ritornello_state.limits import THEME_MAX
+from ritornello_state.links import GENERATED_KEY
+
+_TURN_IDS = 256  # to read before the node does other work
+_NEXT_PAGE_S = 60  # a later page reads the sessions again
+
+
+class Child(NamedTuple):
+    id: int
+    theme: int
+    is_guess: bool  # only its key says that it is a child, and a user may have chosen that
+
+
+class Children:
+    """An index by parent, which reads each session once."""
+
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway = gateway
+        self._by_parent: defaultdict[int, list[Child]] = defaultdict(list)
+        # The sessions above the first id, and up to the second one, were read.
+        self._after = self._last = gateway.state.last_session_id
+        # By number, because a theme's name may not have reached the cluster.
+        names = map(gateway.state.theme_name, gateway.state.functions)
+        self._step_themes = {theme_number(KEPT_STEPS + one) for one in names}
+
+    def are_steps(self, theme: int) -> bool:
+        """Whether the sessions of a theme are kept steps."""
+        name = self._gateway.state.theme_name(theme)
+        return theme in self._step_themes or name.startswith(KEPT_STEPS)
+
+    def of(self, parent: int) -> list[Child]:
+        """The children that were read, and still have a session."""
+        found = self._by_parent.get(parent, ())
+        return [one for one in found if self._gateway.session_id(one.id)]
+
+    async def read(self, oldest_parent: int) -> None:
+        """Add the missing sessions. A child has a higher id than its parent."""
+        last = self._gateway.state.last_session_id
+        for after, until in ((oldest_parent, self._after), (self._last, last)):
+            if after < until:
+                for theme in filter(may_be_named, self._gateway.some_theme_ids(THEME_MAX)):
+                    await self._read_theme(theme, after, until)
+        self._after = min(self._after, oldest_parent)
+        self._last = last
+
+    async def _read_theme(self, theme_id: int, after: int, until: int) -> None:
+        while (theme := self._gateway.state.theme(theme_id)) is not None:
+            ids = [one for one in theme.roll.after(after, _TURN_IDS) if one <= until]
+            for session in filter(None, map(self._gateway.state.session, ids)):
+                self._add(session)
+            await asyncio.sleep(0)
+            if len(ids) < _TURN_IDS:
+                return
+            after = ids[-1]
+
+    def _add(self, session: Session) -> None:
+        theme = session.theme.theme_id
+        is_guess = False
+        if self.are_steps(theme):
+            parent = key_text(session.key or b"").partition(".")[0]
+        elif session.phase is Phase.DONE:
+            key = GENERATED_KEY.fullmatch(session.key or b"")
+            parent = key[1].decode() if key else ""
+            is_guess = True
+        else:
+            chunk = session.chunks[0] if session.chunks else b""
+            call = call_of(chunk) if b'"parent"' in chunk else None
+            parent = call.parent if call else ""
+        if number := session_number(parent):
+            self._by_parent[number].append(Child(session.session_id, theme, is_guess))
+
+
+class KeptChildren:
+    """Keeps the index of an erasure for its next page, which would otherwise read it all again."""
+
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway = gateway
+        self._kept: dict[Hashable, tuple[Children, asyncio.TimerHandle]] = {}
+
+    def take(self, erasure: Hashable) -> Children:
+        """Take the kept index, so that no two requests share it, or make an empty index."""
+        if erasure not in self._kept:
+            return Children(self._gateway)
+        children, expiry = self._kept.pop(erasure)
+        expiry.cancel()
+        return children
+
+    def keep(self, erasure: Hashable, children: Children) -> None:
+        if erasure not in self._kept:
+            expiry = asyncio.get_running_loop().call_later(_NEXT_PAGE_S, self._kept.pop, erasure)
+            self._kept[erasure] = children, expiry
